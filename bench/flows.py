@@ -23,14 +23,14 @@ from bench.processes import cpu_seconds, usage
 from bench.report import AT_MOST, Result, Row, Verdict
 from bench.stats import interleaved, median, paired_ratio
 from weave.api.client import Client
-from weave.features.flows.ruleset import flow_table
+from weave.features.flows.ruleset import build_flow_counter_table
 from weave.lab import kernel
 from weave.lab.controllers import start_controllers
 from weave.lab.lab import Lab, temporary_lab
 from weave.lab.names import namespace
 from weave.lab.state import load
 from weave.nft.hooks import FLOWS
-from weave.nft.table import replace_commands
+from weave.nft.table import table_replacement_script
 
 NAME = "flows"
 MEASURED = "processor at 1,000 connections/s; memory for 20,000 pairs; speed ÷ without; until a denial is shown"
@@ -45,7 +45,10 @@ FIRST_PORT = 10_000
 PORT, CLOSED = 80, 81
 LAB = "benchflows"
 COUNTED, NOT_COUNTED = "counted", "not counted"
-RULES = {COUNTED: replace_commands(flow_table()), NOT_COUNTED: f"table {FLOWS}\ndelete table {FLOWS}"}
+RULES = {
+    COUNTED: table_replacement_script(build_flow_counter_table()),
+    NOT_COUNTED: f"table {FLOWS}\ndelete table {FLOWS}",
+}
 DEADLINE_S = 30.0
 GIGA = 1e9
 ALL_PORTS = "table ip bench { chain c { type nat hook prerouting priority -100; tcp dport != 5201 redirect to :80; }; }"

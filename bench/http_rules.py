@@ -20,7 +20,7 @@ from bench.report import AT_MOST, Result, Row, Verdict
 from bench.stats import interleaved, median, paired_ratio
 from weave.lab.controllers import start_controllers
 from weave.lab.lab import Lab, temporary_lab
-from weave.npc.http.config import thread_count
+from weave.npc.http.config import haproxy_thread_count
 from weave.npc.http.namespace import PID
 
 NAME = "http"
@@ -123,7 +123,7 @@ def measure(given: argparse.Namespace) -> Result:
         for name in RULES:
             running.enter_context(answering(lab, "h1", name, SERVE))
         ask = running.enter_context(answering(lab, "h1", "client", ASK))
-        threads = str(thread_count(os.cpu_count() or 1))
+        threads = str(haproxy_thread_count(os.cpu_count() or 1))
         plain = int(running.enter_context(answering(lab, "h1", "plain", PLAIN, addresses["open"], threads))("start"))
 
         def latency(name: str) -> float:

@@ -32,7 +32,7 @@ from weave.npc.policy.model import (
     TierAction,
     TierRule,
 )
-from weave.npc.ruleset.compiler import Compiler, LocalPods
+from weave.npc.ruleset.compiler import LocalPods, RulesetCompiler
 
 PORT = 8080
 ADDRESSES = 1 << 16
@@ -101,7 +101,7 @@ async def load(names: int) -> None:
         {NamespacedName("default", "web"): pod},
         {"default": Namespace("default", {})},
         cluster_policies={"names": ClusterPolicy("names", Tier.ADMIN, 1, everything, everything, (), rules)},
-        domains={
+        addresses_by_domain={
             name: frozenset(ip_address(FIRST + number * ADDRESSES_PER_NAME + one) for one in range(ADDRESSES_PER_NAME))
             for number, name in enumerate(wanted)
         },
@@ -113,7 +113,7 @@ async def load(names: int) -> None:
             start = time.perf_counter()
             enforcer.loaded_ruleset = None
             await enforcer.enforce(
-                Compiler().compile(cluster, LocalPods({NamespacedName("default", "web"): pod.addresses}))
+                RulesetCompiler().compile(cluster, LocalPods({NamespacedName("default", "web"): pod.addresses}))
             )
             print(json.dumps({"seconds": time.perf_counter() - start}), flush=True)
 

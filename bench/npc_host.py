@@ -37,7 +37,7 @@ from weave.npc.policy.model import (
     Requirement,
     Selector,
 )
-from weave.npc.ruleset.compiler import Compiler, LocalPods
+from weave.npc.ruleset.compiler import LocalPods, RulesetCompiler
 from weave.npc.ruleset.nft_text import render_table_deletion
 
 POLICIES_PER_NAMESPACE = 10
@@ -98,7 +98,7 @@ class Host:
     cluster: ClusterSnapshot
     local: LocalPods
     enforcer: Enforcer
-    compiler: Compiler = field(default_factory=Compiler)
+    compiler: RulesetCompiler = field(default_factory=RulesetCompiler)
 
     async def do(self, what: str) -> dict[str, float]:
         """Do one thing, and return what it took in seconds."""
@@ -107,7 +107,7 @@ class Host:
                 await nft.load(render_table_deletion())
                 self.enforcer.loaded_ruleset = None
             case "none":
-                await self.enforcer.enforce(Compiler().compile(replace(self.cluster, policies={}), self.local))
+                await self.enforcer.enforce(RulesetCompiler().compile(replace(self.cluster, policies={}), self.local))
             case "full":
                 return await self._full()
             case "pod":
@@ -117,7 +117,7 @@ class Host:
         return {}
 
     async def _full(self) -> dict[str, float]:
-        self.compiler, self.enforcer.loaded_ruleset = Compiler(), None
+        self.compiler, self.enforcer.loaded_ruleset = RulesetCompiler(), None
         start = time.perf_counter()
         rules = self.compiler.compile(self.cluster, self.local)
         compiled = time.perf_counter()
@@ -138,14 +138,17 @@ class Host:
             self.cluster, pods={**self.cluster.pods, key: replace(model, name=key.name, addresses=(address,))}
         )
         compile_s = enforce_s = 0.0
-        for cluster, local in ((grown, LocalPods({**self.local.pods, key: (address,)})), (self.cluster, self.local)):
+        for cluster, local in (
+            (grown, LocalPods({**self.local.addresses_by_pod, key: (address,)})),
+            (self.cluster, self.local),
+        ):
             start = time.perf_counter()
             rules = self.compiler.compile(cluster, local)
             compiled = time.perf_counter()
             await self.enforcer.enforce(rules)
             compile_s += (compiled - start) / 2
             enforce_s += (time.perf_counter() - compiled) / 2
-        assert self.enforcer.update_counters.errors == 0
+        assert self.enforcer.update_counters.failed_updates == 0
         return {"compile": compile_s, "enforce": enforce_s}
 
 

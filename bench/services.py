@@ -24,7 +24,7 @@ from weave.addresses import parse_address
 from weave.features.balancing.pools import BackendAddress, Frontend, Pool
 from weave.features.balancing.slots import assign_slots
 from weave.features.services.namespaces import ServiceClient
-from weave.features.services.tables import ClientBalancerTables
+from weave.features.services.tables import ContainerServiceTables
 from weave.lab import kernel
 from weave.lab.lab import Lab, temporary_lab
 from weave.lab.names import UNDERLAY, namespace
@@ -189,7 +189,7 @@ def _change_one(lab: Lab, numbers: range, rounds: int) -> list[float]:
 async def _change(count: int) -> tuple[list[float], list[float]]:
     """Take one of three containers out of a service, and put it back, several times."""
     webs = tuple(BackendAddress(parse_address(f"10.32.0.{number}"), PORT) for number in (1, 2, 3))
-    frontend, tables = Frontend(parse_address("10.32.0.9"), "tcp", 80), ClientBalancerTables()
+    frontend, tables = Frontend(parse_address("10.32.0.9"), "tcp", 80), ContainerServiceTables()
     elapsed, used = [], []
     with ExitStack() as opened:
         clients = []

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from statistics import median
 from typing import TypeVar
 
-from weave.lab.progress import progress
+from weave.lab.progress import progress_display
 
 Sample = TypeVar("Sample")
 
@@ -18,7 +18,7 @@ __all__ = ["interleaved", "median", "paired_ratio", "percentile", "spread", "tur
 def interleaved(sides: Mapping[str, Callable[[], Sample]], rounds: int) -> dict[str, list[Sample]]:
     """Measure every side once a round, in turns, and return the samples by side."""
     samples: dict[str, list[Sample]] = {name: [] for name in sides}
-    with progress() as tell:
+    with progress_display() as tell:
         for number, name in enumerate(turns(list(sides), rounds)):
             tell(f"{number} of {rounds * len(sides)} measured; now {name}")
             samples[name].append(sides[name]())

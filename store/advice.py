@@ -13,10 +13,10 @@ UNNAMED_CONTENTS = "everything that this program has stored"
 
 @dataclass(frozen=True, slots=True)
 class DatabaseFile:
-    """A database file. `description` describes the stored data in error messages."""
+    """A database file. `contents_description` describes the stored data in error messages."""
 
     path: str
-    description: str = UNNAMED_CONTENTS
+    contents_description: str = UNNAMED_CONTENTS
 
     @property
     def wal_path(self) -> str:
@@ -25,13 +25,13 @@ class DatabaseFile:
 
     def corrupt_error(self, damage: str) -> StoreCorrupt:
         """Return the error for a damaged file."""
-        return StoreCorrupt(f"The database {self.path} is damaged: {damage}", self._move_aside_advice())
+        return StoreCorrupt(f"The database {self.path} is damaged: {damage}", self._restore_or_reset_advice())
 
     def orphaned_wal_error(self) -> StoreCorrupt:
         """Return the error for a write-ahead log whose database file is missing."""
         return StoreCorrupt(
             f"The database {self.path} is missing, but its write-ahead log {self.wal_path} exists",
-            f"Restore the database, or start empty and lose {self.description}:"
+            f"Restore the database, or start empty and lose {self.contents_description}:"
             f" mv {quote(self.wal_path)} {quote(self.wal_path + '.broken')}",
         )
 
@@ -71,9 +71,9 @@ class DatabaseFile:
             "Free some space on it, then try again; nothing that was committed before is lost",
         )
 
-    def _move_aside_advice(self) -> str:
+    def _restore_or_reset_advice(self) -> str:
         moves = [f"mv {quote(name)} {quote(name + '.broken')}" for name in (self.path, self.wal_path)]
         return (
             f"Restore both {self.path} and {self.wal_path} from one backup, or start empty by moving them aside:"
-            f" {moves[0]}; {moves[1]} (the second may not exist). Starting empty loses {self.description}"
+            f" {moves[0]}; {moves[1]} (the second may not exist). Starting empty loses {self.contents_description}"
         )

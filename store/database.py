@@ -36,12 +36,12 @@ class Database:
         self._file = file
         with _translate_errors(file):
             files.make_directory(Path(file.path).parent)
-            self._lock = files.acquire_lock(file)
+            self._lock_fd = files.acquire_lock(file)
         try:
             with _translate_errors(file):
                 self._engine, self.rows = _open_engine(file, migrations)
         except BaseException:
-            os.close(self._lock)
+            os.close(self._lock_fd)
             raise
 
     def read(self, table: str) -> dict[bytes, bytes]:
@@ -53,7 +53,7 @@ class Database:
         """Store all change sets in one transaction; see `Engine.commit`."""
         return self._engine.commit(change_sets)
 
-    def preallocate_log(self) -> None:
+    def preallocate_wal(self) -> None:
         """Preallocate the write-ahead log to its steady-state size.
 
         A commit that grows the file must also sync file system metadata, which takes as long as the data sync.
@@ -67,7 +67,7 @@ class Database:
             with _translate_errors(self._file):
                 self._engine.close()
         finally:
-            os.close(self._lock)
+            os.close(self._lock_fd)
 
 
 def connect(path: str) -> sqlite3.Connection:
@@ -76,7 +76,7 @@ def connect(path: str) -> sqlite3.Connection:
     with _close_on_failure(connection):
         connection.setlimit(sqlite3.SQLITE_LIMIT_LENGTH, MAX_ROW_BYTES)
         connection.setlimit(sqlite3.SQLITE_LIMIT_ATTACHED, 0)
-        schema.configure(connection)
+        schema.apply_pragmas(connection)
     return connection
 
 
@@ -84,7 +84,7 @@ def _open_engine(file: DatabaseFile, migrations: Sequence[Migration]) -> tuple[S
     """Open or create the database and verify every row's checksum; return its `Engine` and the row count."""
     if sqlite3.sqlite_version_info < OLDEST_SQLITE:
         raise file.io_error(f"SQLite {sqlite3.sqlite_version} is too old; version 3.37 or newer is needed")
-    files.ensure_database(file, lambda path: _initialize(path, file, migrations))
+    files.ensure_database(file, lambda path: _initialize_database(path, file, migrations))
     files.check_header(file)
     files.restrict_permissions(file)
     connection = connect(file.path)
@@ -94,10 +94,10 @@ def _open_engine(file: DatabaseFile, migrations: Sequence[Migration]) -> tuple[S
         return engine, engine.verify_checksums()
 
 
-def _initialize(path: str, file: DatabaseFile, migrations: Sequence[Migration]) -> None:
+def _initialize_database(path: str, file: DatabaseFile, migrations: Sequence[Migration]) -> None:
     connection = connect(path)
     try:
-        schema.create(connection, file, migrations)
+        schema.create_database(connection, file, migrations)
     finally:
         connection.close()
 

@@ -17,7 +17,7 @@ from collections.abc import Sequence
 from store.advice import DatabaseFile
 from store.changes import Change, Put
 from store.errors import ChangeRefused
-from store.limits import check_changes, check_table
+from store.limits import check_changes, check_table_name
 from store.schema import Connection, Row
 
 DIGEST_MASK = (1 << 62) - 1
@@ -58,7 +58,7 @@ class SqliteEngine:
     def __init__(self, connection: Connection, file: DatabaseFile) -> None:
         self._connection = connection
         self._file = file
-        self._failure: str | None = None
+        self._failure_reason: str | None = None
         for statement in _CHANGE_VIEW:
             connection.execute(statement)
 
@@ -80,7 +80,7 @@ class SqliteEngine:
 
     def read(self, table: str) -> dict[bytes, bytes]:
         """Return all rows of the table, sorted by key."""
-        check_table(table)
+        check_table_name(table)
         sql = "SELECT tab, key, value, checksum FROM entry WHERE tab = ? ORDER BY key"
         return {key: value for _, key, value, _ in map(self._verify_row, self._connection.execute(sql, (table,)))}
 
@@ -91,9 +91,9 @@ class SqliteEngine:
         `StoreFull`. If the disk fails, this and every later commit raises `StoreFailed`: the failed write may be partly
         on the disk, and a retry would hide that.
         """
-        if self._failure is not None:
-            raise self._file.io_error(self._failure)
-        outcomes = [_validate(changes) for changes in change_sets]
+        if self._failure_reason is not None:
+            raise self._file.io_error(self._failure_reason)
+        outcomes = [_validation_error(changes) for changes in change_sets]
         admitted = [group for group, error in zip(change_sets, outcomes, strict=True) if error is None]
         changes = [change for group in admitted for change in group]
         if not changes:
@@ -104,8 +104,8 @@ class SqliteEngine:
             is_undone = self._roll_back(exc)
             if is_undone and _is_disk_full(exc):
                 raise self._file.disk_full_error() from exc
-            self._failure = f"a commit failed ({type(exc).__name__}: {exc})"
-            raise self._file.io_error(self._failure) from exc
+            self._failure_reason = f"a commit failed ({type(exc).__name__}: {exc})"
+            raise self._file.io_error(self._failure_reason) from exc
         return outcomes
 
     def close(self) -> None:
@@ -160,7 +160,7 @@ def _is_disk_full(exc: Exception) -> bool:
     return getattr(exc, "sqlite_errorcode", None) == SQLITE_FULL
 
 
-def _validate(changes: Sequence[Change]) -> ChangeRefused | None:
+def _validation_error(changes: Sequence[Change]) -> ChangeRefused | None:
     try:
         check_changes(changes)
     except ChangeRefused as error:

@@ -60,9 +60,9 @@ def ensure_database(file: DatabaseFile, initialize: Callable[[str], None]) -> No
     its own writes. Without this sync, a power cut could leave an empty file and lose acknowledged commits.
     """
     if os.path.lexists(file.path):
-        _sync(file.path, os.O_RDONLY)
+        _fsync_path(file.path, os.O_RDONLY)
         with suppress(FileNotFoundError):
-            _sync(file.wal_path, os.O_RDONLY)
+            _fsync_path(file.wal_path, os.O_RDONLY)
         sync_directory(Path(file.path).parent)
         return
     if os.path.lexists(file.wal_path):
@@ -74,7 +74,7 @@ def ensure_database(file: DatabaseFile, initialize: Callable[[str], None]) -> No
     initialize(temporary)
     if os.path.lexists(temporary + "-wal"):
         raise file.io_error("cannot create the database: the write was incomplete")
-    _sync(temporary, os.O_RDWR)
+    _fsync_path(temporary, os.O_RDWR)
     Path(temporary).rename(file.path)
     sync_directory(Path(file.path).parent)
 
@@ -119,7 +119,7 @@ def preallocate(path: str, size: int) -> None:
 
 def sync_directory(directory: Path) -> None:
     """Sync the directory, so that created and renamed files survive a power cut."""
-    _sync(str(directory), os.O_RDONLY | os.O_DIRECTORY)
+    _fsync_path(str(directory), os.O_RDONLY | os.O_DIRECTORY)
 
 
 def _lock_or_refuse(lock: int, file: DatabaseFile) -> None:
@@ -134,7 +134,7 @@ def _locked_error(lock: int, file: DatabaseFile) -> StoreLocked:
     return file.locked_error(f"process {int(owner)}" if owner.isdigit() else "another process")
 
 
-def _sync(path: str, flags: int) -> None:
+def _fsync_path(path: str, flags: int) -> None:
     descriptor = os.open(path, flags | os.O_CLOEXEC)
     try:
         os.fsync(descriptor)

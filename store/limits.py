@@ -25,35 +25,37 @@ MAX_WAITING = 256
 def check_changes(changes: Sequence[Change]) -> None:
     """Raise `ChangeRefused` if a change is malformed, or if `changes` exceeds the limit on count or total size."""
     if len(changes) > MAX_CHANGES:
-        raise _refusal_error(f"the change set has {len(changes)} changes, which is over the limit of {MAX_CHANGES}")
-    total = sum(_validate_change(change) for change in changes)
+        raise _change_refused_error(
+            f"the change set has {len(changes)} changes, which is over the limit of {MAX_CHANGES}"
+        )
+    total = sum(_validated_change_size(change) for change in changes)
     if total > MAX_CHANGE_SET_BYTES:
-        raise _refusal_error(f"{total} bytes in one change set are over the limit of {MAX_CHANGE_SET_BYTES}")
+        raise _change_refused_error(f"{total} bytes in one change set are over the limit of {MAX_CHANGE_SET_BYTES}")
 
 
-def check_table(table: str) -> None:
+def check_table_name(table: str) -> None:
     """Raise `ChangeRefused` unless `table` is a valid table name."""
     if not isinstance(table, str) or not table.isascii() or not table.isprintable():
-        raise _refusal_error("invalid table name: use printable ASCII characters")
+        raise _change_refused_error("invalid table name: use printable ASCII characters")
     if not 0 < len(table) <= MAX_TABLE_NAME_BYTES:
-        raise _refusal_error(f"invalid table name: expected 1 to {MAX_TABLE_NAME_BYTES} bytes, not {len(table)}")
+        raise _change_refused_error(f"invalid table name: expected 1 to {MAX_TABLE_NAME_BYTES} bytes, not {len(table)}")
 
 
-def _validate_change(change: Change) -> int:
+def _validated_change_size(change: Change) -> int:
     if not isinstance(change, Put | Delete):
-        raise _refusal_error(f"invalid change: expected a Put or a Delete, not {type(change).__name__}")
-    check_table(change.table)
-    size = _validate_bytes("key", change.key, MAX_KEY_BYTES)
-    return size + (_validate_bytes("value", change.value, MAX_VALUE_BYTES) if isinstance(change, Put) else 0)
+        raise _change_refused_error(f"invalid change: expected a Put or a Delete, not {type(change).__name__}")
+    check_table_name(change.table)
+    size = _validated_size("key", change.key, MAX_KEY_BYTES)
+    return size + (_validated_size("value", change.value, MAX_VALUE_BYTES) if isinstance(change, Put) else 0)
 
 
-def _validate_bytes(subject: str, value: bytes, max_bytes: int) -> int:
+def _validated_size(subject: str, value: bytes, max_bytes: int) -> int:
     if not isinstance(value, bytes):
-        raise _refusal_error(f"invalid {subject}: the type must be bytes, not {type(value).__name__}")
+        raise _change_refused_error(f"invalid {subject}: the type must be bytes, not {type(value).__name__}")
     if len(value) > max_bytes:
-        raise _refusal_error(f"a {subject} of {len(value)} bytes is over the limit of {max_bytes}")
+        raise _change_refused_error(f"a {subject} of {len(value)} bytes is over the limit of {max_bytes}")
     return len(value)
 
 
-def _refusal_error(problem: str) -> ChangeRefused:
+def _change_refused_error(problem: str) -> ChangeRefused:
     return ChangeRefused(f"The change set was not stored: {problem}", "This is a bug in the program; please report it")

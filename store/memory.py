@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 from store.advice import DatabaseFile
 from store.changes import Change, Put
 from store.errors import StoreFailed
-from store.limits import check_changes, check_table
+from store.limits import check_changes, check_table_name
 
 if TYPE_CHECKING:
     import trio
@@ -24,7 +24,7 @@ class MemoryDisk:
     def __init__(self) -> None:
         self._tables: dict[str, dict[bytes, bytes]] = {}
         self._unsynced_commits: list[tuple[Change, ...]] = []
-        self._failure: str | None = None
+        self._failure_reason: str | None = None
 
     @property
     def unsynced_count(self) -> int:
@@ -33,29 +33,29 @@ class MemoryDisk:
 
     def read(self, table: str) -> dict[bytes, bytes]:
         """Return all durable rows of the table, sorted by key."""
-        check_table(table)
+        check_table_name(table)
         return dict(sorted(self._tables.get(table, {}).items()))
 
     def write(self, changes: Sequence[Change]) -> None:
         """Write a change set; it becomes durable and visible with the next `sync`."""
         check_changes(changes)
-        self._raise_failure()
+        self._raise_if_failed()
         self._unsynced_commits.append(tuple(changes))
 
     def sync(self) -> None:
         """Make all written change sets durable."""
-        self._raise_failure()
+        self._raise_if_failed()
         self._make_durable(len(self._unsynced_commits))
 
     def crash(self, keep: int = 0) -> None:
         """Simulate a crash and restart: keep only the first `keep` unsynced change sets, and clear any disk failure."""
         self._make_durable(keep)
         self._unsynced_commits.clear()
-        self._failure = None
+        self._failure_reason = None
 
     def fail(self, reason: str) -> None:
         """Lose all unsynced change sets and fail every further write and sync, as a broken disk does."""
-        self._failure = reason
+        self._failure_reason = reason
         self._unsynced_commits.clear()
 
     def _make_durable(self, count: int) -> None:
@@ -71,9 +71,9 @@ class MemoryDisk:
         else:
             rows.pop(change.key, None)
 
-    def _raise_failure(self) -> None:
-        if self._failure is not None:
-            raise self.build_io_error(self._failure)
+    def _raise_if_failed(self) -> None:
+        if self._failure_reason is not None:
+            raise self.build_io_error(self._failure_reason)
 
     @staticmethod
     def build_io_error(reason: str) -> StoreFailed:
@@ -82,9 +82,9 @@ class MemoryDisk:
 
 
 @dataclass(slots=True)
-class _Waiter:
+class _CommitWaiter:
     done: "trio.Event"
-    failure: str | None = None
+    failure_reason: str | None = None
 
 
 class MemoryStore:
@@ -93,7 +93,7 @@ class MemoryStore:
     def __init__(self, disk: MemoryDisk | None = None, *, auto_sync: bool = True) -> None:
         self.disk = disk or MemoryDisk()
         self.auto_sync = auto_sync
-        self._waiters: list[_Waiter] = []
+        self._waiters: list[_CommitWaiter] = []
 
     async def read(self, table: str) -> dict[bytes, bytes]:
         """Return all committed rows of the table."""
@@ -113,11 +113,11 @@ class MemoryStore:
             self.sync()
             await trio.lowlevel.cancel_shielded_checkpoint()
             return
-        waiter = _Waiter(trio.Event())
+        waiter = _CommitWaiter(trio.Event())
         self._waiters.append(waiter)
         await waiter.done.wait()
-        if waiter.failure is not None:
-            raise MemoryDisk.build_io_error(waiter.failure)
+        if waiter.failure_reason is not None:
+            raise MemoryDisk.build_io_error(waiter.failure_reason)
 
     def sync(self) -> None:
         """Make all pending commits durable and wake the tasks that wait for them."""
@@ -138,5 +138,5 @@ class MemoryStore:
         waiting = self._waiters
         self._waiters = []
         for waiter in waiting:
-            waiter.failure = failure
+            waiter.failure_reason = failure
             waiter.done.set()

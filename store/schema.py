@@ -46,7 +46,7 @@ class Migration:
     """A migration from one schema version to the next."""
 
     apply: Callable[[Connection], None]
-    schema: frozenset[str]
+    expected_schema_sql: frozenset[str]
     """The CREATE statements of all tables after this step, as SQLite stores them."""
 
 
@@ -71,7 +71,7 @@ MIGRATIONS: tuple[Migration, ...] = (Migration(_create_initial_schema, frozenset
 """Step n upgrades schema n to n + 1. Append new steps; never change an old one."""
 
 
-def configure(connection: Connection) -> None:
+def apply_pragmas(connection: Connection) -> None:
     """Apply a connection's PRAGMAs. The locking mode comes first, because SQLite needs it before any read."""
     for setting in (
         "locking_mode = EXCLUSIVE",
@@ -93,13 +93,13 @@ def enable_wal(connection: Connection, file: DatabaseFile) -> None:
         raise file.io_error(f"its file system does not support write-ahead logging (SQLite chose {mode})")
 
 
-def create(connection: Connection, file: DatabaseFile, migrations: Sequence[Migration] = MIGRATIONS) -> None:
+def create_database(connection: Connection, file: DatabaseFile, migrations: Sequence[Migration] = MIGRATIONS) -> None:
     """Create a database of the newest schema in an empty file."""
     list(connection.execute(f"PRAGMA page_size = {PAGE_BYTES}"))
     enable_wal(connection, file)
     connection.execute("BEGIN IMMEDIATE")
     connection.execute(f"PRAGMA application_id = {APPLICATION_ID}")
-    _migrate(connection, 0, migrations)
+    _apply_migrations(connection, 0, migrations)
     connection.execute("COMMIT")
 
 
@@ -119,7 +119,7 @@ def verify_and_upgrade(
     _check_page_integrity(connection, file)
     enable_wal(connection, file)
     if version < len(migrations):
-        _upgrade(connection, file, version, migrations)
+        _upgrade_schema(connection, file, version, migrations)
     _check_writable(connection)
 
 
@@ -129,15 +129,15 @@ def _check_writable(connection: Connection) -> None:
     connection.execute("ROLLBACK")
 
 
-def _upgrade(connection: Connection, file: DatabaseFile, version: int, migrations: Sequence[Migration]) -> None:
+def _upgrade_schema(connection: Connection, file: DatabaseFile, version: int, migrations: Sequence[Migration]) -> None:
     """Upgrade the file to the newest schema in one transaction."""
     connection.execute("BEGIN IMMEDIATE")
-    _migrate(connection, version, migrations)
+    _apply_migrations(connection, version, migrations)
     _check_tables(connection, file, migrations[-1])
     connection.execute("COMMIT")
 
 
-def _migrate(connection: Connection, version: int, migrations: Sequence[Migration]) -> None:
+def _apply_migrations(connection: Connection, version: int, migrations: Sequence[Migration]) -> None:
     for step in migrations[version:]:
         step.apply(connection)
     connection.execute(f"PRAGMA user_version = {len(migrations)}")
@@ -146,7 +146,7 @@ def _migrate(connection: Connection, version: int, migrations: Sequence[Migratio
 def _check_tables(connection: Connection, file: DatabaseFile, migration: Migration) -> None:
     """Raise `StoreCorrupt` unless the file has exactly the tables that this migration defines."""
     actual = [row[0] for row in connection.execute("SELECT CAST(sql AS BLOB) FROM sqlite_schema")]
-    if sorted(map(repr, actual)) != sorted(repr(sql.encode()) for sql in migration.schema):
+    if sorted(map(repr, actual)) != sorted(repr(sql.encode()) for sql in migration.expected_schema_sql):
         raise file.corrupt_error("its tables do not match the expected schema")
 
 

@@ -24,7 +24,7 @@ from store.advice import UNNAMED_CONTENTS, DatabaseFile
 from store.changes import Change
 from store.database import Database
 from store.errors import StoreError
-from store.limits import MAX_WAITING, check_changes, check_table
+from store.limits import MAX_WAITING, check_changes, check_table_name
 from store.protocol import Store
 
 CLOSE_DEADLINE_S = 30.0
@@ -79,13 +79,13 @@ class _DatabaseThread:
     """The thread that opens, uses and closes the database; trio tasks call the public methods."""
 
     def __init__(self, file: DatabaseFile) -> None:
-        self.opened: _ReplyFuture[bool] = _ReplyFuture()
-        self.closed: _ReplyFuture[bool] = _ReplyFuture()
+        self.open_result: _ReplyFuture[bool] = _ReplyFuture()
+        self.close_result: _ReplyFuture[bool] = _ReplyFuture()
         self._file = file
         self._queue_slots = trio.Semaphore(MAX_WAITING)
         self._is_stopped = False
         self._queue: SimpleQueue[_Request | None] = SimpleQueue()
-        self._token = trio.lowlevel.current_trio_token()
+        self._trio_token = trio.lowlevel.current_trio_token()
         threading.Thread(target=self._run, name="store", daemon=True).start()
 
     async def put(self, request: _Request) -> None:
@@ -115,31 +115,35 @@ class _DatabaseThread:
             try:
                 database = Database(self._file)
             except Exception as exc:  # noqa: BLE001 - raised again in the waiting task
-                self._call_in_trio([partial(self.opened.set, exc), partial(self.closed.set, True)])
+                self._schedule_on_trio_thread(
+                    [partial(self.open_result.set, exc), partial(self.close_result.set, True)]
+                )
                 return
             log.info(
                 "opened database path=%s rows=%d sqlite=%s", self._file.path, database.rows, sqlite3.sqlite_version
             )
             try:
-                self._call_in_trio([partial(self.opened.set, True)])
-                self._serve(database)
+                self._schedule_on_trio_thread([partial(self.open_result.set, True)])
+                self._process_requests(database)
             finally:
                 failure = _capture_outcome(database.close)
-                self._call_in_trio([partial(self.closed.set, failure or True)])
+                self._schedule_on_trio_thread([partial(self.close_result.set, failure or True)])
 
-    def _serve(self, database: Database) -> None:
+    def _process_requests(self, database: Database) -> None:
         batch: list[_Request | None] = []
         idle_s: float | None = IDLE_S
         while None not in batch:
             batch = self._dequeue_all(idle_s)
             if not batch:
                 idle_s = None
-                failure = _capture_outcome(database.preallocate_log)
+                failure = _capture_outcome(database.preallocate_wal)
                 if isinstance(failure, Exception):
                     log.info("cannot preallocate the write-ahead log; commits will be slower reason=%s", failure)
                 continue
             requests = [request for request in batch if request is not None]
-            self._call_in_trio([*_execute(database, requests), *[self._queue_slots.release] * len(requests)])
+            self._schedule_on_trio_thread(
+                [*_execute_requests(database, requests), *[self._queue_slots.release] * len(requests)]
+            )
 
     def _dequeue_all(self, timeout_s: float | None) -> list[_Request | None]:
         """Wait for a request, then return it with all other queued requests; return an empty list on timeout."""
@@ -152,8 +156,8 @@ class _DatabaseThread:
                 batch.append(self._queue.get_nowait())
         return batch
 
-    def _call_in_trio(self, callbacks: Sequence[_Callback]) -> None:
-        self._token.run_sync_soon(_run_callbacks, tuple(callbacks))
+    def _schedule_on_trio_thread(self, callbacks: Sequence[_Callback]) -> None:
+        self._trio_token.run_sync_soon(_run_callbacks, tuple(callbacks))
 
 
 class _SqliteStore:
@@ -163,7 +167,7 @@ class _SqliteStore:
         self._thread = thread
 
     async def read(self, table: str) -> dict[bytes, bytes]:
-        check_table(table)
+        check_table_name(table)
         request = _ReadRequest(table)
         await self._thread.put(request)
         return await request.reply.wait()
@@ -186,17 +190,17 @@ async def open_store(path: Path, *, contents: str = UNNAMED_CONTENTS) -> AsyncIt
     file = DatabaseFile(str(path), contents)
     thread = _DatabaseThread(file)
     try:
-        await thread.opened.wait()
+        await thread.open_result.wait()
         yield _SqliteStore(thread)
     finally:
         thread.stop()
         with trio.move_on_after(CLOSE_DEADLINE_S, shield=True) as deadline:
-            await thread.closed.wait()
+            await thread.close_result.wait()
         if deadline.cancelled_caught:
             raise file.io_error(f"its disk did not respond for {CLOSE_DEADLINE_S:.0f} seconds")
 
 
-def _execute(database: Database, requests: Sequence[_Request]) -> list[_Callback]:
+def _execute_requests(database: Database, requests: Sequence[_Request]) -> list[_Callback]:
     """Store all change sets in one transaction, then run the reads; return the callbacks that deliver the replies."""
     commits = [request for request in requests if isinstance(request, _CommitRequest)]
     reads = [request for request in requests if isinstance(request, _ReadRequest)]

@@ -20,19 +20,19 @@ EVERYWHERE: Mapping[int, IPNetwork] = {4: IPv4Network("0.0.0.0/0"), 6: IPv6Netwo
 """The default route prefix (`0.0.0.0/0` or `::/0`), by IP version."""
 
 
-class _ZoneError(ValueError):
+class _ZoneIdError(ValueError):
     """An IPv6 address has a zone identifier."""
 
 
-def _reject_zone(address: IPAddress) -> None:
+def _reject_zone_id(address: IPAddress) -> None:
     if isinstance(address, IPv6Address) and address.scope_id is not None:
-        raise _ZoneError("zone identifiers are not supported; remove the % and the interface name")
+        raise _ZoneIdError("zone identifiers are not supported; remove the % and the interface name")
 
 
 def ip_address(value: str | bytes | int | IPAddress) -> IPAddress:
     """Call `ipaddress.ip_address`, but raise `ValueError` for a zone identifier."""
     address = ipaddress.ip_address(value)
-    _reject_zone(address)
+    _reject_zone_id(address)
     return address
 
 
@@ -42,18 +42,20 @@ def ip_network(
     """Call `ipaddress.ip_network`, but raise `ValueError` for a zone identifier."""
     network = ipaddress.ip_network(value, strict)
     # clearing the host bits also clears the zone identifier, so check the text
-    _reject_zone(ipaddress.ip_interface(value) if isinstance(value, str) and "%" in value else network.network_address)
+    _reject_zone_id(
+        ipaddress.ip_interface(value) if isinstance(value, str) and "%" in value else network.network_address
+    )
     return network
 
 
 def ip_interface(value: str | IPAddress | tuple[str | bytes | int | IPAddress, int]) -> IPInterface:
     """Call `ipaddress.ip_interface`, but raise `ValueError` for a zone identifier."""
     interface = ipaddress.ip_interface(value)
-    _reject_zone(interface)
+    _reject_zone_id(interface)
     return interface
 
 
-def without_zone(text: str) -> str:
+def strip_zone_id(text: str) -> str:
     """Remove the IPv6 zone identifier (such as `%eth0`) from an address.
 
     Zone identifiers occur in resolv.conf, and in state files that older versions wrote.
@@ -65,7 +67,7 @@ def parse_address(text: str) -> IPAddress:
     """Parse an address from a user; raise `LocalError` if it is invalid."""
     try:
         return ip_address(text.strip())
-    except _ZoneError as exc:
+    except _ZoneIdError as exc:
         raise LocalError(f"{text!r} is not an IP address: {exc}") from exc
     except ValueError as exc:
         raise LocalError(f"{text!r} is not an IP address") from exc
@@ -91,7 +93,7 @@ def parse_network(text: str) -> IPNetwork:
         raise LocalError(f"{text!r} is not a subnet: {exc}") from exc
 
 
-def parse_interface(text: str) -> IPInterface:
+def parse_ip_interface(text: str) -> IPInterface:
     """Parse an address in CIDR notation (`10.32.0.1/12`); raise `LocalError` if it is invalid or has no `/LENGTH`."""
     if "/" not in text:
         raise LocalError(f"{text!r} lacks a prefix length; write it like 10.32.0.1/12")
@@ -131,6 +133,6 @@ def is_subnet_of(inner: IPNetwork, outer: IPNetwork) -> bool:
     return inner.version == outer.version and inner.subnet_of(outer)  # type: ignore[arg-type]
 
 
-def as_dns_label(address: str) -> str:
+def address_to_dns_label(address: str) -> str:
     """Return the DNS label of an endpoint that has no hostname, such as `10-32-0-5` for 10.32.0.5."""
     return address.replace(".", "-").replace(":", "-").strip("-")

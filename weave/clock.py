@@ -34,21 +34,21 @@ def total_suspend_time_s() -> float:
     return time.clock_gettime(time.CLOCK_BOOTTIME) - time.monotonic()
 
 
-class Timer:
+class DeadlineTimer:
     """Sleeps until a deadline that can be rescheduled without waking the task."""
 
     def __init__(self, deadline: Callable[[], float]) -> None:
-        self._deadline = deadline
+        self._get_deadline = deadline
         self._cancel_scope = trio.CancelScope()
 
     async def wait(self) -> None:
         """Wait until the deadline has passed."""
-        with trio.CancelScope(deadline=self._deadline()) as self._cancel_scope:
+        with trio.CancelScope(deadline=self._get_deadline()) as self._cancel_scope:
             await trio.sleep_forever()
 
     def reschedule(self) -> None:
         """Recompute the time at which the sleeping task wakes up, without waking the task now."""
-        self._cancel_scope.deadline = self._deadline()
+        self._cancel_scope.deadline = self._get_deadline()
 
 
 async def sleep_aligned_to_second(seconds: float) -> None:

@@ -40,7 +40,7 @@ class Cluster:
     def __str__(self) -> str:
         return " ".join([self.name, *map(str, self.ranges)])
 
-    def is_compatible_with_previous(self, former: "Cluster") -> bool:
+    def can_migrate_from(self, former: "Cluster") -> bool:
         """Return whether `former` can have become this cluster without `weave reset`: no range has been replaced."""
         ranges = set(self.ranges)
         former_ranges = set(former.ranges)

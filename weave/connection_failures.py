@@ -31,10 +31,10 @@ class ConnectionFailure(NamedTuple):
     @property
     def detailed_cause(self) -> str:
         """Return the cause with its detail, for a finding that shows the remedy separately."""
-        return self._append_detail(self.cause)
+        return self._with_detail(self.cause)
 
     def __str__(self) -> str:
-        return self._append_detail(f"{self.cause}; {self.remedy}" if self.remedy else self.cause)
+        return self._with_detail(f"{self.cause}; {self.remedy}" if self.remedy else self.cause)
 
-    def _append_detail(self, text: str) -> str:
+    def _with_detail(self, text: str) -> str:
         return f"{text} ({self.detail})" if self.detail else text

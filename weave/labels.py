@@ -41,13 +41,13 @@ Labels = Mapping[str, str]
 class PodLabels:
     """The labels that the Kubernetes API server has for a pod and for its namespace. None means unknown."""
 
-    pod: Labels | None = None
-    namespace: Labels | None = None
+    pod_labels: Labels | None = None
+    namespace_labels: Labels | None = None
 
     @property
     def to_dict(self) -> dict[str, Labels]:
         """Return the pod's and the namespace's labels as a dict. Omit a label set that has not been received."""
-        both = {"namespace": self.namespace, "pod": self.pod}
+        both = {"namespace": self.namespace_labels, "pod": self.pod_labels}
         return {key: labels for key, labels in both.items() if labels is not None}
 
 
@@ -74,7 +74,7 @@ def _valid_labels(value: object) -> Labels | None:
         return None
 
 
-def pod_of(labels: Labels) -> tuple[str, str] | None:
+def pod_key_of(labels: Labels) -> tuple[str, str] | None:
     """Return the namespace and name of a container's pod; None if the container's labels name no pod."""
     namespace = labels.get(POD_NAMESPACE)
     name = labels.get(POD_NAME)
@@ -88,7 +88,7 @@ def workload_name_of(name: str) -> str:
 
 def namespace_and_pod_name(labels: Labels, container: str) -> tuple[str, str]:
     """Return the namespace and pod name under which network policies see a container, even outside Kubernetes."""
-    return pod_of(labels) or (labels.get(NAMESPACE) or DEFAULT_NAMESPACE, container)
+    return pod_key_of(labels) or (labels.get(NAMESPACE) or DEFAULT_NAMESPACE, container)
 
 
 def check_labels(labels: Labels) -> dict[str, str]:

@@ -108,21 +108,21 @@ class RateLimit:
     interval_s: float = 10.0
     max_event_kinds: int = 1024
     """The maximum number of tracked event kinds (remote input can create kinds). Further kinds share one limit."""
-    _windows: dict[str, tuple[float, int]] = field(default_factory=dict)
+    _windows_by_kind: dict[str, tuple[float, int]] = field(default_factory=dict)
 
-    def admit(self, kind: str, now: float) -> int | None:
+    def admit_event(self, kind: str, now: float) -> int | None:
         """Count a log event against the rate limit of its kind; return None if the event must be suppressed.
 
         Otherwise return how many events of this kind were suppressed since the last one that was logged.
         """
-        if kind not in self._windows and len(self._windows) >= self.max_event_kinds:
-            self._windows = {
-                known: window for known, window in self._windows.items() if now - window[0] < self.interval_s
+        if kind not in self._windows_by_kind and len(self._windows_by_kind) >= self.max_event_kinds:
+            self._windows_by_kind = {
+                known: window for known, window in self._windows_by_kind.items() if now - window[0] < self.interval_s
             }
-            kind = kind if len(self._windows) < self.max_event_kinds else ""
-        started, count = self._windows.get(kind, (now, 0))
+            kind = kind if len(self._windows_by_kind) < self.max_event_kinds else ""
+        started, count = self._windows_by_kind.get(kind, (now, 0))
         if now - started >= self.interval_s:
-            self._windows[kind] = (now, 1)
+            self._windows_by_kind[kind] = (now, 1)
             return max(0, count - self.burst)
-        self._windows[kind] = (started, count + 1)
+        self._windows_by_kind[kind] = (started, count + 1)
         return 0 if count < self.burst else None

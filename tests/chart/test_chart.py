@@ -216,7 +216,7 @@ def test_the_programs_do_not_use_disabled_features():
             settings.expect_npc,
             options.dns.has_stub_zone,
             options.has_secondary_networks,
-            options.external_pools.all_ranges,
+            options.external_ip_pools.all_ranges,
         )
     )
     assert parse_controller_options(pod_of(render({}))["containers"][-1]["command"][1:], {}).http_proxy_mode == "off"
@@ -238,8 +238,12 @@ def test_values_become_the_options_of_the_programs():
             "extraArgs": ["--resolv-conf", "/it's a file"],
         }
     )
-    assert (options.ipam_range, settings.mtu, options.network_namespaces) == ("10.48.0.0/16,fd00:a::/64", 1400, ("*",))
-    assert (sorted(options.external_pools.pools), options.external_pools.is_default_class) == (
+    assert (options.ipam_range, settings.mtu, options.shared_k8s_namespaces) == (
+        "10.48.0.0/16,fd00:a::/64",
+        1400,
+        ("*",),
+    )
+    assert (sorted(options.external_ip_pools.named_pools), options.external_ip_pools.is_default_class) == (
         ["inner", "public"],
         False,
     )
@@ -364,7 +368,7 @@ def test_ascending_external_ranges_are_accepted():
         "2001:db8:1::/120",
     ]
     options, _ = router_of({"loadBalancer": {**ON, "ranges": ranges}})
-    assert len(options.external_pools.ranges.ranges) == len(ranges)
+    assert len(options.external_ip_pools.default_ranges.ranges) == len(ranges)
 
 
 def test_a_large_number_is_not_written_with_an_exponent():

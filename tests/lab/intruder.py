@@ -21,7 +21,7 @@ from weave.mesh.handshake.framing import NoiseSession
 from weave.mesh.handshake.password import OPEN_PSK, password_to_psk
 from weave.mesh.handshake.preamble import PROTOCOL_MAX, PROTOCOL_MIN
 from weave.mesh.identity import Identity
-from weave.mesh.messages import Disconnect, GossipDelta, Heartbeat, Message, OwnerEntryGroup, Unicast, decode, encode
+from weave.mesh.messages import Disconnect, GossipDelta, GossipEntryBatch, Heartbeat, Message, Unicast, decode, encode
 from weave.names import PeerName
 from weave.wire import pack
 
@@ -56,9 +56,9 @@ class Intruder:
         )
         self.socket = socket.create_connection((address, PORT), timeout=TIMEOUT_S)
         self.socket.sendall(handshake.start())
-        while handshake.established is None:
+        while handshake.result is None:
             self.socket.sendall(handshake.receive(self._receive()))
-        self.established: HandshakeResult = handshake.established
+        self.established: HandshakeResult = handshake.result
         self.session: NoiseSession = self.established.session
 
     @property
@@ -148,7 +148,7 @@ def forged_entries(peer: Intruder) -> None:
     forged = [GossipEntry(victim.name, each.key, 1 << 60, each.value, each.signature) for each in mine]
     for identity in (victim.encode(), peer.identity.public.encode()):
         for channel, each in zip(("dns", "ipam"), forged, strict=True):
-            peer.say(GossipDelta(channel, (OwnerEntryGroup(victim.name, identity, (each,)),)))
+            peer.say(GossipDelta(channel, (GossipEntryBatch(victim.name, identity, (each,)),)))
 
 
 def flood_of_entries(peer: Intruder) -> None:
@@ -175,7 +175,7 @@ def entry(peer: Intruder, channel: str, key: bytes, value: bytes) -> GossipEntry
 
 
 def delta(peer: Intruder, channel: str, entries: list[GossipEntry]) -> GossipDelta:
-    return GossipDelta(channel, (OwnerEntryGroup(peer.me, peer.identity.public.encode(), tuple(entries)),))
+    return GossipDelta(channel, (GossipEntryBatch(peer.me, peer.identity.public.encode(), tuple(entries)),))
 
 
 DEEDS: dict[str, Callable[[Intruder], None]] = {

@@ -15,7 +15,7 @@ from tests.unit.npc.random_clusters import clusters
 from weave.npc.kernel.enforcer import Enforcer, EnforcerOptions
 from weave.npc.kernel.netlink import PolicyNetlink
 from weave.npc.policy.model import ClusterSnapshot
-from weave.npc.ruleset.compiler import Compiler, LocalPods
+from weave.npc.ruleset.compiler import LocalPods, RulesetCompiler
 from weave.npc.ruleset.model import PolicyRuleset
 
 TABLES = (("inet", "weave-npc"), ("bridge", "weave-npc"))
@@ -46,13 +46,13 @@ async def enforce(rulesets: Sequence[PolicyRuleset]) -> None:
         for rules in rulesets:
             await enforcer.enforce(rules)
         assert enforcer.update_counters.full_loads == 1, "a change was refused"
-        assert enforcer.update_counters.errors == 0
+        assert enforcer.update_counters.failed_updates == 0
 
 
 @settings(max_examples=8, deadline=None, derandomize=True, database=None, suppress_health_check=list(HealthCheck))
 @given(st.lists(clusters(), min_size=2, max_size=4))
 def check(worlds: list[ClusterSnapshot]) -> None:
-    compiler = Compiler()
+    compiler = RulesetCompiler()
     rulesets = [
         compiler.compile(cluster, LocalPods({key: pod.addresses for key, pod in cluster.pods.items()}))
         for cluster in worlds

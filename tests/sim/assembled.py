@@ -11,8 +11,8 @@ from tests.sim.network import End
 from tests.sim.node import App, Node
 from tests.sim.scribe import Scribe
 from tests.sim.world import World
-from weave.mesh.dialing.neighbours import desired_links, max_full_mesh_size, nearest_ring_peers
-from weave.mesh.messages import GossipDelta, OwnerEntryGroup, UnknownMessage
+from weave.mesh.dialing.neighbours import max_full_mesh_size, nearest_ring_peers, skip_graph_neighbours
+from weave.mesh.messages import GossipDelta, GossipEntryBatch, UnknownMessage
 from weave.names import PeerName
 
 WARM_UP_S = 8.0
@@ -50,7 +50,7 @@ def _links(nodes: Sequence[Node]) -> list[tuple[Node, Node]]:
 def _wanted(name: PeerName, names: Collection[PeerName]) -> list[PeerName]:
     if len(names) <= max_full_mesh_size(200):
         return [other for other in names if other != name]
-    return desired_links(nearest_ring_peers(name, names))
+    return skip_graph_neighbours(nearest_ring_peers(name, names))
 
 
 def _connect(here: Node, there: Node) -> None:
@@ -60,16 +60,16 @@ def _connect(here: Node, there: Node) -> None:
         side.node._run(side.node.core.handle_message(side.conn, UnknownMessage(0), here.world.now))
 
 
-def _topology_of(node: Node) -> list[OwnerEntryGroup]:
+def _topology_of(node: Node) -> list[GossipEntryBatch]:
     held = node.core._gossip.channel("topology").entries_of(node.name)
     assert held is not None
-    return [OwnerEntryGroup(node.name, node.me.identity, tuple(held.entries.values()))]
+    return [GossipEntryBatch(node.name, node.me.identity, tuple(held.entries.values()))]
 
 
 def _hand_over(node: Node, delta: GossipDelta, now: float) -> None:
     core = node.core
     received = core._gossip.receive(-1, delta, lambda _owner, _source, _now: [], now)
-    core._membership.entries_changed("topology", received.changes, now)
+    core._membership.on_entries_changed("topology", received.changes, now)
     for connection in core._connections:
         connection.outbox._queued_entries.clear()
     node._run(core.tick(now))

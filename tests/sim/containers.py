@@ -48,7 +48,7 @@ class HostAllocator(Allocator):
 
     def received(self, changes: tuple[ChannelChange, ...]) -> None:
         """Process announcements of other hosts."""
-        self._announced.entries_changed([change for change in changes if change.owner != self.node.name])
+        self._announced.apply_endpoint_gossip([change for change in changes if change.owner != self.node.name])
 
     def release(self, address: int, ident: str) -> None:
         """Release a container of this host, and withdraw its endpoint."""

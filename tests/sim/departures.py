@@ -141,8 +141,10 @@ def departures(world: World, peers: int) -> dict[str, object]:
     cluster.reconcile(30.0)
     tombstone_writers = min(peers // WRITE_EVERY, limits.MAX_DEPARTED)
     for node in cluster.nodes:
-        if [(entry.owner, entry.value) for entry in node.core.entries(SERVICES)] != [(writer.name, b"definition")]:
-            raise InvariantBroken(f"{node.ip} has the configuration {node.core.entries(SERVICES)}")
+        if [(entry.owner, entry.value) for entry in node.core.gossip_entries(SERVICES)] != [
+            (writer.name, b"definition")
+        ]:
+            raise InvariantBroken(f"{node.ip} has the configuration {node.core.gossip_entries(SERVICES)}")
         if _stored_peers(node) > tombstone_writers + min(peers // 2, MAX_NEEDED_PEERS):
             raise InvariantBroken(f"{node.ip} still stores {_stored_peers(node)} peers")
         if node.core.rejection_counts["too many peers"]:

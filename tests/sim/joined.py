@@ -60,7 +60,7 @@ INTER_CONFIG = MeshConfig(
     channels=(REGISTRY_CHANNEL, *SHARED_CHANNELS),
     durable_channels=frozenset({REGISTRY_CHANNEL}),
     conn_limit=DEFAULT_CONNECTION_LIMIT,
-    full_mesh_peers=INTER_CLUSTER_FULL_MESH_PEERS,
+    max_full_mesh_peers=INTER_CLUSTER_FULL_MESH_PEERS,
 )
 HOSTS_PER_EVENT = 16
 """For each 16 hosts of a cluster, one container starts or stops per second, and the partition cuts off one host."""
@@ -110,14 +110,16 @@ class InterClusterApp:
         )
 
     def start(self) -> None:
-        self.node._run(self.node.core.set_feature(CLUSTER, str(self.state.local), self.node.world.now))
-        if self._importer is not None and self.state.registry.get(self.state.local) is None:
+        self.node._run(self.node.core.set_feature(CLUSTER, str(self.state.local_cluster), self.node.world.now))
+        if self._importer is not None and self.state.registry.get(self.state.local_cluster) is None:
             self.register(is_joined=True)
 
     def register(self, *, is_joined: bool) -> None:
-        entry = VersionedValue(self.state.registry.next_version(self.state.local), ClusterRegistration(is_joined))
-        self.state.registry.set(self.node.name, self.state.local, entry)
-        self.node.publish(REGISTRY_CHANNEL, REGISTRY.encode_key(self.state.local), REGISTRY.encode(entry))
+        entry = VersionedValue(
+            self.state.registry.next_version(self.state.local_cluster), ClusterRegistration(is_joined)
+        )
+        self.state.registry.set(self.node.name, self.state.local_cluster, entry)
+        self.node.publish(REGISTRY_CHANNEL, REGISTRY.encode_key(self.state.local_cluster), REGISTRY.encode(entry))
         self._refresh()
 
     def changed(self, channel: str, changes: tuple[ChannelChange, ...]) -> None:
@@ -127,7 +129,7 @@ class InterClusterApp:
                 self.state.registry.set(change.owner, cluster, REGISTRY.decode(cluster, change.value or b""))
             self._refresh()
         elif self._importer is not None:
-            self._importer.entries_changed(channel, changes)
+            self._importer.import_gossip(channel, changes)
 
     def peers_changed(self, effect: PeersChanged) -> None:
         self._refresh()
@@ -167,7 +169,7 @@ class Site:
         for host in self.hosts:
             if host.inter is not None:
                 targets = [view.address for view in host.core.connections() if view.outbound]
-                host.inter._run(host.inter.core.add_targets(targets, host.world.now))
+                host.inter._run(host.inter.core.add_dial_targets(targets, host.world.now))
 
     def imported(self) -> list[int]:
         return sorted(int(item.ip) for endpoint in self.observer.endpoints.endpoints() for item in endpoint.addresses)
@@ -235,11 +237,11 @@ class Sites:
 
     def _check_own(self, dialler: str, dialled: str) -> Refusal | None:
         here, there = self._cluster_state(dialler), self._cluster_state(dialled)
-        return None if here is None else here.check_local_mesh_peer(there and there.local)
+        return None if here is None else here.check_local_mesh_peer(there and there.local_cluster)
 
     def _check_inter(self, dialler: str, dialled: str) -> Refusal | None:
         here, there = (cast("ClusterState", self._cluster_state(ip)) for ip in (dialler, dialled))
-        return here.check_outbound_connection(there.local) or there.check_inbound_connection(here.local)
+        return here.check_outbound_connection(there.local_cluster) or there.check_inbound_connection(here.local_cluster)
 
     def start(self, site: Site) -> None:
         for host in site.hosts:

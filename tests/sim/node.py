@@ -163,7 +163,7 @@ class Node:
         self.app = self._make_app(self)
         self._run(self.core.start(self.world.now))
         self.app.start()
-        self._run(self.core.add_targets(self.targets, self.world.now))
+        self._run(self.core.add_dial_targets(self.targets, self.world.now))
 
     def _store_incarnation(self, incarnation: int) -> None:
         self.disk.write([Put("life", b"incarnation", incarnation.to_bytes(8, "big"))])
@@ -258,7 +258,7 @@ class Node:
     def on_closed(self, end: End, reason: str) -> None:
         if self.ends.pop(end.conn, None) is not None and self.is_up:
             self.world.note("closed", self.ip, end.conn, reason)
-            self._run(self.core.connection_down(end.conn, ConnectionFailure(reason), self.world.now))
+            self._run(self.core.on_connection_down(end.conn, ConnectionFailure(reason), self.world.now))
 
     def on_congested(self, end: End, is_congested: bool) -> None:
         if end.is_open and self.is_up:
@@ -270,7 +270,7 @@ class Node:
 
     def on_dial_failed(self, target: str, reason: str, retry: bool) -> None:
         code = FailureCode.REFUSED if reason == "connection refused" else FailureCode.OTHER
-        self._run(self.core.dial_failed(target, ConnectionFailure(reason, code), retry, self.world.now))
+        self._run(self.core.on_dial_failure(target, ConnectionFailure(reason, code), retry, self.world.now))
 
     # --- effects and time
 

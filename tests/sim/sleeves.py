@@ -5,7 +5,7 @@ from collections.abc import Mapping
 from math import inf
 
 from tests.sim.world import World
-from weave.features.clusters.rendezvous import on_demand_peers
+from weave.features.clusters.rendezvous import on_demand_link_peers
 from weave.names import PeerName
 from weave.net.limits import UDP_OVERHEAD
 from weave.net.sleeve.core import SleeveCore
@@ -36,7 +36,7 @@ class Sleeves:
         }
         for name, core in self.cores.items():
             joined = frozenset(other for other in clusters if clusters[other] != clusters[name])
-            on_demand = on_demand_peers(name, joined, relays)
+            on_demand = on_demand_link_peers(name, joined, relays)
             core.set_peers(
                 [
                     PeerConfig(

@@ -37,7 +37,7 @@ class LostWrites(AssertionError):  # noqa: N818
 def connect(disk: Disk) -> apsw.Connection:
     connection = apsw.Connection(FILE.path, vfs=disk.name)
     try:
-        schema.configure(connection)
+        schema.apply_pragmas(connection)
     except BaseException:
         close(connection)
         raise
@@ -63,7 +63,7 @@ def create(disk: Disk, make: Callable[[Connection], None] | None = None) -> None
     """Make an empty database that is wholly on the disk, as the store's rename does."""
     connection = connect(disk)
     if make is None:
-        schema.create(connection, FILE)
+        schema.create_database(connection, FILE)
     else:
         make(connection)
     connection.close()

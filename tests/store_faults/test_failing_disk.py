@@ -26,7 +26,7 @@ def add_notes(connection: Connection) -> None:
         connection.execute("INSERT INTO note VALUES (?)", (f"note {n} " * 20,))
 
 
-NEXT = (*MIGRATIONS, Migration(add_notes, MIGRATIONS[-1].schema | {NOTE_TABLE}))
+NEXT = (*MIGRATIONS, Migration(add_notes, MIGRATIONS[-1].expected_schema_sql | {NOTE_TABLE}))
 
 
 def disk_with_rows() -> Disk:

@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from weave.addresses import int_to_address, parse_address, parse_interface, parse_network
+from weave.addresses import int_to_address, parse_address, parse_ip_interface, parse_network
 from weave.errors import LocalError
 
 
@@ -41,7 +41,7 @@ def test_an_invalid_subnet_is_reported_with_the_reason(text: str, why: str) -> N
 
 @pytest.mark.parametrize("text", ["10.32.0.1/12", "fd00::1/64", "10.0.0.1/32"])
 def test_addresses_with_a_prefix_are_read(text: str) -> None:
-    assert parse_interface(text) == ip_interface(text)
+    assert parse_ip_interface(text) == ip_interface(text)
 
 
 @pytest.mark.parametrize(
@@ -55,4 +55,4 @@ def test_addresses_with_a_prefix_are_read(text: str) -> None:
 )
 def test_an_address_without_a_valid_prefix_is_reported(text: str, why: str) -> None:
     with pytest.raises(LocalError, match=why):
-        parse_interface(text)
+        parse_ip_interface(text)

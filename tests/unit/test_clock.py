@@ -35,7 +35,7 @@ def test_tasks_sleep_until_the_next_second_boundary():
 
 
 async def _wait_until(due, then):
-    timer = clock.Timer(lambda: due[0])
+    timer = clock.DeadlineTimer(lambda: due[0])
     async with trio.open_nursery() as nursery:
         nursery.start_soon(timer.wait)
         await trio.sleep(1)

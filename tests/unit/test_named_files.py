@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from weave.cli.containers.attach import rewrite_hosts
-from weave.cli.containers.plugin_file import read_plugin_file
+from weave.cli.containers.attach import rewrite_hosts_file
+from weave.cli.containers.plugin_file import read_cni_config_file
 from weave.cli.policy.manifests import read_manifest_bytes
 from weave.config.settings import parse_settings
 from weave.errors import WeaveError
@@ -15,7 +15,7 @@ from weave.kube.config import ApiConfig, discover_config
 from weave.kube.connection import Credentials
 from weave.kube.node import files as agent_files
 from weave.system import text_files
-from weave.system.text_files import FileRefused, read_file
+from weave.system.text_files import FileReadLimitError, read_file
 
 READERS: dict[str, Callable[[Path], object]] = {
     "--password-file": lambda path: parse_settings([f"--password-file={path}"], {}),
@@ -23,8 +23,8 @@ READERS: dict[str, Callable[[Path], object]] = {
     "--ui-token-file": lambda path: parse_settings([f"--ui-token-file={path}"], {}),
     "--resolv-conf": lambda path: parse_settings([f"--resolv-conf={path}"], {}),
     "--bgp": lambda path: parse_settings(["--bgp-as=64512", f"--bgp=192.0.2.1,as=64513,password-file={path}"], {}),
-    "attach --plugin": read_plugin_file,
-    "attach --hosts-file": lambda path: rewrite_hosts(str(path), [], [], []),
+    "attach --plugin": read_cni_config_file,
+    "attach --hosts-file": lambda path: rewrite_hosts_file(str(path), [], [], []),
     "policy FILE": lambda path: read_manifest_bytes([path]),
     "--kubeconfig": lambda path: discover_config({}, path),
     "tokenFile of a kubeconfig": lambda path: Credentials(ApiConfig("https://127.0.0.1", None, path)).headers(),
@@ -65,7 +65,7 @@ def test_a_fifo_without_a_writer_is_refused(option: str, fifo: Path) -> None:
 
 def test_a_stalled_pipe_times_out(stalled_fifo: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(text_files, "PIPE_DEADLINE_S", 0.005)
-    with pytest.raises(FileRefused, match="did not arrive"):
+    with pytest.raises(FileReadLimitError, match="did not arrive"):
         read_file(stalled_fifo, 100, allow_pipe=True)
 
 
@@ -81,5 +81,5 @@ def test_a_file_may_be_as_large_as_the_limit(tmp_path: Path) -> None:
     path = tmp_path / "file"
     path.write_bytes(b"x" * 100_000)
     assert len(read_file(path, 100_000)) == 100_000
-    with pytest.raises(FileRefused):
+    with pytest.raises(FileReadLimitError):
         read_file(path, 99_999)

@@ -11,7 +11,7 @@ from weave.api.egress import parse_egress_rule
 from weave.api.services import parse_external_ips
 from weave.controllers.containers.endpoints import decode_endpoint
 from weave.controllers.networks.registry import decode_network
-from weave.dns.resolv_conf import name_servers
+from weave.dns.resolv_conf import parse_name_servers
 from weave.errors import EnvironmentFailure, LocalError
 from weave.features.docker.reattach import decode_spec
 from weave.features.services.gossip import decode_definition
@@ -46,7 +46,7 @@ def test_low_level_parsers_reject_a_zone(parse: Callable[[str], object], text: s
     ("parse", "text"),
     [
         (addresses.parse_address, "fd00::50%{}"),
-        (addresses.parse_interface, "fd00::50%{}/64"),
+        (addresses.parse_ip_interface, "fd00::50%{}/64"),
         (addresses.parse_network, "fd00::%{}/64"),
         (lambda text: parse_external_ips([text]), "fd00::50%{}"),
         (lambda text: parse_address_requests([text]), "net:fd00::%{}/64"),
@@ -107,7 +107,7 @@ def test_a_stored_request_loses_its_zone() -> None:
 
 
 def test_a_link_local_name_server_is_usable_but_stays_out_of_rulesets() -> None:
-    servers = name_servers("nameserver fe80::1%eth0\nnameserver 192.0.2.1")
+    servers = parse_name_servers("nameserver fe80::1%eth0\nnameserver 192.0.2.1")
     assert servers == ("fe80::1%eth0", "192.0.2.1")
     assert "%" not in redirect_rules(servers, IPv6Address("fd00::1"))
 

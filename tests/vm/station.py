@@ -21,7 +21,7 @@ from pathlib import Path
 import trio
 
 from tests.vm.world import namespace, run
-from weave.addresses import parse_interface
+from weave.addresses import parse_ip_interface
 from weave.names import PeerName
 from weave.net.crypt.candidates import KernelCapabilities, KernelTunnel
 from weave.net.crypt.effects import SecureLink
@@ -102,7 +102,7 @@ class Station:
     async def attach(self) -> None:
         """Put the container on the bridge."""
         assert self._datapath is not None
-        address = parse_interface(f"10.32.0.{self.number}/12")
+        address = parse_ip_interface(f"10.32.0.{self.number}/12")
         made = await self._datapath.attach(
             AttachRequest(f"c{self.number}", Path(f"/proc/{os.getpid()}/fd/{self.container}"), (address,))
         )

@@ -7,38 +7,38 @@
 from collections.abc import Iterable
 from dataclasses import dataclass
 
-from weave.addresses import IPInterface, IPNetwork, parse_interface, parse_network
+from weave.addresses import IPInterface, IPNetwork, parse_ip_interface, parse_network
 from weave.errors import LocalError
 
 
 @dataclass(frozen=True, slots=True)
-class SpecificAddress:
+class StaticIpRequest:
     """A request for a static IP. The prefix length defines the subnet."""
 
-    interface: IPInterface
+    cidr: IPInterface
 
 
 @dataclass(frozen=True, slots=True)
-class AnyInSubnet:
+class DynamicIpRequest:
     """A request for any free address in a subnet; None selects the router's default subnet."""
 
     subnet: IPNetwork | None = None
 
 
-AddressRequest = SpecificAddress | AnyInSubnet
-DEFAULT_REQUEST = AnyInSubnet()
+AddressRequest = StaticIpRequest | DynamicIpRequest
+DEFAULT_REQUEST = DynamicIpRequest()
 
 
 def parse_address_request(text: str) -> AddressRequest:
     """Parse an address request, such as `net:default`; raise `LocalError` with an example if it is invalid."""
     kind, colon, rest = text.strip().partition(":")
     if colon and kind == "net":
-        return DEFAULT_REQUEST if rest == "default" else AnyInSubnet(parse_network(rest))
+        return DEFAULT_REQUEST if rest == "default" else DynamicIpRequest(parse_network(rest))
     if colon and kind == "ip":
-        return SpecificAddress(parse_interface(rest))
+        return StaticIpRequest(parse_ip_interface(rest))
     if "/" not in text:
         raise LocalError(f"{text!r} is not an address argument: write 10.32.0.5/12, net:10.32.2.0/24 or net:default")
-    return SpecificAddress(parse_interface(text))
+    return StaticIpRequest(parse_ip_interface(text))
 
 
 def parse_address_requests(texts: Iterable[str]) -> tuple[AddressRequest, ...]:
@@ -49,9 +49,9 @@ def parse_address_requests(texts: Iterable[str]) -> tuple[AddressRequest, ...]:
 def format_address_request(request: AddressRequest) -> str:
     """Format an address request in the syntax of `parse_address_request`."""
     match request:
-        case SpecificAddress(interface):
+        case StaticIpRequest(interface):
             return str(interface)
-        case AnyInSubnet(None):
+        case DynamicIpRequest(None):
             return "net:default"
-        case AnyInSubnet(subnet):
+        case DynamicIpRequest(subnet):
             return f"net:{subnet}"

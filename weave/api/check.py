@@ -30,7 +30,7 @@ class HopKind(Enum):
     """An interface that only a newer router knows."""
 
 
-class ContainerReport(TypedDict):
+class ContainerRefReport(TypedDict):
     """Identifies the container of a finding."""
 
     ID: str
@@ -60,7 +60,7 @@ class FindingReport(TypedDict):
     """The remote host, if the finding is about a link."""
     Safe: bool
     """`weave check --fix` may run the command on this host."""
-    Container: NotRequired[ContainerReport]
+    Container: NotRequired[ContainerRefReport]
     """The container that has lost its interface, and that therefore no longer appears in the router's report."""
 
 
@@ -126,7 +126,7 @@ def finding_to_json(finding: Finding) -> FindingReport:
         "Text": finding.text,
         "Cause": finding.cause,
         "Remedy": finding.remedy,
-        "Command": finding.command,
+        "Command": finding.fix_command,
         "Seen": finding.evidence,
         "Other": finding.other_host,
         "Safe": finding.is_safe_to_fix,

@@ -39,7 +39,7 @@ class ClusterReport(TypedDict):
     """The number of reachable hosts to which container traffic does not pass."""
 
 
-class LocalCluster(TypedDict):
+class LocalClusterReport(TypedDict):
     """The local cluster in the response to `GET /endpoints`."""
 
     name: str
@@ -66,7 +66,7 @@ def joined_clusters(clusters: Sequence[ClusterReport]) -> list[ClusterReport]:
     return [row for row in clusters if row["State"] in (CONNECTED, UNREACHABLE)]
 
 
-def find_joined_cluster(clusters: Sequence[ClusterReport], address: IPAddress) -> str:
+def joined_cluster_name_for_ip(clusters: Sequence[ClusterReport], address: IPAddress) -> str:
     """Return the name of the other cluster whose range contains an address; empty if there is none."""
     return next(
         (
@@ -80,7 +80,7 @@ def find_joined_cluster(clusters: Sequence[ClusterReport], address: IPAddress) -
 
 def joined_cluster_trace_step(clusters: Sequence[ClusterReport], address: IPAddress) -> Finding | None:
     """Return the trace step for a destination in another cluster; None if the address is in no joined cluster."""
-    if not (name := find_joined_cluster(clusters, address)):
+    if not (name := joined_cluster_name_for_ip(clusters, address)):
         return None
     return codes.CLUSTER_NOT_TRACED.finding(address=address, name=name)
 

@@ -17,7 +17,7 @@ from typing import Protocol
 from weave.addresses import IPAddress, IPInterface, IPNetwork
 from weave.api.address_request import DEFAULT_REQUEST, AddressRequest
 from weave.api.check import CheckReport
-from weave.api.clusters import JoinedClusterEndpointReport, LocalCluster
+from weave.api.clusters import JoinedClusterEndpointReport, LocalClusterReport
 from weave.api.flows import FlowQuery, FlowsReport
 from weave.api.networks import NetworkReport
 from weave.api.report import EndpointReport, Report
@@ -74,8 +74,8 @@ class DetachSpec:
     container: str
     interface: str | None = None
     """The interface to detach; None means all interfaces of the container."""
-    requests: tuple[AddressRequest, ...] = ()
-    """The addresses to remove; empty removes the whole interface. `AnyInSubnet` selects all addresses in a subnet."""
+    address_requests: tuple[AddressRequest, ...] = ()
+    """The addresses to remove; empty removes the whole interface. `DynamicIpRequest` selects a whole subnet."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -167,7 +167,7 @@ class AddressManagerApi(Protocol):
         """Reserve one address for `owner_id`; raise `Conflict` if the address is allocated to another owner."""
 
 
-class ContainersApi(Protocol):
+class AttachmentManagerApi(Protocol):
     """Tracks the containers of this host."""
 
     def attachments(self) -> Sequence[ContainerAttachment]:
@@ -226,7 +226,7 @@ class NameRegistrarApi(Protocol):
         """Return the addresses of a name in the weave domain. The domain suffix is optional."""
 
 
-class ServiceNamesApi(Protocol):
+class KubeServiceDnsApi(Protocol):
     """Serves the DNS names of Kubernetes services."""
 
     async def update(self, data: bytes) -> None:
@@ -285,7 +285,7 @@ class ApiComponents(Protocol):
         """Return the controller that validates requests for IP addresses and passes them to IPAM."""
 
     @property
-    def containers(self) -> ContainersApi:
+    def containers(self) -> AttachmentManagerApi:
         """Return the container controller."""
 
     @property
@@ -293,7 +293,7 @@ class ApiComponents(Protocol):
         """Return the controller of secondary networks."""
 
     @property
-    def pods(self) -> PodInterfacesApi:
+    def pod_interfaces(self) -> PodInterfacesApi:
         """Return the controller that tracks which secondary networks each Kubernetes pod requests."""
 
     @property
@@ -309,7 +309,7 @@ class ApiComponents(Protocol):
         """Return the DNS name registry."""
 
     @property
-    def service_names(self) -> ServiceNamesApi:
+    def kube_service_dns(self) -> KubeServiceDnsApi:
         """Return the DNS zone of Kubernetes services."""
 
     @property
@@ -347,7 +347,7 @@ class Control(Protocol):
     async def connect(self, targets: Sequence[str], *, replace: bool) -> None:
         """Add peer addresses (`host[:port]`) to connect to, or replace all of them; persist the list."""
 
-    async def forget_targets(self, targets: Sequence[str]) -> None:
+    async def forget_peer_targets(self, targets: Sequence[str]) -> None:
         """Remove peer addresses from the list to connect to; ignore addresses that are not listed."""
 
     def invite(self) -> Invitation:
@@ -379,19 +379,19 @@ class Control(Protocol):
         If `after` is the current generation, wait without a deadline until an interface changes (long poll).
         """
 
-    def hosts(self) -> tuple[Sequence[HostAddresses], bool]:
+    def host_addresses(self) -> tuple[Sequence[HostAddresses], bool]:
         """Return the IPs of all hosts, and whether that list is complete.
 
         When a host's IPs change, the generation number that the method `endpoints` returns increases.
         """
 
-    def is_synced(self) -> bool:
+    def are_endpoints_synced(self) -> bool:
         """Return whether the router has finished waiting for its peers' endpoints after start-up.
 
         When this becomes true, the generation number that the method `endpoints` returns increases.
         """
 
-    def local_cluster(self) -> LocalCluster | None:
+    def local_cluster(self) -> LocalClusterReport | None:
         """Return the name and the IPAM ranges of the local cluster; None without `--cluster-name`."""
 
     async def wait_for_joined_endpoints_change(self, after: int | None) -> int:
@@ -409,5 +409,5 @@ class Control(Protocol):
     async def ensure_dns_server_address(self) -> IPAddress:
         """Return the address of this host's DNS server. Assign a bridge address first if necessary."""
 
-    async def remove_name(self, container: str | None, fqdn: str | None, address: IPAddress | None) -> None:
+    async def remove_dns_name(self, container: str | None, fqdn: str | None, address: IPAddress | None) -> None:
         """Remove the DNS names that match all given filters. Succeed even if no name matches."""

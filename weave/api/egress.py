@@ -7,7 +7,7 @@ from typing import TypedDict
 from weave.addresses import IPAddress, IPNetwork, parse_address, parse_network
 from weave.api.text.formatting import align_columns
 from weave.api.text.ids import short_id
-from weave.api.vip import ANY_OWNER, OwnerPolicy, check_vip, invalid_vip_error
+from weave.api.vip import ANY_OWNER, VipOwnerPolicy, check_vip, invalid_vip_error
 from weave.errors import LocalError
 from weave.labels import Labels, parse_labels
 
@@ -37,9 +37,9 @@ class EgressSelector:
 class EgressRule:
     """Assigns an egress IP to the containers that match any of the selectors."""
 
-    address: IPAddress
+    egress_ip: IPAddress
     selectors: tuple[EgressSelector, ...]
-    owner_policy: OwnerPolicy = ANY_OWNER
+    owner_policy: VipOwnerPolicy = ANY_OWNER
 
     def selects(self, labels: Labels, addresses: Sequence[IPAddress]) -> bool:
         """Return whether this egress rule applies to a container with these labels and IPs."""
@@ -80,7 +80,7 @@ def parse_selector(text: str) -> EgressSelector:
     return EgressSelector(str(subnet), {}, subnet)
 
 
-def parse_egress_rule(address: str, members: Sequence[str], owners: OwnerPolicy = ANY_OWNER) -> EgressRule:
+def parse_egress_rule(address: str, members: Sequence[str], owners: VipOwnerPolicy = ANY_OWNER) -> EgressRule:
     """Parse an egress rule; raise `LocalError` if it is invalid."""
     if not 1 <= len(members) <= MAX_SELECTORS:
         raise LocalError(f"the egress rule has {len(members)} selectors; specify 1 to {MAX_SELECTORS} with --from")
@@ -96,7 +96,7 @@ def check_egress_ip(address: IPAddress) -> IPAddress:
     return check_vip(address)
 
 
-def annotation_to_label_value(annotation: str) -> str:
+def encode_egress_label(annotation: str) -> str:
     """Encode comma-separated egress IPs as a label value, with '_' and '-' in place of the forbidden ',' and ':'."""
     addresses = [check_egress_ip(parse_address(word)) for word in annotation.split(",") if word.strip()]
     if len({address.version for address in addresses}) < len(addresses):
@@ -117,7 +117,7 @@ def parse_egress_label(labels: Labels) -> tuple[IPAddress, ...] | None:
         return ()
 
 
-def render_egress(rules: Sequence[EgressReport]) -> str:
+def render_egress_rules(rules: Sequence[EgressReport]) -> str:
     """Render the egress IPs and their containers as tables."""
     if not rules:
         return "no egress rules; `weave egress add --help` shows how to add one\n"

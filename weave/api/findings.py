@@ -42,7 +42,7 @@ class Finding:
     cause: str
     remedy: str = ""
     """The fix as an instruction; empty if the command needs no explanation."""
-    command: str = ""
+    fix_command: str = ""
     """The fix as a command for a root shell on `host`."""
     evidence: str = ""
     """The observation that supports the finding."""
@@ -57,7 +57,7 @@ class Finding:
     @property
     def text(self) -> str:
         """Return the cause, followed by the fix."""
-        return join_cause_and_fix(self.cause, self.remedy, self.command)
+        return join_cause_and_fix(self.cause, self.remedy, self.fix_command)
 
     @property
     def is_broken(self) -> bool:
@@ -67,19 +67,19 @@ class Finding:
     @property
     def has_fix(self) -> bool:
         """Return whether the finding has a remedy or a command."""
-        return bool(self.remedy or self.command)
+        return bool(self.remedy or self.fix_command)
 
     def has_code(self, *types: "FindingType") -> bool:
         """Return whether the finding is of one of these types."""
         return any(self.code == finding_type.code for finding_type in types)
 
-    def with_cause(self, root_cause: "Finding") -> "Finding":
+    def with_root_cause(self, root_cause: "Finding") -> "Finding":
         """Return this symptom, extended with the message, the fix and the evidence of its root cause."""
         return replace(
             self,
             cause=f"{self.cause}: {root_cause.cause}",
             remedy=root_cause.remedy,
-            command=root_cause.command,
+            fix_command=root_cause.fix_command,
             evidence=root_cause.evidence,
         )
 

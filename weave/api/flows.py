@@ -107,17 +107,19 @@ class FlowQuery:
         return (
             (not self.only_denied or flow["Verdict"] == "denied")
             and set(filter(None, self.port.lower().split("/"))) <= {str(flow["Port"]), flow["Protocol"]}
-            and _matches_flow_filter(self.source_backends, self.source, flow["From"])
-            and _matches_flow_filter(self.destination_backends, self.destination, flow["To"])
+            and _matches_backends_or_selector(self.source_backends, self.source, flow["From"])
+            and _matches_backends_or_selector(self.destination_backends, self.destination, flow["To"])
         )
 
 
-def matches_either_endpoint(flow: FlowReport, selectors: Collection[str]) -> bool:
+def matches_client_or_server(flow: FlowReport, selectors: Collection[str]) -> bool:
     """Return whether any of the filter values in `selectors` matches the client or the server of a flow."""
     return any(_matches_endpoint(word, end) for word in selectors if word for end in (flow["From"], flow["To"]))
 
 
-def _matches_flow_filter(containers: Collection[str] | None, selector: str, endpoint: FlowEndpointReport) -> bool:
+def _matches_backends_or_selector(
+    containers: Collection[str] | None, selector: str, endpoint: FlowEndpointReport
+) -> bool:
     if containers is None:
         return _matches_endpoint(selector, endpoint)
     return endpoint["Name"] in containers or endpoint["Address"] in containers

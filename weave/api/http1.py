@@ -55,7 +55,7 @@ class ResponseReader:
     """Decodes one response from data as it arrives."""
 
     buffer: bytearray = field(default_factory=bytearray)
-    _head: tuple[int, dict[str, str]] | None = None
+    _status_and_headers: tuple[int, dict[str, str]] | None = None
     _body_start: int = 0
 
     def feed(self, data: bytes) -> HttpResponse | None:
@@ -64,14 +64,14 @@ class ResponseReader:
         if len(self.buffer) > MAX_HEAD + MAX_BODY:
             raise RemoteError(f"the HTTP response exceeds the limit of {MAX_BODY} bytes")
         while True:
-            if self._head is None and not self._read_head(is_end=not data):
+            if self._status_and_headers is None and not self._read_head(is_end=not data):
                 return None
-            assert self._head is not None
-            status, headers = self._head
+            assert self._status_and_headers is not None
+            status, headers = self._status_and_headers
             if not 100 <= status < 200:
                 break
             del self.buffer[: self._body_start]  # an interim response; the final response follows
-            self._head = None
+            self._status_and_headers = None
         body = self._read_body(status, headers, is_end=not data)
         return None if body is None else HttpResponse(status, headers, body)
 
@@ -88,7 +88,10 @@ class ResponseReader:
         if status_line is None:
             raise RemoteError(f"the response is not HTTP: {first[:80]!r}")
         pairs = (line.partition(":") for line in lines)
-        self._head = int(status_line[1]), {name.strip().lower(): value.strip() for name, _, value in pairs}
+        self._status_and_headers = (
+            int(status_line[1]),
+            {name.strip().lower(): value.strip() for name, _, value in pairs},
+        )
         self._body_start = end + 4
         return True
 

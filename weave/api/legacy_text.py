@@ -20,7 +20,7 @@ from weave.api.check import (
     parse_finding,
 )
 from weave.api.findings import BROKEN, OK, UNCLASSIFIED, Finding, Severity
-from weave.api.report import ConnectionReport, IpamReport, LinkCode, LinkReport, Report
+from weave.api.report import ConnectionReport, IpamReport, LinkCondition, LinkReport, Report
 from weave.api.trace import DIRECTIONS, TraceReport, TraceStepReport, step_to_json
 from weave.connection_failures import ConnectionFailure, FailureCode
 
@@ -39,12 +39,12 @@ _FINDINGS = (
 )
 """The subject and the fragments of each message on which a verdict depends. The first match counts."""
 _LINKS = {
-    "the sleeve looks for a path": LinkCode.SLEEVE_STARTING,
-    "VXLAN does not get through": LinkCode.VXLAN_FAILED,
-    "one of the two hosts is behind a NAT": LinkCode.BEHIND_NAT,
-    "a firewall": LinkCode.PROBES_UNANSWERED,
-    "large packets vanish on the way": LinkCode.LARGE_PROBES_LOST,
-    "not direct: ": LinkCode.NOT_DIRECT,
+    "the sleeve looks for a path": LinkCondition.SLEEVE_STARTING,
+    "VXLAN does not get through": LinkCondition.VXLAN_FAILED,
+    "one of the two hosts is behind a NAT": LinkCondition.BEHIND_NAT,
+    "a firewall": LinkCondition.PROBES_UNANSWERED,
+    "large packets vanish on the way": LinkCondition.LARGE_PROBES_LOST,
+    "not direct: ": LinkCondition.NOT_DIRECT,
 }
 _IPAM = {
     f"conflict: {_CLONED}": "cloned",
@@ -90,12 +90,12 @@ def _legacy_text_to_code(subject: str, text: str) -> str:
     return UNCLASSIFIED
 
 
-def add_finding_code(finding: Finding) -> Finding:
+def upgrade_legacy_finding(finding: Finding) -> Finding:
     """Add the code to a finding of an older router."""
     return finding if finding.code else replace(finding, code=_legacy_text_to_code(finding.subject, finding.text))
 
 
-def parse_finding_text(severity: Severity, subject: str, text: str, host: str = "") -> Finding:
+def parse_legacy_finding(severity: Severity, subject: str, text: str, host: str = "") -> Finding:
     """Parse an older router's finding or trace step, which is one string with both the cause and the fix."""
     cause, remedy = (text, "") if severity == OK else _split_cause_and_fix(text)
     quoted = _COMMAND.search(remedy)
@@ -103,9 +103,9 @@ def parse_finding_text(severity: Severity, subject: str, text: str, host: str = 
     return Finding(_legacy_text_to_code(subject, text), severity, subject, cause, remedy, command, host=host)
 
 
-def parse_step_text(severity: Severity, subject: str, text: str) -> Finding:
+def parse_legacy_trace_step(severity: Severity, subject: str, text: str) -> Finding:
     """Parse an older router's trace step. A command that it quotes may be meant for a container, so it stays text."""
-    return replace(parse_finding_text(severity, subject, text), command="")
+    return replace(parse_legacy_finding(severity, subject, text), fix_command="")
 
 
 def parse_hop_label(label: str) -> tuple[HopKind, str]:
@@ -118,15 +118,15 @@ def router_warnings(report: Report) -> list[Finding]:
     router = report["Router"]
     if "Findings" in router:
         return [*map(parse_finding, router["Findings"])]
-    return [parse_finding_text(BROKEN, "router", text) for text in router["Warnings"]]
+    return [parse_legacy_finding(BROKEN, "router", text) for text in router["Warnings"]]
 
 
 def link_reason_codes(link: LinkReport) -> Collection[str]:
-    """Return the conditions (`LinkCode`) of a link."""
+    """Return the conditions (`LinkCondition`) of a link."""
     if "Codes" in link:
         return link["Codes"]
     conditions = [code for fragment, code in _LINKS.items() if fragment in link["Reason"]]
-    return [*conditions, LinkCode.RELAYED] if link["Address"].startswith("via ") else conditions
+    return [*conditions, LinkCondition.RELAYED] if link["Address"].startswith("via ") else conditions
 
 
 def ipam_status_code(ipam: IpamReport) -> str:
@@ -135,7 +135,7 @@ def ipam_status_code(ipam: IpamReport) -> str:
     return ipam.get("Code") or next(translated, "waiting")
 
 
-def pending_subnets(ipam: IpamReport) -> list[str]:
+def pending_allocation_subnets(ipam: IpamReport) -> list[str]:
     """Return the subnet of each request that waits for an address."""
     if "PendingSubnets" in ipam:
         return ipam["PendingSubnets"]
@@ -143,7 +143,7 @@ def pending_subnets(ipam: IpamReport) -> list[str]:
     return [subnet if "/" in subnet else ipam["DefaultSubnet"] for subnet in last_words]
 
 
-def connection_failure(connection: ConnectionReport) -> ConnectionFailure | None:
+def parse_connection_failure(connection: ConnectionReport) -> ConnectionFailure | None:
     """Return the error of a failing mesh connection; None if the connection has not failed."""
     if failure := connection.get("Failure"):
         return ConnectionFailure(failure["Cause"], failure["Code"], failure["Remedy"])
@@ -158,7 +158,7 @@ def connection_failure(connection: ConnectionReport) -> ConnectionFailure | None
 def _upgrade_legacy_step(step: TraceStepReport) -> TraceStepReport:
     if step.get("Code"):
         return step
-    return {**step_to_json(parse_step_text(step["State"], step["Step"], step["Text"])), **step}
+    return {**step_to_json(parse_legacy_trace_step(step["State"], step["Step"], step["Text"])), **step}
 
 
 def upgrade_legacy_trace(trace: TraceReport) -> TraceReport:
@@ -175,7 +175,7 @@ def upgrade_legacy_check_report(received: object) -> CheckReport:
     """Add the fields that older routers omit from a check report. The CLI may be newer than the router."""
     report = cast("CheckReport", received)
     findings: list[FindingReport] = [
-        {**finding_to_json(parse_finding_text(row["State"], row["Subject"], row["Text"])), **row}
+        {**finding_to_json(parse_legacy_finding(row["State"], row["Subject"], row["Text"])), **row}
         for row in report["Findings"]
     ]
     if isinstance(received, dict) and "Verdict" in received:

@@ -25,14 +25,14 @@ class _MetricCollector(Collector):
     """A Prometheus collector for weave's metrics."""
 
     def __init__(self, metrics: Iterable[Metric]) -> None:
-        self._by_name: dict[str, list[Metric]] = defaultdict(list)
+        self._metrics_by_name: dict[str, list[Metric]] = defaultdict(list)
         for metric in metrics:
-            self._by_name[metric.name].append(metric)
+            self._metrics_by_name[metric.name].append(metric)
 
     def collect(self) -> Iterator[MetricFamily]:
         """Yield one Prometheus metric family for each metric name."""
-        for name in sorted(self._by_name):
-            yield _build_metric_family(name, self._by_name[name])
+        for name in sorted(self._metrics_by_name):
+            yield _build_metric_family(name, self._metrics_by_name[name])
 
 
 def render_metrics(control: Control, api_metrics: Sequence[Metric]) -> str:
@@ -50,7 +50,7 @@ def _build_metric_family(name: str, metrics: Sequence[Metric]) -> MetricFamily:
         for metric in metrics:
             assert isinstance(metric, HistogramMetric)
             histogram.add_metric(
-                [value for _, value in metric.labels], _cumulative_buckets(metric.latencies), metric.latencies.total_s
+                [value for _, value in metric.labels], _cumulative_buckets(metric.latencies), metric.latencies.sum_s
             )
         return histogram
     is_counter = first.kind is SampleKind.COUNTER
@@ -65,7 +65,7 @@ def _cumulative_buckets(latencies: LatencyHistogram) -> list[tuple[str, float]]:
     """Return cumulative histogram buckets, as the Prometheus format requires."""
     total = 0
     buckets: list[tuple[str, float]] = []
-    for bound, count in zip([*map(str, latencies.bounds), "+Inf"], latencies.counts, strict=True):
+    for bound, count in zip([*map(str, latencies.bucket_bounds_s), "+Inf"], latencies.bucket_counts, strict=True):
         total += count
         buckets.append((bound, float(total)))
     return buckets
@@ -93,7 +93,7 @@ def metrics_from_report(report: Report) -> list[Sample]:
             for sample in _ipam_usage_samples(ipam, family)
         ),
         *(_dns_samples(report["DNS"], report["Router"]["Name"]) if report["DNS"] is not None else ()),
-        *_network_samples(report),
+        *_datapath_samples(report),
     ]
 
 
@@ -172,7 +172,7 @@ def _dns_samples(dns: DnsReport, local_peer: str) -> Iterator[Sample]:
         yield _counter(f"weave_dns_{word}_total", f"DNS server: {key}.", count)
 
 
-def _network_samples(report: Report) -> Iterator[Sample]:
+def _datapath_samples(report: Report) -> Iterator[Sample]:
     for mode, count in sorted(Counter(link["Mode"] for link in report["Links"]).items()):
         yield _gauge("weave_links", "Data links to peers.", count, mode=mode)
     for link in report["Links"]:

@@ -34,17 +34,17 @@ class PolicyChange:
     """The new manifests, keyed by file path or by Kubernetes API path."""
     watch_s: int
     """The change is rolled back unless it is confirmed within this time."""
-    api_config: Mapping[str, str] | None = field(default=None, repr=False)
+    kube_api_config: Mapping[str, str] | None = field(default=None, repr=False)
     """The API server and the user's credentials, as fields of `weave.kube.config.ApiConfig`; None for files."""
 
 
-def encode_change(change: PolicyChange) -> bytes:
+def encode_policy_change(change: PolicyChange) -> bytes:
     """Encode a policy change as a request body."""
     contents = {place: b64encode(content).decode() for place, content in change.manifests.items()}
-    return zlib.compress(json.dumps([contents, change.watch_s, change.api_config]).encode())
+    return zlib.compress(json.dumps([contents, change.watch_s, change.kube_api_config]).encode())
 
 
-def decode_change(data: bytes) -> PolicyChange:
+def decode_policy_change(data: bytes) -> PolicyChange:
     """Decode the policy change in a request body; raise `LocalError` if it is invalid."""
     try:
         contents, watch_s, access = json.loads(zlib.decompressobj().decompress(data, MAX_CHANGE_BYTES))

@@ -34,7 +34,7 @@ BEHIND_NAT = "one of the two hosts is behind a NAT"
 """Added to the reason if NAT is the cause."""
 
 
-class LinkCode(StrEnum):
+class LinkCondition(StrEnum):
     """A condition of a link. A link's `Reason` describes the same conditions as text."""
 
     SLEEVE_STARTING = "sleeve-starting"
@@ -174,7 +174,7 @@ class RangeOwnerReport(TypedDict):
     Reachable: bool
 
 
-class AddressClaimReport(TypedDict):
+class PendingIpClaimReport(TypedDict):
     """A pending request for a static IP that lies in another peer's IPAM range."""
 
     Ident: str
@@ -199,7 +199,7 @@ class IpamReport(TypedDict):
     PendingAllocates: list[str]
     PendingSubnets: NotRequired[list[str]]
     """The subnet of each entry of `PendingAllocates`."""
-    PendingClaims: list[AddressClaimReport]
+    PendingClaims: list[PendingIpClaimReport]
     Conflicts: list[str]
     AwaitedPeers: NotRequired[list[str]]
     """The reachable hosts that have not answered a request for address space."""
@@ -256,7 +256,7 @@ class LinkReport(TypedDict):
     Reason: str
     """Why the link does not use a better mode; may be empty."""
     Codes: NotRequired[list[str]]
-    """The conditions (`LinkCode`) that `Reason` describes."""
+    """The conditions (`LinkCondition`) that `Reason` describes."""
     Quality: "LinkQualityReport | None"
     """Measurements of an encrypted link; None for plain VXLAN, and until the link has a path."""
 

@@ -35,18 +35,18 @@ class Sample:
 class LatencyHistogram:
     """A mutable histogram that counts durations as they occur."""
 
-    bounds: Sequence[float] = LATENCY_BUCKETS_S
-    counts: list[int] = field(default_factory=list)
+    bucket_bounds_s: Sequence[float] = LATENCY_BUCKETS_S
+    bucket_counts: list[int] = field(default_factory=list)
     """One count per histogram bucket, and a final count for the +Inf bucket."""
-    total_s: float = 0.0
+    sum_s: float = 0.0
 
     def __post_init__(self) -> None:
-        self.counts = [0] * (len(self.bounds) + 1)
+        self.bucket_counts = [0] * (len(self.bucket_bounds_s) + 1)
 
     def observe(self, seconds: float) -> None:
         """Count one duration."""
-        self.counts[bisect_left(self.bounds, seconds)] += 1
-        self.total_s += seconds
+        self.bucket_counts[bisect_left(self.bucket_bounds_s, seconds)] += 1
+        self.sum_s += seconds
 
 
 @dataclass(frozen=True, slots=True)

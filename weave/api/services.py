@@ -17,7 +17,7 @@ from weave.addresses import parse_address
 from weave.api.errors import NotFound
 from weave.api.text.formatting import align_columns
 from weave.api.text.ids import short_id
-from weave.api.vip import ANY_OWNER, OwnerPolicy, VipReport, check_vip, parse_owner_policy, vip_rows
+from weave.api.vip import ANY_OWNER, VipOwnerPolicy, VipReport, check_vip, parse_owner_policy, vip_candidate_rows
 from weave.defaults import MAX_PORT
 from weave.errors import LocalError
 from weave.labels import Labels, parse_labels
@@ -59,25 +59,25 @@ class ServicePort:
     target_port: int
     """The port on which the backends listen."""
     protocol: Protocol = "tcp"
-    count: int = 1
+    port_count: int = 1
     """The number of consecutive ports, starting at `port`. The ports of a range are not translated."""
 
     @property
     def last_port(self) -> int:
         """Return the highest port."""
-        return self.port + self.count - 1
+        return self.port + self.port_count - 1
 
     @property
     def is_range(self) -> bool:
         """Return whether this is a range of more than one port."""
-        return self.count > 1
+        return self.port_count > 1
 
     def first_common_port(self, other: "ServicePort") -> int | None:
         """Return the lowest port that two port ranges have in common; None if they are disjoint."""
         first = max(self.port, other.port)
         return first if self.protocol == other.protocol and first <= min(self.last_port, other.last_port) else None
 
-    def single_port_mapping(self, port: int) -> "ServicePort | None":
+    def mapping_for_port(self, port: int) -> "ServicePort | None":
         """Return the mapping of `port` to its target port; None if `port` is outside this service port range."""
         if not self.port <= port <= self.last_port:
             return None
@@ -136,11 +136,11 @@ class ServiceSpec:
     health_check: HealthCheck
     is_sticky: bool = False
     """Each client stays on the same backend while that backend is up."""
-    prefers_local: bool = False
+    prefers_local_backends: bool = False
     """Clients use the backends on their local host while at least one is up."""
     external_ips: tuple[str, ...] = ()
     """The requested external IPs. Each is an address or `any`."""
-    owner_policy: OwnerPolicy = ANY_OWNER
+    owner_policy: VipOwnerPolicy = ANY_OWNER
 
     def __post_init__(self) -> None:
         """Raise `LocalError` if the specification is invalid."""
@@ -158,11 +158,11 @@ class ServiceSpec:
             raise LocalError(
                 f"the service {self.name} has {len(self.external_ips)} external IPs; the limit is {MAX_EXTERNAL_IPS}"
             )
-        selector_labels(self.selector)
+        parse_selector_labels(self.selector)
 
     def selects_container(self, names: Collection[str], labels: Labels) -> bool:
         """Return whether a container with these names and labels is a backend of the service."""
-        required = selector_labels(self.selector)
+        required = parse_selector_labels(self.selector)
         if required is None:
             return self.selector in names
         return all(labels.get(key) == value for key, value in required.items())
@@ -219,7 +219,7 @@ def check_service_name(name: str) -> str:
     return name
 
 
-def selector_labels(selector: str) -> dict[str, str] | None:
+def parse_selector_labels(selector: str) -> dict[str, str] | None:
     """Return the labels of a backend selector; None if the selector is a container name."""
     if len(selector) <= MAX_MEMBERS_CHARACTERS:
         if selector.startswith(_MEMBER_LABEL):
@@ -317,7 +317,7 @@ def backend_addresses(service: ServiceReport) -> frozenset[str]:
 
     If the service selects its backends by container name rather than by labels, the result includes that name.
     """
-    names = [service["Of"]] if selector_labels(service["Of"]) is None else []
+    names = [service["Of"]] if parse_selector_labels(service["Of"]) is None else []
     return frozenset([*names, *(row["Address"] for row in service["Backends"])])
 
 
@@ -331,7 +331,7 @@ def find_port(service: ServiceReport, protocol: str, port: int) -> ServicePort:
     matching = [
         selected
         for service_port in ports
-        if service_port.protocol == protocol and (selected := service_port.single_port_mapping(number))
+        if service_port.protocol == protocol and (selected := service_port.mapping_for_port(number))
     ]
     if port and not matching:
         raise NotFound(
@@ -409,13 +409,13 @@ def render_services(services: Sequence[ServiceReport]) -> str:
         "",
         *(align_columns(backends) if len(backends) > 1 else ["no containers belong to them yet"]),
     ]
-    vips = [row for service in services for row in vip_rows(service["Name"], service["Outside"])]
+    vips = [row for service in services for row in vip_candidate_rows(service["Name"], service["Outside"])]
     lines += ["", *align_columns([("SERVICE", "OUTSIDE", "HOST", "STATE"), *vips])] if vips else []
-    lines += ["", *conflict_warnings(services)] if any(service["Conflicts"] for service in services) else []
+    lines += ["", *duplicate_service_warnings(services)] if any(service["Conflicts"] for service in services) else []
     return "\n".join([*lines, ""])
 
 
-def conflict_warnings(services: Sequence[ServiceReport]) -> list[str]:
+def duplicate_service_warnings(services: Sequence[ServiceReport]) -> list[str]:
     """Return a warning for each service that was created on both sides of a network partition."""
     return [
         f"the service {service['Name']} was created twice during a network partition: {service['Addresses'][0]} "

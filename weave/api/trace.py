@@ -76,14 +76,14 @@ def step_to_json(step: Finding) -> TraceStepReport:
         row |= {
             "Cause": step.cause,
             "Remedy": step.remedy,
-            "Command": step.command,
+            "Command": step.fix_command,
             "Seen": step.evidence,
             "Safe": step.is_safe_to_fix,
         }
     return row
 
 
-def list_broken_steps(trace: TraceReport) -> list[str]:
+def list_failed_steps(trace: TraceReport) -> list[str]:
     """Return the host and name of each broken step."""
     return list(
         dict.fromkeys(
@@ -121,7 +121,7 @@ def _render_steps(steps: Iterable[TraceStepReport]) -> Iterable[str]:
 
 
 def _render_verdict(trace: TraceReport) -> str:
-    if broken := list_broken_steps(trace):
+    if broken := list_failed_steps(trace):
         return f"Broken: {'; '.join(broken)}."
     steps = [step for direction in trace[DIRECTIONS] for step in direction["Steps"]]
     compared = ", ".join(

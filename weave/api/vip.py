@@ -14,15 +14,15 @@ ADDRESS_CONFLICT = "address-conflict"
 
 
 @dataclass(frozen=True, slots=True)
-class OwnerPolicy:
+class VipOwnerPolicy:
     """The hosts that are preferred or excluded as the owner of a VIP, as sorted lower-case nicknames."""
 
-    preferred: tuple[str, ...] = ()
+    preferred_hosts: tuple[str, ...] = ()
     """While one of these hosts is eligible, one of these hosts owns the VIP."""
-    excluded: tuple[str, ...] = ()
+    excluded_hosts: tuple[str, ...] = ()
 
 
-ANY_OWNER = OwnerPolicy()
+ANY_OWNER = VipOwnerPolicy()
 
 
 class VipCandidateReport(TypedDict):
@@ -54,7 +54,7 @@ class VipReport(TypedDict):
     ExcludedHosts: NotRequired[list[str]]
 
 
-class OpenConnections(TypedDict):
+class OpenConnectionCount(TypedDict):
     """The established TCP connections that would end if this host were switched off."""
 
     For: str
@@ -70,14 +70,14 @@ class DrainReport(TypedDict):
     """The VIPs that the host has released."""
     Warnings: list[str]
     """The VIPs and services that no other host can serve."""
-    Connections: NotRequired[list[OpenConnections]]
+    Connections: NotRequired[list[OpenConnectionCount]]
     """The connections that still depend on the drained host. Older routers do not report them."""
 
 
-def parse_owner_policy(preferred: Iterable[str], excluded: Iterable[str]) -> OwnerPolicy:
+def parse_owner_policy(preferred: Iterable[str], excluded: Iterable[str]) -> VipOwnerPolicy:
     """Parse the values of `--prefer-host` and `--exclude-host`; raise `LocalError` if they are invalid."""
-    policy = OwnerPolicy(_parse_nicknames(preferred, "--prefer-host"), _parse_nicknames(excluded, "--exclude-host"))
-    if both := {*policy.preferred} & {*policy.excluded}:
+    policy = VipOwnerPolicy(_parse_nicknames(preferred, "--prefer-host"), _parse_nicknames(excluded, "--exclude-host"))
+    if both := {*policy.preferred_hosts} & {*policy.excluded_hosts}:
         raise LocalError(f"the host {min(both)} is in both --prefer-host and --exclude-host; remove it from one option")
     return policy
 
@@ -153,7 +153,7 @@ def vip_configuration_warnings(vips: Sequence[VipReport]) -> list[str]:
     return [*unowned_vip_warnings(vips), *dict.fromkeys(unknown)]
 
 
-def vip_rows(name: str, vips: Iterable[VipReport]) -> Iterator[tuple[str, ...]]:
+def vip_candidate_rows(name: str, vips: Iterable[VipReport]) -> Iterator[tuple[str, ...]]:
     """Yield a table row for each VIP and host, the owner first."""
     for vip in vips:
         for host in sorted(vip["Hosts"], key=lambda candidate: candidate["State"] != "holds"):

@@ -30,7 +30,7 @@ class VirtualServer:
     """One client uses only some of the backends, as with session affinity."""
     has_source_ranges: bool = False
     """Only certain source ranges may connect."""
-    is_imported: bool = False
+    is_clusterset_ip: bool = False
     """The address is a ClusterSet IP. Other clusters' policies may deny any client, so it is probed only on request."""
 
     def target_port(self, protocol: str, port: int) -> int | None:
@@ -38,7 +38,7 @@ class VirtualServer:
         is_in_range = any(protocol == name and port in ports for name, ports in self.port_ranges)
         return port if is_in_range else self.target_ports.get((protocol, port))
 
-    def untested_port_warnings(self) -> list[Finding]:
+    def port_range_probe_warnings(self) -> list[Finding]:
         """Return a warning for each port range, because probing `target_ports` tests only the first port of a range."""
         return [
             codes.PORT_RANGE_NOT_TESTED.finding(protocol=protocol, first_port=ports[0], last_port=ports[-1])
@@ -50,5 +50,5 @@ class VirtualServer:
         return [
             backend
             for backend in self.backends
-            if backend != client and (self.is_imported or backend in (subnet or ()))
+            if backend != client and (self.is_clusterset_ip or backend in (subnet or ()))
         ]

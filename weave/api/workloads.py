@@ -15,7 +15,7 @@ from typing import NamedTuple
 from weave.api.flows import FlowEndpointReport, FlowReport, FlowsReport
 from weave.api.report import EndpointReport, Report
 from weave.api.text.hosts import EXPOSE
-from weave.labels import NAMESPACE, Labels, pod_of, workload_name_of
+from weave.labels import NAMESPACE, Labels, pod_key_of, workload_name_of
 
 SHORT_ID = 12
 _NUMBER = re.compile(r"(?<=.)[-_.][0-9]{1,9}\Z|(?<=[a-z]{2})[0-9]{1,9}\Z")
@@ -38,16 +38,16 @@ class ContainerWorkload(NamedTuple):
 def identify_workload(container: str, names: Sequence[str], labels: Labels) -> ContainerWorkload:
     """Return the workload of a container. `names` are the container's DNS names without the domain."""
     name = next((name for name in names if _NUMBER.search(name)), names[0] if names else container[:SHORT_ID])
-    if (compose := _compose_service(names, labels)) is not None:
+    if (compose := _compose_project_and_service(names, labels)) is not None:
         return ContainerWorkload(name, "/".join(compose), compose[0])
-    if (pod := pod_of(labels)) is not None:
+    if (pod := pod_key_of(labels)) is not None:
         return ContainerWorkload("/".join(pod), _strip_pod_suffix("/".join(pod)), pod[0])
     namespace = labels.get(NAMESPACE, "")
     workload = labels.get("app") or (_NUMBER.sub("", name) if names else name)
     return ContainerWorkload(name, f"{namespace}/{workload}" if namespace else workload, namespace)
 
 
-def _compose_service(names: Sequence[str], labels: Labels) -> tuple[str, str] | None:
+def _compose_project_and_service(names: Sequence[str], labels: Labels) -> tuple[str, str] | None:
     """Return the Compose project and service of a container, or None.
 
     A container attached by weave's Docker driver has no Compose labels in gossip. Its project and service are derived
@@ -74,7 +74,7 @@ def _strip_pod_suffix(name: str) -> str:
     return owner if owner != name else _NUMBER.sub("", name)
 
 
-def endpoint_workloads(report: Report) -> Iterator[tuple[EndpointReport, ContainerWorkload]]:
+def endpoints_with_workloads(report: Report) -> Iterator[tuple[EndpointReport, ContainerWorkload]]:
     """Yield each container interface of a report with its workload."""
     names: dict[str, list[str]] = {}
     if (dns := report["DNS"]) is not None:
@@ -89,7 +89,7 @@ def endpoint_workloads(report: Report) -> Iterator[tuple[EndpointReport, Contain
 
 def find_endpoints(report: Report, name: str) -> list[EndpointReport]:
     """Return the interfaces of the container or the workload that the web UI shows as `name`, reachable hosts first."""
-    members = list(endpoint_workloads(report))
+    members = list(endpoints_with_workloads(report))
     endpoints = [
         row for row, member in members if name in (member.name, row["ContainerID"], row["ContainerID"][:SHORT_ID])
     ] or [row for row, member in members if name == member.workload]
@@ -104,10 +104,12 @@ def endpoint_ips(row: EndpointReport) -> list[str]:
 
 def workloads_by_address(report: Report) -> dict[str, str]:
     """Return the workload of each container IP in a report."""
-    return {address: member.workload for row, member in endpoint_workloads(report) for address in endpoint_ips(row)}
+    return {
+        address: member.workload for row, member in endpoints_with_workloads(report) for address in endpoint_ips(row)
+    }
 
 
-def find_flow_endpoint_workload(endpoint: FlowEndpointReport, workloads: Mapping[str, str]) -> str:
+def workload_of_flow_endpoint(endpoint: FlowEndpointReport, workloads: Mapping[str, str]) -> str:
     """Return the workload of a flow's client or server. A removed container is grouped by its name."""
     if endpoint["Address"] in workloads:
         return workloads[endpoint["Address"]]
@@ -123,8 +125,8 @@ def group_flows_by_workload(report: FlowsReport, workloads: Mapping[str, str]) -
     groups: dict[tuple[object, ...], list[FlowReport]] = {}
     for flow in report["Flows"]:
         key = (
-            find_flow_endpoint_workload(flow["From"], workloads),
-            find_flow_endpoint_workload(flow["To"], workloads),
+            workload_of_flow_endpoint(flow["From"], workloads),
+            workload_of_flow_endpoint(flow["To"], workloads),
             flow["Protocol"],
             flow["Port"],
             flow["Verdict"],
@@ -155,5 +157,5 @@ def _merge_endpoints(endpoints: Sequence[FlowEndpointReport], workloads: Mapping
     return (
         endpoints[0]
         if count == 1
-        else {**endpoints[0], "Name": f"{find_flow_endpoint_workload(endpoints[0], workloads)} ({count})"}
+        else {**endpoints[0], "Name": f"{workload_of_flow_endpoint(endpoints[0], workloads)} ({count})"}
     )

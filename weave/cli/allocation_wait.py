@@ -31,7 +31,7 @@ def explain_allocation_delay(router: Client, awaited_action: str = "an address")
         if is_done.wait(EXPLAIN_AFTER_S):
             return
         try:
-            reason = explain_blocked_allocation(router.report())
+            reason = ipam_not_ready_reason(router.report())
         except (LocalError, RemoteError):  # the request itself will fail with the reason
             return
         if reason and not is_done.is_set():
@@ -46,7 +46,7 @@ def explain_allocation_delay(router: Client, awaited_action: str = "an address")
         explainer.join(REPORT_S)
 
 
-def explain_blocked_allocation(report: "Report") -> str:
+def ipam_not_ready_reason(report: "Report") -> str:
     """Return the reason why IPAM is not ready; empty if IPAM is ready."""
     reasons = (_describe_ipam_wait(ipam) for ipam in (report["IPAM"], report["IPAM6"]) if ipam is not None)
     return next(filter(None, reasons), "")

@@ -15,7 +15,7 @@ import click
 
 from weave import __version__
 from weave.api.client import Refused
-from weave.cli.common import CommandGroup, option_hint, strip_arguments
+from weave.cli.common import CommandGroup, router_option_hint, trim_argument_whitespace
 from weave.cli.removed_commands import removed_command_message, removed_command_stdout, removed_option_message
 from weave.errors import WeaveError
 
@@ -122,7 +122,7 @@ class LazyGroup(CommandGroup):
         """Parse the global options. For a Weave Net option that no longer exists, exit and name its replacement."""
         if args and not ctx.resilient_parsing and (advice := removed_option_message(args[:1], ())) is not None:
             raise _OneLineError(advice)
-        return super().parse_args(ctx, strip_arguments(args))
+        return super().parse_args(ctx, trim_argument_whitespace(args))
 
     def resolve_command(
         self, ctx: click.Context, args: list[str]
@@ -149,7 +149,7 @@ class LazyGroup(CommandGroup):
             return super().invoke(ctx)
         except WeaveError as exc:
             message = " ".join(str(exc).split())
-            hint = option_hint(message) if isinstance(exc, Refused) else ""
+            hint = router_option_hint(message) if isinstance(exc, Refused) else ""
             raise _OneLineError(f"{message}. {hint}" if hint else message) from exc
 
 

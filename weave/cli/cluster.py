@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 import click
 
 from weave.api.client import Unreachable
-from weave.cli.common import CommandGroup, client, print_json, with_output_options
+from weave.cli.common import CommandGroup, print_json, router_client, with_output_options
 from weave.errors import EnvironmentFailure, LocalError, WeaveError
 
 if TYPE_CHECKING:
@@ -34,7 +34,7 @@ def cluster() -> None:
     "--network-range", metavar="CIDR[,CIDR]", help="Range that contains all clusters (at first 10.32.0.0/11)."
 )
 @click.option("--undo", is_flag=True, help="Remove the name from all hosts.")
-def name_(name: str | None, network_range: str | None, undo: bool) -> None:
+def set_cluster_name(name: str | None, network_range: str | None, undo: bool) -> None:
     """Give this network a cluster name, so that other clusters can join it. Run this on one host.
 
     The routers of all hosts store the name, and restart one after the other. Containers keep running.
@@ -42,10 +42,10 @@ def name_(name: str | None, network_range: str | None, undo: bool) -> None:
     if undo == (name is not None) or (undo and network_range is not None):
         raise click.UsageError("specify either NAME or --undo")
     if name is None:
-        response = client().request_json("DELETE", "clusters", "name")
+        response = router_client().request_json("DELETE", "clusters", "name")
     else:
         range_field = {} if network_range is None else {"network_range": network_range}
-        response = client().request_json("PUT", "clusters", "name", body={"name": name, **range_field})
+        response = router_client().request_json("PUT", "clusters", "name", body={"name": name, **range_field})
     assert isinstance(response, dict)
     _wait_for_restart()
     click.echo("the other routers restart within about a minute; `weave status` shows a host's cluster")
@@ -63,7 +63,7 @@ def _wait_for_restart() -> None:
     while time.monotonic() < deadline:
         time.sleep(RESTART_POLL_S)
         with suppress(WeaveError):  # the router is stopping or starting
-            if client().request_json("GET", "clusters", "name") == {"restart_pending": False}:
+            if router_client().request_json("GET", "clusters", "name") == {"restart_pending": False}:
                 return
     raise EnvironmentFailure("the change is stored, but this host's router has not restarted; see `weave status`")
 
@@ -75,7 +75,7 @@ def invite(as_json: bool) -> None:
 
     The token is a secret: it gives the other cluster the password of this network. It is valid once, for 10 minutes.
     """
-    invitation = client().request_json("POST", "clusters", "invite")
+    invitation = router_client().request_json("POST", "clusters", "invite")
     assert isinstance(invitation, dict)
     if as_json:
         print_json(invitation)
@@ -119,28 +119,30 @@ def join(hosts: Sequence[str], name: str | None, ranges: str | None, save_passwo
     validate_peer_arguments(hosts, INVITE)
     report = _fetch_report_if_running()
     if report is None and ranges is None:
-        ranges = _configured_ranges(root)
+        ranges = _configured_ipalloc_range(root)
     request = clusters.join_request(hosts, name, ranges, report)
     _require_password_can_be_saved(save_password, root, is_running=report is not None)
 
     def options_of(request: "JoinRequest", network: "JoinSettings") -> dict[str, str]:
-        is_explicit = ranges is not None or request.needs_range
-        range_option = {"--ipalloc-range": clusters.format_cluster_ranges(request.cluster)} if is_explicit else {}
+        is_explicit = ranges is not None or request.uses_offered_range
+        range_option = {"--ipalloc-range": clusters.format_cluster_ranges(request.local_cluster)} if is_explicit else {}
         return range_option | clusters.cluster_options(request, network)
 
     def validate(request: "JoinRequest", network: "JoinSettings") -> None:
         if save_password is None:
             validation.check_systemd_service_options(
-                root, (), _merge_join_settings(root, network, options_of(request, network))
+                root, (), _with_local_cluster_options(root, network, options_of(request, network))
             )
         else:
             clusters.check_joined_cluster_options(request, network)
 
     request, network = clusters.redeem_invitation(request, read_invitation_token(hosts[0], INVITE), validate)
     if report is not None and (inviter := clusters.find_inviting_cluster_if_removed(report, network)) is not None:
-        client().request_or_raise("POST", "clusters", "readmit", body={"cluster": str(inviter)})
-    if request.needs_range:
-        click.echo(f"weave: this cluster has the range {clusters.format_cluster_ranges(request.cluster)}", err=True)
+        router_client().request_or_raise("POST", "clusters", "readmit", body={"cluster": str(inviter)})
+    if request.uses_offered_range:
+        click.echo(
+            f"weave: this cluster has the range {clusters.format_cluster_ranges(request.local_cluster)}", err=True
+        )
     if save_password is None:
         _reconfigure_and_restart_service(root, network, options_of(request, network))
     else:
@@ -152,7 +154,7 @@ def join(hosts: Sequence[str], name: str | None, ranges: str | None, save_passwo
         )
 
 
-def _configured_ranges(root: Path) -> str | None:
+def _configured_ipalloc_range(root: Path) -> str | None:
     """Return the `--ipalloc-range` of a router that has never run; None if the options file sets no range."""
     from weave.install import files
 
@@ -161,7 +163,7 @@ def _configured_ranges(root: Path) -> str | None:
     return files.network_wide_options(root).get("--ipalloc-range")
 
 
-def _merge_join_settings(root: Path, network: "JoinSettings", options: dict[str, str]) -> "JoinSettings":
+def _with_local_cluster_options(root: Path, network: "JoinSettings", options: dict[str, str]) -> "JoinSettings":
     """Return the network's password, with this cluster's options instead of the inviting cluster's."""
     from weave.install import files
 
@@ -170,7 +172,7 @@ def _merge_join_settings(root: Path, network: "JoinSettings", options: dict[str,
 
 def _fetch_report_if_running() -> "Report | None":
     try:
-        return client().report()
+        return router_client().report()
     except Unreachable:
         return None
 
@@ -189,7 +191,7 @@ def _require_password_can_be_saved(password_file: Path | None, root: Path, *, is
             raise LocalError(
                 f"cannot create {password_file}: its directory is missing or not writable; specify another directory"
             )
-    elif not files.can_change_service(root, is_running=is_running):
+    elif not files.can_reconfigure_router(root, is_running=is_running):
         raise LocalError(
             "cannot change the options of this router: it does not use the options and password files of "
             "`weave install`, or these files are not writable; run as root, or add --save-password FILE "
@@ -204,12 +206,14 @@ def _reconfigure_and_restart_service(root: Path, network: "JoinSettings", option
 
     own = files.network_wide_options(root)
     click.echo(
-        "\n".join(files.install(files.installed_package(), root, (), _merge_join_settings(root, network, options)))
+        "\n".join(
+            files.install(files.installed_package(), root, (), _with_local_cluster_options(root, network, options))
+        )
     )
     for warning in clusters.option_mismatch_warnings(own, network):
         click.echo(f"weave: {warning}", err=True)
     if files.has_systemd(root):
-        files.start()
+        files.enable_and_start_service()
         click.echo("restarted the service weave; `weave cluster ls` lists the clusters")
     else:
         click.echo("restart the router, so that it reads the new options")
@@ -248,9 +252,9 @@ def _save_password_and_print_options(
 def list_clusters(as_json: bool) -> None:
     """List the clusters with their ranges, states and reachable hosts."""
     if as_json:
-        print_json(client().request_json("GET", "clusters"))
+        print_json(router_client().request_json("GET", "clusters"))
     else:
-        click.echo(client().request_or_raise("GET", "clusters").text, nl=False)
+        click.echo(router_client().request_or_raise("GET", "clusters").text, nl=False)
 
 
 @cluster.command(epilog="Example: weave cluster services")
@@ -258,9 +262,9 @@ def list_clusters(as_json: bool) -> None:
 def services(as_json: bool) -> None:
     """List the services that this cluster imports, with their IPs and their backends in each cluster."""
     if as_json:
-        print_json(client().request_json("GET", "imports"))
+        print_json(router_client().request_json("GET", "imports"))
     else:
-        click.echo(client().request_or_raise("GET", "imports").text, nl=False)
+        click.echo(router_client().request_or_raise("GET", "imports").text, nl=False)
 
 
 @cluster.command(epilog="Example: weave cluster leave")
@@ -271,7 +275,7 @@ def leave(name: str | None) -> None:
     All hosts remove the routes, names and endpoints between that cluster and the others. The cluster keeps working by
     itself. It still knows the network's password; `weave revoke --cluster NAME` replaces the password.
     """
-    response = client().request_json("POST", "clusters", "leave", body={} if name is None else {"name": name})
+    response = router_client().request_json("POST", "clusters", "leave", body={} if name is None else {"name": name})
     assert isinstance(response, dict)
     if response["unreachable"]:
         click.echo(

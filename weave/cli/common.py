@@ -30,20 +30,20 @@ def socket_path() -> str | None:
     return given
 
 
-def client() -> Client:
+def router_client() -> Client:
     """Return a client for this host's router."""
     return Client(socket_path())
 
 
-def secondary_interfaces() -> list[dict[str, Any]]:
+def fetch_secondary_interfaces() -> list[dict[str, Any]]:
     """Return the containers' secondary interfaces; empty if the router is too old to support them."""
-    return fetch_list_if_supported("extras")
+    return fetch_api_list_or_empty("extras")
 
 
-def fetch_list_if_supported(path: str) -> list[Any]:
+def fetch_api_list_or_empty(path: str) -> list[Any]:
     """Fetch a list from the API; empty if the router is too old to serve that path."""
     try:
-        response = client().request_json("GET", path)
+        response = router_client().request_json("GET", path)
     except Refused as error:
         if error.status == 404:
             return []
@@ -82,16 +82,16 @@ def suggest_similar_name(argument: str, known: Iterable[str]) -> str:
     return f"; did you mean `{close[0]}`?" if close else ""
 
 
-def option_hint(message: str) -> str:
+def router_option_hint(message: str) -> str:
     """Return how to set the router options that a message names; empty unless this host runs the service."""
     if "--" not in message:
         return ""
-    from weave.config.advice import config_hint
+    from weave.config.advice import config_command_hint
 
-    return config_hint(message, client().socket_path)
+    return config_command_hint(message, router_client().socket_path)
 
 
-def strip_arguments(arguments: Sequence[str]) -> list[str]:
+def trim_argument_whitespace(arguments: Sequence[str]) -> list[str]:
     """Strip surrounding whitespace from command-line arguments, except passwords and arguments for other programs."""
     stripped: list[str] = []
     for word in arguments:
@@ -129,7 +129,7 @@ class CommandGroup(click.Group):
         return command
 
 
-class SuggestingChoice(click.Choice[str]):
+class ChoiceWithSuggestions(click.Choice[str]):
     """A click choice parameter that suggests the closest valid value after a typo."""
 
     def convert(

@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING, cast
 
 import click
 
-from weave.cli.common import CommandGroup, client, print_json, with_output_options
+from weave.cli.common import CommandGroup, print_json, router_client, with_output_options
 
 if TYPE_CHECKING:
     from weave.api.egress import EgressReport
@@ -51,7 +51,7 @@ def add(
     lists = {"from": members, "prefer_hosts": prefer_hosts, "exclude_hosts": exclude_hosts}
     body = {key: list(words) for key, words in lists.items() if words}  # older routers know only the first field
     for address in addresses:
-        report = cast("EgressReport", client().request_json("PUT", "egress", address, body=body))
+        report = cast("EgressReport", router_client().request_json("PUT", "egress", address, body=body))
         for problem in report["Problems"]:
             click.echo(f"warning: {address}: {problem}", err=True)
 
@@ -61,9 +61,9 @@ def add(
 def list_egress_ips(as_json: bool) -> None:
     """List the egress IPs, their owners and their containers."""
     if as_json:
-        print_json(client().request_json("GET", "egress"))
+        print_json(router_client().request_json("GET", "egress"))
         return
-    click.echo(client().request_or_raise("GET", "egress", accept="text/plain").text, nl=False)
+    click.echo(router_client().request_or_raise("GET", "egress", accept="text/plain").text, nl=False)
 
 
 @egress.command(epilog="Example: weave egress rm 192.168.1.60")
@@ -71,4 +71,4 @@ def list_egress_ips(as_json: bool) -> None:
 def rm(addresses: Sequence[str]) -> None:
     """Remove egress rules. The containers use their host's IP again."""
     for address in addresses:
-        client().request_or_raise("DELETE", "egress", address)
+        router_client().request_or_raise("DELETE", "egress", address)

@@ -58,7 +58,7 @@ def _enter_lab(*, create: bool = False) -> "Lab":
     return selected
 
 
-def _complete_lab_names(*, hosts: bool = False, containers: bool = False) -> completion.Complete:
+def _host_or_container_completer(*, hosts: bool = False, containers: bool = False) -> completion.Complete:
     """Return a shell completion for the hosts or containers of the lab."""
 
     def complete(ctx: click.Context, param: click.Parameter, incomplete: str) -> list[str]:  # noqa: ARG001
@@ -75,15 +75,15 @@ def _complete_lab_names(*, hosts: bool = False, containers: bool = False) -> com
     return complete
 
 
-_host_argument = click.argument("host", shell_complete=_complete_lab_names(hosts=True))
+_host_argument = click.argument("host", shell_complete=_host_or_container_completer(hosts=True))
 
 
 def _parse_host_count(arguments: Sequence[str]) -> tuple[int, list[str]]:
     """Split the arguments of `weave lab up` into the number of hosts, which may be anywhere, and router options."""
-    from weave.config.options import option_actions
+    from weave.config.options import argparse_actions_by_option
 
     for index, argument in enumerate(arguments):
-        option = option_actions().get(arguments[index - 1]) if index else None
+        option = argparse_actions_by_option().get(arguments[index - 1]) if index else None
         if argument.isdecimal() and (option is None or option.nargs == 0):
             return int(argument), [*arguments[:index], *arguments[index + 1 :]]
     if not arguments[0].startswith("--"):
@@ -146,7 +146,9 @@ def ls(as_json: bool) -> None:
 
 
 @lab.command(name="exec", context_settings={"ignore_unknown_options": True, "help_option_names": ["--help"]})
-@click.argument("place", metavar="HOST|CONTAINER", shell_complete=_complete_lab_names(hosts=True, containers=True))
+@click.argument(
+    "place", metavar="HOST|CONTAINER", shell_complete=_host_or_container_completer(hosts=True, containers=True)
+)
 @click.argument("words", metavar="COMMAND...", nargs=-1, required=True, type=click.UNPROCESSED)
 def exec_(place: str, words: tuple[str, ...]) -> None:
     """Run a command on a host or in a container: weave lab exec h1 -- weave status."""
@@ -202,15 +204,15 @@ def run(
 
 
 @lab.command()
-@click.argument("name", shell_complete=_complete_lab_names(containers=True))
+@click.argument("name", shell_complete=_host_or_container_completer(containers=True))
 def rm(name: str) -> None:
     """Detach a container and remove it."""
     _enter_lab().remove(name)
 
 
 @lab.command()
-@click.argument("a", shell_complete=_complete_lab_names(hosts=True))
-@click.argument("b", shell_complete=_complete_lab_names(hosts=True))
+@click.argument("a", shell_complete=_host_or_container_completer(hosts=True))
+@click.argument("b", shell_complete=_host_or_container_completer(hosts=True))
 def cut(a: str, b: str) -> None:
     """Drop all underlay packets between the hosts A and B."""
     _enter_lab().cut(a, b)
@@ -260,7 +262,7 @@ def logs(host: str) -> None:
 
 
 @lab.command()
-@click.argument("host", default="h1", shell_complete=_complete_lab_names(hosts=True))
+@click.argument("host", default="h1", shell_complete=_host_or_container_completer(hosts=True))
 @click.pass_obj
 def ui(name: str, host: str) -> None:
     """Serve the web UI of HOST (default: h1) on a loopback port of this machine, until ctrl-c."""

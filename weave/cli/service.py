@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, cast
 import click
 
 from weave.cli import completion
-from weave.cli.common import CommandGroup, client, detect_terminal, print_json, with_output_options
+from weave.cli.common import CommandGroup, detect_terminal, print_json, router_client, with_output_options
 from weave.cli.containers.workloads import find_container_id, workload_to_selector
 
 if TYPE_CHECKING:
@@ -113,7 +113,7 @@ def add(
         "exclude_hosts": list(exclude_hosts),
         "outside": list(external_ips),
     }  # older routers know only this field name
-    reply = client().request_json(
+    reply = router_client().request_json(
         "PUT",
         "service",
         name,
@@ -139,16 +139,16 @@ def add(
 def list_services(as_json: bool) -> None:
     """List the services and the state of their backends."""
     if as_json:
-        print_json(client().request_json("GET", "service"))
+        print_json(router_client().request_json("GET", "service"))
         return
     if (screen := detect_terminal()) is None:
-        click.echo(client().request_or_raise("GET", "service", accept="text/plain").text, nl=False)
+        click.echo(router_client().request_or_raise("GET", "service", accept="text/plain").text, nl=False)
         return
-    from weave.cli.service_tables import service_tables
+    from weave.cli.service_tables import render_service_tables
 
-    services = cast("list[ServiceReport]", client().request_json("GET", "service"))
+    services = cast("list[ServiceReport]", router_client().request_json("GET", "service"))
     vips = {vip["Address"]: vip for row in services for vip in row["Outside"]}
-    click.echo("\n".join(service_tables(services, [*vips.values()], screen)))
+    click.echo("\n".join(render_service_tables(services, [*vips.values()], screen)))
 
 
 @service.command(epilog="Example: weave service drain shop web1")
@@ -162,7 +162,7 @@ def drain(name: str, container: str, undo: bool) -> None:
     --undo, also across restarts of the container and of weave.
     """
     body = {"container": find_container_id(container, is_local=False) or container, "undo": undo}
-    report = cast("ServiceReport", client().request_json("POST", "service", name, "drain", body=body))
+    report = cast("ServiceReport", router_client().request_json("POST", "service", name, "drain", body=body))
     if not undo and all(backend["State"] != "up" for backend in report["Backends"]):
         click.echo(
             f"warning: the service {name} has no other backend that is up, so it refuses new connections; to "
@@ -178,4 +178,4 @@ def drain(name: str, container: str, undo: bool) -> None:
 def rm(names: Sequence[str]) -> None:
     """Remove services from all hosts. The backends keep running."""
     for name in names:
-        client().request_or_raise("DELETE", "service", name)
+        router_client().request_or_raise("DELETE", "service", name)

@@ -5,7 +5,7 @@ Scripts get the stable format of `weave.api.services.render_services`.
 
 from collections.abc import Iterator, Sequence
 
-from weave.api.services import CHECK_INTERVAL_S, CHECK_TIMEOUT_S, ServiceReport, conflict_warnings
+from weave.api.services import CHECK_INTERVAL_S, CHECK_TIMEOUT_S, ServiceReport, duplicate_service_warnings
 from weave.api.text.ids import short_id
 from weave.api.vip import VipReport
 from weave.cli.tables import Cell, Screen
@@ -23,7 +23,9 @@ _VIP_STATES = {
 """The term and the colour for each state in a VIP's report."""
 
 
-def service_tables(services: Sequence[ServiceReport], vips: Sequence[VipReport], screen: Screen) -> Iterator[str]:
+def render_service_tables(
+    services: Sequence[ServiceReport], vips: Sequence[VipReport], screen: Screen
+) -> Iterator[str]:
     """Yield the lines of three tables: the services, their backends, and the state of each host for each VIP."""
     if services:
         yield from _render_services(services, screen)
@@ -34,12 +36,12 @@ def service_tables(services: Sequence[ServiceReport], vips: Sequence[VipReport],
     if vips:
         yield ""
         yield from _render_vips(vips, screen)
-    for text in conflict_warnings(services):
-        yield from screen.paragraph(text)
+    for text in duplicate_service_warnings(services):
+        yield from screen.wrap_paragraph(text)
 
 
 def _render_services(services: Sequence[ServiceReport], screen: Screen) -> Iterator[str]:
-    yield from screen.table(
+    yield from screen.render_table(
         ("SERVICE", "SERVICE IP", "PORTS", "SELECTOR", "HEALTH CHECK", "UP"),
         [
             (
@@ -55,7 +57,7 @@ def _render_services(services: Sequence[ServiceReport], screen: Screen) -> Itera
     )
     for row in services:
         if options := _non_default_options(row):
-            yield from screen.paragraph(f"options of {row['Name']}: {' '.join(options)}", "  ")
+            yield from screen.wrap_paragraph(f"options of {row['Name']}: {' '.join(options)}", "  ")
 
 
 def _non_default_options(service: ServiceReport) -> list[str]:
@@ -85,7 +87,11 @@ def _render_backends(services: Sequence[ServiceReport], screen: Screen) -> list[
         for row in services
         for backend in row["Backends"]
     ]
-    return screen.table(("SERVICE", "BACKEND", "ADDRESS", "HOST", "STATE", "NOTE"), rows) if rows else ["no backends"]
+    return (
+        screen.render_table(("SERVICE", "BACKEND", "ADDRESS", "HOST", "STATE", "NOTE"), rows)
+        if rows
+        else ["no backends"]
+    )
 
 
 def _render_vips(vips: Sequence[VipReport], screen: Screen) -> Iterator[str]:
@@ -94,7 +100,7 @@ def _render_vips(vips: Sequence[VipReport], screen: Screen) -> Iterator[str]:
         for vip in vips
         for host in sorted(vip["Hosts"], key=lambda candidate: candidate["State"] != "holds")
     ]
-    yield from screen.table(
+    yield from screen.render_table(
         ("EXTERNAL IP", "USED BY", "HOST", "STATE"),
         [
             (vip["Address"], ", ".join(vip["For"]), host["NickName"], _VIP_STATES.get(host["State"], host["State"]))
@@ -103,4 +109,4 @@ def _render_vips(vips: Sequence[VipReport], screen: Screen) -> Iterator[str]:
     )
     for vip, host in rows:
         if host["Reason"]:  # a reason includes its fix, so it must not be cut to the width of a column
-            yield from screen.paragraph(f"{vip['Address']} on {host['NickName']}: {host['Reason']}", "  ")
+            yield from screen.wrap_paragraph(f"{vip['Address']} on {host['NickName']}: {host['Reason']}", "  ")

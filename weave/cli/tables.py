@@ -31,11 +31,11 @@ class Screen:
     width: int = 80
     is_coloured: bool = False
 
-    def paint(self, text: str, colour: str) -> str:
+    def colourise(self, text: str, colour: str) -> str:
         """Return the text in the given colour, or unchanged if the terminal does not support colours."""
         return f"\x1b[{COLOURS[colour]}m{text}\x1b[0m" if self.is_coloured and colour and text else text
 
-    def table(self, headings: Sequence[str], rows: Sequence[Sequence[Value]]) -> list[str]:
+    def render_table(self, headings: Sequence[str], rows: Sequence[Sequence[Value]]) -> list[str]:
         """Return the lines of a table, without empty columns."""
         used = [column for column in range(len(headings)) if not rows or any(_cell_text(row[column]) for row in rows)]
         kept = [[row[column] for column in used] for row in rows]
@@ -43,13 +43,13 @@ class Screen:
         widths = self._fit_column_widths(
             [max(len(_cell_text(cell)) for cell in column) for column in zip(names, *kept, strict=True)]
         )
-        return [self.paint(_join_cells(names, widths), "faint"), *(self._render_row(row, widths) for row in kept)]
+        return [self.colourise(_join_cells(names, widths), "faint"), *(self._render_row(row, widths) for row in kept)]
 
     def _render_row(self, row: Sequence[Value], widths: Sequence[int]) -> str:
         cells = []
         for cell, width in zip(row, widths, strict=True):
             text = f"{_truncate(_cell_text(cell), width):<{width}}"
-            cells.append(self.paint(text, cell.colour) if isinstance(cell, Cell) else text)
+            cells.append(self.colourise(text, cell.colour) if isinstance(cell, Cell) else text)
         return GAP.join(cells).rstrip()
 
     def _fit_column_widths(self, widths: list[int]) -> list[int]:
@@ -61,7 +61,7 @@ class Screen:
             excess -= 1
         return widths
 
-    def paragraph(self, text: str, indent: str = "") -> list[str]:
+    def wrap_paragraph(self, text: str, indent: str = "") -> list[str]:
         """Return the wrapped lines of a sentence."""
         return wrap(text, self.width, subsequent_indent=indent, break_long_words=False, break_on_hyphens=False)
 

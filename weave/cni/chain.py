@@ -26,21 +26,21 @@ class PluginChain:
     """The configuration of a network: its plugins in the order in which ADD calls them."""
 
     name: str
-    version: str
+    cni_version: str
     """The `cniVersion`; if empty, the plugins assume the oldest version."""
     plugins: tuple[Values, ...] = field(hash=False)
-    allows_check: bool = True
+    allows_cni_check: bool = True
     """False if the configuration says `disableCheck`."""
 
     @property
     def to_conflist(self) -> dict[str, object]:
         """Serialise the chain as a CNI network configuration list (conflist)."""
-        version = {"cniVersion": self.version} if self.version else {}
+        version = {"cniVersion": self.cni_version} if self.cni_version else {}
         return {
             **version,
             "name": self.name,
             "plugins": list(self.plugins),
-            **({} if self.allows_check else {"disableCheck": True}),
+            **({} if self.allows_cni_check else {"disableCheck": True}),
         }
 
     def has_capability(self, capability: str) -> bool:
@@ -48,7 +48,7 @@ class PluginChain:
         return any(_declares_capability(plugin, capability) for plugin in self.plugins)
 
 
-def read_chain(root: JsonFields, default_name: str = "") -> PluginChain:
+def read_plugin_chain(root: JsonFields, default_name: str = "") -> PluginChain:
     """Parse a single-plugin configuration or a plugin list; raise `CniError` if it is invalid.
 
     `default_name` is the network's name if the configuration has none.
@@ -58,18 +58,18 @@ def read_chain(root: JsonFields, default_name: str = "") -> PluginChain:
     version = root.get_string("cniVersion")
     if version:
         require_command_support(version, "ADD")
-    listed = root.object_list("plugins", MAX_PLUGINS) if root.has("plugins") else [root]
+    listed = root.get_objects("plugins", MAX_PLUGINS) if root.has("plugins") else [root]
     if not listed:
         raise invalid_config_error("the 'plugins' list of the CNI configuration is empty")
     for plugin in listed:
         check_plugin_name(plugin.get_string("type"), plugin.key_path("type"))
-        plugin.nested_object("capabilities")
-        plugin.nested_object("args").nested_object("cni")
+        plugin.get_object("capabilities")
+        plugin.get_object("args").get_object("cni")
     return PluginChain(
         check_network_name(root.get_string("name") or default_name),
         version,
         tuple(plugin.values for plugin in listed),
-        allows_check=not root.get_bool("disableCheck"),
+        allows_cni_check=not root.get_bool("disableCheck"),
     )
 
 
@@ -83,8 +83,8 @@ def build_plugin_stdin(
     The entries of `args` always go into `args.cni`.
     """
     conf: dict[str, object] = {**plugin, "name": chain.name}
-    if chain.version:
-        conf["cniVersion"] = chain.version
+    if chain.cni_version:
+        conf["cniVersion"] = chain.cni_version
     declared = {key: value for key, value in capabilities.items() if _declares_capability(plugin, key)}
     if declared:
         conf["runtimeConfig"] = declared
@@ -92,12 +92,12 @@ def build_plugin_stdin(
         key: capabilities[key] for key in BY_ARGUMENT if key in capabilities and not chain.has_capability(key)
     }
     if args or undeclared:
-        given = JsonFields(plugin).nested_object("args")
-        conf["args"] = {**given.values, "cni": {**given.nested_object("cni").values, **undeclared, **args}}
+        given = JsonFields(plugin).get_object("args")
+        conf["args"] = {**given.values, "cni": {**given.get_object("cni").values, **undeclared, **args}}
     if previous_result is not None:
         conf["prevResult"] = previous_result
     return json.dumps(conf).encode()
 
 
 def _declares_capability(plugin: Values, capability: str) -> bool:
-    return JsonFields(plugin).nested_object("capabilities").values.get(capability) is True
+    return JsonFields(plugin).get_object("capabilities").values.get(capability) is True

@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 
 from weave.addresses import IPAddress, parse_address
-from weave.cni.chain import PluginChain, Values, read_chain
+from weave.cni.chain import PluginChain, Values, read_plugin_chain
 from weave.cni.reading import JsonFields, invalid_config_error
 from weave.cni.request import is_interface_name
 from weave.cni.result import read_result
@@ -19,7 +19,7 @@ _MAC = re.compile(r"[0-9a-f]{2}(:[0-9a-f]{2}){5}")
 
 
 @dataclass(frozen=True, slots=True)
-class SecondaryInterface:
+class SecondaryInterfaceSpec:
     """A request for a secondary interface in a container, with the CNI plugin chain that creates it."""
 
     interface: str
@@ -27,7 +27,7 @@ class SecondaryInterface:
     network: str
     """The network name: a NetworkAttachmentDefinition such as `shop/cameras`, or the name in the CNI config."""
     plugin_chain: PluginChain
-    capabilities: Values = field(default_factory=dict, hash=False)
+    capability_args: Values = field(default_factory=dict, hash=False)
     """The requested capabilities: `ips`, `mac`, `portMappings`, `bandwidth` and others."""
     args: Values = field(default_factory=dict, hash=False)
     """Further arguments for the plugins (`args.cni`)."""
@@ -37,10 +37,10 @@ class SecondaryInterface:
     @property
     def mac(self) -> str:
         """Return the requested Ethernet MAC in lower case; empty if there is none."""
-        written = str(self.capabilities.get("mac", "")).lower().replace("-", ":")
+        written = str(self.capability_args.get("mac", "")).lower().replace("-", ":")
         return written if _MAC.fullmatch(written) else ""
 
-    def cni_args(self, runtime_args: str) -> str:
+    def cni_args_with_mac(self, runtime_args: str) -> str:
         """Return the container runtime's `CNI_ARGS`, with the MAC requested for this interface added.
 
         The macvlan plugin reads the MAC only from `CNI_ARGS` or `runtimeConfig`.
@@ -57,23 +57,23 @@ class SecondaryInterface:
             "interface": self.interface,
             "network": self.network,
             "configuration": self.plugin_chain.to_conflist,
-            "capabilities": dict(self.capabilities),
+            "capabilities": dict(self.capability_args),
             "args": dict(self.args),
             "gateways": [str(gateway) for gateway in self.gateways],
         }
 
 
-def read_secondary_interface(root: JsonFields) -> SecondaryInterface:
+def read_secondary_interface(root: JsonFields) -> SecondaryInterfaceSpec:
     """Parse the JSON request for a container's secondary interface; raise `CniError` if it is invalid."""
     interface = root.get_string("interface")
     check_interface_name(interface)
-    chain = read_chain(JsonFields(root.nested_object("configuration").values), root.get_string("network"))
-    return SecondaryInterface(
+    chain = read_plugin_chain(JsonFields(root.get_object("configuration").values), root.get_string("network"))
+    return SecondaryInterfaceSpec(
         interface,
         root.get_string("network") or chain.name,
         chain,
-        root.nested_object("capabilities").values,
-        root.nested_object("args").values,
+        root.get_object("capabilities").values,
+        root.get_object("args").values,
         read_gateways(root.get_strings("gateways")),
     )
 
@@ -109,7 +109,7 @@ def extract_addresses_and_mac(result: Mapping[str, object], interface: str) -> t
     }
     mac = next((parsed.interfaces[index].mac for index in sorted(indexes)), "")
     return tuple(
-        str(address.interface)
+        str(address.cidr)
         for address in parsed.addresses
         if address.interface_index is None or address.interface_index in indexes
     ), mac

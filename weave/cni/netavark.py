@@ -8,7 +8,7 @@ this module does not know is refused unless it is empty, because ignoring it cou
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 
-from weave.addresses import IPAddress, IPNetwork, parse_address, without_zone
+from weave.addresses import IPAddress, IPNetwork, parse_address, strip_zone_id
 from weave.api.control import ContainerAttachment, SpecRoute
 from weave.cni.netconf import MAX_MTU, check_network_name
 from weave.cni.reading import JsonFields, invalid_config_error
@@ -67,11 +67,11 @@ class PodmanNetwork:
     is_internal: bool
     is_ipv6_enabled: bool
     is_from_compose: bool
-    is_from_earlier_release: bool
+    is_legacy: bool
     """Whether an earlier release created the network. Its containers keep weave DNS as their name server."""
     has_default_route: bool
     has_dns: bool
-    has_network_qualified_aliases: bool
+    appends_network_to_aliases: bool
     """Whether aliases in the common subnet are registered as `ALIAS.NETWORK`."""
 
 
@@ -91,18 +91,18 @@ class SetupRequest:
     def list_dns_names(self, is_isolated: bool) -> list[str]:
         """Return the container's DNS names without the domain. `is_isolated` means a dedicated subnet."""
         aliases = [alias for alias in self.aliases if alias != self.default_hostname]
-        if self.network.has_network_qualified_aliases and not is_isolated:
+        if self.network.appends_network_to_aliases and not is_isolated:
             aliases = [f"{alias.removesuffix('.')}.{self.network.name}" for alias in aliases]
         return [self.container_name, self.default_hostname, *aliases] if self.network.has_dns else []
 
 
 def parse_setup_request(request: JsonFields) -> SetupRequest:
     """Parse a `setup` request; raise `CniError` if weave does not support its settings."""
-    options = request.nested_object("network_options")
+    options = request.get_object("network_options")
     _refuse_unknown_keys(request, {"container_id", "container_name", "port_mappings", "network", "network_options"})
     _refuse_unknown_keys(options, {"interface_name", "aliases", "static_ips", "static_mac"})
-    definition = request.nested_object("network")
-    network = _parse_network(definition, is_legacy=not definition.nested_object("ipam_options").has(VERSION_OPTION))
+    definition = request.get_object("network")
+    network = _parse_network(definition, is_legacy=not definition.get_object("ipam_options").has(VERSION_OPTION))
     return SetupRequest(
         network=network,
         container_name=request.get_string("container_name"),
@@ -116,13 +116,13 @@ def parse_setup_request(request: JsonFields) -> SetupRequest:
 
 def parse_create_request(definition: JsonFields) -> PodmanNetwork:
     """Parse a `create` request; raise `CniError` if weave does not support its settings."""
-    if any(entry.has("gateway") or entry.has("lease_range") for entry in definition.object_list("subnets")):
+    if any(entry.has("gateway") or entry.has("lease_range") for entry in definition.get_objects("subnets")):
         raise invalid_config_error(
             "weave chooses the gateway and the addresses on each host; omit --gateway and --ip-range"
         )
-    if definition.nested_object("ipam_options").get_string("driver") == "dhcp":
+    if definition.get_object("ipam_options").get_string("driver") == "dhcp":
         raise invalid_config_error("weave allocates the addresses of its networks; omit --ipam-driver")
-    _refuse_unknown_keys(definition.nested_object("ipam_options"), {"driver", VERSION_OPTION, NO_DNS_OPTION})
+    _refuse_unknown_keys(definition.get_object("ipam_options"), {"driver", VERSION_OPTION, NO_DNS_OPTION})
     network = _parse_network(definition, is_legacy=False)
     # Podman's Docker API, which Docker Compose uses, enables DNS only for bridge networks.
     is_dns_disabled = definition.get_bool("dns_enabled") is False and not network.is_from_compose
@@ -134,13 +134,13 @@ def _parse_network(definition: JsonFields, *, is_legacy: bool) -> PodmanNetwork:
         if definition.values.get(key) and not is_legacy:
             raise invalid_config_error(f"the driver weave does not support {option} for a network; omit the option")
     _refuse_unknown_keys(definition, {*NETWORK_FIELDS, *UNSUPPORTED_NETWORK_FIELDS})
-    options = definition.nested_object("options")
+    options = definition.get_object("options")
     if unknown := sorted(options.values.keys() - OPTIONS):
         raise invalid_config_error(
             f"the driver weave has no option {unknown[0][:80]!r}; its options are {', '.join(OPTIONS)}"
         )
     is_internal = definition.get_bool("internal") is True
-    is_from_compose = not COMPOSE_LABELS.isdisjoint(definition.nested_object("labels").values)
+    is_from_compose = not COMPOSE_LABELS.isdisjoint(definition.get_object("labels").values)
     wants_default_route = _parse_choice(options, NO_DEFAULT_ROUTE, ("false", "0", "true", "1")) in ("false", "0")
     return PodmanNetwork(
         name=check_network_name(definition.get_string("name")),
@@ -151,10 +151,10 @@ def _parse_network(definition: JsonFields, *, is_legacy: bool) -> PodmanNetwork:
         is_internal=is_internal,
         is_ipv6_enabled=definition.get_bool("ipv6_enabled") is True,
         is_from_compose=is_from_compose,
-        is_from_earlier_release=is_legacy,
+        is_legacy=is_legacy,
         has_default_route=wants_default_route and not is_internal,
-        has_dns=not definition.nested_object("ipam_options").has(NO_DNS_OPTION),
-        has_network_qualified_aliases=_parse_choice(options, NAMES, (GLOBAL, SCOPED)) == SCOPED,
+        has_dns=not definition.get_object("ipam_options").has(NO_DNS_OPTION),
+        appends_network_to_aliases=_parse_choice(options, NAMES, (GLOBAL, SCOPED)) == SCOPED,
     )
 
 
@@ -182,23 +182,23 @@ def _parse_choice(options: JsonFields, key: str, choices: Sequence[str]) -> str:
 
 
 def _parse_subnets(definition: JsonFields) -> tuple[IPNetwork, ...]:
-    entries = definition.object_list("subnets")
+    entries = definition.get_objects("subnets")
     for entry in entries:
         _refuse_unknown_keys(entry, {"subnet", "gateway"})  # Podman adds a gateway to each stored subnet
-    subnets = tuple(subnet for entry in entries if (subnet := entry.network("subnet")) is not None)
+    subnets = tuple(subnet for entry in entries if (subnet := entry.get_ip_network("subnet")) is not None)
     if len({subnet.version for subnet in subnets}) < len(subnets):
         raise invalid_config_error("a weave network can have only one subnet of each address family")
     return subnets
 
 
 def _parse_routes(definition: JsonFields) -> Iterator[SpecRoute]:
-    for route in definition.object_list("routes"):
+    for route in definition.get_objects("routes"):
         _refuse_unknown_keys(route, {"destination", "gateway", "metric", "route_type"})
         if (route_type := route.get_string("route_type")) not in ("", "unicast"):
             raise invalid_config_error(f"the driver weave does not support {route_type} routes; omit that --route")
-        destination = route.network("destination")
-        gateway = route.address("gateway")
-        metric = route.number("metric", (1 << 32) - 1)
+        destination = route.get_ip_network("destination")
+        gateway = route.get_ip_address("gateway")
+        metric = route.get_int("metric", (1 << 32) - 1)
         if destination is None or gateway is None:
             raise invalid_config_error(
                 f"{route.key_path('destination' if destination is None else 'gateway')} is missing"
@@ -222,21 +222,21 @@ def default_route_metric(interface: str) -> int:
     return min(int(number) + 1, MAX_ROUTE_METRIC) if number else MAX_ROUTE_METRIC
 
 
-def has_usable_name_server(host_servers: Collection[str]) -> bool:
+def can_use_host_name_servers(host_servers: Collection[str]) -> bool:
     """Return whether Podman can give a container the host's name servers. Otherwise it falls back to Google's."""
     return any(
-        server == SYSTEMD_RESOLVED or not parse_address(without_zone(server)).is_loopback for server in host_servers
+        server == SYSTEMD_RESOLVED or not parse_address(strip_zone_id(server)).is_loopback for server in host_servers
     )
 
 
 def read_port_mappings(request: JsonFields) -> tuple[PortMapping, ...]:
     """Return the published ports of a `setup` request; raise `CniError` if one is invalid."""
     mappings = []
-    for mapping in request.object_list("port_mappings"):
+    for mapping in request.get_objects("port_mappings"):
         _refuse_unknown_keys(mapping, {"host_ip", "host_port", "container_port", "protocol", "range"})
-        host_port = mapping.number("host_port", MAX_PORT) or 0
-        port = mapping.number("container_port", MAX_PORT) or 0
-        count = mapping.number("range", MAX_PORT) or 1
+        host_port = mapping.get_int("host_port", MAX_PORT) or 0
+        port = mapping.get_int("container_port", MAX_PORT) or 0
+        count = mapping.get_int("range", MAX_PORT) or 1
         protocols = (mapping.get_string("protocol") or "tcp").split(",")
         if not host_port or not port or max(host_port, port) + count - 1 > MAX_PORT or set(protocols) - {*PROTOCOLS}:
             raise invalid_config_error(
@@ -244,7 +244,7 @@ def read_port_mappings(request: JsonFields) -> tuple[PortMapping, ...]:
                 f"{MAX_PORT}, and one of {', '.join(PROTOCOLS)}"
             )
         mappings += [
-            PortMapping(protocol, mapping.address("host_ip"), host_port, port, count) for protocol in protocols
+            PortMapping(protocol, mapping.get_ip_address("host_ip"), host_port, port, count) for protocol in protocols
         ]
     if sum(mapping.port_count for mapping in mappings) > len(PROTOCOLS) * MAX_PORT:
         raise invalid_config_error(f"a container can publish at most {len(PROTOCOLS) * MAX_PORT} ports")

@@ -10,10 +10,10 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from functools import lru_cache
 
-from weave.addresses import IPAddress, IPInterface, IPNetwork, parse_address, parse_interface
+from weave.addresses import IPAddress, IPInterface, IPNetwork, parse_address, parse_ip_interface
 from weave.cni.errors import CniError
-from weave.cni.reading import JsonFields, decode_config, invalid_config_error
-from weave.cni.result import NO_DNS, CniResult, DnsSettings, ResultRoute, read_dns, read_result, read_route
+from weave.cni.reading import JsonFields, decode_cni_config, invalid_config_error
+from weave.cni.result import NO_DNS, CniResult, DnsSettings, ResultRoute, read_dns_settings, read_result, read_route
 from weave.cni.versions import OLDEST
 from weave.errors import LocalError
 
@@ -37,7 +37,7 @@ class RequestedAddress:
     """A requested static IP, with or without a prefix length."""
 
     address: IPAddress
-    interface: IPInterface | None = None
+    cidr: IPInterface | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,7 +51,7 @@ class IpamConf:
     routes: tuple[ResultRoute, ...] | None = None
     """The container's routes; if None, the container gets a default route."""
     addresses: tuple[RequestedAddress, ...] = ()
-    unused_keys: tuple[str, ...] = ()
+    ignored_keys: tuple[str, ...] = ()
     """Keys of other IPAM plugins, which weave ignores."""
 
     @property
@@ -69,7 +69,7 @@ class RateLimitConf:
 
 
 @dataclass(frozen=True, slots=True)
-class Bandwidth:
+class BandwidthConf:
     """The ingress and egress limits that the runtime passes in the CNI `bandwidth` capability."""
 
     ingress: RateLimitConf = RateLimitConf()
@@ -85,7 +85,7 @@ class Bandwidth:
 class NetConf:
     """A parsed CNI network configuration."""
 
-    version: str
+    cni_version: str
     name: str
     bridge: str = ""
     mtu: int | None = None
@@ -102,7 +102,7 @@ class NetConf:
     addresses: tuple[RequestedAddress, ...] = ()
     mac: str = ""
     aliases: tuple[str, ...] = ()
-    bandwidth: Bandwidth = Bandwidth()
+    bandwidth: BandwidthConf = BandwidthConf()
     labels: Mapping[str, str] = field(default_factory=dict, hash=False)
     previous_result: CniResult | None = None
     valid_attachments: frozenset[tuple[str, str]] | None = None
@@ -112,13 +112,13 @@ class NetConf:
 @lru_cache(_KEPT)
 def _parse_version_cached(data: bytes) -> str:
     try:
-        return decode_config(data).get_string("cniVersion") or OLDEST
+        return decode_cni_config(data).get_string("cniVersion") or OLDEST
     except CniError:
         match = _VERSION.search(data)
         return OLDEST if match is None else match[1].decode()
 
 
-def read_version(data: bytes) -> str:
+def read_cni_version(data: bytes) -> str:
     """Return a configuration's `cniVersion`, by default the oldest version. Other keys are not validated."""
     return _parse_version_cached(data) if len(data) <= _MAX_KEPT_BYTES else _parse_version_cached.__wrapped__(data)
 
@@ -131,14 +131,14 @@ def read_netconf(data: bytes) -> NetConf:
 def read_netconf_for_del(data: bytes) -> NetConf:
     """Parse only the keys that CNI DEL needs: the network name and the IPAM plugin. Ignore invalid values."""
     try:
-        top = decode_config(data)
+        top = decode_cni_config(data)
     except CniError:
-        return NetConf(read_version(data), "")
+        return NetConf(read_cni_version(data), "")
     name = top.values.get("name")
     ipam = top.values.get("ipam")
     plugin = ipam.get("type") if isinstance(ipam, dict) else None
     return NetConf(
-        read_version(data),
+        read_cni_version(data),
         name if isinstance(name, str) else "",
         ipam=IpamConf(plugin if isinstance(plugin, str) and _is_plugin_name(plugin) else ""),
     )
@@ -146,15 +146,15 @@ def read_netconf_for_del(data: bytes) -> NetConf:
 
 @lru_cache(_KEPT)
 def _read_netconf(data: bytes) -> NetConf:
-    top = decode_config(data)
-    ipam = _read_ipam(top.nested_object("ipam"))
-    runtime = top.nested_object("runtimeConfig")
-    args = top.nested_object("args").nested_object("cni")
+    top = decode_cni_config(data)
+    ipam = _read_ipam(top.get_object("ipam"))
+    runtime = top.get_object("runtimeConfig")
+    args = top.get_object("args").get_object("cni")
     return NetConf(
-        version=top.get_string("cniVersion") or OLDEST,
+        cni_version=top.get_string("cniVersion") or OLDEST,
         name=check_network_name(top.get_string("name")),
         bridge=top.get_string("bridge"),
-        mtu=top.number("mtu", MAX_MTU) or None,
+        mtu=top.get_int("mtu", MAX_MTU) or None,
         hairpin=top.get_bool("hairpinMode") is not False,
         is_gateway=top.get_bool("isGateway"),
         is_default_gateway=top.get_bool("isDefaultGateway"),
@@ -162,13 +162,13 @@ def _read_netconf(data: bytes) -> NetConf:
         registers_pod_names=top.get_bool("podNames") is True,
         uses_weave_dns=top.get_bool("weaveDNS") is True,
         ipam=ipam,
-        dns=_read_runtime_dns(runtime.nested_object("dns")).with_defaults(read_dns(top.nested_object("dns"))),
+        dns=_read_runtime_dns(runtime.get_object("dns")).with_defaults(read_dns_settings(top.get_object("dns"))),
         addresses=_read_addresses(runtime, "ips") or _read_addresses(args, "ips") or ipam.addresses,
         mac=runtime.get_string("mac") or args.get_string("mac"),
         aliases=_read_aliases(runtime, top.get_string("name")),
-        bandwidth=_read_bandwidth(runtime.nested_object("bandwidth")),
+        bandwidth=_read_bandwidth(runtime.get_object("bandwidth")),
         labels=_read_labels(args),
-        previous_result=read_result(top.nested_object("prevResult")) if top.has("prevResult") else None,
+        previous_result=read_result(top.get_object("prevResult")) if top.has("prevResult") else None,
         valid_attachments=_read_valid_attachments(top),
     )
 
@@ -191,9 +191,15 @@ def _read_ipam(fields: JsonFields) -> IpamConf:
         check_plugin_name(kind, "ipam.type")
     if not IpamConf(kind).is_weave_ipam:
         return IpamConf(kind)
-    subnets = _require_one_subnet_per_family([fields.network("subnet"), fields.network("subnet6")], "ipam.subnet")
-    gateways = [gateway for gateway in (fields.address("gateway"), fields.address("gateway6")) if gateway is not None]
-    routes = tuple(read_route(route) for route in fields.object_list("routes")) if fields.has("routes") else None
+    subnets = _require_one_subnet_per_family(
+        [fields.get_ip_network("subnet"), fields.get_ip_network("subnet6")], "ipam.subnet"
+    )
+    gateways = [
+        gateway
+        for gateway in (fields.get_ip_address("gateway"), fields.get_ip_address("gateway6"))
+        if gateway is not None
+    ]
+    routes = tuple(read_route(route) for route in fields.get_objects("routes")) if fields.has("routes") else None
     unused = tuple(sorted(fields.key_path(key)[:80] for key in fields.values.keys() - _IPAM_KEYS))
     return IpamConf(kind, subnets, tuple(gateways), routes, _read_addresses(fields, "ips"), unused)
 
@@ -229,7 +235,7 @@ def parse_requested_address(text: str, field_path: str) -> RequestedAddress:
     try:
         if "/" not in text:
             return RequestedAddress(parse_address(text))
-        interface = parse_interface(text)
+        interface = parse_ip_interface(text)
     except LocalError as exc:
         raise invalid_config_error(f"{field_path}: {exc}") from exc
     return RequestedAddress(interface.ip, interface)
@@ -239,13 +245,13 @@ def _read_runtime_dns(fields: JsonFields) -> DnsSettings:
     return DnsSettings(fields.get_strings("servers"), "", fields.get_strings("searches"), fields.get_strings("options"))
 
 
-def _read_bandwidth(fields: JsonFields) -> Bandwidth:
-    return Bandwidth(_read_rate_limit(fields, "ingress"), _read_rate_limit(fields, "egress"))
+def _read_bandwidth(fields: JsonFields) -> BandwidthConf:
+    return BandwidthConf(_read_rate_limit(fields, "ingress"), _read_rate_limit(fields, "egress"))
 
 
 def _read_rate_limit(fields: JsonFields, direction: str) -> RateLimitConf:
-    rate = fields.number(f"{direction}Rate", MAX_RATE_BITS) or 0
-    burst = fields.number(f"{direction}Burst", MAX_RATE_BITS) or 0
+    rate = fields.get_int(f"{direction}Rate", MAX_RATE_BITS) or 0
+    burst = fields.get_int(f"{direction}Burst", MAX_RATE_BITS) or 0
     if bool(rate) != bool(burst):
         raise invalid_config_error(
             f"{fields.key_path(f'{direction}Rate')} and {fields.key_path(f'{direction}Burst')} should be given together"
@@ -256,12 +262,12 @@ def _read_rate_limit(fields: JsonFields, direction: str) -> RateLimitConf:
 def _read_aliases(runtime: JsonFields, network: str) -> tuple[str, ...]:
     """Parse a container's DNS aliases: a single list from CNI, or one list per network from Podman."""
     if isinstance(runtime.values.get("aliases"), dict):
-        return runtime.nested_object("aliases").get_strings(network)
+        return runtime.get_object("aliases").get_strings(network)
     return runtime.get_strings("aliases")
 
 
 def _read_labels(args: JsonFields) -> dict[str, str]:
-    return {label.get_string("key"): label.get_string("value") for label in args.object_list("labels")}
+    return {label.get_string("key"): label.get_string("value") for label in args.get_objects("labels")}
 
 
 def _read_valid_attachments(root: JsonFields) -> frozenset[tuple[str, str]] | None:
@@ -270,5 +276,5 @@ def _read_valid_attachments(root: JsonFields) -> frozenset[tuple[str, str]] | No
         return None
     return frozenset(
         (attachment.get_string("containerID"), attachment.get_string("ifname"))
-        for attachment in root.object_list(key, MAX_ATTACHMENTS)
+        for attachment in root.get_objects(key, MAX_ATTACHMENTS)
     )

@@ -5,14 +5,14 @@ from pathlib import Path
 
 from weave.cni.chain import MAX_CONFIGURATION_BYTES
 from weave.cni.errors import CniError
-from weave.cni.reading import JsonFields, decode_config
+from weave.cni.reading import JsonFields, decode_cni_config
 from weave.system.text_files import read_file
 
 SUFFIXES = (".conf", ".conflist", ".json")
 MAX_FILES = 256
 
 
-def read_configurations(directory: Path) -> Iterator[JsonFields]:
+def read_cni_configs(directory: Path) -> Iterator[JsonFields]:
     """Yield the CNI configurations in a directory; skip files that are unreadable, too long or not JSON."""
     try:
         paths = sorted(path for path in directory.iterdir() if path.suffix in SUFFIXES)
@@ -20,14 +20,14 @@ def read_configurations(directory: Path) -> Iterator[JsonFields]:
         return
     for path in paths[:MAX_FILES]:
         try:
-            yield decode_config(read_file(path, MAX_CONFIGURATION_BYTES))
+            yield decode_cni_config(read_file(path, MAX_CONFIGURATION_BYTES))
         except (CniError, OSError):
             continue
 
 
-def find_configuration(directory: Path, name: str) -> JsonFields | None:
+def find_cni_config(directory: Path, name: str) -> JsonFields | None:
     """Return the configuration of the network with this name."""
     return next(
-        (configuration for configuration in read_configurations(directory) if configuration.values.get("name") == name),
+        (configuration for configuration in read_cni_configs(directory) if configuration.values.get("name") == name),
         None,
     )

@@ -9,7 +9,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
 from weave.addresses import EVERYWHERE, IPAddress, IPInterface, IPNetwork, ip_interface
-from weave.api.address_request import AddressRequest, AnyInSubnet, SpecificAddress
+from weave.api.address_request import AddressRequest, DynamicIpRequest, StaticIpRequest
 from weave.cni.errors import CniError, ErrorCode
 from weave.cni.netconf import NetConf, RequestedAddress, parse_requested_address
 from weave.cni.reading import invalid_config_error
@@ -21,18 +21,18 @@ POD_LABELS = {"K8S_POD_NAMESPACE": POD_NAMESPACE, "K8S_POD_NAME": POD_NAME, "K8S
 
 
 @dataclass(frozen=True, slots=True)
-class CniSettings:
+class RouterCniSettings:
     """The router settings that affect CNI requests."""
 
     bridge: str
-    ranges: tuple[IPNetwork, ...]
+    ipam_ranges: tuple[IPNetwork, ...]
     """The IPAM ranges of the network."""
     default_subnets: tuple[IPNetwork, ...]
-    domain: str
+    dns_domain: str
     """The weave DNS domain; empty if DNS is disabled."""
 
 
-def check_bridge_name(conf: NetConf, host: CniSettings) -> None:
+def check_bridge_name(conf: NetConf, host: RouterCniSettings) -> None:
     """Raise `CniError` if the CNI configuration names a bridge other than the router's bridge."""
     if conf.bridge and conf.bridge != host.bridge:
         raise invalid_config_error(
@@ -40,13 +40,13 @@ def check_bridge_name(conf: NetConf, host: CniSettings) -> None:
         )
 
 
-def build_address_requests(call: CniCall, host: CniSettings) -> tuple[AddressRequest, ...]:
+def build_address_requests(call: CniCall, host: RouterCniSettings) -> tuple[AddressRequest, ...]:
     """Return the IPAM requests for a CNI call: the requested static IPs, or else one address from each subnet."""
     chosen = call.conf.addresses or _static_ips_from_cni_args(call.cni_args)
     subnets = call.conf.ipam.subnets or host.default_subnets
     if chosen:
         return tuple(
-            SpecificAddress(wanted.interface or _with_prefix_length(wanted.address, (*subnets, *host.default_subnets)))
+            StaticIpRequest(wanted.cidr or _with_prefix_length(wanted.address, (*subnets, *host.default_subnets)))
             for wanted in chosen
         )
     if not subnets:
@@ -55,7 +55,7 @@ def build_address_requests(call: CniCall, host: CniSettings) -> tuple[AddressReq
             "this router has no IPAM (--ipalloc-range none); specify an address "
             "with the 'ips' capability, or an IPAM plugin in ipam.type",
         )
-    return tuple(AnyInSubnet(subnet) for subnet in subnets)
+    return tuple(DynamicIpRequest(subnet) for subnet in subnets)
 
 
 def _static_ips_from_cni_args(args: Mapping[str, str]) -> tuple[RequestedAddress, ...]:
@@ -89,14 +89,14 @@ def container_labels(call: CniCall) -> dict[str, str]:
     return {**call.conf.labels, **pod}
 
 
-def requested_dns_aliases(call: CniCall, host: CniSettings) -> tuple[str, ...]:
+def requested_dns_aliases(call: CniCall, host: RouterCniSettings) -> tuple[str, ...]:
     """Return the requested DNS aliases, fully qualified."""
-    if call.conf.aliases and not host.domain:
+    if call.conf.aliases and not host.dns_domain:
         raise invalid_config_error("the runtime requests names (aliases), but weave DNS is off (--no-dns)")
-    return tuple(qualify_name(name, host.domain) for name in call.conf.aliases)
+    return tuple(qualify_name(name, host.dns_domain) for name in call.conf.aliases)
 
 
-def pod_dns_name(call: CniCall, host: CniSettings) -> str | None:
+def pod_dns_name(call: CniCall, host: RouterCniSettings) -> str | None:
     """Return the DNS name derived from a pod's name. The caller must validate it as a host name.
 
     Podman passes the container name as the pod name. nerdctl passes the container's host name, which Compose sets to
@@ -105,9 +105,9 @@ def pod_dns_name(call: CniCall, host: CniSettings) -> str | None:
     pod = call.cni_args.get("K8S_POD_NAME")
     namespace = call.cni_args.get("K8S_POD_NAMESPACE")
     pod = pod or call.cni_args.get("NERDCTL_CNI_DHCP_HOSTNAME")
-    if not call.conf.registers_pod_names or not pod or not host.domain:
+    if not call.conf.registers_pod_names or not pod or not host.dns_domain:
         return None
-    return qualify_name(f"{pod}.{namespace}" if namespace else pod, host.domain)
+    return qualify_name(f"{pod}.{namespace}" if namespace else pod, host.dns_domain)
 
 
 def qualify_name(name: str, domain: str) -> str:
@@ -122,8 +122,8 @@ def is_masquerade_enabled(conf: NetConf) -> bool:
     return conf.ip_masq is not False
 
 
-def subnets_without_gateway(
-    conf: NetConf, addresses: Sequence[AddressRequest], host: CniSettings
+def subnets_needing_host_gateway(
+    conf: NetConf, addresses: Sequence[AddressRequest], host: RouterCniSettings
 ) -> tuple[IPNetwork, ...]:
     """Return the subnets that have no configured gateway, so that the host must be their gateway."""
     given = {gateway.version for gateway in conf.ipam.gateways}
@@ -132,13 +132,13 @@ def subnets_without_gateway(
     if conf.ipam.routes is None and conf.is_default_gateway is False:
         return ()
     subnets = [
-        request.subnet if isinstance(request, AnyInSubnet) else request.interface.network for request in addresses
+        request.subnet if isinstance(request, DynamicIpRequest) else request.cidr.network for request in addresses
     ]
     in_range = [
         subnet
         for subnet in subnets
         if subnet is not None
-        and any(subnet.version == range_.version and subnet.overlaps(range_) for range_ in host.ranges)
+        and any(subnet.version == range_.version and subnet.overlaps(range_) for range_ in host.ipam_ranges)
     ]
     return tuple(dict.fromkeys(subnet for subnet in in_range if subnet.version not in given))
 
@@ -162,7 +162,7 @@ def container_routes(
 def off_link_routes(routes: Sequence[ResultRoute], addresses: Sequence[AddressRequest]) -> tuple[ResultRoute, ...]:
     """Filter out the connected routes of the container's subnets, because the kernel adds these routes."""
     subnets = [
-        request.subnet if isinstance(request, AnyInSubnet) else request.interface.network for request in addresses
+        request.subnet if isinstance(request, DynamicIpRequest) else request.cidr.network for request in addresses
     ]
     return tuple(route for route in routes if route.destination not in subnets or route.options)
 

@@ -8,7 +8,7 @@ import json
 from collections.abc import Callable, Mapping, Sequence
 from typing import NoReturn, TypeVar
 
-from weave.addresses import IPAddress, IPInterface, IPNetwork, parse_address, parse_interface, parse_network
+from weave.addresses import IPAddress, IPInterface, IPNetwork, parse_address, parse_ip_interface, parse_network
 from weave.cni.errors import CniError, ErrorCode
 from weave.errors import LocalError
 
@@ -18,10 +18,10 @@ MAX_ITEMS = 1024
 MAX_TEXT_CHARACTERS = 1024
 
 
-def decode_config(data: bytes) -> "JsonFields":
+def decode_cni_config(data: bytes) -> "JsonFields":
     """Parse a CNI network configuration as JSON; raise `CniError` unless it is a JSON object."""
     try:
-        value = json.loads(data.decode("utf-8"), parse_constant=_refuse_json_constant)
+        value = json.loads(data.decode("utf-8"), parse_constant=_refuse_nan_and_infinity)
     except (ValueError, RecursionError) as exc:
         raise CniError(ErrorCode.UNDECODABLE, f"the network configuration is not JSON: {str(exc)[:200]}") from exc
     if not isinstance(value, dict):
@@ -29,7 +29,7 @@ def decode_config(data: bytes) -> "JsonFields":
     return JsonFields(value)
 
 
-def _refuse_json_constant(constant: str) -> NoReturn:
+def _refuse_nan_and_infinity(constant: str) -> NoReturn:
     raise ValueError(f"{constant} is not JSON")
 
 
@@ -53,7 +53,7 @@ class JsonFields:
         """Return whether the key has a value."""
         return self.values.get(key) is not None
 
-    def without(self, key: str) -> "JsonFields":
+    def without_key(self, key: str) -> "JsonFields":
         """Return a copy of this object that lacks a key."""
         return JsonFields({name: value for name, value in self.values.items() if name != key}, self._field_path)
 
@@ -75,7 +75,7 @@ class JsonFields:
             raise invalid_config_error(f"{self.key_path(key)} should be true or false")
         return value
 
-    def number(self, key: str, maximum: int) -> int | None:
+    def get_int(self, key: str, maximum: int) -> int | None:
         """Return a whole number from 0 to `maximum`, None if the key is absent."""
         value = self.values.get(key)
         if value is None:
@@ -84,7 +84,7 @@ class JsonFields:
             raise invalid_config_error(f"{self.key_path(key)} must be an integer from 0 to {maximum}")
         return value
 
-    def nested_object(self, key: str) -> "JsonFields":
+    def get_object(self, key: str) -> "JsonFields":
         """Return the JSON object under a key; empty if the key is absent."""
         value = self.values.get(key)
         if value is None:
@@ -100,7 +100,7 @@ class JsonFields:
             texts.append(JsonFields({"": element}, f"{self.key_path(key)}[{number}]").get_string(""))
         return tuple(texts)
 
-    def object_list(self, key: str, maximum: int = MAX_ITEMS) -> list["JsonFields"]:
+    def get_objects(self, key: str, maximum: int = MAX_ITEMS) -> list["JsonFields"]:
         """Return the JSON objects listed under a key; empty if the key is absent. More than `maximum` is an error."""
         objects = []
         for number, element in enumerate(self._read_list(key, maximum)):
@@ -109,15 +109,15 @@ class JsonFields:
             objects.append(JsonFields(element, f"{self.key_path(key)}[{number}]"))
         return objects
 
-    def address(self, key: str) -> IPAddress | None:
+    def get_ip_address(self, key: str) -> IPAddress | None:
         """Parse the value of a JSON key as an IP address; None if the key is absent."""
         return self._parse_value(key, parse_address)
 
     def get_ip_interface(self, key: str) -> IPInterface | None:
         """Parse the value of a JSON key as an IP address with prefix length; None if the key is absent."""
-        return self._parse_value(key, parse_interface)
+        return self._parse_value(key, parse_ip_interface)
 
-    def network(self, key: str) -> IPNetwork | None:
+    def get_ip_network(self, key: str) -> IPNetwork | None:
         """Parse the value of a JSON key as a subnet; None if the key is absent."""
         return self._parse_value(key, parse_network)
 

@@ -13,8 +13,8 @@ from dataclasses import dataclass
 from enum import Enum
 
 from weave.cni.errors import CniError, ErrorCode
-from weave.cni.netconf import NetConf, read_netconf, read_netconf_for_del, read_version
-from weave.cni.versions import is_known, require_command_support
+from weave.cni.netconf import NetConf, read_cni_version, read_netconf, read_netconf_for_del
+from weave.cni.versions import is_known_version, require_command_support
 from weave.errors import LocalError
 
 MAX_VARIABLES = 32
@@ -68,7 +68,7 @@ class CniCall:
     cni_path: tuple[str, ...]
     """The directories in `CNI_PATH`."""
     conf: NetConf
-    request: RawCniRequest
+    raw_request: RawCniRequest
 
 
 def decode_request(body: bytes) -> RawCniRequest:
@@ -93,12 +93,12 @@ def parse_cni_call(request: RawCniRequest) -> CniCall:
     """Validate a CNI request; raise `CniError` if it is invalid."""
     verb = _read_command(request.environment)
     if verb is CniCommand.VERSION:
-        return _build_call(verb, request, NetConf(read_version(request.stdin), ""))
+        return _build_call(verb, request, NetConf(read_cni_version(request.stdin), ""))
     _check_environment(verb, request.environment)
     if verb is CniCommand.DEL:
         return _build_call(verb, request, read_netconf_for_del(request.stdin))
-    version = read_version(request.stdin)
-    if not is_known(version):  # the keys may have another meaning in that version
+    version = read_cni_version(request.stdin)
+    if not is_known_version(version):  # the keys may have another meaning in that version
         require_command_support(version, verb.value)
     conf = read_netconf(request.stdin)
     require_command_support(version, verb.value)

@@ -33,7 +33,7 @@ class ResultInterface:
 class ResultAddress:
     """An IP address in a CNI result, with its gateway and the index of the interface that has the address."""
 
-    interface: IPInterface
+    cidr: IPInterface
     gateway: IPAddress | None = None
     interface_index: int | None = None
 
@@ -105,38 +105,38 @@ def read_result(fields: JsonFields) -> CniResult:
         ResultInterface(
             entry.get_string("name"),
             entry.get_string("mac"),
-            entry.number("mtu", MAX_NUMBER) or 0,
+            entry.get_int("mtu", MAX_NUMBER) or 0,
             entry.get_string("sandbox"),
             entry.get_string("socketPath"),
             entry.get_string("pciID"),
         )
-        for entry in fields.object_list("interfaces")
+        for entry in fields.get_objects("interfaces")
     )
     addresses = tuple(
         ResultAddress(
             _read_required_cidr(entry, "address"),
-            entry.address("gateway"),
+            entry.get_ip_address("gateway"),
             _read_interface_index(entry, len(interfaces)),
         )
-        for entry in fields.object_list("ips")
+        for entry in fields.get_objects("ips")
     )
-    return CniResult(interfaces, addresses, _read_routes(fields), read_dns(fields.nested_object("dns")))
+    return CniResult(interfaces, addresses, _read_routes(fields), read_dns_settings(fields.get_object("dns")))
 
 
 def _read_interface_index(entry: JsonFields, count: int) -> int | None:
-    index = entry.number("interface", MAX_NUMBER)
+    index = entry.get_int("interface", MAX_NUMBER)
     if index is not None and index >= count:
         raise invalid_config_error(f"{entry.key_path('interface')} is {index}, but there are {count} interfaces")
     return index
 
 
 def _read_legacy_result(fields: JsonFields) -> CniResult:
-    sections = [fields.nested_object(key) for key in ("ip4", "ip6") if fields.has(key)]
+    sections = [fields.get_object(key) for key in ("ip4", "ip6") if fields.has(key)]
     addresses = tuple(
-        ResultAddress(_read_required_cidr(section, "ip"), section.address("gateway")) for section in sections
+        ResultAddress(_read_required_cidr(section, "ip"), section.get_ip_address("gateway")) for section in sections
     )
     routes = tuple(route for section in sections for route in _read_routes(section))
-    return CniResult((), addresses, routes, read_dns(fields.nested_object("dns")))
+    return CniResult((), addresses, routes, read_dns_settings(fields.get_object("dns")))
 
 
 def _read_required_cidr(entry: JsonFields, key: str) -> IPInterface:
@@ -147,24 +147,24 @@ def _read_required_cidr(entry: JsonFields, key: str) -> IPInterface:
 
 
 def _read_routes(fields: JsonFields) -> tuple[ResultRoute, ...]:
-    return tuple(read_route(entry) for entry in fields.object_list("routes"))
+    return tuple(read_route(entry) for entry in fields.get_objects("routes"))
 
 
 def read_route(entry: JsonFields) -> ResultRoute:
     """Return a route from a result or a configuration."""
-    destination = entry.network("dst")
+    destination = entry.get_ip_network("dst")
     if destination is None:
         raise invalid_config_error(f"{entry.key_path('dst')} is missing")
-    gateway = entry.address("gw")
+    gateway = entry.get_ip_address("gw")
     if gateway is not None and gateway.version != destination.version:
         raise invalid_config_error(
             f"{entry.key_path('gw')} {gateway} is not in the same address family as {destination}"
         )
-    options = {key: entry.number(key, MAX_NUMBER) for key in _ROUTE_OPTIONS}
+    options = {key: entry.get_int(key, MAX_NUMBER) for key in _ROUTE_OPTIONS}
     return ResultRoute(destination, gateway, {key: value for key, value in options.items() if value})
 
 
-def read_dns(fields: JsonFields) -> DnsSettings:
+def read_dns_settings(fields: JsonFields) -> DnsSettings:
     """Parse the DNS settings in a CNI result or configuration."""
     return DnsSettings(
         fields.get_strings("nameservers"),
@@ -195,10 +195,10 @@ def _result_to_legacy_json(result: CniResult) -> dict[str, object]:
     """Return the result in the legacy `ip4`/`ip6` format: the first address and the routes of each family."""
     body: dict[str, object] = {}
     for family in (4, 6):
-        addresses = [address for address in result.addresses if address.interface.version == family]
+        addresses = [address for address in result.addresses if address.cidr.version == family]
         if addresses:
             body[f"ip{family}"] = {
-                "ip": str(addresses[0].interface),
+                "ip": str(addresses[0].cidr),
                 **({"gateway": str(addresses[0].gateway)} if addresses[0].gateway is not None else {}),
                 "routes": [
                     _route_to_json(route, versions.OLDEST)
@@ -220,10 +220,10 @@ def _interface_to_json(interface: ResultInterface, version: str) -> dict[str, ob
 
 
 def _address_to_json(address: ResultAddress, version: str) -> dict[str, object]:
-    family = {"version": str(address.interface.version)} if versions.result_has_ip_version(version) else {}
+    family = {"version": str(address.cidr.version)} if versions.result_has_ip_version_key(version) else {}
     index = {} if address.interface_index is None else {"interface": address.interface_index}
     gateway = {} if address.gateway is None else {"gateway": str(address.gateway)}
-    return {**family, **index, "address": str(address.interface), **gateway}
+    return {**family, **index, "address": str(address.cidr), **gateway}
 
 
 def _route_to_json(route: ResultRoute, version: str) -> dict[str, object]:

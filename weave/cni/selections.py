@@ -11,7 +11,7 @@ import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
-from weave.addresses import parse_address, parse_interface
+from weave.addresses import parse_address, parse_ip_interface
 from weave.cni.errors import CniError
 from weave.cni.extra import check_interface_name, read_gateways
 from weave.cni.reading import JsonFields
@@ -47,7 +47,7 @@ class NetworkSelection:
     name: str
     interface: str = ""
     """The interface name; if empty, `net1` for the first network, `net2` for the second, and so on."""
-    capabilities: Mapping[str, object] = field(default_factory=dict, hash=False)
+    capability_args: Mapping[str, object] = field(default_factory=dict, hash=False)
     args: Mapping[str, object] = field(default_factory=dict, hash=False)
     gateways: tuple[str, ...] = ()
 
@@ -72,7 +72,7 @@ def parse_network_selections(text: str, namespace: str) -> tuple[NetworkSelectio
     return selections
 
 
-def interface_names(selections: Sequence[NetworkSelection]) -> list[str]:
+def assign_interface_names(selections: Sequence[NetworkSelection]) -> list[str]:
     """Return the interface name for each network that a pod selects. The default for the Nth network is `netN`."""
     names: list[str] = []
     for number, selection in enumerate(selections, 1):
@@ -92,11 +92,13 @@ def _parse_short_form(text: str, namespace: str) -> NetworkSelection:
         check_interface_name(interface)
     first, slash, name = path.partition("/")
     return NetworkSelection(
-        _check_name(first, text) if slash else namespace, _check_name(name if slash else first, text), interface
+        _check_kubernetes_name(first, text) if slash else namespace,
+        _check_kubernetes_name(name if slash else first, text),
+        interface,
     )
 
 
-def _check_name(name: str, text: str) -> str:
+def _check_kubernetes_name(name: str, text: str) -> str:
     if not _NAME.fullmatch(name):
         raise InvalidNetworkSelection(
             f"{text[:80]!r} is not a network; write NAME, NAMESPACE/NAME or NAMESPACE/NAME@INTERFACE, in lower case"
@@ -111,7 +113,7 @@ def _parse_json_form(text: str, namespace: str) -> tuple[NetworkSelection, ...]:
         raise InvalidNetworkSelection(f"the value is not valid JSON: {exc}") from exc
     if not isinstance(value, list):
         raise InvalidNetworkSelection('its JSON should be a list of networks, like [{"name": "cameras"}]')
-    return tuple(_read_selection(entry, namespace) for entry in JsonFields({"networks": value}).object_list("networks"))
+    return tuple(_read_selection(entry, namespace) for entry in JsonFields({"networks": value}).get_objects("networks"))
 
 
 def _read_selection(entry: JsonFields, namespace: str) -> NetworkSelection:
@@ -121,29 +123,29 @@ def _read_selection(entry: JsonFields, namespace: str) -> NetworkSelection:
     interface = entry.get_string("interface") or entry.get_string("interfaceRequest")
     if interface:
         check_interface_name(interface)
-    _check_addresses(entry)
+    _check_capability_args(entry)
     gateways = entry.get_strings("default-route")
     read_gateways(gateways)
     capabilities = {capability: entry.values[key] for key, capability in CAPABILITIES.items() if entry.values.get(key)}
     given = entry.get_string("namespace")
     return NetworkSelection(
-        _check_name(given, given) if given else namespace,
-        _check_name(name, name),
+        _check_kubernetes_name(given, given) if given else namespace,
+        _check_kubernetes_name(name, name),
         interface,
         capabilities,
-        entry.nested_object("cni-args").values,
+        entry.get_object("cni-args").values,
         gateways,
     )
 
 
-def _check_addresses(entry: JsonFields) -> None:
+def _check_capability_args(entry: JsonFields) -> None:
     """Validate the IPs, MAC, port mappings and bandwidth in a pod's network selection.
 
     The CNI plugins would reject invalid values later, but with unclear error messages.
     """
     for text in entry.get_strings("ips"):
         try:
-            parse_interface(text) if "/" in text else parse_address(text)
+            parse_ip_interface(text) if "/" in text else parse_address(text)
         except LocalError as exc:
             raise InvalidNetworkSelection(f"{entry.key_path('ips')}: {exc}") from exc
     mac = entry.get_string("mac")
@@ -151,5 +153,5 @@ def _check_addresses(entry: JsonFields) -> None:
         raise InvalidNetworkSelection(
             f"{entry.key_path('mac')} {mac[:40]!r} is not a MAC address; write it like 02:42:ac:11:00:02"
         )
-    entry.object_list("portMappings")
-    entry.nested_object("bandwidth")
+    entry.get_objects("portMappings")
+    entry.get_object("bandwidth")

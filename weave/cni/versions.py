@@ -12,14 +12,14 @@ _FIRST_WITHOUT_FAMILY = "1.0.0"
 _FIRST_WITH_DETAILS = "1.1.0"
 
 
-def is_known(version: str) -> bool:
+def is_known_version(version: str) -> bool:
     """Return whether this is a known version of the CNI specification."""
     return version in VERSIONS
 
 
 def require_command_support(version: str, verb: str) -> None:
     """Raise `CniError` if this CNI version does not support this operation."""
-    if not is_known(version):
+    if not is_known_version(version):
         raise CniError(
             ErrorCode.INCOMPATIBLE_VERSION,
             f"cniVersion {version[:32]!r} is not supported",
@@ -43,7 +43,7 @@ def result_has_interfaces(version: str) -> bool:
     return _is_version_at_least(version, _FIRST_WITH_INTERFACES)
 
 
-def result_has_ip_version(version: str) -> bool:
+def result_has_ip_version_key(version: str) -> bool:
     """Return whether each address in a result has a key `version`, "4" or "6" (0.3.0 to 0.4.0)."""
     return result_has_interfaces(version) and not _is_version_at_least(version, _FIRST_WITHOUT_FAMILY)
 

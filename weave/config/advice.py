@@ -6,7 +6,7 @@ the message is displayed.
 
 import re
 
-from weave.config.options import option_actions
+from weave.config.options import argparse_actions_by_option
 from weave.system.router_command import SERVICE, start_command
 
 _OPTION = re.compile(r"(?<![\w-])--[a-z][a-z-]*")
@@ -17,14 +17,14 @@ _UNSET_TOGETHER = {"cluster-name": _CLUSTER_OPTIONS, "network-range": _CLUSTER_O
 """The router refuses to start if only one of these options is unset."""
 
 
-def config_hint(message: str, socket_path: str) -> str:
+def config_command_hint(message: str, socket_path: str) -> str:
     """Return a sentence with the `weave config` command for the first router option that a message names.
 
     Return an empty string if the message names no option, or if the router at `socket_path` is not the service.
     """
     if start_command(socket_path) != SERVICE:
         return ""
-    actions = option_actions()
+    actions = argparse_actions_by_option()
     option = next((name for name in _OPTION.findall(message) if name in actions and name not in _NOT_ADVISED), None)
     if option is None:
         return ""

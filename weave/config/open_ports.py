@@ -8,10 +8,10 @@ from weave.net.model import RequiredInboundPort
 DNS_PORT = 53
 
 
-def open_ports(settings: Settings) -> tuple[RequiredInboundPort, ...]:
+def required_inbound_ports(settings: Settings) -> tuple[RequiredInboundPort, ...]:
     """Return the ports and protocols that this host's firewall must accept from containers and other hosts."""
     names = [
-        RequiredInboundPort(protocol, DNS_PORT, is_used_by_containers=True)
+        RequiredInboundPort(protocol, DNS_PORT, is_inbound_from_containers=True)
         for protocol in ("udp", "tcp")
         if not settings.no_dns
     ]
@@ -32,4 +32,4 @@ def open_ports(settings: Settings) -> tuple[RequiredInboundPort, ...]:
 
 def manual_firewall_rules(settings: Settings) -> str:
     """Return the firewall rules that an operator must add when the router runs with `--no-host-firewall`."""
-    return manual_firewall_instructions(settings.bridge, settings.ipalloc_range, open_ports(settings))
+    return manual_firewall_instructions(settings.bridge, settings.ipalloc_range, required_inbound_ports(settings))

@@ -73,7 +73,7 @@ def build_parser(command: str = "weave router") -> argparse.ArgumentParser:
     parser.add_argument("peers", nargs="*", metavar="PEER", help="hosts to join: name or address, optionally :port")
     parser.add_argument("--version", action="version", version=f"weave {__version__}")
     _add_mesh_options(parser.add_argument_group("mesh"))
-    _add_address_options(parser.add_argument_group("addresses"))
+    _add_ipam_options(parser.add_argument_group("addresses"))
     _add_cluster_options(parser.add_argument_group("joined clusters"))
     _add_dns_options(parser.add_argument_group("names"))
     host = parser.add_argument_group("this host")
@@ -85,7 +85,7 @@ def build_parser(command: str = "weave router") -> argparse.ArgumentParser:
 
 
 @cache
-def option_actions() -> Mapping[str, argparse.Action]:
+def argparse_actions_by_option() -> Mapping[str, argparse.Action]:
     """Return the definition of each option of the router, by each of the option's spellings."""
     return {name: action for action in build_parser()._actions for name in action.option_strings}
 
@@ -135,7 +135,7 @@ def _add_mesh_options(group: argparse._ArgumentGroup) -> None:
     )
 
 
-def _add_address_options(group: argparse._ArgumentGroup) -> None:
+def _add_ipam_options(group: argparse._ArgumentGroup) -> None:
     add = group.add_argument
     add(
         "--ipalloc-range",

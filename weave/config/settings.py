@@ -37,7 +37,7 @@ from weave.net.model import DatapathConfig
 from weave.net.naming import HOST_PREFIX, validate_interface_name
 from weave.nft.hooks import is_quotable_ifname
 from weave.system.router_command import SERVICE_OPTIONS
-from weave.system.text_files import FileRefused, decode_text, read_file
+from weave.system.text_files import FileReadLimitError, decode_text, read_file
 
 DOCKER_SOCKET = "/var/run/docker.sock"
 MIN_RANGE_ADDRESSES = 4
@@ -163,7 +163,7 @@ class Settings:
         return tuple(whole.get(range_.version, range_) for range_ in self.ipalloc_range)
 
     @property
-    def database(self) -> Path:
+    def database_path(self) -> Path:
         """Return the path of the state file."""
         return self.state_dir / "weave.db"
 
@@ -373,7 +373,7 @@ def _check_resolv_conf(path: Path) -> Path:
     """Refuse a resolv.conf that is too large or is a pipe. The file may be missing, because the router watches it."""
     try:
         read_file(path, MAX_RESOLV_CONF_BYTES)
-    except FileRefused as exc:
+    except FileReadLimitError as exc:
         raise LocalError(f"cannot read the --resolv-conf file {path}: {exc.strerror}") from exc
     except OSError:
         return path  # the forwarder logs the error

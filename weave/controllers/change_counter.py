@@ -10,17 +10,17 @@ class ChangeCounter:
     """A generation counter that long-polling clients can wait on."""
 
     def __init__(self, first: int) -> None:
-        self._count = first
+        self._generation = first
         self._change_event = trio.Event()
 
-    def advance(self) -> None:
+    def increment(self) -> None:
         """Increment the generation."""
-        self._count += 1
+        self._generation += 1
         self._change_event.set()
         self._change_event = trio.Event()
 
     async def wait_for_change(self, generation: int | None) -> int:
         """Return the current generation as soon as it differs from `generation`."""
-        while self._count == generation:
+        while self._generation == generation:
             await self._change_event.wait()
-        return self._count
+        return self._generation

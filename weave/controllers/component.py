@@ -34,23 +34,23 @@ class Component:
     """A controller or feature as the router sees it: tasks, event handlers, metrics and warnings."""
 
     name: str
-    recover: Callable[[], Awaitable[None]] | None = None
+    restore_state: Callable[[], Awaitable[None]] | None = None
     """Loads the stored state after a restart. The components recover one at a time."""
     tasks: tuple[Callable[..., Awaitable[Any]], ...] = ()
     """Started in this order by `nursery.start`, once all components have recovered."""
     on_graceful_shutdown: Callable[[], Awaitable[None]] | None = None
     """Called during a graceful shutdown, while the mesh is still connected."""
-    channel_handlers: Mapping[str, Callable[[Sequence[ChannelChange]], None]] = field(default_factory=dict)
+    gossip_handlers: Mapping[str, Callable[[Sequence[ChannelChange]], None]] = field(default_factory=dict)
     """The handlers of changed gossip entries, by channel."""
     message_handlers: Mapping[str, Callable[[PeerName, bytes], None]] = field(default_factory=dict)
     """The handlers of messages from other peers, by kind."""
     capabilities: Mapping[str, Plain] = field(default_factory=dict)
     """The capabilities that this host advertises, so that peers know whether it supports and enables the component."""
-    peers_changed: Callable[[frozenset[PeerName]], None] | None = None
+    on_peers_changed: Callable[[frozenset[PeerName]], None] | None = None
     """Called with all reachable peers after a change."""
-    admit_peer: Callable[[AuthenticatedPeer], RefusalReason | Refusal | None] | None = None
+    peer_refusal_reason: Callable[[AuthenticatedPeer], RefusalReason | Refusal | None] | None = None
     """Returns the reason to refuse a peer's control connection. The first reason in start-up order is sent."""
-    containers_changed: Callable[[], None] | None = None
+    on_containers_changed: Callable[[], None] | None = None
     """Called when a local container has been attached, changed or detached."""
     before_attach: Callable[[ContainerAttachment], Awaitable[None]] | None = None
     """Awaited before a container is connected, or gets more addresses."""
@@ -73,7 +73,7 @@ class Component:
     """The addresses of a name in the weave domain that the report does not list, as a destination of `weave check`."""
     find_endpoint: Callable[[IPAddress], EndpointReport | None] = lambda _address: None
     """The endpoint of an address that the report does not list. `weave check` counts its probes on that host."""
-    refusal_counts: Callable[[], Counter[str]] = Counter
+    rejected_message_counts: Callable[[], Counter[str]] = Counter
     """Number of refused entries and messages of other peers, by reason."""
 
 
@@ -82,12 +82,12 @@ class ComponentRegistry:
 
     def __init__(self, components: Sequence[Component] = ()) -> None:
         self.components: list[Component] = []
-        self.peers_changed = Hook[[frozenset[PeerName]]]()
-        self.admit_peer = QueryHook[[AuthenticatedPeer], RefusalReason | Refusal]()
-        self.containers_changed = Hook[[]]()
+        self.on_peers_changed = Hook[[frozenset[PeerName]]]()
+        self.peer_refusal_reason = QueryHook[[AuthenticatedPeer], RefusalReason | Refusal]()
+        self.on_containers_changed = Hook[[]]()
         self.before_attach = AsyncHook[[ContainerAttachment]]()
         self.prepare_container = AsyncHook[[ContainerAttachment]]()
-        self._channel_handlers: dict[str, list[Callable[[Sequence[ChannelChange]], None]]] = {}
+        self._gossip_handlers: dict[str, list[Callable[[Sequence[ChannelChange]], None]]] = {}
         self._message_handlers: dict[str, Callable[[PeerName, bytes], None]] = {}
         for component in components:
             self.add(component)
@@ -98,29 +98,29 @@ class ComponentRegistry:
             raise ValueError(f"{component.name} handles the same message kind as another component")
         self.components.append(component)
         self._message_handlers |= component.message_handlers
-        for channel, handle in component.channel_handlers.items():
-            self._channel_handlers.setdefault(channel, []).append(handle)
-        if component.peers_changed is not None:
-            self.peers_changed.subscribe(component.peers_changed)
-        if component.admit_peer is not None:
-            self.admit_peer.subscribe(component.admit_peer)
-        if component.containers_changed is not None:
-            self.containers_changed.subscribe(component.containers_changed)
+        for channel, handle in component.gossip_handlers.items():
+            self._gossip_handlers.setdefault(channel, []).append(handle)
+        if component.on_peers_changed is not None:
+            self.on_peers_changed.subscribe(component.on_peers_changed)
+        if component.peer_refusal_reason is not None:
+            self.peer_refusal_reason.subscribe(component.peer_refusal_reason)
+        if component.on_containers_changed is not None:
+            self.on_containers_changed.subscribe(component.on_containers_changed)
         if component.before_attach is not None:
             self.before_attach.subscribe(component.before_attach)
         if component.prepare_container is not None:
             self.prepare_container.subscribe(component.prepare_container)
 
-    async def leave(self) -> None:
+    async def shut_down_gracefully(self) -> None:
         """Run the graceful shutdown of all components concurrently."""
         async with trio.open_nursery() as nursery:
             for component in self.components:
                 if component.on_graceful_shutdown is not None:
                     nursery.start_soon(component.on_graceful_shutdown)
 
-    def entries_changed(self, channel: str, changes: Sequence[ChannelChange]) -> None:
+    def dispatch_gossip_changes(self, channel: str, changes: Sequence[ChannelChange]) -> None:
         """Dispatch changed gossip entries by channel. Ignore unknown channels, which newer versions may have."""
-        for handle in self._channel_handlers.get(channel, ()):
+        for handle in self._gossip_handlers.get(channel, ()):
             handle(changes)
 
     def dispatch_message(self, kind: str, source: PeerName, payload: bytes) -> None:
@@ -161,7 +161,7 @@ class ComponentRegistry:
     def find_imported_service(self, address: IPAddress) -> VirtualServer | None:
         """Return the imported service that has this ClusterSet IP, if any. The status report lists no such services."""
         return next(
-            (server for server in self.virtual_servers() if server.is_imported and server.address == address), None
+            (server for server in self.virtual_servers() if server.is_clusterset_ip and server.address == address), None
         )
 
     def explain_unreachable(self, client: EndpointReport | None, destination: IPAddress) -> list[Finding]:
@@ -178,7 +178,7 @@ class ComponentRegistry:
 
     def rejected_message_counts(self) -> Counter[str]:
         """Return the counts of rejected gossip entries and peer messages, by reason."""
-        return sum((component.refusal_counts() for component in self.components), Counter[str]())
+        return sum((component.rejected_message_counts() for component in self.components), Counter[str]())
 
 
 def _reconciler_metrics() -> Iterator[Sample]:
@@ -190,14 +190,14 @@ def _reconciler_metrics() -> Iterator[Sample]:
             "weave_reconcile_passes_total",
             "Reconcile passes.",
             SampleKind.COUNTER,
-            sum(reconciler.passes for reconciler in reconcilers),
+            sum(reconciler.reconcile_count for reconciler in reconcilers),
             labels,
         )
         yield Sample(
             "weave_reconcile_failures_total",
             "Reconcile passes that failed.",
             SampleKind.COUNTER,
-            sum(reconciler.failures for reconciler in reconcilers),
+            sum(reconciler.failure_count for reconciler in reconcilers),
             labels,
         )
         yield Sample(

@@ -1,4 +1,4 @@
-"""Write the state file: `MonitoredStore` translates and reports errors, `BackgroundWriter` writes in the background.
+"""Write the state file: `WriteErrorTrackingStore` reports errors, `BackgroundWriter` writes in the background.
 
 A full or read-only disk fails only the requests that write. Running containers keep their network.
 """
@@ -47,11 +47,11 @@ class BackgroundWriter:
                     del self._queue[row]
 
 
-class MonitoredStore:
+class WriteErrorTrackingStore:
     """A `Store` that reports whether it can write to its disk."""
 
     def __init__(self, store: Store) -> None:
-        self.warnings: list[str] = []
+        self.write_errors: list[str] = []
         """The last write error; empty after a successful write."""
         self._store = store
 
@@ -64,11 +64,11 @@ class MonitoredStore:
         try:
             await self._store.commit(changes)
         except StoreFailed as exc:
-            if not self.warnings:
+            if not self.write_errors:
                 log.error("cannot write the state file", extra=fields(reason=exc))  # noqa: TRY400 - not a bug
-            self.warnings = [str(exc)]
+            self.write_errors = [str(exc)]
             kind = DiskFull if isinstance(exc, StoreFull) else CannotStore
             raise kind(str(exc)) from exc
-        if self.warnings:
+        if self.write_errors:
             log.info("the state file is writable again")
-            self.warnings = []
+            self.write_errors = []

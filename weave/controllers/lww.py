@@ -46,7 +46,7 @@ class VersionedValue(Generic[V]):
 Write = tuple[PeerName, VersionedValue[V]]
 
 
-def merge(first: Write[V], second: Write[V]) -> Write[V]:
+def merge_writes(first: Write[V], second: Write[V]) -> Write[V]:
     """Return the write that wins under last-writer-wins. The merge is commutative, associative and idempotent."""
     return min(first, second, key=lambda write: (-write[1].version, write[1].value is None, write[0]))
 
@@ -59,7 +59,7 @@ class PerPeerMap(Generic[K, V]):
 
     def set(self, peer: PeerName, key: K, value: V | None) -> bool:
         """Set a peer's entry, or remove it with None; return whether the table changed."""
-        if self.entries(key).get(peer) == value:
+        if self.entries_by_peer(key).get(peer) == value:
             return False
         if value is not None:
             self._entries.setdefault(key, {})[peer] = value
@@ -69,7 +69,7 @@ class PerPeerMap(Generic[K, V]):
             del self._entries[key]
         return True
 
-    def entries(self, key: K) -> Mapping[PeerName, V]:
+    def entries_by_peer(self, key: K) -> Mapping[PeerName, V]:
         """Return the entries for a key, by peer."""
         return self._entries.get(key, {})
 
@@ -92,8 +92,8 @@ class LwwMap(PerPeerMap[K, VersionedValue[V]]):
 
     def winning_write(self, key: K) -> Write[V] | None:
         """Return the entry for a key that wins under last-writer-wins, and the peer that wrote it."""
-        entries = self.entries(key)
-        return reduce(merge, entries.items()) if entries else None
+        entries = self.entries_by_peer(key)
+        return reduce(merge_writes, entries.items()) if entries else None
 
     def get(self, key: K) -> V | None:
         """Return the value of a key; None if the key is unknown or deleted."""
@@ -106,31 +106,31 @@ class LwwMap(PerPeerMap[K, VersionedValue[V]]):
 
     def next_version(self, key: K) -> int:
         """Return a version that supersedes all known entries for a key."""
-        return 1 + max((entry.version for entry in self.entries(key).values()), default=0)
+        return 1 + max((entry.version for entry in self.entries_by_peer(key).values()), default=0)
 
-    def latest_values(self, key: K) -> dict[PeerName, V | None]:
+    def highest_version_values(self, key: K) -> dict[PeerName, V | None]:
         """Return a key's values with the highest version, sorted by peer. Several values indicate concurrent writes."""
-        entries = self.entries(key)
+        entries = self.entries_by_peer(key)
         version = self.next_version(key) - 1
         return {peer: entries[peer].value for peer in sorted(entries) if entries[peer].version == version}
 
-    def conflicts(self, key: K) -> dict[PeerName, V]:
+    def conflicting_values(self, key: K) -> dict[PeerName, V]:
         """Return, by peer, the values that lost a concurrent write and conflict with the winning value."""
         winner = self.get(key)
         return {
             peer: value
-            for peer, value in self.latest_values(key).items()
+            for peer, value in self.highest_version_values(key).items()
             if winner is not None and value is not None and self._is_conflict(winner, value)
         }
 
     def is_obsolete(self, key: K, peer: PeerName) -> bool:
         """Return whether a peer's entry is superseded or is an unneeded tombstone, and so can be deleted."""
-        entries = self.entries(key)
+        entries = self.entries_by_peer(key)
         winner = self.winning_write(key)
         if peer not in entries or winner is None:
             return False
         if winner[0] != peer:
-            return peer not in self.conflicts(key)
+            return peer not in self.conflicting_values(key)
         return entries[peer].value is None and len(entries) == 1
 
     def ties_with_tombstone(self, key: K, peer: PeerName) -> bool:
@@ -144,5 +144,5 @@ class LwwMap(PerPeerMap[K, VersionedValue[V]]):
             winner is not None
             and winner[0] == peer
             and winner[1].value is not None
-            and any(value is None for value in self.latest_values(key).values())
+            and any(value is None for value in self.highest_version_values(key).values())
         )

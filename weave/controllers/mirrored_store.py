@@ -23,12 +23,14 @@ class MirroredStore:
         """`is_outdated` means that the state file is new or a backup."""
         self._store = store
         self._control_socket = control_socket
-        self._is_outdated = is_outdated
+        self._is_state_file_outdated = is_outdated
 
     async def read(self, table: str) -> dict[bytes, bytes]:
         """Return all rows of the table, and make the state file and the mirror equal."""
-        copies = self._runtime_copies_of(table)
-        if self._is_outdated and (mirrored := [_decode_mirrored_row(table, value) for value in copies.read()]):
+        copies = self._mirror_for_table(table)
+        if self._is_state_file_outdated and (
+            mirrored := [_decode_mirrored_row(table, value) for value in copies.read()]
+        ):
             await self._store.commit(mirrored)
         rows = await self._store.read(table)
         copies.retain_only(rows)
@@ -41,11 +43,11 @@ class MirroredStore:
         await self._store.commit(changes)
         for change in changes:
             if isinstance(change, Put):
-                self._runtime_copies_of(change.table).write(change.key, pack([change.key, change.value]))
+                self._mirror_for_table(change.table).write(change.key, pack([change.key, change.value]))
             else:
-                self._runtime_copies_of(change.table).delete(change.key)
+                self._mirror_for_table(change.table).delete(change.key)
 
-    def _runtime_copies_of(self, table: str) -> ChecksummedFileStore:
+    def _mirror_for_table(self, table: str) -> ChecksummedFileStore:
         return ChecksummedFileStore(self._control_socket, f"{DIRECTORY}/{table}")
 
 

@@ -39,12 +39,12 @@ class GossipTable(Generic[K, V]):
         on_changed: Callable[[Sequence[K]], None],
     ) -> None:
         """`on_changed` is called with the keys whose entries changed, after local and after remote changes."""
-        self.rejection_counts = 0
+        self.invalid_entry_count = 0
         """The number of invalid entries received."""
         self._mesh = mesh
         self._local_peer = local_peer
         self._codec = codec
-        self._table = table
+        self._entries_by_peer = table
         self._on_changed = on_changed
 
     def receive(self, changes: Sequence[ChannelChange]) -> None:
@@ -56,9 +56,9 @@ class GossipTable(Generic[K, V]):
             try:
                 key, value = self._decode(change.key, change.value)
             except WireError:
-                self.rejection_counts += 1
+                self.invalid_entry_count += 1
                 continue
-            if self._table.set(change.owner, key, value):
+            if self._entries_by_peer.set(change.owner, key, value):
                 changed[key] = None
         if changed:
             self._on_changed([*changed])
@@ -72,11 +72,11 @@ class GossipTable(Generic[K, V]):
 
     def publish(self, key: K, value: V | None) -> None:
         """Set this peer's entry, or withdraw it with None; raise `LocalError` if peers would reject it."""
-        present = self._table.entries(key).get(self._local_peer)
+        present = self._entries_by_peer.entries_by_peer(key).get(self._local_peer)
         if value == present or (value := self.validate(key, value)) == present:
             return
         self._mesh.publish(self._codec.channel, *self._encode(key, value))
-        self._table.set(self._local_peer, key, value)
+        self._entries_by_peer.set(self._local_peer, key, value)
         self._on_changed([key])
 
     def _encode(self, key: K, value: V | None) -> tuple[bytes, bytes | None]:
@@ -109,7 +109,7 @@ class ReplicatedMap(GossipTable[K, VersionedValue[V]]):
     ) -> None:
         super().__init__(mesh, local_peer, codec, values, on_changed)
         self._store = store
-        self._values = values
+        self._lww_map = values
         self._lock = trio.Lock()
 
     async def put(self, key: K, value: V | None, *, above_version: int = 0) -> None:
@@ -129,16 +129,16 @@ class ReplicatedMap(GossipTable[K, VersionedValue[V]]):
         version, because older routers may let the tombstone win.
         """
         async with self._lock:
-            for key in self._values.published_by(self._local_peer):
-                if self._values.is_obsolete(key, self._local_peer):
+            for key in self._lww_map.published_by(self._local_peer):
+                if self._lww_map.is_obsolete(key, self._local_peer):
                     self.publish(key, None)
-                elif self._values.ties_with_tombstone(key, self._local_peer):
-                    await self._write(key, self._values.get(key))
+                elif self._lww_map.ties_with_tombstone(key, self._local_peer):
+                    await self._write(key, self._lww_map.get(key))
 
     async def _write(self, key: K, value: V | None, above_version: int = 0) -> None:
-        entry = VersionedValue(max(self._values.next_version(key), above_version + 1), value)
+        entry = VersionedValue(max(self._lww_map.next_version(key), above_version + 1), value)
         self.validate(key, entry)
-        rows = self._mesh.core.write_ahead_rows(self._codec.channel, *self._encode(key, entry))
+        rows = self._mesh.core.build_write_ahead_rows(self._codec.channel, *self._encode(key, entry))
         with trio.CancelScope(shield=True):  # a stored entry that is not published would take effect at the next start
             await self._store.commit(rows)
             self.publish(key, entry)

@@ -75,7 +75,7 @@ class RpcChannel:
     ) -> None:
         self.rejection_counts: Counter[str] = Counter()
         self._mesh = mesh
-        self._kind = kind
+        self._message_kind = kind
         self._handler = handler
         self._max_concurrent_requests = concurrency
         self._last_call_id = 0
@@ -89,7 +89,7 @@ class RpcChannel:
         send, receive = trio.open_memory_channel[Body](1)
         self._pending_calls[key] = send
         try:
-            self._mesh.send(peer, self._kind, pack({**request, "q": self._last_call_id}))
+            self._mesh.send(peer, self._message_kind, pack({**request, "q": self._last_call_id}))
             return await receive.receive()
         finally:
             del self._pending_calls[key]
@@ -97,10 +97,10 @@ class RpcChannel:
     def receive_message(self, peer: PeerName, payload: bytes) -> None:
         """Process a message from a peer. Drop late responses, and drop requests while the queue is full."""
         try:
-            body = expect_map(unpack(payload, max_bytes=MAX_BYTES), f"a message of kind {self._kind}")
+            body = expect_map(unpack(payload, max_bytes=MAX_BYTES), f"a message of kind {self._message_kind}")
             number = expect_int(body.get("q", body.get("a")), "a number")
         except RemoteError:
-            self.rejection_counts[f"malformed {self._kind}"] += 1
+            self.rejection_counts[f"malformed {self._message_kind}"] += 1
             return
         try:
             if "q" in body:
@@ -108,7 +108,7 @@ class RpcChannel:
             elif (peer, number) in self._pending_calls:
                 self._pending_calls[peer, number].send_nowait(body)
         except trio.WouldBlock:
-            self.rejection_counts[f"too many questions of kind {self._kind}"] += 1
+            self.rejection_counts[f"too many questions of kind {self._message_kind}"] += 1
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Handle the requests of other routers until cancelled."""
@@ -122,11 +122,11 @@ class RpcChannel:
     async def _handle_request(self, peer: PeerName, request: Body, slots: trio.Semaphore) -> None:
         try:
             response = await self._handler(request)
-            self._mesh.send(peer, self._kind, pack({**response, "a": expect_int(request["q"], "a number")}))
+            self._mesh.send(peer, self._message_kind, pack({**response, "a": expect_int(request["q"], "a number")}))
         except WireError:
-            self.rejection_counts[f"malformed {self._kind}"] += 1
+            self.rejection_counts[f"malformed {self._message_kind}"] += 1
         except Exception:  # a supervisor: an error in a diagnosis must not end the router
-            self.rejection_counts[f"failed {self._kind}"] += 1
-            log.exception("cannot handle the RPC request of a peer", extra=fields(kind=self._kind, peer=peer))
+            self.rejection_counts[f"failed {self._message_kind}"] += 1
+            log.exception("cannot handle the RPC request of a peer", extra=fields(kind=self._message_kind, peer=peer))
         finally:
             slots.release()

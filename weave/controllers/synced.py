@@ -24,40 +24,40 @@ class InitialGossipSync:
     def __init__(self, local_peer: PeerName, *, expects_peers: bool, is_exchanging: Callable[[], bool] = bool) -> None:
         """A host without configured or stored peers (`expects_peers` is false) counts as synced immediately."""
         self._local_peer = local_peer
-        self._is_exchanging = is_exchanging
-        self._has_peer = trio.Event()
-        self._event = trio.Event()
+        self._is_gossip_in_progress = is_exchanging
+        self._peer_connected = trio.Event()
+        self._sync_finished = trio.Event()
         if not expects_peers:
-            self._event.set()
+            self._sync_finished.set()
 
     @property
     def component(self) -> Component:
         """Return the tasks and handlers that the router runs for this controller."""
-        return Component(name="initial sync", tasks=(self.run,), peers_changed=self.peers_changed)
+        return Component(name="initial sync", tasks=(self.run,), on_peers_changed=self.set_reachable_peers)
 
-    def is_set(self) -> bool:
+    def is_finished(self) -> bool:
         """Return whether this router has finished waiting for its peers' state after start-up."""
-        return self._event.is_set()
+        return self._sync_finished.is_set()
 
     async def wait(self) -> None:
         """Wait until this router has had time to receive its peers' state after start-up."""
-        await self._event.wait()
+        await self._sync_finished.wait()
 
-    def peers_changed(self, reachable: frozenset[PeerName]) -> None:
+    def set_reachable_peers(self, reachable: frozenset[PeerName]) -> None:
         """Record the reachable peers."""
         if reachable - {self._local_peer}:
             self.mark_peer_connected()
 
     def mark_peer_connected(self) -> None:
         """Start the time in which the peers' state arrives."""
-        self._has_peer.set()
+        self._peer_connected.set()
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Wait until this router has had time to receive its peers' state after start-up, then mark it as synced."""
         task_status.started()
         with trio.move_on_after(SYNC_TIMEOUT_S):
-            await self._has_peer.wait()
+            await self._peer_connected.wait()
             await trio.sleep(CATCH_UP_S)
-            while self._is_exchanging():  # noqa: ASYNC110 - the mesh core has no event for this
+            while self._is_gossip_in_progress():  # noqa: ASYNC110 - the mesh core has no event for this
                 await trio.sleep(POLL_S)
-        self._event.set()
+        self._sync_finished.set()

@@ -10,7 +10,7 @@ from dataclasses import dataclass, replace
 from weave.dns import rtypes
 from weave.dns.labels import labels_to_wire
 from weave.dns.message import OWNER_IS_QUESTION, RD, Query, Reply, encode_record, encode_reply
-from weave.dns.relay import BadReply, build_upstream_query, read_reply, servfail
+from weave.dns.relay import BadReply, build_servfail, build_upstream_query, parse_reply
 
 _RDATA_AFTER_TTL = 6
 _ADDRESSES = (rtypes.A, rtypes.AAAA)
@@ -34,7 +34,7 @@ class CnameQuery:
         """Return whether the client needs the target's records, and not only the alias."""
         return self.query.qtype in _ADDRESSES
 
-    def with_target(self, target: bytes) -> "CnameQuery":
+    def with_next_target(self, target: bytes) -> "CnameQuery":
         """Return a copy of this alias whose CNAME chain is extended to `target`."""
         return replace(self, target=target, intermediate_names=(*self.intermediate_names, self.target))
 
@@ -50,16 +50,16 @@ class CnameQuery:
             flags=self.query.flags | RD,
         )
 
-    def merge_reply(self, reply: bytes) -> bytes:
+    def build_client_reply(self, reply: bytes) -> bytes:
         """Build the client's reply: the CNAME chain, followed by the answer for the CNAME target."""
         outgoing = build_upstream_query(self.target_query)
         try:
-            upstream_reply = read_reply(reply, outgoing)
+            upstream_reply = parse_reply(reply, outgoing)
         except BadReply:
-            return servfail(self.query)
+            return build_servfail(self.query)
         if upstream_reply.rcode not in (rtypes.NOERROR, rtypes.NXDOMAIN):
-            return servfail(self.query)
-        answers = self.records
+            return build_servfail(self.query)
+        answers = self.cname_records
         for end, at in zip(upstream_reply.record_end_offsets[0], upstream_reply.ttl_offsets, strict=False):
             if int.from_bytes(upstream_reply.data[at - 4 : at - 2]) == self.query.qtype:
                 ttl = int.from_bytes(upstream_reply.data[at : at + 4])
@@ -71,7 +71,7 @@ class CnameQuery:
         )
 
     @property
-    def records(self) -> list[bytes]:
+    def cname_records(self) -> list[bytes]:
         """Return the CNAME records."""
         owners = (OWNER_IS_QUESTION, *self.intermediate_names)
         targets = (*self.intermediate_names, self.target)

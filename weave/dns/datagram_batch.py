@@ -60,8 +60,8 @@ class DatagramBatch:
         self._family = sock.family
         self._address, name_bytes = (slice(4, 8), 16) if sock.family == socket.AF_INET else (slice(8, 24), 28)
         self._names, self._names_pointer = allocate_pinned_buffer(UDP_BURST * NAME_BYTES)
-        self._queries = _MessageVector(_QUERY_ROOM, self._names_pointer, name_bytes)
-        self._replies = _MessageVector(EDNS_UDP_BYTES, self._names_pointer, name_bytes)
+        self._queries = _MmsghdrArray(_QUERY_ROOM, self._names_pointer, name_bytes)
+        self._replies = _MmsghdrArray(EDNS_UDP_BYTES, self._names_pointer, name_bytes)
         self._unsent_reply_count = 0
         """The number of replies that are not sent yet."""
 
@@ -94,7 +94,7 @@ class DatagramBatch:
             name = names[name_at : name_at + NAME_BYTES]
             yield slot, bytes(data[at : at + length]), socket.inet_ntop(family, name[address])
 
-    def reply(self, slot: int, reply: bytes) -> None:
+    def queue_reply(self, slot: int, reply: bytes) -> None:
         """Queue a reply to the datagram at index `slot` of the received batch. `send` transmits the queued replies."""
         replies = self._replies
         index = self._unsent_reply_count
@@ -121,7 +121,7 @@ class DatagramBatch:
             first += sent
         return lost
 
-    def source(self, slot: int) -> Source:
+    def source_address(self, slot: int) -> Source:
         """Return the source address and port of the datagram at index `slot` of the received batch."""
         name = self._names[slot * NAME_BYTES : (slot + 1) * NAME_BYTES]
         if self._family == socket.AF_INET:
@@ -131,7 +131,7 @@ class DatagramBatch:
         return socket.inet_ntop(self._family, address), port, flow, _SCOPE.unpack_from(name, _IPV6.size)[0]
 
 
-class _MessageVector:
+class _MmsghdrArray:
     """An `mmsghdr` array for `recvmmsg` or `sendmmsg`, with one buffer of `size` bytes per datagram."""
 
     __slots__ = ("capacities", "data", "lengths", "names", "pointer")

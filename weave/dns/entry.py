@@ -42,7 +42,7 @@ class NameEntry:
 def encode_name_entry(entry: NameEntry) -> tuple[bytes, bytes]:
     """Encode a DNS record as the key and the value of a gossip entry."""
     value = pack([entry.fqdn, entry.address.packed, entry.container])
-    return _key_of(value), value
+    return _derive_entry_key(value), value
 
 
 def decode_name_entry(key: bytes, value: bytes) -> NameEntry:
@@ -53,7 +53,7 @@ def decode_name_entry(key: bytes, value: bytes) -> NameEntry:
     container = expect_str(fields[2], "container of a name", max_len=MAX_CONTAINER_ID)
     if not is_valid_fqdn(fqdn):
         raise WireError(f"{fqdn!r} is not a valid lowercase host name")
-    if is_unusable_address(address):
+    if is_invalid_container_ip(address):
         raise WireError(f"{fqdn} has the address {address}, which no container can have")
     entry = NameEntry(fqdn, address, container)
     if (key, value) != encode_name_entry(entry):
@@ -65,16 +65,16 @@ def validate_dns_record(container: str, address: IPAddress) -> None:
     """Raise `LocalError` if other peers would reject a DNS record with this container id or address."""
     if len(container) > MAX_CONTAINER_ID or not container.isprintable():
         raise LocalError(f"the container id {container[:40]!r} must be at most {MAX_CONTAINER_ID} printable characters")
-    if is_unusable_address(address):
+    if is_invalid_container_ip(address):
         raise LocalError(f"{address} is a loopback, multicast or unspecified address, which no container can have")
 
 
-def is_unusable_address(address: IPAddress) -> bool:
+def is_invalid_container_ip(address: IPAddress) -> bool:
     """Return whether an address is loopback, multicast or unspecified, and so cannot belong to a container."""
     return address.is_loopback or address.is_multicast or address.is_unspecified
 
 
-def _key_of(value: bytes) -> bytes:
+def _derive_entry_key(value: bytes) -> bytes:
     return _KEY_PREFIX + blake2b(value, digest_size=_KEY_DIGEST_BYTES).digest()
 
 

@@ -27,25 +27,25 @@ class JoinedClusterRecords:
 
     def __init__(self, domain: str, *, has_fallback: bool = True) -> None:
         """Without `has_fallback`, records are not indexed by their plain names."""
-        self.reachable: frozenset[PeerName] = frozenset()
-        self.recently_reachable: frozenset[PeerName] = frozenset()
+        self.reachable_peers: frozenset[PeerName] = frozenset()
+        self.recently_reachable_peers: frozenset[PeerName] = frozenset()
         self._domain = domain
-        self._has_fallback = has_fallback
+        self._serves_unqualified_names = has_fallback
         self._local_names: frozenset[str] = frozenset()
-        self._entries: dict[_EntryKey, tuple[Labels, ...]] = {}
+        self._names_by_entry: dict[_EntryKey, tuple[Labels, ...]] = {}
         """The names under which each entry is indexed."""
-        self._nodes: dict[Labels, dict[_EntryKey, NameEntry]] = {}
+        self._entries_by_name: dict[Labels, dict[_EntryKey, NameEntry]] = {}
         """The entries by name. Each entry has the qualified name."""
-        self._subtree_counts: Counter[Labels] = Counter()
+        self._subtree_entry_counts: Counter[Labels] = Counter()
         """The number of indexed names in the subdomains of each name."""
 
-    def set_reachable(self, peers: frozenset[PeerName]) -> None:
+    def set_reachable_peers(self, peers: frozenset[PeerName]) -> None:
         """Set the peers whose records are used."""
-        self.reachable = peers
+        self.reachable_peers = peers
 
-    def set_recently_reachable(self, peers: frozenset[PeerName]) -> None:
+    def set_recently_reachable_peers(self, peers: frozenset[PeerName]) -> None:
         """Set the peers whose records are used for a name that has no record on a reachable peer."""
-        self.recently_reachable = peers
+        self.recently_reachable_peers = peers
 
     def set_local_names(self, fqdns: Iterable[str]) -> None:
         """Set the names that belong to the local cluster, and so are not the plain names of other clusters' records."""
@@ -57,11 +57,13 @@ class JoinedClusterRecords:
         qualified = f"{entry.fqdn.removesuffix(self._domain)}{cluster}.{self._domain}"
         if not entry.fqdn.endswith(f".{self._domain}") or not is_valid_fqdn(qualified):
             return
-        plain = (labels_of(entry.fqdn),) if self._has_fallback else ()
-        names = self._entries[owner, key] = *plain, labels_of(qualified), reverse_name_of(entry.address)
+        plain = (labels_of(entry.fqdn),) if self._serves_unqualified_names else ()
+        names = self._names_by_entry[owner, key] = *plain, labels_of(qualified), reverse_name_of(entry.address)
         for name in names:
-            self._nodes.setdefault(name, {})[owner, key] = NameEntry(qualified, entry.address, entry.container)
-            self._subtree_counts.update(name[depth:] for depth in range(1, len(name)))
+            self._entries_by_name.setdefault(name, {})[owner, key] = NameEntry(
+                qualified, entry.address, entry.container
+            )
+            self._subtree_entry_counts.update(name[depth:] for depth in range(1, len(name)))
 
     def put_service(self, local_peer: PeerName, name: str, cluster: str, addresses: Sequence[IPAddress]) -> None:
         """Set the IPs that the local cluster has allocated for another cluster's weave service.
@@ -75,24 +77,24 @@ class JoinedClusterRecords:
 
     def remove(self, owner: PeerName, key: bytes) -> None:
         """Remove the DNS record that the peer `owner` gossiped under `key`, if it exists."""
-        for name in self._entries.pop((owner, key), ()):
-            del self._nodes[name][owner, key]
-            if not self._nodes[name]:
-                del self._nodes[name]
+        for name in self._names_by_entry.pop((owner, key), ()):
+            del self._entries_by_name[name][owner, key]
+            if not self._entries_by_name[name]:
+                del self._entries_by_name[name]
             for depth in range(1, len(name)):
-                self._subtree_counts[name[depth:]] -= 1
-                if not self._subtree_counts[name[depth:]]:
-                    del self._subtree_counts[name[depth:]]
+                self._subtree_entry_counts[name[depth:]] -= 1
+                if not self._subtree_entry_counts[name[depth:]]:
+                    del self._subtree_entry_counts[name[depth:]]
 
     def exists(self, name: Labels) -> bool:
         """Return whether the name or one of its subdomains is registered, even on an unreachable host."""
-        return name in self._nodes or name in self._subtree_counts
+        return name in self._entries_by_name or name in self._subtree_entry_counts
 
-    def addresses(self, name: Labels) -> list[tuple[PeerName, IPAddress]]:
+    def resolve(self, name: Labels) -> list[tuple[PeerName, IPAddress]]:
         """Resolve `db.weave.local` or `db.east.weave.local` to (peer, address) pairs. Prefer reachable peers."""
         entries = self._entries_at(name)
-        preferred = [candidate for candidate in entries if candidate[0] in self.reachable] or [
-            candidate for candidate in entries if candidate[0] in self.recently_reachable
+        preferred = [candidate for candidate in entries if candidate[0] in self.reachable_peers] or [
+            candidate for candidate in entries if candidate[0] in self.recently_reachable_peers
         ]
         services = {entry.fqdn for _, entry in preferred if entry.container == SERVICE}
         return [
@@ -106,11 +108,15 @@ class JoinedClusterRecords:
         return [entry.address for _, entry in self._entries_at(labels_of(fqdn))] if is_valid_fqdn(fqdn) else []
 
     def _entries_at(self, name: Labels) -> list[tuple[PeerName, NameEntry]]:
-        entries = [(owner, entry) for (owner, _), entry in self._nodes.get(name, {}).items()]
+        entries = [(owner, entry) for (owner, _), entry in self._entries_by_name.get(name, {}).items()]
         if entries and (fqdn := b".".join((*name, b"")).decode()) in self._local_names:
             return [(owner, entry) for owner, entry in entries if entry.fqdn == fqdn]
         return entries
 
     def reverse_lookup(self, reverse: Labels) -> set[str]:
         """Resolve a reverse name to cluster-qualified names such as `db.east.weave.local`. Skip unreachable peers."""
-        return {entry.fqdn for (owner, _), entry in self._nodes.get(reverse, {}).items() if owner in self.reachable}
+        return {
+            entry.fqdn
+            for (owner, _), entry in self._entries_by_name.get(reverse, {}).items()
+            if owner in self.reachable_peers
+        }

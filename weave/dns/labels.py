@@ -76,7 +76,7 @@ def reverse_name_of(address: IPAddress) -> Labels:
     return labels_of(address.reverse_pointer)
 
 
-def reverse_network(labels: Labels) -> IPNetwork | None:
+def reverse_name_to_subnet(labels: Labels) -> IPNetwork | None:
     """Return the subnet that a reverse name represents; None if it is not a valid reverse name.
 
     `4.3.2.1.in-addr.arpa` is 1.2.3.4/32, `2.1.in-addr.arpa` is 1.2.0.0/16; the same by nibbles in `ip6.arpa`.

@@ -50,14 +50,14 @@ class DnsListener:
 
         The callback `serve` answers queries until it is cancelled or a socket fails. It must not close the sockets.
         """
-        self.problem: str | None = None
+        self.error: str | None = None
         """The error message while DNS cannot be served at this address; otherwise None."""
         self._address = address
         self._port = port
         self._serve = serve
-        self._on_problem = on_problem
+        self._on_error_changed = on_problem
         self._sockets: ListenSockets | None = None
-        self._failures = 0
+        self._consecutive_failures = 0
         self._backoff_s = BIND_RETRY_S
         self._cancel_scope = trio.CancelScope()
 
@@ -73,11 +73,11 @@ class DnsListener:
         except OSError as exc:
             self._record_failure(exc)
             return
-        self._failures = 0
+        self._consecutive_failures = 0
         self._backoff_s = BIND_RETRY_S
-        if self.problem is not None:
-            self.problem = None
-            self._on_problem(self._address, None)
+        if self.error is not None:
+            self.error = None
+            self._on_error_changed(self._address, None)
 
     async def run(self) -> None:
         """Serve until `stop`; bind the sockets again after a failure."""
@@ -105,14 +105,14 @@ class DnsListener:
             self._record_failure(first_error(group))
 
     def _record_failure(self, exc: OSError) -> None:
-        self._failures += 1
-        if self._failures < PROBLEM_AFTER_TRIES and exc.errno != EADDRINUSE:
+        self._consecutive_failures += 1
+        if self._consecutive_failures < PROBLEM_AFTER_TRIES and exc.errno != EADDRINUSE:
             return
         advice = _ADVICE.get(exc.errno or 0, "the router tries again")
         problem = f"cannot answer DNS queries at {self._address} port {self._port}: {exc}; {advice}"
-        if problem != self.problem:
-            self.problem = problem
-            self._on_problem(self._address, problem)
+        if problem != self.error:
+            self.error = problem
+            self._on_error_changed(self._address, problem)
 
     def _close(self) -> None:
         if self._sockets is not None:

@@ -210,8 +210,8 @@ def encode_reply(query: Query, reply: Reply, max_bytes: int = MAX_TCP_BYTES) -> 
     """
     opt = b"" if query.edns is None else opt_record(reply.rcode, wants_dnssec=query.edns.wants_dnssec)
     capacity = max_bytes - HEADER_BYTES - len(query.question) - len(opt)
-    answers, capacity = _fitting_records(reply.answers, capacity)
-    authority, _ = _fitting_records(reply.authority, capacity if len(answers) == len(reply.answers) else 0)
+    answers, capacity = _truncate_records(reply.answers, capacity)
+    authority, _ = _truncate_records(reply.authority, capacity if len(answers) == len(reply.answers) else 0)
     flags = QR | RA | query.flags & (RD | CD) | reply.rcode & RCODE
     if reply.is_authoritative:
         flags |= AA
@@ -221,7 +221,7 @@ def encode_reply(query: Query, reply: Reply, max_bytes: int = MAX_TCP_BYTES) -> 
     return b"".join((header, query.question, *answers, *authority, opt))
 
 
-def _fitting_records(records: Sequence[bytes], capacity: int) -> tuple[Sequence[bytes], int]:
+def _truncate_records(records: Sequence[bytes], capacity: int) -> tuple[Sequence[bytes], int]:
     """Return the leading records that fit into `capacity` bytes, and the number of bytes left."""
     for count, encoded in enumerate(records):
         capacity -= len(encoded)

@@ -43,7 +43,7 @@ from weave.dns.labels import (
     labels_to_wire,
     qualify_name,
     reverse_name_of,
-    reverse_network,
+    reverse_name_to_subnet,
     reverse_zone_label_count,
 )
 from weave.errors import LocalError
@@ -106,7 +106,7 @@ class RecordStore:
         self.refused: Counter[str] = Counter()
         self.name_server: Labels = (b"ns", *self.apex)
         """The name in the NS records. It resolves to the listen addresses of this server."""
-        self._soa_names = labels_to_wire(self.name_server) + labels_to_wire((b"hostmaster", *self.apex))
+        self._soa_mname_and_rname = labels_to_wire(self.name_server) + labels_to_wire((b"hostmaster", *self.apex))
         self.cluster = cluster_zone
         """The zone of the Kubernetes services, if it is served. Call `kubernetes_services_changed` after a change."""
         self.clusterset = ClusterZone(CLUSTERSET_DOMAIN, (), is_clusterset=True) if cluster_name else None
@@ -121,23 +121,23 @@ class RecordStore:
         """Returns whether a restarted router is still waiting for the names of other hosts or of joined clusters."""
         self.is_outdated = QueryHook[[], bool]()
         """Returns whether answers may be wrong until the first sync, because the state file was restored or lost."""
-        self._qualified_apex: Labels = (cluster_name.encode(), *self.apex)
+        self._local_cluster_suffix: Labels = (cluster_name.encode(), *self.apex)
         """The suffix of the local cluster's qualified names. Without a cluster name, no name has this suffix."""
         self._local_peer = me
-        self._ranges = tuple(sorted(ranges, key=lambda net: (net.version, net)))
+        self._reverse_zone_ranges = tuple(sorted(ranges, key=lambda net: (net.version, net)))
         self._server_addresses: tuple[IPAddress, ...] = ()
         self._reachable_peers: frozenset[PeerName] = frozenset((me,))
         self._recently_reachable_peers: frozenset[PeerName] = frozenset()
         self._entries: dict[_EntryKey, NameEntry] = {}
         self._local_entries: dict[str, dict[bytes, NameEntry]] = {}
         """The local entries, by container and key."""
-        self._nodes: dict[Labels, dict[_EntryKey, NameEntry]] = {}
+        self._entries_by_name: dict[Labels, dict[_EntryKey, NameEntry]] = {}
         """Entries by name, and by reverse name."""
-        self._subtree_counts: Counter[Labels] = Counter()
+        self._subtree_entry_counts: Counter[Labels] = Counter()
         """The number of entries in the subdomains of each name."""
-        self._services: dict[str, dict[IPAddress, tuple[bytes, bytes]]] = {}
+        self._entries_by_service: dict[str, dict[IPAddress, tuple[bytes, bytes]]] = {}
         """The entries of services. Each host derives them locally, so that they do not depend on another host."""
-        self._service_addresses: Counter[IPAddress] = Counter()
+        self._service_ip_refcounts: Counter[IPAddress] = Counter()
         self.on_named = Hook[[IPAddress]]()
         """Called with each address whose names may have changed, but not when its host becomes unreachable."""
 
@@ -186,18 +186,18 @@ class RecordStore:
 
     def set_service_ips(self, name: str, addresses: Sequence[IPAddress]) -> None:
         """Set the IPs to which a service name resolves. An empty list removes the name."""
-        old = self._services.pop(name, {})
+        old = self._entries_by_service.pop(name, {})
         new = {}
         with suppress(LocalError):  # too long for the domain
             new = {address: self.add(SERVICE, name, address) for address in addresses}
         if new:
-            self._services[name] = new
+            self._entries_by_service[name] = new
         if new != old:
-            self._service_addresses.update(new.keys())
-            self._service_addresses.subtract(old.keys())
+            self._service_ip_refcounts.update(new.keys())
+            self._service_ip_refcounts.subtract(old.keys())
             for address in old:
-                if not self._service_addresses[address]:
-                    del self._service_addresses[address]
+                if not self._service_ip_refcounts[address]:
+                    del self._service_ip_refcounts[address]
             self.entries_changed(
                 [
                     *((self._local_peer, old[address][0], None) for address in old if address not in new),
@@ -219,9 +219,9 @@ class RecordStore:
             self._local_entries.setdefault(entry.container, {})[entry_key[1]] = entry
         self.on_named(entry.address)
         for labels in (labels_of(entry.fqdn), reverse_name_of(entry.address)):
-            self._nodes.setdefault(labels, {})[entry_key] = entry
+            self._entries_by_name.setdefault(labels, {})[entry_key] = entry
             for depth in range(1, len(labels)):
-                self._subtree_counts[labels[depth:]] += 1
+                self._subtree_entry_counts[labels[depth:]] += 1
 
     def _remove_entry(self, entry_key: _EntryKey) -> None:
         entry = self._entries.pop(entry_key, None)
@@ -233,13 +233,13 @@ class RecordStore:
                 del self._local_entries[entry.container]
         self.on_named(entry.address)
         for labels in (labels_of(entry.fqdn), reverse_name_of(entry.address)):
-            del self._nodes[labels][entry_key]
-            if not self._nodes[labels]:
-                del self._nodes[labels]
+            del self._entries_by_name[labels][entry_key]
+            if not self._entries_by_name[labels]:
+                del self._entries_by_name[labels]
             for depth in range(1, len(labels)):
-                self._subtree_counts[labels[depth:]] -= 1
-                if not self._subtree_counts[labels[depth:]]:
-                    del self._subtree_counts[labels[depth:]]
+                self._subtree_entry_counts[labels[depth:]] -= 1
+                if not self._subtree_entry_counts[labels[depth:]]:
+                    del self._subtree_entry_counts[labels[depth:]]
 
     # --- local registrations ----------------------------------------------------------------------------------
 
@@ -303,7 +303,7 @@ class RecordStore:
             results = [self._lookup_kubernetes(labels_of(full), rtype) for rtype in (rtypes.A, rtypes.AAAA)]
             if results[0].outcome is not LookupOutcome.FOREIGN:
                 return [ip_address(rdata) for result in results if result.rtype in _LOOPBACK for rdata in result.rdatas]
-        if self._qualified_apex[0] and not f"{fqdn.strip().lower().rstrip('.')}.".endswith(f".{self.domain}"):
+        if self._local_cluster_suffix[0] and not f"{fqdn.strip().lower().rstrip('.')}.".endswith(f".{self.domain}"):
             fqdn = f"{fqdn.strip().rstrip('.')}.{self.domain}"  # `db.east`: the domain is optional
         try:
             name = labels_of(qualify_name(fqdn, self.domain))
@@ -341,13 +341,13 @@ class RecordStore:
             ]
             if candidates:
                 break
-        if not candidates and named is None and COMMON in networks and not self._has_address(name):
-            candidates = self._resolve_in_clusters(name)
+        if not candidates and named is None and COMMON in networks and not self._has_non_isolated_address(name):
+            candidates = self._resolve_multi_cluster_name(name)
         unhealthy = self.find_unhealthy.first_result() or ()
         healthy = [candidate for candidate in candidates if candidate[1] not in unhealthy] if unhealthy else candidates
         return [ResolvedAddress(address, owner == self._local_peer) for owner, address in healthy or candidates]
 
-    def _resolve_in_clusters(self, name: Labels) -> list[tuple[PeerName, IPAddress]]:
+    def _resolve_multi_cluster_name(self, name: Labels) -> list[tuple[PeerName, IPAddress]]:
         """Resolve a name that may include a cluster name, such as `db.east.weave.local`.
 
         If the name includes the local cluster's name, use the local cluster's records. Otherwise use the records of the
@@ -355,7 +355,7 @@ class RecordStore:
         """
         plain = self._strip_cluster_name(name)
         if plain is None:
-            return [] if name == self.name_server else self.joined.addresses(name)
+            return [] if name == self.name_server else self.joined.resolve(name)
         return self._prefer_service_ips(
             [candidate for candidate in self._reachable_addresses(plain) if self.network_of(candidate[1]) == COMMON]
         )
@@ -365,8 +365,8 @@ class RecordStore:
 
         Return None if the DNS name does not include the local cluster's name.
         """
-        length = len(self._qualified_apex)
-        return name[:-length] + self.apex if name[-length:] == self._qualified_apex else None
+        length = len(self._local_cluster_suffix)
+        return name[:-length] + self.apex if name[-length:] == self._local_cluster_suffix else None
 
     def names(self, address: IPAddress) -> list[str]:
         """Return the sorted DNS names that resolve to an address."""
@@ -387,29 +387,29 @@ class RecordStore:
 
     def list_resolvable_entries(self) -> list[tuple[NameEntry, bool]]:
         """Return the entries that answers may contain, each with whether this host owns the entry."""
-        names = sorted(name for name in self._nodes if name[-len(self.apex) :] == self.apex)
+        names = sorted(name for name in self._entries_by_name if name[-len(self.apex) :] == self.apex)
         return [(entry, owner == self._local_peer) for name in names for owner, entry in self._reachable_entries(name)]
 
     def _lookup_reverse(self, name: Labels, qtype: int) -> LookupResult:
-        network = reverse_network(name)
+        network = reverse_name_to_subnet(name)
         served = self._containing_range(network) if network is not None else None
         if served is not None:
             return self._lookup_in_zone(name, name[-reverse_zone_label_count(served) :], qtype)
-        if (name in self._nodes or self.joined.reverse_lookup(name)) and qtype in (rtypes.PTR, rtypes.ANY):
+        if (name in self._entries_by_name or self.joined.reverse_lookup(name)) and qtype in (rtypes.PTR, rtypes.ANY):
             return self._lookup_in_zone(name, name, qtype)
         return self._lookup_partial_reverse(name, qtype)
 
     def _lookup_partial_reverse(self, name: Labels, qtype: int) -> LookupResult:
         """Look up an incomplete reverse name such as `32.10.in-addr.arpa`, which may be an empty non-terminal."""
         for depth in range(1, len(name) - 2):
-            network = reverse_network(name[depth:])
+            network = reverse_name_to_subnet(name[depth:])
             served = self._containing_range(network) if network is not None else None
             if served is not None:
                 return self._lookup_in_zone(name, name[-reverse_zone_label_count(served) :], qtype)
         return FOREIGN
 
     def _containing_range(self, network: IPNetwork) -> IPNetwork | None:
-        for served in self._ranges:
+        for served in self._reverse_zone_ranges:
             inside = served.version == network.version and network.prefixlen >= served.prefixlen
             if inside and network.network_address in served:
                 return served
@@ -427,17 +427,17 @@ class RecordStore:
             or bool(sets)
             or self.joined.exists(name)
             or any(
-                self._has_address(variant) or variant in self._subtree_counts
+                self._has_non_isolated_address(variant) or variant in self._subtree_entry_counts
                 for variant in (name, self._strip_cluster_name(name))
                 if variant
             )
         )
         return LookupResult(LookupOutcome.NODATA if exists else LookupOutcome.NXDOMAIN, zone)
 
-    def _has_address(self, name: Labels) -> bool:
+    def _has_non_isolated_address(self, name: Labels) -> bool:
         """Return whether a name has any registered address outside the isolated Docker networks."""
         is_reverse = name[-len(self.apex) :] != self.apex
-        entries = self._nodes.get(name, {}).values()
+        entries = self._entries_by_name.get(name, {}).values()
         return any(is_reverse or self.network_of(entry.address) == COMMON for entry in entries)
 
     def _rrsets(self, name: Labels, zone: Labels) -> dict[int, tuple[bytes, ...]]:
@@ -460,7 +460,7 @@ class RecordStore:
 
     def soa(self) -> bytes:
         """Return the SOA RDATA that all local zones share. The serial increases with each record change."""
-        return self._soa_names + _SOA_TIMERS.pack(self.generation & 0xFFFFFFFF, 3600, 600, 86400, self.ttl)
+        return self._soa_mname_and_rname + _SOA_TIMERS.pack(self.generation & 0xFFFFFFFF, 3600, 600, 86400, self.ttl)
 
     def _ptr_names(self, reverse: Labels) -> set[str]:
         entries = [entry for _, entry in self._reachable_entries(reverse)]
@@ -470,8 +470,8 @@ class RecordStore:
     def _prefer_service_ips(self, candidates: list[tuple[PeerName, IPAddress]]) -> list[tuple[PeerName, IPAddress]]:
         """Return only the service IPs in `candidates`, or all of `candidates` if it has no service IP."""
         services = (
-            [candidate for candidate in candidates if candidate[1] in self._service_addresses]
-            if self._service_addresses
+            [candidate for candidate in candidates if candidate[1] in self._service_ip_refcounts]
+            if self._service_ip_refcounts
             else []
         )
         return services or candidates
@@ -480,7 +480,7 @@ class RecordStore:
         return [(owner, entry.address) for owner, entry in self._reachable_entries(name)]
 
     def _reachable_entries(self, name: Labels) -> list[tuple[PeerName, NameEntry]]:
-        node = self._nodes.get(name, {})
+        node = self._entries_by_name.get(name, {})
         live = [(owner, entry) for (owner, _), entry in node.items() if owner in self._reachable_peers]
         return live or [(owner, entry) for (owner, _), entry in node.items() if owner in self._recently_reachable_peers]
 

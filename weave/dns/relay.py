@@ -59,12 +59,12 @@ class UpstreamReply:
 
     data: bytes
     rcode: int
-    question_bytes: int
+    question_size_bytes: int
     record_end_offsets: tuple[tuple[int, ...], ...]
     """The offset of the end of each record, by section: answer, authority, additional."""
     ttl_offsets: tuple[int, ...]
     """The offsets of the TTLs."""
-    lifetime_s: int
+    cache_ttl_s: int
     """How long the reply may be cached, in seconds."""
 
     @property
@@ -73,7 +73,7 @@ class UpstreamReply:
         return bool(self.data[2] & TC >> 8)
 
     @property
-    def is_conclusive(self) -> bool:
+    def is_final_answer(self) -> bool:
         """Return whether the reply is a complete answer, so that no other server has to be queried."""
         return self.rcode in (rtypes.NOERROR, rtypes.NXDOMAIN) and not self.is_truncated
 
@@ -104,14 +104,14 @@ def is_reply_to(data: bytes, query: UpstreamQuery, query_id: int) -> bool:
 # --- reading a reply ------------------------------------------------------------------------------------------------
 
 
-def read_reply(data: bytes, query: UpstreamQuery) -> UpstreamReply:
+def parse_reply(data: bytes, query: UpstreamQuery) -> UpstreamReply:
     """Parse a reply that `is_reply_to` has accepted; raise `BadReply` if it is invalid."""
     _, flags, questions, *counts = _HEADER.unpack_from(data)
     question_bytes = len(query.question) if questions else 0
     if sum(counts) > MAX_REPLY_RECORDS:
         raise BadReply(f"{sum(counts)} records")
     try:
-        return _ReplyParser(data, HEADER_BYTES + question_bytes, query.qtype).read(flags, question_bytes, counts)
+        return _ReplyParser(data, HEADER_BYTES + question_bytes, query.qtype).parse(flags, question_bytes, counts)
     except (struct.error, IndexError) as exc:
         raise BadReply("cut off") from exc
 
@@ -130,7 +130,7 @@ class _ReplyParser:
         self._extended_rcode = 0
         self._opt_offset: int | None = None
 
-    def read(self, flags: int, question_bytes: int, counts: list[int]) -> UpstreamReply:
+    def parse(self, flags: int, question_bytes: int, counts: list[int]) -> UpstreamReply:
         ends: list[tuple[int, ...]] = []
         for count in counts:
             section = []
@@ -149,7 +149,7 @@ class _ReplyParser:
             question_bytes,
             tuple(ends),
             tuple(self._ttl_offsets),
-            self._lifetime_s(rcode, self._rtypes[: len(ends[0])]),
+            self._cache_ttl_s(rcode, self._rtypes[: len(ends[0])]),
         )
 
     def _parse_record(self) -> int:
@@ -180,7 +180,7 @@ class _ReplyParser:
             offset += 1 + length
         return offset + 1
 
-    def _lifetime_s(self, rcode: int, answers: list[int]) -> int:
+    def _cache_ttl_s(self, rcode: int, answers: list[int]) -> int:
         """Return how many seconds an upstream reply may be cached. `answers` holds its answer record types.
 
         The SOA record sets the lifetime of a negative reply (RFC 2308). A CNAME chain that ends without a record of the
@@ -203,8 +203,8 @@ def build_client_reply(query: Query, reply: UpstreamReply, max_bytes: int, age_s
     If the upstream reply is truncated, a TCP client gets SERVFAIL, because it would treat the reply as complete.
     """
     is_stream = max_bytes == MAX_TCP_BYTES
-    if not reply.question_bytes or reply.rcode > RCODE or (reply.is_truncated and is_stream):
-        return servfail(query)
+    if not reply.question_size_bytes or reply.rcode > RCODE or (reply.is_truncated and is_stream):
+        return build_servfail(query)
     wants_dnssec = query.edns is not None and query.edns.wants_dnssec
     opt = b"" if query.edns is None else opt_record(reply.rcode, wants_dnssec=wants_dnssec)
     counts, end = _count_fitting_records(reply, max_bytes - len(opt))
@@ -213,10 +213,10 @@ def build_client_reply(query: Query, reply: UpstreamReply, max_bytes: int, age_s
         flags |= TC
     header = _HEADER.pack(query.id, flags, 1, counts[0], counts[1], counts[2] + (1 if opt else 0))
     body = _reduce_ttls(reply, age_s) if age_s else reply.data
-    return header + query.question + body[HEADER_BYTES + reply.question_bytes : end] + opt
+    return header + query.question + body[HEADER_BYTES + reply.question_size_bytes : end] + opt
 
 
-def servfail(query: Query) -> bytes:
+def build_servfail(query: Query) -> bytes:
     """Return the SERVFAIL reply to a query that no server answered."""
     opt = b"" if query.edns is None else opt_record(0, wants_dnssec=query.edns.wants_dnssec)
     flags = QR | RA | query.flags & (RD | CD) | rtypes.SERVFAIL
@@ -225,7 +225,7 @@ def servfail(query: Query) -> bytes:
 
 def _count_fitting_records(reply: UpstreamReply, max_bytes: int) -> tuple[list[int], int]:
     """Return how many records of each DNS section fit into `max_bytes` bytes, and the offset at which they end."""
-    last = HEADER_BYTES + reply.question_bytes
+    last = HEADER_BYTES + reply.question_size_bytes
     counts = []
     is_full = False
     for section in reply.record_end_offsets:

@@ -2,16 +2,16 @@
 
 from collections.abc import Collection, Sequence
 
-from weave.addresses import is_address, without_zone
+from weave.addresses import is_address, strip_zone_id
 from weave.dns.limits import MAX_UPSTREAMS, PENALTY_S
 
 
-def name_servers(text: str) -> tuple[str, ...]:
+def parse_name_servers(text: str) -> tuple[str, ...]:
     """Return the addresses in `nameserver` lines, in order and without duplicates; keep scopes such as `%eth0`."""
     servers: dict[str, None] = {}
     for line in text.splitlines():
         words = line.split()
-        if len(words) >= 2 and words[0] == "nameserver" and is_address(without_zone(words[1])):
+        if len(words) >= 2 and words[0] == "nameserver" and is_address(strip_zone_id(words[1])):
             servers[words[1]] = None
     return tuple(servers)[:MAX_UPSTREAMS]
 

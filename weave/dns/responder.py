@@ -61,7 +61,7 @@ class ForwardedQuery:
 
     def build_client_reply(self, reply: bytes) -> bytes:
         """Return the reply for the client: the upstream reply, preceded by the local CNAME chain if there is one."""
-        return reply if self.cname_query is None else self.cname_query.merge_reply(reply)
+        return reply if self.cname_query is None else self.cname_query.build_client_reply(reply)
 
 
 class RoundRobinReplies:
@@ -88,31 +88,31 @@ class Responder:
         self.native_cache = native_cache
         """The native reply cache, which answers repeated UDP queries before the responder.
 
-        Call `flush_if_stale` first.
+        Call `flush_cache_if_stale` first.
         """
         self._record_store = record_store
-        self._generation = record_store.generation
+        self._cached_store_generation = record_store.generation
         self._reply_cache: dict[bytes, RoundRobinReplies] = {}
         self._reply_cache_bytes = 0
-        self._client_networks: tuple[IPNetwork, ...] = ()
-        self._allowed_sources: set[str] = set()
+        self._client_acl: tuple[IPNetwork, ...] = ()
+        self._allowed_source_cache: set[str] = set()
         self._query_counts: Counter[tuple[str, str]] = Counter()
-        self._hits_before_flush = 0
+        self._hits_of_flushed_replies = 0
         self._round_robin_offset = 0
-        self.ignored: Counter[str] = Counter()
+        self.ignored_message_counts: Counter[str] = Counter()
         """Number of messages that got no reply, by reason."""
         self.set_client_acl(clients)
 
     def set_client_acl(self, clients: Sequence[IPNetwork]) -> None:
         """Set the client ACL. The server answers these source addresses and all clients on this host."""
-        self._client_networks = (*LOOPBACK, *clients)
-        self._allowed_sources = set()
+        self._client_acl = (*LOOPBACK, *clients)
+        self._allowed_source_cache = set()
         if self.native_cache is not None:
-            self.native_cache.set_client_acl(self._client_networks)
+            self.native_cache.set_client_acl(self._client_acl)
 
-    def flush_if_stale(self) -> None:
+    def flush_cache_if_stale(self) -> None:
         """Flush the cache of encoded replies if any DNS record has changed."""
-        if self._generation != self._record_store.generation:
+        if self._cached_store_generation != self._record_store.generation:
             self._flush_reply_cache()
 
     def handle_datagram(self, data: bytes, source: str) -> bytes | ForwardedQuery | None:
@@ -121,16 +121,16 @@ class Responder:
         This method must be fast, because it handles every UDP query if the C reply cache is unavailable. A repeated
         query costs a single lookup in a dictionary of replies.
         """
-        self.flush_if_stale()
+        self.flush_cache_if_stale()
         cached = self._reply_cache.get(data[2:])
-        if cached is not None and (source in self._allowed_sources or self._is_allowed(source)):
+        if cached is not None and (source in self._allowed_source_cache or self._is_source_allowed(source)):
             cached.hits += 1
             return data[:2] + next(cached.rotation)
-        return self._reply(data, source, is_datagram=True)
+        return self._handle_query(data, source, is_datagram=True)
 
     def handle_tcp_query(self, data: bytes, source: str) -> bytes | ForwardedQuery | None:
         """Handle one TCP query from `source`; return the reply, a query to forward upstream, or None to ignore it."""
-        return self._reply(data, source, is_datagram=False)
+        return self._handle_query(data, source, is_datagram=False)
 
     @property
     def query_counts(self) -> Counter[tuple[str, str]]:
@@ -145,7 +145,7 @@ class Responder:
         """Return how many queries were answered from the cache of encoded replies."""
         return (
             self._native_cache_hits.total()
-            + self._hits_before_flush
+            + self._hits_of_flushed_replies
             + sum(cached.hits for cached in self._reply_cache.values())
         )
 
@@ -162,11 +162,11 @@ class Responder:
 
     # --- new questions ----------------------------------------------------------------------------------------
 
-    def _reply(self, data: bytes, source: str, *, is_datagram: bool) -> bytes | ForwardedQuery | None:
+    def _handle_query(self, data: bytes, source: str, *, is_datagram: bool) -> bytes | ForwardedQuery | None:
         try:
             query = parse_query(data)
         except NotAQuery as exc:
-            self.ignored[str(exc)] += 1
+            self.ignored_message_counts[str(exc)] += 1
             return None
         except BadQuery as bad:
             self._query_counts["other", rtypes.rcode_name(bad.rcode)] += 1
@@ -188,7 +188,7 @@ class Responder:
 
     def _error_reply(self, query: Query, source: str) -> Reply | None:
         """Return the error reply for a valid query that this server does not serve, otherwise None."""
-        if not self._is_allowed(source):
+        if not self._is_source_allowed(source):
             return _REFUSED
         if query.edns is not None and query.edns.version != 0:
             return Reply(rtypes.BADVERS)
@@ -215,13 +215,13 @@ class Responder:
         while target is not None and target.rtype == rtypes.CNAME:
             if len(alias.intermediate_names) == MAX_ALIASES:
                 return self._encode_and_count(alias.query, Reply(rtypes.SERVFAIL), alias.max_bytes)
-            alias = alias.with_target(target.rdatas[0])
+            alias = alias.with_next_target(target.rdatas[0])
             target = self._lookup(alias.target_query)
         if target is not None and target.outcome is LookupOutcome.FOREIGN:
             return ForwardedQuery(alias.target_query, MAX_TCP_BYTES, alias)
         if target is not None and target.outcome is LookupOutcome.SERVFAIL:
             return self._encode_and_count(alias.query, Reply(rtypes.SERVFAIL), alias.max_bytes)
-        answers = alias.records
+        answers = alias.cname_records
         if target is not None and target.outcome is LookupOutcome.RECORDS:
             answers += [encode_record(alias.target, target.rtype, alias.ttl, rdata) for rdata in target.rdatas]
         return self._encode_and_count(alias.query, Reply(is_authoritative=True, answers=answers), alias.max_bytes)
@@ -274,15 +274,15 @@ class Responder:
         """Return whether the reply can be cached: the query is small and has no EDNS options, such as cookies."""
         return len(data) <= MAX_CACHED_QUERY_BYTES and not (query.edns is not None and query.edns.has_options)
 
-    def _is_allowed(self, source: str) -> bool:
-        if source in self._allowed_sources:
+    def _is_source_allowed(self, source: str) -> bool:
+        if source in self._allowed_source_cache:
             return True
         address = ip_address(source.partition("%")[0])
-        if not any(address in network for network in self._client_networks):
+        if not any(address in network for network in self._client_acl):
             return False
-        if len(self._allowed_sources) >= MAX_KNOWN_CLIENTS:
-            self._allowed_sources.clear()
-        self._allowed_sources.add(source)
+        if len(self._allowed_source_cache) >= MAX_KNOWN_CLIENTS:
+            self._allowed_source_cache.clear()
+        self._allowed_source_cache.add(source)
         return True
 
     def _encode_and_count(self, query: Query, reply: Reply, max_bytes: int) -> bytes:
@@ -296,9 +296,9 @@ class Responder:
     def _flush_reply_cache(self) -> None:
         for cached in self._reply_cache.values():
             self._query_counts[cached.kind] += cached.hits
-            self._hits_before_flush += cached.hits
+            self._hits_of_flushed_replies += cached.hits
         self._reply_cache.clear()
         self._reply_cache_bytes = 0
         if self.native_cache is not None:
             self.native_cache.flush()
-        self._generation = self._record_store.generation
+        self._cached_store_generation = self._record_store.generation

@@ -19,7 +19,7 @@ from weave.addresses import IPAddress, IPNetwork
 from weave.dns.limits import MAX_FORWARDED
 from weave.dns.listen_address import DnsListener, ListenSockets
 from weave.dns.record_store import RecordStore
-from weave.dns.relay import servfail
+from weave.dns.relay import build_servfail
 from weave.dns.reply_cache import NativeReplyCache
 from weave.dns.responder import ForwardedQuery, Responder
 from weave.dns.tcp import TcpListener
@@ -58,29 +58,29 @@ class DnsServer:
         """Create the server. `on_problem` gets the error when a listen address fails, and None when it recovers."""
         self._record_store = catalogue
         self._config = config
-        self._on_problem = on_problem
+        self._on_listen_error = on_problem
         table = NativeReplyCache.create()
         self.has_fast_path = table is not None
         """False if all queries are answered in Python, because the C library is missing."""
         self._responder = Responder(catalogue, clients=config.clients, native_cache=table)
         self._forwarder = Forwarder(config.resolv_conf, rng or SystemRandom(), port=config.upstream_port)
-        self._desired_addresses: tuple[IPAddress, ...] = ()
+        self._desired_listen_addresses: tuple[IPAddress, ...] = ()
         self._addresses_changed = trio.Event()
         self._listeners: dict[IPAddress, DnsListener] = {}
         self._is_port_redirected = True
         self._fallback_listeners: dict[IPAddress, DnsListener] = {}
         """The listeners at the clients' port, while the kernel does not rewrite the port."""
-        self._pending_forwards = 0
+        self._pending_forward_count = 0
         """Number of forwarded UDP queries that wait for a reply."""
         self._drop_counts: Counter[str] = Counter()
-        self._connections: set[trio.SocketStream] = set()
+        self._tcp_connections: set[trio.SocketStream] = set()
 
     # --- settings -----------------------------------------------------------------------------------------------
 
     def listen(self, addresses: Sequence[IPAddress], *, shared: Sequence[IPAddress] = ()) -> None:
         """Set the listen addresses: the local addresses, and the `shared` addresses that other hosts also serve."""
-        self._desired_addresses = tuple(sorted({*addresses, *shared}, key=lambda a: (a.version, a)))
-        self._forwarder.exclude_local_addresses({str(address) for address in self._desired_addresses})
+        self._desired_listen_addresses = tuple(sorted({*addresses, *shared}, key=lambda a: (a.version, a)))
+        self._forwarder.exclude_local_addresses({str(address) for address in self._desired_listen_addresses})
         self._record_store.set_nameserver_ips(addresses or shared)
         self._addresses_changed.set()
 
@@ -106,7 +106,7 @@ class DnsServer:
     def problems(self) -> list[str]:
         """Return the error message of each failed listen address."""
         listeners = [*self._listeners.values(), *self._fallback_listeners.values()]
-        return [served.problem for served in listeners if served.problem is not None]
+        return [served.error for served in listeners if served.error is not None]
 
     @property
     def upstreams(self) -> tuple[str, ...]:
@@ -122,10 +122,10 @@ class DnsServer:
             totals[f"queries_{qtype}"] += number
             totals[f"replies_{rcode}"] += number
         totals["prebuilt"] = self._responder.reply_cache_hits
-        totals["ignored"] = self._responder.ignored.total()
+        totals["ignored"] = self._responder.ignored_message_counts.total()
         totals["refused_entries"] = self._record_store.refused.total()
-        totals["upstream_latency_ms"] = int(self._forwarder.latency_s * 1000)
-        totals.update(self._forwarder.counts)
+        totals["upstream_latency_ms"] = int(self._forwarder.total_latency_s * 1000)
+        totals.update(self._forwarder.upstream_counters)
         totals["upstream_cached"] += self._responder.upstream_cache_hits
         totals.update({f"dropped_{what}": number for what, number in self._drop_counts.items()})
         return dict(sorted(totals.items()))
@@ -146,12 +146,12 @@ class DnsServer:
         """Reconcile the running listeners with the desired listen addresses."""
         self._addresses_changed = trio.Event()
         self._reconcile_listeners(
-            nursery, self._listeners, self._desired_addresses, self._config.listen_port or self._config.port
+            nursery, self._listeners, self._desired_listen_addresses, self._config.listen_port or self._config.port
         )
         self._reconcile_listeners(
             nursery,
             self._fallback_listeners,
-            () if self._is_port_redirected else self._desired_addresses,
+            () if self._is_port_redirected else self._desired_listen_addresses,
             self._config.port,
         )
 
@@ -178,7 +178,9 @@ class DnsServer:
 
         udp = UdpListener(sockets.udp, self._responder, on_forward, self._drop_counts)
         listener = trio.SocketListener(trio.socket.from_stdlib_socket(sockets.tcp))
-        tcp = TcpListener(listener, self._responder, self._resolve, drops=self._drop_counts, active=self._connections)
+        tcp = TcpListener(
+            listener, self._responder, self._resolve, drops=self._drop_counts, active=self._tcp_connections
+        )
         try:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(udp.run)
@@ -192,18 +194,18 @@ class DnsServer:
             reply = forward.build_client_reply(known[0])
             self._responder.cache_forwarded_reply(forward, data, reply, expires_at=known[1])
             send(reply)
-        elif self._pending_forwards >= MAX_FORWARDED:
+        elif self._pending_forward_count >= MAX_FORWARDED:
             self._drop_counts["forwarded"] += 1
-            send(forward.build_client_reply(servfail(forward.query)))
+            send(forward.build_client_reply(build_servfail(forward.query)))
         else:
-            self._pending_forwards += 1
+            self._pending_forward_count += 1
             nursery.start_soon(self._resolve_and_send_udp, forward, send)
 
     async def _resolve_and_send_udp(self, forward: ForwardedQuery, send: SendReply) -> None:
         try:
             send(forward.build_client_reply(await self._forwarder.resolve(forward.query, forward.max_bytes)))
         finally:
-            self._pending_forwards -= 1
+            self._pending_forward_count -= 1
 
     async def _resolve(self, forward: ForwardedQuery) -> bytes:
         known = self._forwarder.cached_reply(forward.query, forward.max_bytes)
@@ -215,4 +217,4 @@ class DnsServer:
             log.info("answering DNS queries again", extra=fields(address=address))
         else:
             log.warning("cannot answer DNS queries", extra=fields(address=address, reason=problem))
-        self._on_problem(address, problem)
+        self._on_listen_error(address, problem)

@@ -30,7 +30,7 @@ class TcpListener:
     ) -> None:
         self._listener = listener
         self._responder = responder
-        self._resolve = resolve
+        self._resolve_upstream = resolve
         self._drop_counts = drops
         self._active_streams = active
 
@@ -63,21 +63,21 @@ class TcpListener:
                 elif isinstance(reply, bytes):
                     await connection.send(reply)
                 else:
-                    await connection.in_flight.acquire()
+                    await connection.pipeline_slots.acquire()
                     nursery.start_soon(self._forward, reply, connection)
 
     async def _forward(self, forward: ForwardedQuery, connection: "_Connection") -> None:
         try:
-            await connection.send(await self._resolve(forward))
+            await connection.send(await self._resolve_upstream(forward))
         finally:
-            connection.in_flight.release()
+            connection.pipeline_slots.release()
 
 
 class _Connection:
     """A client's TCP connection, framed as length-prefixed DNS messages."""
 
     def __init__(self, stream: trio.SocketStream) -> None:
-        self.in_flight = trio.Semaphore(MAX_TCP_PIPELINED)
+        self.pipeline_slots = trio.Semaphore(MAX_TCP_PIPELINED)
         self._stream = stream
         self._buffer = bytearray()
         self._send_lock = trio.Lock()

@@ -48,13 +48,13 @@ class UdpListener:
         """Answer the queued datagrams, up to a limit. Replies that cannot be sent at once are dropped and counted."""
         bursts = self._batch
         respond = self._responder.handle_datagram
-        self._responder.flush_if_stale()
+        self._responder.flush_cache_if_stale()
         for place, data, source in bursts.receive(trio.current_time()):
             reply = respond(data, source)
             if isinstance(reply, bytes):
-                bursts.reply(place, reply)
+                bursts.queue_reply(place, reply)
             elif reply is not None:
-                self._on_forward(reply, data, partial(self._send_to, bursts.source(place)))
+                self._on_forward(reply, data, partial(self._send_to, bursts.source_address(place)))
         if lost := bursts.send():
             self._drop_counts["udp_replies"] += lost
 

@@ -32,12 +32,12 @@ from weave.dns.relay import (
     UpstreamQuery,
     UpstreamReply,
     build_client_reply,
+    build_servfail,
     build_upstream_query,
     is_reply_to,
-    read_reply,
-    servfail,
+    parse_reply,
 )
-from weave.dns.resolv_conf import UpstreamServers, name_servers
+from weave.dns.resolv_conf import UpstreamServers, parse_name_servers
 from weave.dns.rtypes import AAAA, FORMERR, NOTIMP, A
 from weave.dns.upstream_cache import UpstreamCache
 from weave.logs import fields
@@ -63,8 +63,8 @@ class Forwarder:
     """The forwarder to this host's upstream DNS servers. `run` must be running while `resolve` is used."""
 
     def __init__(self, resolv_conf: Path, rng: Random, *, port: int = 53) -> None:
-        self.counts: Counter[str] = Counter()
-        self.latency_s = 0.0
+        self.upstream_counters: Counter[str] = Counter()
+        self.total_latency_s = 0.0
         """The total latency of all answered upstream queries."""
         self._resolv_conf_path = resolv_conf
         self._rng = rng
@@ -101,27 +101,27 @@ class Forwarder:
         known = self._cache.get(build_upstream_query(query).key, now)
         if known is None:
             return None
-        self.counts["upstream_cached"] += 1
+        self.upstream_counters["upstream_cached"] += 1
         reply, age_s = known
         return build_client_reply(query, reply, max_bytes, int(age_s)), now + 1 - age_s % 1
 
     async def resolve(self, query: Query, max_bytes: int) -> bytes:
         """Return the reply to a query; SERVFAIL if no server answers in time."""
         if query.qtype in (A, AAAA):
-            self.counts["upstream_address_queries"] += 1
+            self.upstream_counters["upstream_address_queries"] += 1
         outgoing = build_upstream_query(query)
         pending = self._pending_queries.get(outgoing.key)
         if pending is None:
             if len(self._pending_queries) >= self._max_pending_queries():
-                self.counts["upstream_overload"] += 1
-                return servfail(query)
+                self.upstream_counters["upstream_overload"] += 1
+                return build_servfail(query)
             assert self._nursery is not None
             pending = self._pending_queries[outgoing.key] = _PendingQuery()
             self._nursery.start_soon(self._resolve_upstream, outgoing, pending)
         else:
-            self.counts["upstream_coalesced"] += 1
+            self.upstream_counters["upstream_coalesced"] += 1
         await pending.done.wait()
-        return servfail(query) if pending.reply is None else build_client_reply(query, pending.reply, max_bytes)
+        return build_servfail(query) if pending.reply is None else build_client_reply(query, pending.reply, max_bytes)
 
     def _max_pending_queries(self) -> int:
         """Return how many queries may be in flight. If no server answers, each attempt of a query keeps its socket."""
@@ -133,7 +133,7 @@ class Forwarder:
     async def _resolve_upstream(self, outgoing: UpstreamQuery, pending: _PendingQuery) -> None:
         """Resolve one query upstream on behalf of all waiting clients."""
         started = trio.current_time()
-        self.counts["upstream_asked"] += 1
+        self.upstream_counters["upstream_asked"] += 1
         try:
             with trio.move_on_after(UPSTREAM_DEADLINE_S):
                 await self._query_staggered(outgoing, pending)
@@ -141,10 +141,10 @@ class Forwarder:
             del self._pending_queries[outgoing.key]
             pending.done.set()
         if pending.reply is None:
-            self.counts["upstream_failed"] += 1
+            self.upstream_counters["upstream_failed"] += 1
             return
-        self.counts["upstream_answered"] += 1
-        self.latency_s += trio.current_time() - started
+        self.upstream_counters["upstream_answered"] += 1
+        self.total_latency_s += trio.current_time() - started
         self._cache.put(outgoing.key, pending.reply, trio.current_time())
 
     async def _query_staggered(self, outgoing: UpstreamQuery, pending: _PendingQuery) -> None:
@@ -179,14 +179,14 @@ class Forwarder:
         except (OSError, BadReply) as exc:
             log.debug("upstream failed", extra=fields(server=server, error=exc))
             if is_out_of_resources(exc):
-                self.counts["upstream_overload"] += 1
+                self.upstream_counters["upstream_overload"] += 1
             else:
-                self.counts["upstream_errors"] += 1
+                self.upstream_counters["upstream_errors"] += 1
                 self._servers.mark_failed(server, trio.current_time())
         else:
-            if reply.is_conclusive or pending.reply is None:
+            if reply.is_final_answer or pending.reply is None:
                 pending.reply = reply
-            if reply.is_conclusive:
+            if reply.is_final_answer:
                 self._servers.mark_succeeded(server)
                 cancel_scope.cancel()
             refusing_servers.add(server)
@@ -218,8 +218,8 @@ class Forwarder:
             while True:
                 data = await sock.recv(MAX_TCP_BYTES)
                 if is_reply_to(data, outgoing, query_id):
-                    return read_reply(data, outgoing)
-                self.counts["upstream_mismatched"] += 1
+                    return parse_reply(data, outgoing)
+                self.upstream_counters["upstream_mismatched"] += 1
 
     async def _query_tcp(self, server: str, outgoing: UpstreamQuery, *, with_edns: bool) -> UpstreamReply:
         query_id = self._rng.getrandbits(16)
@@ -232,7 +232,7 @@ class Forwarder:
             data = await _receive_exactly(stream, int.from_bytes(await _receive_exactly(stream, 2)))
         if not is_reply_to(data, outgoing, query_id):
             raise BadReply("invalid reply: id or question does not match the query")
-        return read_reply(data, outgoing)
+        return parse_reply(data, outgoing)
 
     # --- which servers ----------------------------------------------------------------------------------------
 
@@ -251,7 +251,7 @@ class Forwarder:
                 return  # keep the servers, and retry at the next check
             text = ""
         self._resolv_conf_signature = signature
-        if self._servers.set_servers(name_servers(text)):
+        if self._servers.set_servers(parse_name_servers(text)):
             self._cache.clear()
             log.info(
                 "upstream servers", extra=fields(file=self._resolv_conf_path, servers=",".join(self.servers) or "none")

@@ -27,14 +27,14 @@ class UpstreamCache:
         if kept is None:
             return None
         age = now - kept.cached_at
-        if age < kept.reply.lifetime_s:
+        if age < kept.reply.cache_ttl_s:
             return kept.reply, age
         del self._replies[key]
         return None
 
     def put(self, key: QuestionKey, reply: UpstreamReply, now: float) -> None:
         """Store a reply if it may be cached. If the cache is full, evict the oldest reply."""
-        if reply.lifetime_s <= 0 or reply.is_truncated or len(reply.data) > MAX_CACHED_REPLY_BYTES:
+        if reply.cache_ttl_s <= 0 or reply.is_truncated or len(reply.data) > MAX_CACHED_REPLY_BYTES:
             return
         self._replies.pop(key, None)
         if len(self._replies) >= MAX_CACHED_REPLIES:

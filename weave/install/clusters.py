@@ -49,17 +49,17 @@ _SAME_IN_ALL_CLUSTERS = {
 class JoinRequest:
     """The cluster that asks to join, and the hosts through which it joins."""
 
-    cluster: Cluster
-    hosts: tuple[str, ...]
+    local_cluster: Cluster
+    peer_hosts: tuple[str, ...]
     """The first host has issued the token."""
-    version: int = 0
+    registry_entry_version: int = 0
     """The version of the cluster's registry entry, if the cluster has been in a network before."""
     has_password: bool = False
     local_peer_name: str = ""
     """The peer name of the local router; empty if the router is not running."""
     cluster_id: str = ""
     """The cluster's ID, if the cluster has joined before and may need a new password."""
-    needs_range: bool = False
+    uses_offered_range: bool = False
     """Whether this is a new site, which takes the range that the inviting host offers."""
 
 
@@ -85,7 +85,7 @@ def join_request(hosts: Sequence[str], name: str | None, ranges: str | None, rep
     cluster = Cluster(check_cluster_name(name), () if ranges is None else parse_ranges(ranges))
     peers = parse_cluster_peers(",".join(hosts), cluster, DEFAULT_CONTROL_PORT)
     if report is None:
-        return JoinRequest(cluster, peers, needs_range=ranges is None)
+        return JoinRequest(cluster, peers, uses_offered_range=ranges is None)
     if ranges is not None:
         require_ranges(cluster.ranges, report)
     return JoinRequest(
@@ -123,25 +123,25 @@ def redeem_invitation(request: JoinRequest, token: str, validate: Validator) -> 
     If `validate` raises `LocalError` for the inviting host's options, or if either host refuses the handshake, the
     token stays valid.
     """
-    if request.needs_range:
-        request, network = _redeem_with_free_range(request, token, validate)
+    if request.uses_offered_range:
+        request, network = _redeem_with_offered_range(request, token, validate)
     else:
         network = _fetch_settings(request, token, validate)
     if request.has_password and not network.password:
         raise LocalError(
-            f"the network of {request.hosts[0]} has no password, so joining would turn off this cluster's "
-            f"encryption; set a password there, run `weave cluster leave {request.cluster.name}` there, "
+            f"the network of {request.peer_hosts[0]} has no password, so joining would turn off this cluster's "
+            f"encryption; set a password there, run `weave cluster leave {request.local_cluster.name}` there, "
             "and join again"
         )
     validate(request, network)
     return request, network
 
 
-def _redeem_with_free_range(
+def _redeem_with_offered_range(
     request: JoinRequest, token: str, validate: Validator, attempts: int = RANGE_ATTEMPTS
 ) -> tuple[JoinRequest, JoinSettings]:
-    cluster = replace(request.cluster, ranges=_offered_ranges(request.hosts[0], token))
-    request = replace(request, cluster=cluster)
+    cluster = replace(request.local_cluster, ranges=_offered_ranges(request.peer_hosts[0], token))
+    request = replace(request, local_cluster=cluster)
     try:
         return request, _fetch_settings(request, token, validate)
     except LocalError as exc:
@@ -150,7 +150,7 @@ def _redeem_with_free_range(
             isinstance(refusal, HandshakeRefused) and refusal.reason is RefusalReason.CLUSTER_CONFLICT
         ):
             raise
-    return _redeem_with_free_range(request, token, validate, attempts - 1)
+    return _redeem_with_offered_range(request, token, validate, attempts - 1)
 
 
 def _fetch_settings(request: JoinRequest, token: str, validate: Validator) -> JoinSettings:
@@ -160,13 +160,13 @@ def _fetch_settings(request: JoinRequest, token: str, validate: Validator) -> Jo
         return joining.make_settings_validator(lambda preview: validate(request, preview))(hello)
 
     features: dict[str, Plain] = {
-        CLUSTER: str(request.cluster),
-        JOIN_VERSION: request.version,
+        CLUSTER: str(request.local_cluster),
+        JOIN_VERSION: request.registry_entry_version,
         JOINING_PEER: request.local_peer_name,
     }
     if request.cluster_id:
         features[CLUSTER_ID] = request.cluster_id
-    return joining.fetch_settings(request.hosts[0], token, features, check)
+    return joining.fetch_settings(request.peer_hosts[0], token, features, check)
 
 
 def _offered_ranges(host: str, token: str) -> tuple[IPNetwork, ...]:
@@ -184,11 +184,11 @@ def _offered_ranges(host: str, token: str) -> tuple[IPNetwork, ...]:
 
 def check_joined_cluster_options(request: JoinRequest, network: JoinSettings) -> None:
     """Raise `LocalError` if a router that is not a systemd service would refuse the options of the joined cluster."""
-    options = {"--ipalloc-range": format_cluster_ranges(request.cluster), **cluster_options(request, network)}
-    validation.check_host_networks(
+    options = {"--ipalloc-range": format_cluster_ranges(request.local_cluster), **cluster_options(request, network)}
+    validation.check_no_host_network_overlap(
         parse_settings([f"{name}={value}" for name, value in options.items()], {}),
         is_new_range=not request.local_peer_name,
-        is_new_network=not request.version,
+        is_new_network=not request.registry_entry_version,
     )
 
 
@@ -211,11 +211,11 @@ def cluster_options(request: JoinRequest, network: JoinSettings) -> dict[str, st
     Raise `LocalError` if the inviting host sent no `--network-range`.
     """
     if "--network-range" not in network.options:
-        raise LocalError(f"{request.hosts[0]} sent no --network-range; restart its router with that option")
+        raise LocalError(f"{request.peer_hosts[0]} sent no --network-range; restart its router with that option")
     return {
-        "--cluster-name": request.cluster.name,
+        "--cluster-name": request.local_cluster.name,
         "--network-range": network.options["--network-range"],
-        "--cluster-peer": ",".join(request.hosts),
+        "--cluster-peer": ",".join(request.peer_hosts),
     }
 
 

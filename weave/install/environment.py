@@ -9,7 +9,7 @@ import shlex
 from collections.abc import Container, Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING
 
-from weave.config.options import SHARED_OPTIONS, build_parser, option_actions
+from weave.config.options import SHARED_OPTIONS, argparse_actions_by_option, build_parser
 from weave.errors import LocalError
 from weave.install.layout import ENVIRONMENT, PASSWORD, PREVIOUS_PASSWORD
 
@@ -27,7 +27,7 @@ _SPECIAL = re.compile(r"""['"\\]""")
 _ASSIGNMENT = re.compile(r"\s*(?P<export>export\s+)?(?P<setting>WEAVE_\w+\s*=.*?)(?P<comment>(?<=[\s=])#.*)?")
 
 
-def repair_syntax(text: str) -> tuple[str, list[str]]:
+def repair_systemd_syntax(text: str) -> tuple[str, list[str]]:
     """Rewrite the lines that a shell accepts and systemd misreads; return the text, and a message for each line."""
     lines: list[str] = []
     messages: list[str] = []
@@ -122,11 +122,11 @@ def unset_options(text: str, names: Iterable[str]) -> str:
 
 def option_aliases(name: str) -> set[str]:
     """Return all options that change the same setting as `name`, such as `--flow-cache` and `--no-flow-cache`."""
-    actions = option_actions()
+    actions = argparse_actions_by_option()
     return {name} | {other for other in actions if name in actions and actions[other].dest == actions[name].dest}
 
 
-def merge_options_with_values(arguments: Iterable[str]) -> list[str]:
+def join_options_with_equals(arguments: Iterable[str]) -> list[str]:
     """Return the arguments with each `--name value` joined to `--name=value`."""
     joined: list[str] = []
     for argument in arguments:
@@ -138,7 +138,7 @@ def merge_options_with_values(arguments: Iterable[str]) -> list[str]:
 
 
 def _expects_value(argument: str) -> bool:
-    action = option_actions().get(argument)
+    action = argparse_actions_by_option().get(argument)
     return argument.startswith("--") and "=" not in argument and (action is None or action.nargs != 0)
 
 
@@ -149,7 +149,7 @@ def split_router_arguments(arguments: Sequence[str], command: str = "weave route
     with status 2.
     """
     build_parser(command).parse_intermixed_args(arguments)
-    joined = merge_options_with_values(arguments)
+    joined = join_options_with_equals(arguments)
     options = [argument for argument in joined if argument.startswith("--")]
     peers = [argument for argument in joined if not argument.startswith("--")]
     for name, _, value in (option.partition("=") for option in options):
@@ -162,7 +162,7 @@ def split_router_arguments(arguments: Sequence[str], command: str = "weave route
     return options, peers
 
 
-def option_values(text: str, names: Container[str]) -> dict[str, str]:
+def read_option_values(text: str, names: Container[str]) -> dict[str, str]:
     """Return the values that the options file sets for the router options in `names`."""
     return parse_option_values(read_variable(text, OPTIONS), names)
 
@@ -196,7 +196,7 @@ def without_options(arguments: Iterable[str], names: Container[str]) -> Iterator
 def options_for_reset(text: str) -> dict[str, str]:
     """Read the options file, and return the router options that `weave reset --force` needs; empty on a parse error."""
     try:
-        return option_values(text, RESET_OPTIONS)
+        return read_option_values(text, RESET_OPTIONS)
     except LocalError:
         return {}
 

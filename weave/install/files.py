@@ -74,21 +74,23 @@ def install(
         options = _updated_options_text(
             root, peers, network, router_options, keep_peers=keep_peers
         )  # first: it may fail
-        _prefix_root(root, POLICY).mkdir(mode=0o755, parents=True, exist_ok=True)
-        if keep_peers and (previous := _read_password_if_overwritten(root, network)):
-            _replace_with_parents(_prefix_root(root, PREVIOUS_PASSWORD), render_password_file(previous), 0o600)
+        _path_under_root(root, POLICY).mkdir(mode=0o755, parents=True, exist_ok=True)
+        if keep_peers and (previous := _password_to_be_overwritten(root, network)):
+            _make_dirs_and_replace_file(
+                _path_under_root(root, PREVIOUS_PASSWORD), render_password_file(previous), 0o600
+            )
             options = environment.add_option(options, environment.PREVIOUS_PASSWORD_OPTION)
             yield f"wrote {PREVIOUS_PASSWORD}, which this host accepts from hosts that have not switched yet"
-        yield _write_options(_prefix_root(root, ENVIRONMENT), options)
-        yield from _write_password(_prefix_root(root, PASSWORD), network, may_create=not peers)
+        yield _write_options_file(_path_under_root(root, ENVIRONMENT), options)
+        yield from _write_password(_path_under_root(root, PASSWORD), network, may_create=not peers)
         for file in _list_files_to_install(package):
-            yield _write_file(file, _prefix_root(root, file.path))
+            yield _write_file(file, _path_under_root(root, file.path))
     _reload_systemd(root)
 
 
-def _read_password_if_overwritten(root: Path, network: "JoinSettings | None") -> str:
+def _password_to_be_overwritten(root: Path, network: "JoinSettings | None") -> str:
     """Return this host's current password if joining a cluster would overwrite it; otherwise an empty string."""
-    path = _prefix_root(root, PASSWORD)
+    path = _path_under_root(root, PASSWORD)
     if network is None or not network.password or "--cluster-name" not in network.options or not path.exists():
         return ""
     current = decode_text(path.read_bytes()).partition("\n")[0].strip()
@@ -97,15 +99,15 @@ def _read_password_if_overwritten(root: Path, network: "JoinSettings | None") ->
 
 def network_wide_options(root: Path) -> dict[str, str]:
     """Return the router options in the options file that are the same on all hosts of a cluster, with their values."""
-    return environment.option_values(_read_options_file(root), SHARED_OPTIONS)
+    return environment.read_option_values(_read_options_file(root), SHARED_OPTIONS)
 
 
-def can_change_service(root: Path, *, is_running: bool) -> bool:
+def can_reconfigure_router(root: Path, *, is_running: bool) -> bool:
     """Return whether `install` can replace the options and the password that this host's router uses."""
-    path = _prefix_root(root, ENVIRONMENT)
+    path = _path_under_root(root, ENVIRONMENT)
     if not path.exists():
         return not is_running and os.access(next(parent for parent in path.parents if parent.exists()), os.W_OK)
-    passwords = environment.option_values(_read_options_file(root), ("--password", "--password-file"))
+    passwords = environment.read_option_values(_read_options_file(root), ("--password", "--password-file"))
     return os.access(path, os.W_OK) and passwords in ({}, {"--password-file": str(PASSWORD)})
 
 
@@ -126,7 +128,7 @@ def router_arguments(root: Path) -> list[str]:
 
 def lacks_password(root: Path) -> bool:
     """Return whether the router's options refer to the password file, but that file does not exist."""
-    return environment.PASSWORD_OPTION in router_arguments(root) and not _prefix_root(root, PASSWORD).exists()
+    return environment.PASSWORD_OPTION in router_arguments(root) and not _path_under_root(root, PASSWORD).exists()
 
 
 def router_arguments_after_install(
@@ -137,13 +139,13 @@ def router_arguments_after_install(
     return [*environment.read_variable(text, environment.OPTIONS), *peers]
 
 
-def start() -> None:
+def enable_and_start_service() -> None:
     """Start the router as a service, now and at each boot. Restart a running router to load new options."""
     _systemctl("enable", "weave")
-    restart()
+    restart_service()
 
 
-def restart() -> None:
+def restart_service() -> None:
     """Restart the service, and wait until the router is ready."""
     _systemctl("restart", "weave")
 
@@ -161,12 +163,12 @@ def uninstall_files(package: Package, root: Path) -> Iterator[str]:
         _systemctl("disable", "--now", *UNITS)
     with _translating_os_errors("remove"):
         for file in _list_files_to_install(package):
-            path = _prefix_root(root, file.path)
+            path = _path_under_root(root, file.path)
             if os.path.lexists(path):
                 yield _remove_if_unmodified(file.path, path, is_unmodified=_is_unmodified(file, path))
                 _remove_empty_parents(path.parent, root)
         for place in (ENVIRONMENT, PASSWORD, PREVIOUS_PASSWORD):
-            path = _prefix_root(root, place)
+            path = _path_under_root(root, place)
             if path.exists():
                 text = path.read_text(encoding="utf-8", errors="replace")
                 yield _remove_if_unmodified(
@@ -176,12 +178,12 @@ def uninstall_files(package: Package, root: Path) -> Iterator[str]:
                     if place != ENVIRONMENT
                     else environment.is_unedited(text, _read_template("weave.env")),
                 )
-        if not (_prefix_root(root, STATE) / "weave.db").exists():
-            (_prefix_root(root, STATE) / "router.log").unlink(missing_ok=True)
-        _prefix_root(root, STARTED).unlink(missing_ok=True)
+        if not (_path_under_root(root, STATE) / "weave.db").exists():
+            (_path_under_root(root, STATE) / "router.log").unlink(missing_ok=True)
+        _path_under_root(root, STARTED).unlink(missing_ok=True)
         for directory in (POLICY, CONFIGURATION, STATE, RUNTIME):
             with suppress(OSError):  # the directory is not empty
-                _prefix_root(root, directory).rmdir()
+                _path_under_root(root, directory).rmdir()
     _reload_systemd(root)
 
 
@@ -189,7 +191,7 @@ def state_file_path(root: Path) -> Path:
     """Return the path of the state file of this host's router."""
     default = (os.environ.get("WEAVE_STATE_DIR") if root == Path("/") else None) or STATE
     directory = environment.options_for_reset(_read_options_file(root)).get("--state-dir", default)
-    return _prefix_root(root, Path("/", directory, "weave.db"))
+    return _path_under_root(root, Path("/", directory, "weave.db"))
 
 
 def reset_command(package: Package, root: Path) -> str | None:
@@ -217,18 +219,18 @@ def _read_options_file(root: Path) -> str:
 
 def is_installed(root: Path) -> bool:
     """Return whether the options file exists."""
-    return _prefix_root(root, ENVIRONMENT).exists()
+    return _path_under_root(root, ENVIRONMENT).exists()
 
 
 def read_options(root: Path) -> tuple[str, list[str]]:
     """Return the text of the options file as its author meant it, and a message for each part that systemd misreads."""
     with _translating_os_errors("read"):
-        data = read_file(_prefix_root(root, ENVIRONMENT), MAX_OPTIONS_BYTES)
+        data = read_file(_path_under_root(root, ENVIRONMENT), MAX_OPTIONS_BYTES)
     try:
         text = decode_text(data)
     except UnicodeDecodeError as exc:
         raise LocalError(f"{ENVIRONMENT} is not valid {exc.encoding.upper()} text; save the file as UTF-8") from exc
-    repaired, messages = environment.repair_syntax(text)
+    repaired, messages = environment.repair_systemd_syntax(text)
     if text.encode() != data:
         messages.append(f"{ENVIRONMENT} has a byte order mark or is not UTF-8, so systemd may misread the file")
     return repaired, messages
@@ -237,7 +239,7 @@ def read_options(root: Path) -> tuple[str, list[str]]:
 def save_options(root: Path, text: str) -> None:
     """Replace the text of the options file."""
     with _translating_os_errors("write"):
-        _write_options(_prefix_root(root, ENVIRONMENT), text)
+        _write_options_file(_path_under_root(root, ENVIRONMENT), text)
 
 
 def _updated_options_text(
@@ -257,58 +259,58 @@ def _updated_options_text(
 def _list_files_to_install(package: Package) -> list[FileToInstall]:
     """Return the files to install. Skip symlinks whose target is missing, such as man pages in a source checkout."""
     files = package_files(package, {name: _read_template(name) for name in UNITS})
-    return [file for file in files if file.target is None or file.target.exists()]
+    return [file for file in files if file.symlink_target is None or file.symlink_target.exists()]
 
 
-def _write_options(path: Path, text: str) -> str:
+def _write_options_file(path: Path, text: str) -> str:
     if not path.exists():
-        _replace_with_parents(path, text, 0o644)
+        _make_dirs_and_replace_file(path, text, 0o644)
         return f"wrote {ENVIRONMENT}"
     if path.read_bytes() == text.encode():
         return f"kept {ENVIRONMENT} as it is"
-    _replace_with_parents(path.resolve(), text, path.stat().st_mode & 0o777)
+    _make_dirs_and_replace_file(path.resolve(), text, path.stat().st_mode & 0o777)
     return f"changed {ENVIRONMENT}: {environment.PEERS}={' '.join(environment.read_variable(text, environment.PEERS))}"
 
 
 def _write_password(path: Path, network: "JoinSettings | None", *, may_create: bool) -> Iterator[str]:
     if network is not None and network.password:
-        _replace_with_parents(path, render_password_file(network.password), 0o600)
+        _make_dirs_and_replace_file(path, render_password_file(network.password), 0o600)
         yield f"wrote {PASSWORD} with the network's password"
     elif path.exists():
         yield f"kept {PASSWORD} as it is"
     elif network is None and may_create:
-        _replace_with_parents(path, render_password_file(secrets.token_urlsafe(PASSWORD_BYTES)), 0o600)
+        _make_dirs_and_replace_file(path, render_password_file(secrets.token_urlsafe(PASSWORD_BYTES)), 0o600)
         yield f"wrote {PASSWORD}"
 
 
 def _write_file(file: FileToInstall, path: Path) -> str:
     """Write a file or create a symlink; return a status line. A read-only /usr/local is not an error."""
     try:
-        if file.target is None:
-            _replace_with_parents(path, file.text, file.mode)
+        if file.symlink_target is None:
+            _make_dirs_and_replace_file(path, file.text, file.mode)
             return f"wrote {file.path}"
         path.parent.mkdir(parents=True, exist_ok=True)
         if os.path.lexists(path) and not path.is_symlink():
             return f"kept {file.path}, which weave did not create"
         path.unlink(missing_ok=True)
-        path.symlink_to(file.target)
+        path.symlink_to(file.symlink_target)
     except OSError as exc:
         if exc.errno != errno.EROFS or not file.path.is_relative_to(LOCAL):
             raise
-        if file.target is None:
+        if file.symlink_target is None:
             return f"cannot write {file.path}, which is on a read-only file system; Podman will lack the driver weave"
-        return f"cannot link {file.path}, which is on a read-only file system; use {file.target}"
-    return f"linked {file.path} to {file.target}"
+        return f"cannot link {file.path}, which is on a read-only file system; use {file.symlink_target}"
+    return f"linked {file.path} to {file.symlink_target}"
 
 
-def _replace_with_parents(path: Path, text: str, mode: int) -> None:
+def _make_dirs_and_replace_file(path: Path, text: str, mode: int) -> None:
     path.parent.mkdir(parents=True, exist_ok=True)
     replace_file(path, [text], mode)
 
 
 def _is_unmodified(file: FileToInstall, path: Path) -> bool:
-    if file.target is not None:
-        return path.is_symlink() and path.readlink() == file.target
+    if file.symlink_target is not None:
+        return path.is_symlink() and path.readlink() == file.symlink_target
     return path.read_text(encoding="utf-8") == file.text
 
 
@@ -322,12 +324,12 @@ def _remove_if_unmodified(installed_path: Path, path: Path, *, is_unmodified: bo
 def _remove_empty_parents(directory: Path, root: Path) -> None:
     """Remove the empty parent directories of a removed symlink, stopping at `SYSTEM_DIRECTORIES`."""
     with suppress(OSError):  # not empty
-        while all(directory != _prefix_root(root, place) for place in SYSTEM_DIRECTORIES):
+        while all(directory != _path_under_root(root, place) for place in SYSTEM_DIRECTORIES):
             directory.rmdir()
             directory = directory.parent
 
 
-def _prefix_root(root: Path, path: Path) -> Path:
+def _path_under_root(root: Path, path: Path) -> Path:
     return root / path.relative_to("/")
 
 

@@ -108,7 +108,7 @@ async def _request_settings(
         settings = JoinSettings.decode(message)
         return replace(
             settings,
-            peers=tuple(peer for peer in settings.peers if parse_host_ip(peer) != own),
+            peer_addresses=tuple(peer for peer in settings.peer_addresses if parse_host_ip(peer) != own),
             inviter=established.hello.identity.name,
         )
     except HandshakeRefused as exc:

@@ -47,7 +47,7 @@ class FileToInstall:
 
     path: Path
     text: str = ""
-    target: Path | None = None
+    symlink_target: Path | None = None
     """The target of a link; None for a file."""
     mode: int = 0o644
 
@@ -57,7 +57,7 @@ class Package:
     """The directories of an installed package."""
 
     programs_dir: Path
-    shared_dir: Path
+    share_dir: Path
 
     @property
     def is_debian_package(self) -> bool:
@@ -76,11 +76,11 @@ def package_files(package: Package, units: dict[str, str]) -> Iterator[FileToIns
         return
     for name, text in units.items():
         yield FileToInstall(UNIT_DIRECTORY / name, text.replace(BUILT_FOR, f"{package.programs_dir}/"))
-    yield FileToInstall(LOCAL / "bin" / "weave", target=package.programs_dir / "weave")
+    yield FileToInstall(LOCAL / "bin" / "weave", symlink_target=package.programs_dir / "weave")
     command = shlex.join([sys.executable, "-ISE", str(PLUGIN_SCRIPT)])
     yield FileToInstall(NETAVARK_PLUGIN, f'#!/bin/sh\nexec {command} "$@"\n', mode=0o755)
     for name in SHARED:
-        yield FileToInstall(LOCAL / "share" / name, target=package.shared_dir / name)
+        yield FileToInstall(LOCAL / "share" / name, symlink_target=package.share_dir / name)
 
 
 def post_install_instructions(peers: Sequence[str], *, start: str, program: str) -> list[str]:

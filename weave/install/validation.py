@@ -23,7 +23,9 @@ _PLACEHOLDER_PASSWORD = {"WEAVE_PASSWORD": "placeholder"}
 """Replaces the password file that the command has not written yet."""
 
 
-def check_syntax(root: Path, peers: Sequence[str], network: "JoinSettings | None", options: Sequence[str]) -> Settings:
+def parse_settings_after_install(
+    root: Path, peers: Sequence[str], network: "JoinSettings | None", options: Sequence[str]
+) -> Settings:
     """Return the router's settings after `files.install` with these arguments; raise `LocalError` if invalid."""
     return _parse_service_arguments(root, files.router_arguments_after_install(root, peers, network, options))
 
@@ -39,10 +41,10 @@ def check_systemd_service_options(
     root: Path, peers: Sequence[str], network: "JoinSettings | None", options: Sequence[str] = ()
 ) -> None:
     """Raise `LocalError` if the router would refuse to start after `files.install` with these arguments."""
-    check_arguments(root, files.router_arguments_after_install(root, peers, network, options))
+    validate_service_arguments(root, files.router_arguments_after_install(root, peers, network, options))
 
 
-def check_arguments(root: Path, arguments: Sequence[str]) -> Settings:
+def validate_service_arguments(root: Path, arguments: Sequence[str]) -> Settings:
     """Return the settings for all arguments of the service; raise `LocalError` if the router would refuse them."""
     settings = _parse_service_arguments(root, arguments)
     if root != Path("/"):
@@ -50,7 +52,7 @@ def check_arguments(root: Path, arguments: Sequence[str]) -> Settings:
     before = files.network_wide_options(root)
     has_state = files.state_file_path(root).exists()
     ranges = ",".join(map(str, settings.ipalloc_range))
-    check_host_networks(
+    check_no_host_network_overlap(
         settings,
         is_new_range=not has_state or before.get("--ipalloc-range", DEFAULT_RANGE) != ranges,
         is_new_network=not has_state or "--cluster-name" not in before,
@@ -58,7 +60,7 @@ def check_arguments(root: Path, arguments: Sequence[str]) -> Settings:
     return settings
 
 
-def check_host_networks(settings: Settings, *, is_new_range: bool, is_new_network: bool) -> None:
+def check_no_host_network_overlap(settings: Settings, *, is_new_range: bool, is_new_network: bool) -> None:
     """Raise `LocalError` if a range that the router uses for the first time overlaps a network of this host."""
     devices = DatapathConfig(PLACEHOLDER_PEER, bridge=settings.bridge, port=settings.vxlan_port).devices
     with Netlink() as netlink:

@@ -59,8 +59,8 @@ class AllocationRange:
     def __init__(self, network: IPNetwork) -> None:
         self.network = network
         self.family = network.version
-        self.bits = network.max_prefixlen
-        self.address_bytes = self.bits // 8
+        self.address_bits = network.max_prefixlen
+        self.address_bytes = self.address_bits // 8
         self.block = AddressBlock(int(network.network_address), network.num_addresses)
         self.start = self.block.start
         self.end = self.block.end
@@ -69,7 +69,7 @@ class AllocationRange:
         """Return whether an address lies in the range."""
         return self.start <= address < self.end
 
-    def filter_addresses(self, addresses: Iterable[int]) -> list[int]:
+    def addresses_in_range(self, addresses: Iterable[int]) -> list[int]:
         """Filter the given addresses to those within the allocation range, and sort them."""
         return sorted(address for address in addresses if self.start <= address < self.end)
 
@@ -87,13 +87,13 @@ class AllocationRange:
 
     def prefix_length(self, block: AddressBlock) -> int:
         """Return the prefix length of a block."""
-        return self.bits - (block.size.bit_length() - 1)
+        return self.address_bits - (block.size.bit_length() - 1)
 
     def to_cidr(self, block: AddressBlock) -> str:
         """Return a block in CIDR notation."""
         return f"{self.to_address(block.start)}/{self.prefix_length(block)}"
 
-    def host_interval(self, subnet: IPNetwork) -> tuple[int, int]:
+    def usable_address_interval(self, subnet: IPNetwork) -> tuple[int, int]:
         """Return the usable host addresses of a subnet as a half-open interval.
 
         IPv4 reserves the network and broadcast addresses; IPv6 reserves the subnet-router anycast address.

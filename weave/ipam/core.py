@@ -39,7 +39,7 @@ from weave.ipam.limits import (
 )
 from weave.ipam.member import RingMember
 from weave.ipam.outbox import PendingEffects
-from weave.ipam.requests.address_requests import AddressRequest, AddressRequests
+from weave.ipam.requests.address_requests import AddressRequest, AddressRequestQueue
 from weave.ipam.requests.takeovers import peer_alive_error
 from weave.ipam.space import AddressPool
 from weave.ipam.status import CLONED, IpamStatus
@@ -68,8 +68,8 @@ class IpamCore(IpamStatus):
         """Create the allocator. `is_copied` marks a state file that was restored or cloned, and so may be stale."""
         address_range = AllocationRange(range_)
         space = AddressPool()
-        self._rows = RowCodec(address_range)
-        state = self._rows.read(stored)
+        self._row_codec = RowCodec(address_range)
+        state = self._row_codec.read(stored)
         for address, allocation in state.allocations:
             space.allocate(address, allocation)
         for address, peer in state.reservations:
@@ -79,13 +79,13 @@ class IpamCore(IpamStatus):
             me,
             address_range,
             space,
-            AddressRequests(address_range, default_subnet or range_, space, self._outbox),
+            AddressRequestQueue(address_range, default_subnet or range_, space, self._outbox),
             RingBootstrap(me, address_range, init, state.vote, rng, self._outbox),
             StartupRingSync(rng),
         )
         self._rng = rng
         self._init_mode = init
-        self._keys = GossipKeyCodec(address_range)
+        self._key_codec = GossipKeyCodec(address_range)
         self._ranges_received_before_ring: dict[tuple[PeerName, AddressBlock], RangeEntry] = {}
         """Ranges that peers published before this peer had a ring."""
         self._has_seen_peers = False
@@ -101,14 +101,14 @@ class IpamCore(IpamStatus):
     def start(self, now: float) -> list[Effect]:
         """Start the ring sync and gossip this peer's address ranges. Call this once, before any other method."""
         self.startup_sync.start(
-            now, STALE_SYNC_TIMEOUT_S if self.space.is_state_file_shared else SYNC_GRACE_S, START_SETTLE_S
+            now, STALE_SYNC_TIMEOUT_S if self.space.is_state_file_cloned else SYNC_GRACE_S, START_SETTLE_S
         )
-        if self.space.is_state_file_shared:
+        if self.space.is_state_file_cloned:
             # an address that is released here may still be in use on the original host
             for address, _ in self.space.allocations():
                 self.space.mark_possibly_used(address, address + 1, now + CLONE_SUSPECT_HOLD_S)
         if self._ring_member is not None:
-            self._ring_member.start(now)
+            self._ring_member.resume_after_restart(now)
         return self._collect_effects(now)
 
     def mark_state_file_stale(self, in_use: Iterable[int], now: float) -> list[Effect]:
@@ -118,7 +118,7 @@ class IpamCore(IpamStatus):
         pauses for `CLONE_DETECTION_S`, which is long enough to detect a running clone.
         """
         self.space.mark_shared_with_clone()
-        for address in self.address_range.filter_addresses(in_use):
+        for address in self.address_range.addresses_in_range(in_use):
             self.space.mark_possibly_used(address, address + 1, now + CLONE_SUSPECT_HOLD_S)
         return self.resync(now, CLONE_DETECTION_S)
 
@@ -149,7 +149,7 @@ class IpamCore(IpamStatus):
         """Record the addresses that remote peers announce as in use, and exclude them from allocation."""
         for address, peers in announced:
             if self.address_range.contains(address):
-                self.space.set_announcing_peers(address, peers - {self.me})
+                self.space.set_peers_using_address(address, peers - {self.me})
         self._schedule_request_retry()
         return self._collect_effects(now)
 
@@ -159,7 +159,7 @@ class IpamCore(IpamStatus):
         The sync is not skipped if other peers own part of the range, because they may connect and have a newer ring.
         """
         if self.ownership is None or not self.ownership.has_other_owners():
-            self._finish_sync()
+            self._finish_startup_sync()
         return self._collect_effects(now)
 
     def set_exclusions(self, networks: Collection[IPNetwork], fixed: Collection[IPAddress], now: float) -> list[Effect]:
@@ -183,7 +183,7 @@ class IpamCore(IpamStatus):
         return self._ring_member is not None and self._ring_member.may_allocate()
 
     def _awaited_peers(self) -> set[PeerName]:
-        return set() if self._ring_member is None else self._ring_member.space_requests.awaited_peers()
+        return set() if self._ring_member is None else self._ring_member.space_requester.awaited_peers()
 
     # --- requests ----------------------------------------------------------------------------------------------------
 
@@ -208,10 +208,10 @@ class IpamCore(IpamStatus):
 
     def roll_back(self, changes: Sequence[Change], now: float) -> list[Effect]:
         """Release the IPs that these database changes would have allocated, because the changes cannot be stored."""
-        for address, allocation in self._rows.allocated_addresses(changes):
+        for address, allocation in self._row_codec.allocations_in_changes(changes):
             if self.space.allocation(address) == allocation:
                 self.space.release(address, now)
-                self._outbox.persist([self._rows.delete_address(address)])
+                self._outbox.persist([self._row_codec.delete_address(address)])
         self._schedule_request_retry()
         return self._collect_effects(now)
 
@@ -225,12 +225,12 @@ class IpamCore(IpamStatus):
 
     def prime(self, request: int, now: float) -> list[Effect]:
         """Queue a request that only waits for the IPAM ring; it is answered once the ring exists."""
-        self.address_requests.waiting_for_ring.append(request)
+        self.address_requests.requests_awaiting_ring.append(request)
         return self._collect_effects(now)
 
     def takeover(self, request: int, peer: PeerName, now: float) -> list[Effect]:
         """Take over all address space of a dead peer; the result is the number of addresses."""
-        return self._run_request(request, lambda: self._take_over(request, peer), now)
+        return self._run_request(request, lambda: self._take_over_ranges(request, peer), now)
 
     def hand_over(self, request: int, now: float) -> list[Effect]:
         """Hand this peer's address ranges over to a successor before this peer leaves the network.
@@ -275,7 +275,7 @@ class IpamCore(IpamStatus):
         else:
             self._outbox.queue_request_result(request, outcome)
 
-    def _take_over(self, request: int, peer: PeerName) -> None:
+    def _take_over_ranges(self, request: int, peer: PeerName) -> None:
         if self._ring_member is None:
             raise LocalError("IPAM is not initialised yet, so the peer has no IP ranges to take over")
         if peer == self.me:
@@ -302,17 +302,17 @@ class IpamCore(IpamStatus):
             if self.reachable and not before and self._has_seen_peers and self._ring_member.ring_peers():
                 self.startup_sync.start(now)  # the local space may have been taken over during the partition
             self._ring_member.should_retry_requests = True
-            self._ring_member.check_competing_ring()
+            self._ring_member.evaluate_competing_ring()
         self._has_seen_peers |= bool(self.reachable)
         return self._collect_effects(now)
 
     def targets_changed(self, targets: frozenset[PeerName], now: float) -> list[Effect]:
         """Update the set of peers that the operator configured this peer to connect to."""
-        if targets == self.bootstrap.targets:
+        if targets == self.bootstrap.configured_peers:
             return []
-        self.bootstrap.targets = targets
+        self.bootstrap.configured_peers = targets
         if self._ring_member is not None:
-            self._ring_member.check_competing_ring()
+            self._ring_member.evaluate_competing_ring()
         return self._collect_effects(now)
 
     def entries_changed(self, changes: Sequence[tuple[PeerName, bytes, bytes | None]], now: float) -> list[Effect]:
@@ -323,7 +323,7 @@ class IpamCore(IpamStatus):
             if owner == self.me:
                 self._outbox.record_published(key, value)
             try:
-                entry = self._keys.decode(key, value)
+                entry = self._key_codec.decode(key, value)
             except RemoteError:
                 self.refused[MALFORMED_ENTRY] += 1
                 continue
@@ -335,7 +335,7 @@ class IpamCore(IpamStatus):
         self._ranges_changed(ranges, now)
         self.bootstrap.paxos.reschedule_ballot(now)
         if is_about_rings and self._ring_member is not None:
-            self._ring_member.check_competing_ring()
+            self._ring_member.evaluate_competing_ring()
         return self._collect_effects(now)
 
     def handle_unicast(self, source: PeerName, payload: bytes, now: float) -> list[Effect]:
@@ -356,7 +356,7 @@ class IpamCore(IpamStatus):
             return False
         before = self.bootstrap.free_space_hints.get(peer)
         if before is None or entry.free_count_log2 > before.free_count_log2:
-            self._ring_member.space_requests.retry_peers([peer], now)
+            self._ring_member.space_requester.retry_peers([peer], now)
         local = self._ring_member.ownership.initial_allocation.ring_id
         return self.is_superseded or entry.ring_id != local or (before is not None and before.ring_id != local)
 
@@ -376,7 +376,7 @@ class IpamCore(IpamStatus):
 
     def _join_or_create_ring(self, now: float) -> None:
         """Join the ring of the other peers, or help to create one."""
-        is_needed = bool(self.address_requests.pending or self.address_requests.waiting_for_ring)
+        is_needed = bool(self.address_requests.pending_by_id or self.address_requests.requests_awaiting_ring)
         initial = self.bootstrap.find_or_create_ring(is_needed, self.startup_sync.is_done, now)
         if initial is None:
             return
@@ -390,21 +390,21 @@ class IpamCore(IpamStatus):
         early = self._ranges_received_before_ring
         self._ranges_received_before_ring = {}
         member.ranges_changed([(owner, early[owner, block]) for owner, block in sorted(early)], now)
-        member.check_competing_ring()
+        member.evaluate_competing_ring()
 
     # --- the end of every event --------------------------------------------------------------------------------------
 
     def _collect_effects(self, now: float) -> list[Effect]:
         """Process pending requests and expired timers, and return all effects of the event."""
         if self.startup_sync.has_timed_out(now):
-            self._finish_sync()
+            self._finish_startup_sync()
         if self._ring_member is None:
             self._join_or_create_ring(now)
         if self._ring_member is not None:
             self._ring_member.process_requests_and_timers(now)
         return self._outbox.drain()
 
-    def _finish_sync(self) -> None:
+    def _finish_startup_sync(self) -> None:
         self.startup_sync.is_done = True
         self._schedule_request_retry()
 

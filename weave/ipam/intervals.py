@@ -13,7 +13,7 @@ class IntervalSet:
     def __init__(self, intervals: Iterable[tuple[int, int]] = ()) -> None:
         self._starts: list[int] = []
         self._ends: list[int] = []
-        self.total = 0
+        self.size = 0
         """The number of integers in the set."""
         for start, end in intervals:
             self.add(start, end)
@@ -41,7 +41,7 @@ class IntervalSet:
         if low < high:
             start = min(start, self._starts[low])
             end = max(end, self._ends[high - 1])
-        self._replace(low, high, [(start, end)])
+        self._replace_intervals(low, high, [(start, end)])
 
     def remove(self, start: int, end: int) -> None:
         """Remove all integers from `start` up to (excluding) `end`."""
@@ -50,7 +50,7 @@ class IntervalSet:
         if low >= high or start >= end:
             return
         rest = [(self._starts[low], start), (end, self._ends[high - 1])]
-        self._replace(low, high, [(first, last) for first, last in rest if first < last])
+        self._replace_intervals(low, high, [(first, last) for first, last in rest if first < last])
 
     def lowest_between(self, low: int, high: int) -> int | None:
         """Return the lowest integer in the set between `low` and `high`, or None."""
@@ -60,7 +60,7 @@ class IntervalSet:
         lowest = max(low, self._starts[index])
         return lowest if lowest < high else None
 
-    def highest_in_range(self, low: int, high: int) -> int | None:
+    def highest_between(self, low: int, high: int) -> int | None:
         """Return the highest integer in the set between `low` and `high`, or None."""
         index = bisect_left(self._starts, high) - 1
         if index < 0:
@@ -79,7 +79,7 @@ class IntervalSet:
         for index in range(bisect_right(self._ends, low), bisect_left(self._starts, high)):
             yield max(low, self._starts[index]), min(high, self._ends[index])
 
-    def count(self, low: int, high: int) -> int:
+    def count_between(self, low: int, high: int) -> int:
         """Return how many integers between `low` and `high` are in the set."""
         return sum(end - start for start, end in self.intervals_between(low, high))
 
@@ -93,8 +93,8 @@ class IntervalSet:
             merged.append((merged.pop()[0], end) if index in closed else (start, end))
         return tuple(merged)
 
-    def _replace(self, low: int, high: int, intervals: list[tuple[int, int]]) -> None:
-        self.total -= sum(self._ends[low:high]) - sum(self._starts[low:high])
+    def _replace_intervals(self, low: int, high: int, intervals: list[tuple[int, int]]) -> None:
+        self.size -= sum(self._ends[low:high]) - sum(self._starts[low:high])
         self._starts[low:high] = [start for start, _ in intervals]
         self._ends[low:high] = [end for _, end in intervals]
-        self.total += sum(end - start for start, end in intervals)
+        self.size += sum(end - start for start, end in intervals)

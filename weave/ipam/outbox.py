@@ -20,12 +20,12 @@ class PendingEffects:
         self.published_entries: dict[bytes, bytes] = {}
         """The local entries in the gossip channel, including those whose effects have not been executed yet."""
         self._address_range = address_range
-        self._rows: list[Change] = []
+        self._store_changes: list[Change] = []
         self._effects: list[Effect] = []
 
     def persist(self, changes: Iterable[Change]) -> None:
         """Queue database changes. They are stored before any other effect of the current event is executed."""
-        self._rows.extend(changes)
+        self._store_changes.extend(changes)
 
     def publish(self, key: bytes, value: bytes | None) -> None:
         """Queue an update of this peer's gossip entry `key`; None withdraws it. An unchanged value is skipped."""
@@ -58,8 +58,8 @@ class PendingEffects:
     def drain(self) -> list[Effect]:
         """Return and clear the queued effects. Database writes come first."""
         effects = self._effects
-        if self._rows:
-            effects = [Persist(tuple(self._rows)), *effects]
-        self._rows = []
+        if self._store_changes:
+            effects = [Persist(tuple(self._store_changes)), *effects]
+        self._store_changes = []
         self._effects = []
         return effects

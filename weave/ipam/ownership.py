@@ -12,7 +12,7 @@ from weave.ipam.bootstrap.initial_allocation import InitialAllocation
 from weave.ipam.encoding.entries import GossipKeyCodec, encode_range
 from weave.ipam.encoding.rows import RowCodec
 from weave.ipam.outbox import PendingEffects
-from weave.ipam.ring import Range, Ring, RingSegment
+from weave.ipam.ring import OwnedRange, Ring, RingSegment
 from weave.ipam.space import AddressPool
 from weave.names import PeerName
 
@@ -33,16 +33,16 @@ class RingOwnership:
         self.address_pool = space
         self.owned_segments: tuple[RingSegment, ...] = ()
         """The segments that this peer owns, in address order."""
-        self.disputed_ranges: dict[AddressBlock, Range] = {}
+        self.disputed_ranges: dict[AddressBlock, OwnedRange] = {}
         """The losing record of each block that two peers changed concurrently."""
         self._local_peer = local_peer
         self._outbox = outbox
-        self._keys = GossipKeyCodec(address_range)
-        self._rows = RowCodec(address_range)
-        self._gossiped_ranges: dict[AddressBlock, Range] = {}
+        self._key_codec = GossipKeyCodec(address_range)
+        self._row_codec = RowCodec(address_range)
+        self._gossiped_ranges: dict[AddressBlock, OwnedRange] = {}
         self._update_owned_segments()
 
-    def restore(self, ranges: Iterable[Range]) -> None:
+    def restore(self, ranges: Iterable[OwnedRange]) -> None:
         """Load the IPAM ring records from the state file, without gossiping them yet."""
         for range_ in ranges:
             self.ring.merge(range_)
@@ -53,7 +53,7 @@ class RingOwnership:
         for range_ in self.ring.ranges():
             self._publish_block_owner(range_.block)
 
-    def merge(self, ranges: Iterable[Range]) -> list[Range]:
+    def merge(self, ranges: Iterable[OwnedRange]) -> list[OwnedRange]:
         """Merge ring records into the IPAM ring and store them; return the records that were new."""
         new = [range_ for range_ in ranges if self._merge_range(range_)]
         for range_ in new:
@@ -66,32 +66,34 @@ class RingOwnership:
         """Reserve locally owned addresses that another peer's containers still use."""
         addresses = [
             address
-            for address, peers in self.address_pool.announced_addresses()
+            for address, peers in self.address_pool.addresses_used_by_peers()
             if peer in peers
             and address in self.address_pool.owned_space
             and self.address_pool.allocation(address) is None
         ]
         for address in addresses:
             self.address_pool.reserve_for_peer(address, peer)
-        self._outbox.persist([self._rows.put_reservation(address, peer) for address in addresses])
+        self._outbox.persist([self._row_codec.put_reservation(address, peer) for address in addresses])
 
-    def end_reservations(self, peers: Collection[PeerName], until: float) -> None:
+    def release_peer_reservations(self, peers: Collection[PeerName], until: float) -> None:
         """End the IP reservations of peers that were considered dead but are reachable again.
 
         This host does not allocate those IPs before the time `until`, so that the peers can reclaim them.
         """
-        addresses = [address for address, peer in sorted(self.address_pool.reserved.items()) if peer in peers]
+        addresses = [
+            address for address, peer in sorted(self.address_pool.reserved_for_dead_peers.items()) if peer in peers
+        ]
         for address in addresses:
-            self.address_pool.end_reservation(address, until)
-        self._outbox.persist([self._rows.delete_address(address) for address in addresses])
+            self.address_pool.release_peer_reservation(address, until)
+        self._outbox.persist([self._row_codec.delete_address(address) for address in addresses])
 
-    def record_publisher(self, publisher: PeerName, block: AddressBlock, range_: Range | None) -> None:
+    def record_gossiped_range(self, publisher: PeerName, block: AddressBlock, range_: OwnedRange | None) -> None:
         """Record that `publisher` gossips who owns an address block. Only `merge` changes the IPAM ring itself."""
         if range_ is not None and range_.owner == publisher:
             self._gossiped_ranges[block] = range_
         self._publish_block_owner(block)
 
-    def is_published_by_owner(self, range_: Range) -> bool:
+    def is_published_by_owner(self, range_: OwnedRange) -> bool:
         """Return whether a range's owner gossips the range at this version or a newer version."""
         copy = self._gossiped_ranges.get(range_.block)
         return copy is not None and copy.precedence >= range_.precedence
@@ -104,7 +106,7 @@ class RingOwnership:
         """Return whether another peer owns any part of the range."""
         return any(segment.range.owner != self._local_peer for segment in self.ring.segments())
 
-    def _merge_range(self, new: Range) -> bool:
+    def _merge_range(self, new: OwnedRange) -> bool:
         old = self.ring.get(new.block)
         if old is not None and old.version == new.version and old.owner != new.owner:
             self.disputed_ranges[new.block] = min(old, new, key=lambda range_: range_.precedence)
@@ -112,12 +114,15 @@ class RingOwnership:
             return False
         if old is not None and old.version != new.version:
             self.disputed_ranges.pop(new.block, None)
-        self._outbox.persist([self._rows.put_range(self.initial_allocation.ring_id, new)])
+        self._outbox.persist([self._row_codec.put_range(self.initial_allocation.ring_id, new)])
         return True
 
-    def _affects_owned_space(self, new: Range) -> bool:
+    def _affects_owned_space(self, new: OwnedRange) -> bool:
         """Return whether a new ring record may change the address space that this peer owns."""
-        return new.owner == self._local_peer or self.address_pool.owned_space.count(new.block.start, new.block.end) > 0
+        return (
+            new.owner == self._local_peer
+            or self.address_pool.owned_space.count_between(new.block.start, new.block.end) > 0
+        )
 
     def _update_owned_segments(self) -> None:
         local = tuple(self.ring.segments_of(self._local_peer))
@@ -133,8 +138,8 @@ class RingOwnership:
             and held.version > 0
             and (
                 held.owner == self._local_peer
-                or (held.writer == self._local_peer and not self.is_published_by_owner(held))
+                or (held.written_by == self._local_peer and not self.is_published_by_owner(held))
             )
         )
         value = encode_range(self.initial_allocation.ring_id, held) if is_due and held is not None else None
-        self._outbox.publish(self._keys.range_key(block), value)
+        self._outbox.publish(self._key_codec.range_key(block), value)

@@ -14,14 +14,14 @@ from weave.ipam.blocks import AddressBlock, AllocationRange
 from weave.ipam.bootstrap.initial_allocation import InitialAllocation
 from weave.ipam.encoding.entries import AnyEntry, InitialAllocationEntry, RangeEntry, VoteEntry, decode_entry
 from weave.ipam.limits import SEED_COPIES
-from weave.ipam.ring import Range, Ring
+from weave.ipam.ring import OwnedRange, Ring
 from weave.names import PeerName
 
 DECODE_CACHE_SIZE = 4096
 """The rule runs again after each change of the channel, and most entries are then unchanged."""
 
 _decode = lru_cache(maxsize=DECODE_CACHE_SIZE)(decode_entry)
-_Records = list[tuple[PeerName, Range]]
+_Records = list[tuple[PeerName, OwnedRange]]
 """Ring records, each with the peer that gossips it."""
 
 
@@ -45,7 +45,7 @@ def peers_to_retain(entries: Iterable[tuple[PeerName, bytes, bytes]]) -> set[Pee
     needed.update(voter for voter, vote in votes if vote.network not in decided)
     for initial, publishers in seeds.items():
         needed.update(sorted(publishers)[:SEED_COPIES])  # the other publishers withdraw their copies
-        needed.update(_space_owners(initial, records.get(initial.ring_id, [])))
+        needed.update(_range_owners(initial, records.get(initial.ring_id, [])))
     for ring_records in records.values():
         needed.update(_winning_record_publishers(ring_records))
     return needed
@@ -58,7 +58,7 @@ def _decode_or_none(key: bytes, value: bytes) -> AnyEntry | None:
         return None
 
 
-def _space_owners(initial: InitialAllocation, records: _Records) -> set[PeerName]:
+def _range_owners(initial: InitialAllocation, records: _Records) -> set[PeerName]:
     address_range = AllocationRange(initial.network)
     ring = Ring(address_range, initial)
     for _, record in records:

@@ -34,25 +34,25 @@ from weave.names import PeerName
 
 
 @dataclass(frozen=True, slots=True)
-class Range:
+class OwnedRange:
     """A ring record: an address block and its owner. Records are gossiped, stored and sent in messages."""
 
     block: AddressBlock
     owner: PeerName
     version: int
     """The record's version; 0 for ranges of the initial allocation, which are computed and never published."""
-    writer: PeerName
+    written_by: PeerName
     """The peer that wrote this record: the block's previous owner, or the peer that took the block over."""
 
     @property
     def precedence(self) -> tuple[int, PeerName, PeerName]:
         """Return the sort key that resolves conflicts between ring records of the same block; the highest wins."""
-        return self.version, self.owner, self.writer
+        return self.version, self.owner, self.written_by
 
     @property
     def is_taken_over(self) -> bool:
         """Return whether the owner took the block over from a dead peer."""
-        return self.version > 0 and self.writer == self.owner
+        return self.version > 0 and self.written_by == self.owner
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,7 +61,7 @@ class RingSegment:
 
     start: int
     end: int
-    range: Range
+    range: OwnedRange
     takeover_count: int = 0
     """How often the addresses were taken over from a dead peer, including takeovers by previous owners."""
 
@@ -77,29 +77,29 @@ class Ring:
     def __init__(self, address_range: AllocationRange, initial: InitialAllocation) -> None:
         self.address_range = address_range
         self.initial_allocation = initial
-        self.written_block_count = 0
+        self.changed_block_count = 0
         """The number of blocks that were written since the initial allocation."""
-        self._ranges_by_size: dict[int, dict[int, Range]] = {}
+        self._ranges_by_size: dict[int, dict[int, OwnedRange]] = {}
         self._block_sizes: list[int] = []
         self._segments: tuple[RingSegment, ...] | None = None
         self._segment_starts: list[int] = []
         for block, owner in initial.initial_blocks():
-            self._put(Range(block, owner, 0, owner))
+            self._put(OwnedRange(block, owner, 0, owner))
 
-    def merge(self, new: Range) -> bool:
+    def merge(self, new: OwnedRange) -> bool:
         """Merge one record into the IPAM ring; return whether the record was new."""
         old = self.get(new.block)
         if old is not None and old.precedence >= new.precedence:
             return False
-        self.written_block_count += old is None or old.version == 0
+        self.changed_block_count += old is None or old.version == 0
         self._put(new)
         return True
 
-    def get(self, block: AddressBlock) -> Range | None:
+    def get(self, block: AddressBlock) -> OwnedRange | None:
         """Return the ring record for exactly this address block, or None."""
         return self._ranges_by_size.get(block.size, {}).get(block.start)
 
-    def range_at(self, address: int) -> Range:
+    def range_at(self, address: int) -> OwnedRange:
         """Return the most specific ring record that contains an address. That record determines the address's owner."""
         for size in self._block_sizes:
             range_ = self._ranges_by_size[size].get(address & -size)
@@ -127,14 +127,14 @@ class Ring:
         """Return the segments that a peer owns."""
         return [segment for segment in self.segments() if segment.range.owner == owner]
 
-    def ranges(self) -> list[Range]:
+    def ranges(self) -> list[OwnedRange]:
         """Return the ring records written since the initial allocation, sorted by address."""
         written = [
             range_ for by_start in self._ranges_by_size.values() for range_ in by_start.values() if range_.version
         ]
         return sorted(written, key=lambda range_: (range_.block.start, -range_.block.size))
 
-    def overlapping_ranges(self, low: int, high: int, max_count: int) -> list[Range]:
+    def overlapping_ranges(self, low: int, high: int, max_count: int) -> list[OwnedRange]:
         """Return up to `max_count` ring records that overlap an interval, except those of the initial allocation."""
         by_block = {
             segment.range.block: segment.range for segment in self.segments_between(low, high) if segment.range.version
@@ -148,7 +148,7 @@ class Ring:
         successor: PeerName,
         writer: PeerName,
         version_increment: int = 1,
-    ) -> Range:
+    ) -> OwnedRange:
         """Build the ring record that transfers `block` to `successor`. The caller must merge it into the ring.
 
         `block` must lie within `segment`. That guarantees that no more specific ring record overlaps the block.
@@ -156,11 +156,11 @@ class Ring:
         assert segment.start <= block.start
         assert block.end <= segment.end
         base = segment.range.version if block == segment.range.block else 0
-        return Range(block, successor, base + version_increment, writer)
+        return OwnedRange(block, successor, base + version_increment, writer)
 
     def transfer_all(
         self, segments: list[RingSegment], successor: PeerName, writer: PeerName, version_increment: int = 1
-    ) -> list[Range]:
+    ) -> list[OwnedRange]:
         """Return the ring records that transfer whole segments to `successor`; the caller must merge them."""
         return [
             self.transfer(segment, block, successor, writer, version_increment)
@@ -168,7 +168,7 @@ class Ring:
             for block in blocks_between(segment.start, segment.end)
         ]
 
-    def _put(self, new: Range) -> None:
+    def _put(self, new: OwnedRange) -> None:
         by_start = self._ranges_by_size.get(new.block.size)
         if by_start is None:
             by_start = self._ranges_by_size[new.block.size] = {}
@@ -185,7 +185,7 @@ class Ring:
         everything = [range_ for by_start in self._ranges_by_size.values() for range_ in by_start.values()]
         everything.sort(key=lambda range_: (range_.block.start, -range_.block.size))
         position = self.address_range.start
-        stack: list[tuple[Range, int]] = []
+        stack: list[tuple[OwnedRange, int]] = []
         for range_ in everything:
             while stack and stack[-1][0].block.end <= range_.block.start:
                 closed, takeovers = stack.pop()

@@ -45,7 +45,7 @@ class _PendingRequest:
 
     def __init__(self) -> None:
         self.outcome: Outcome | EnvironmentFailure = None
-        self.is_decided = False
+        self.is_outcome_final = False
         """Whether the core has answered; the answer is final, but perhaps not durable yet."""
         self.done = trio.Event()
         """Set when the outcome is durable."""
@@ -90,33 +90,33 @@ class IpamService:
             stored=stored,
             is_copied=is_copied,
         )
-        self._tables = table_names(range_.version)
+        self._table_names = table_names(range_.version)
         self._store = store
         self._publish = publish
         self._send = send
         self._effects: deque[Effect] = deque()
         self._pending_requests: dict[int, _PendingRequest] = {}
-        self._next_request = 1
+        self._next_request_id = 1
         self._effects_queued = trio.Event()
         self._wakeup = trio.Event()
-        self._sleeps_until = inf
-        self._calls_before_start: list[Callable[[IpamCore, float], list[Effect]]] = []
+        self._next_wakeup_at = inf
+        self._events_queued_before_start: list[Callable[[IpamCore, float], list[Effect]]] = []
         self._log_rate_limit = RateLimit()
         self._store_error: CannotStore | None = None
         """The error of the last commit, while the disk rejects writes."""
-        self._status = ""
-        self._reported_at = -inf
+        self._last_logged_status = ""
+        self._status_logged_at = -inf
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Read the store, then run until cancelled; raise `LocalError` if the stored state is invalid.
 
         If the store fails, raise `EnvironmentFailure` here and in all waiting calls.
         """
-        core = self._make_core({table: await self._store.read(table) for table in self._tables})
+        core = self._make_core({table: await self._store.read(table) for table in self._table_names})
         self.core = core
         self._queue_effects(core, core.start(trio.current_time()))
-        early = self._calls_before_start
-        self._calls_before_start = []
+        early = self._events_queued_before_start
+        self._events_queued_before_start = []
         for event in early:
             self._queue_effects(core, event(core, trio.current_time()))
         async with trio.open_nursery() as nursery:
@@ -144,7 +144,7 @@ class IpamService:
         The caller may configure the chosen address on a local interface before the allocation is on disk.
         """
         self._require_writable_store(is_known=bool(self.lookup(ident, subnet)))
-        return self._reserve(lambda core, request, now: core.allocate(request, ident, subnet, now))
+        return self._submit_reservation(lambda core, request, now: core.allocate(request, ident, subnet, now))
 
     async def claim(self, ident: str, interface: IPInterface) -> None:
         """Allocate one specific address to `ident`, usually a container ID. This call may block forever.
@@ -156,7 +156,9 @@ class IpamService:
     def reserve_specific_address(self, ident: str, interface: IPInterface) -> Reservation:
         """Start allocating one specific address; see `reserve`."""
         self._require_writable_store(is_known=interface in self.lookup(ident))
-        return self._reserve(lambda core, request, now: core.claim(request, ident, interface, now), interface)
+        return self._submit_reservation(
+            lambda core, request, now: core.claim(request, ident, interface, now), interface
+        )
 
     async def release(self, ident: str, address: IPAddress | None = None) -> None:
         """Release one or all addresses of `ident`, usually a container ID.
@@ -255,7 +257,7 @@ class IpamService:
     def _dispatch(self, event: Callable[[IpamCore, float], list[Effect]]) -> None:
         """Pass an event to the allocator's state machine, or queue it until the state file has been read."""
         if self.core is None:
-            self._calls_before_start.append(event)
+            self._events_queued_before_start.append(event)
         else:
             self._queue_effects(self.core, event(self.core, trio.current_time()))
 
@@ -266,13 +268,13 @@ class IpamService:
             if isinstance(effect, RequestCompleted) and effect.request in self._pending_requests:
                 call = self._pending_requests[effect.request]
                 call.outcome = effect.outcome
-                call.is_decided = True
+                call.is_outcome_final = True
                 if needs_no_disk:
                     self._complete_request(effect.request, effect.outcome)
         if effects:
             self._effects_queued.set()
-        is_report_due = trio.current_time() >= self._reported_at + STATUS_INTERVAL_S
-        if core.deadline() < self._sleeps_until or is_report_due:
+        is_report_due = trio.current_time() >= self._status_logged_at + STATUS_INTERVAL_S
+        if core.deadline() < self._next_wakeup_at or is_report_due:
             self._wakeup.set()
 
     async def _submit_and_wait(self, submit: Submit) -> IPInterface | int | None:
@@ -285,14 +287,14 @@ class IpamService:
 
     def _submit(self, submit: Submit) -> tuple[int, _PendingRequest]:
         core = self._require_core()
-        request = self._next_request
+        request = self._next_request_id
         call = _PendingRequest()
-        self._next_request += 1
+        self._next_request_id += 1
         self._pending_requests[request] = call
         self._queue_effects(core, submit(core, request, trio.current_time()))
         return request, call
 
-    def _reserve(self, submit: Submit, claimed: IPInterface | None = None) -> Reservation:
+    def _submit_reservation(self, submit: Submit, claimed: IPInterface | None = None) -> Reservation:
         request, call = self._submit(submit)
 
         async def settled() -> IPInterface:
@@ -306,20 +308,20 @@ class IpamService:
             decided = None
         else:
             decided = claimed or call.outcome
-        return Reservation(decided, settled, partial(self._abandon, request, call))
+        return Reservation(decided, settled, partial(self._cancel_request, request, call))
 
     async def _wait_for_outcome(self, request: int, call: _PendingRequest) -> IPInterface | int | None:
         try:
             await call.done.wait()
         finally:
-            self._abandon(request, call)
+            self._cancel_request(request, call)
         if isinstance(call.outcome, LocalError | EnvironmentFailure):
             raise call.outcome
         return call.outcome
 
-    def _abandon(self, request: int, call: _PendingRequest) -> None:
+    def _cancel_request(self, request: int, call: _PendingRequest) -> None:
         """Cancel a request, unless the allocator has already answered it."""
-        if call.is_decided or self._pending_requests.pop(request, None) is None:
+        if call.is_outcome_final or self._pending_requests.pop(request, None) is None:
             return
         call.outcome = EnvironmentFailure("the request for this address was cancelled")
         call.done.set()
@@ -370,7 +372,7 @@ class IpamService:
         The uncommitted rows stay queued. When the disk recovers, they are stored, followed by the changes that release
         the rolled-back IPs.
         """
-        for request in [request for request, call in self._pending_requests.items() if call.is_decided]:
+        for request in [request for request, call in self._pending_requests.items() if call.is_outcome_final]:
             self._complete_request(request, failure)
         later = [change for effect in self._effects if isinstance(effect, Persist) for change in effect.changes]
         core = self._require_core()
@@ -397,7 +399,7 @@ class IpamService:
         try:
             self._publish(key, value)
         except LocalError as exc:
-            held_back = self._log_rate_limit.admit("publish", trio.current_time())
+            held_back = self._log_rate_limit.admit_event("publish", trio.current_time())
             if held_back is not None:
                 log.warning("cannot gossip an IPAM entry to peers", extra=fields(reason=str(exc), held_back=held_back))
 
@@ -417,8 +419,8 @@ class IpamService:
         """Run the allocator's timers when they expire."""
         while True:
             self._wakeup = trio.Event()
-            self._sleeps_until = min(core.deadline(), trio.current_time() + self._log_status(core))
-            with trio.move_on_at(self._sleeps_until):
+            self._next_wakeup_at = min(core.deadline(), trio.current_time() + self._log_status(core))
+            with trio.move_on_at(self._next_wakeup_at):
                 await self._wakeup.wait()
             if trio.current_time() >= core.deadline():
                 self._queue_effects(core, core.tick(trio.current_time()))
@@ -426,14 +428,14 @@ class IpamService:
     def _log_status(self, core: IpamCore) -> float:
         """Log the allocator's status if it has changed; return the seconds until this method should run again."""
         now = trio.current_time()
-        if now < self._reported_at + STATUS_INTERVAL_S:
-            return self._reported_at + STATUS_INTERVAL_S - now
+        if now < self._status_logged_at + STATUS_INTERVAL_S:
+            return self._status_logged_at + STATUS_INTERVAL_S - now
         status = core.status()
-        self._reported_at = now
-        if status == self._status:
+        self._status_logged_at = now
+        if status == self._last_logged_status:
             return inf
         level = logging.WARNING if core.view().code in ("conflict", "cloned") else logging.INFO
-        self._status = status
+        self._last_logged_status = status
         log.log(level, "address allocation changed", extra=fields(status=status, range=str(core.address_range.network)))
         return STATUS_INTERVAL_S
 

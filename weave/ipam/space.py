@@ -53,24 +53,24 @@ class AddressPool:
     def __init__(self) -> None:
         self.owned_space = IntervalSet()
         self.free_space = IntervalSet()
-        self.unowned_addresses: set[int] = set()
+        self.allocated_outside_owned_space: set[int] = set()
         """Addresses that are allocated on this host but not owned by this peer."""
-        self.reserved: dict[int, PeerName] = {}
+        self.reserved_for_dead_peers: dict[int, PeerName] = {}
         """Addresses of containers of a peer that was taken over."""
-        self.is_state_file_shared = False
+        self.is_state_file_cloned = False
         """Whether another machine may have a copy of the state file; see `mark_shared_with_clone`."""
-        self._taken_over = IntervalSet()
-        self._descending_space = IntervalSet()
-        self._ascending_space = IntervalSet()
+        self._taken_over_space = IntervalSet()
+        self._space_allocated_top_down = IntervalSet()
+        self._space_allocated_bottom_up = IntervalSet()
         """The owned space that is allocated in the normal direction, not reversed by a takeover."""
         self._space_shared_with_clone = IntervalSet()
         self._allocations_by_address: dict[int, Allocation] = {}
         self._addresses_by_owner: dict[str, dict[int, int]] = {}
-        self._reuse_delays: list[tuple[float, int]] = []
-        self._blocked_until: dict[int, float] = {}
+        self._reuse_deadline_heap: list[tuple[float, int]] = []
+        self._reusable_at_by_address: dict[int, float] = {}
         self._quarantines: list[tuple[float, int, int]] = []
         self._possibly_used_intervals: list[tuple[float, int, int]] = []
-        self._announcers_by_address: dict[int, frozenset[PeerName]] = {}
+        self._remote_peers_by_address: dict[int, frozenset[PeerName]] = {}
         """The addresses that other hosts announce, each with the announcing peers."""
 
     # --- reading -------------------------------------------------------------------------------------------------
@@ -99,12 +99,12 @@ class AddressPool:
 
     def peers_using_address(self, address: int) -> frozenset[PeerName]:
         """Return the remote peers that announce this address as in use."""
-        return self._announcers_by_address.get(address, NO_PEERS)
+        return self._remote_peers_by_address.get(address, NO_PEERS)
 
-    def announced_addresses(self) -> Iterator[tuple[int, frozenset[PeerName]]]:
+    def addresses_used_by_peers(self) -> Iterator[tuple[int, frozenset[PeerName]]]:
         """Yield each address that remote peers announce as in use, with those peers, in address order."""
-        for address in sorted(self._announcers_by_address):
-            yield address, self._announcers_by_address[address]
+        for address in sorted(self._remote_peers_by_address):
+            yield address, self._remote_peers_by_address[address]
 
     @property
     def quarantined_intervals(self) -> tuple[tuple[float, int, int], ...]:
@@ -117,21 +117,23 @@ class AddressPool:
 
     # --- choosing ------------------------------------------------------------------------------------------------
 
-    def next_free(self, low: int, high: int, skip: Skip = exclude_nothing, *, from_top: bool = False) -> int | None:
+    def next_free_address(
+        self, low: int, high: int, skip: Skip = exclude_nothing, *, from_top: bool = False
+    ) -> int | None:
         """Return the lowest free address between `low` and `high` (the highest with `from_top`), or None.
 
         Each takeover of a range from a dead peer reverses the order in which the range is allocated. Reversed ranges
         are searched last, from the opposite end. Ranges that another host may also allocate from are skipped; see
-        `fallback_address`.
+        `last_resort_ip`.
         """
-        return self._choose_free(
+        return self._choose_free_address(
             low,
             high,
             lambda candidate: skip(candidate) or self._conflict_prone_interval_at(candidate),
             from_top=from_top,
         )
 
-    def fallback_address(
+    def last_resort_ip(
         self, low: int, high: int, skip: Skip = exclude_nothing, *, from_top: bool = False
     ) -> int | None:
         """Return a fallback address between `low` and `high`, for use when no peer has free addresses; or None.
@@ -143,33 +145,33 @@ class AddressPool:
         3. Recently released addresses that are not yet due for reuse, oldest first.
         4. Addresses reserved for a dead peer's containers.
         """
-        address = self._choose_free(
+        address = self._choose_free_address(
             low,
             high,
             lambda candidate: skip(candidate) or self._space_shared_with_clone.interval_containing(candidate),
             from_top=from_top,
         )
         if address is None:
-            address = self._choose_free(low, high, skip, from_top=not from_top)
+            address = self._choose_free_address(low, high, skip, from_top=not from_top)
         if address is not None:
             return address
-        held = [(until, address) for address, until in self._blocked_until.items() if low <= address < high]
-        left = [(inf, address) for address in self.reserved if low <= address < high]
+        held = [(until, address) for address, until in self._reusable_at_by_address.items() if low <= address < high]
+        left = [(inf, address) for address in self.reserved_for_dead_peers if low <= address < high]
         return next(
             (
                 address
                 for _, address in sorted(held) + sorted(left)
-                if address in self.owned_space and not self._is_used_remotely(address) and skip(address) is None
+                if address in self.owned_space and not self._may_be_used_remotely(address) and skip(address) is None
             ),
             None,
         )
 
-    def _choose_free(self, low: int, high: int, skip: Skip, *, from_top: bool) -> int | None:
+    def _choose_free_address(self, low: int, high: int, skip: Skip, *, from_top: bool) -> int | None:
         """Return the lowest or the highest free address of an interval."""
         address = self._first_non_excluded_ip(
             low,
             high,
-            lambda candidate: skip(candidate) or self._descending_space.interval_containing(candidate),
+            lambda candidate: skip(candidate) or self._space_allocated_top_down.interval_containing(candidate),
             from_top=from_top,
         )
         if address is not None:
@@ -177,13 +179,13 @@ class AddressPool:
         return self._first_non_excluded_ip(
             low,
             high,
-            lambda candidate: skip(candidate) or self._ascending_space.interval_containing(candidate),
+            lambda candidate: skip(candidate) or self._space_allocated_bottom_up.interval_containing(candidate),
             from_top=not from_top,
         )
 
     def _first_non_excluded_ip(self, low: int, high: int, skip: Skip, *, from_top: bool) -> int | None:
         while (
-            address := self.free_space.highest_in_range(low, high)
+            address := self.free_space.highest_between(low, high)
             if from_top
             else self.free_space.lowest_between(low, high)
         ) is not None:
@@ -203,7 +205,7 @@ class AddressPool:
         the lowest address. Addresses that another host may still allocate are granted only if no others are free. That
         host is their previous owner, or has a copy of this peer's state file.
         """
-        most = max(1, self.free_space.count(low, high) // 2)
+        most = max(1, self.free_space.count_between(low, high) // 2)
         free = [
             (segment, start, end)
             for segment in segments
@@ -217,14 +219,14 @@ class AddressPool:
 
         Such an interval was taken over from a dead peer, or comes from a copied state file.
         """
-        return self._taken_over.interval_containing(address) or self._space_shared_with_clone.interval_containing(
+        return self._taken_over_space.interval_containing(address) or self._space_shared_with_clone.interval_containing(
             address
         )
 
     def _conflict_free_intervals(self, start: int, end: int) -> IntervalSet:
         unshared = IntervalSet([(start, end)])
         for part in (
-            *self._taken_over.intervals_between(start, end),
+            *self._taken_over_space.intervals_between(start, end),
             *self._space_shared_with_clone.intervals_between(start, end),
         ):
             unshared.remove(*part)
@@ -236,16 +238,16 @@ class AddressPool:
         """Mark an address as allocated, even if it is outside this peer's IP ranges."""
         self._allocations_by_address[address] = allocation
         self._addresses_by_owner.setdefault(allocation.owner_id, {})[address] = allocation.prefix_length
-        self._blocked_until.pop(address, None)
-        self.reserved.pop(address, None)
+        self._reusable_at_by_address.pop(address, None)
+        self.reserved_for_dead_peers.pop(address, None)
         self.free_space.remove(address, address + 1)
         if address not in self.owned_space:
-            self.unowned_addresses.add(address)
+            self.allocated_outside_owned_space.add(address)
 
     def release(self, address: int, until: float) -> None:
         """Release an IP, and block its reuse until the time `until`."""
         owner_id = self._allocations_by_address.pop(address).owner_id
-        self.unowned_addresses.discard(address)
+        self.allocated_outside_owned_space.discard(address)
         local = self._addresses_by_owner[owner_id]
         del local[address]
         if not local:
@@ -254,23 +256,23 @@ class AddressPool:
 
     def reserve_for_peer(self, address: int, peer: PeerName) -> None:
         """Reserve an IP that is still in use on a peer whose ranges were taken over."""
-        self.reserved[address] = peer
+        self.reserved_for_dead_peers[address] = peer
         self.free_space.remove(address, address + 1)
 
-    def end_reservation(self, address: int, until: float) -> None:
+    def release_peer_reservation(self, address: int, until: float) -> None:
         """Release an IP that was reserved for a removed peer, because that peer has rejoined.
 
         This host does not allocate the IP before the time `until`, so that the rejoined peer can request it.
         """
-        del self.reserved[address]
+        del self.reserved_for_dead_peers[address]
         self._delay_reuse(address, until)
 
-    def set_announcing_peers(self, address: int, peers: frozenset[PeerName]) -> None:
+    def set_peers_using_address(self, address: int, peers: frozenset[PeerName]) -> None:
         """Set the remote peers that announce an address as in use; with no peers, the address is free again."""
         if peers:
-            self._announcers_by_address[address] = peers
+            self._remote_peers_by_address[address] = peers
             self.free_space.remove(address, address + 1)
-        elif self._announcers_by_address.pop(address, None) is not None:
+        elif self._remote_peers_by_address.pop(address, None) is not None:
             self._free_if_unused(address)
 
     def quarantine(self, start: int, end: int, until: float) -> None:
@@ -286,33 +288,35 @@ class AddressPool:
     def set_owned_segments(self, segments: Sequence[RingSegment]) -> None:
         """Set the segments of the IPAM ring that this peer owns."""
         owned = IntervalSet((segment.start, segment.end) for segment in segments)
-        self._taken_over = IntervalSet(
+        self._taken_over_space = IntervalSet(
             (segment.start, segment.end) for segment in segments if segment.range.is_taken_over
         )
-        self._descending_space = IntervalSet(
+        self._space_allocated_top_down = IntervalSet(
             (segment.start, segment.end) for segment in segments if segment.takeover_count % 2
         )
-        self._ascending_space = IntervalSet(
+        self._space_allocated_bottom_up = IntervalSet(
             (segment.start, segment.end) for segment in segments if not segment.takeover_count % 2
         )
         if owned == self.owned_space:
             return
         self.owned_space = owned
-        self.unowned_addresses = {address for address in self._allocations_by_address if address not in owned}
+        self.allocated_outside_owned_space = {
+            address for address in self._allocations_by_address if address not in owned
+        }
         self._rebuild_free_set()
 
     def mark_shared_with_clone(self) -> None:
         """Record that a clone with a copy of the state file may allocate from this peer's ranges."""
-        self.is_state_file_shared = True
+        self.is_state_file_cloned = True
         self._space_shared_with_clone = IntervalSet(self.owned_space)
 
-    def free_expired_exclusions(self, now: float) -> bool:
+    def expire_exclusions(self, now: float) -> bool:
         """Free the addresses whose temporary exclusion has expired; return whether any address was freed."""
         has_freed = False
-        while self._reuse_delays and self._reuse_delays[0][0] <= now:
-            until, address = heappop(self._reuse_delays)
-            if self._blocked_until.get(address) == until:
-                del self._blocked_until[address]
+        while self._reuse_deadline_heap and self._reuse_deadline_heap[0][0] <= now:
+            until, address = heappop(self._reuse_deadline_heap)
+            if self._reusable_at_by_address.get(address) == until:
+                del self._reusable_at_by_address[address]
                 self._free_if_unused(address)
                 has_freed = True
         quarantined = _unexpired_exclusions(self._quarantines, now)
@@ -326,27 +330,31 @@ class AddressPool:
 
     def deadline(self) -> float:
         """Return the time at which the next temporary exclusion of an address expires."""
-        first = self._reuse_delays[0][0] if self._reuse_delays else inf
+        first = self._reuse_deadline_heap[0][0] if self._reuse_deadline_heap else inf
         return min([first, *(until for until, _, _ in (*self._quarantines, *self._possibly_used_intervals))])
 
     def _delay_reuse(self, address: int, until: float) -> None:
         if address in self.owned_space:
-            self._blocked_until[address] = until
-            heappush(self._reuse_delays, (until, address))
+            self._reusable_at_by_address[address] = until
+            heappush(self._reuse_deadline_heap, (until, address))
 
-    def _is_used_remotely(self, address: int) -> bool:
+    def _may_be_used_remotely(self, address: int) -> bool:
         """Return whether another host uses, or may use, an address."""
         return (
-            address in self._announcers_by_address
+            address in self._remote_peers_by_address
             or _is_temporarily_excluded(self._quarantines, address)
             or _is_temporarily_excluded(self._possibly_used_intervals, address)
         )
 
     def _free_if_unused(self, address: int) -> None:
-        known: Iterable[Collection[int]] = (self._allocations_by_address, self._blocked_until, self.reserved)
+        known: Iterable[Collection[int]] = (
+            self._allocations_by_address,
+            self._reusable_at_by_address,
+            self.reserved_for_dead_peers,
+        )
         if (
             address in self.owned_space
-            and not self._is_used_remotely(address)
+            and not self._may_be_used_remotely(address)
             and not any(address in addresses for addresses in known)
         ):
             self.free_space.add(address, address + 1)
@@ -355,9 +363,9 @@ class AddressPool:
         self.free_space = IntervalSet(self.owned_space)
         for address in (
             *self._allocations_by_address,
-            *self._blocked_until,
-            *self.reserved,
-            *self._announcers_by_address,
+            *self._reusable_at_by_address,
+            *self.reserved_for_dead_peers,
+            *self._remote_peers_by_address,
         ):
             self.free_space.remove(address, address + 1)
         for _, start, end in (*self._quarantines, *self._possibly_used_intervals):

@@ -15,7 +15,7 @@ from weave.ipam.bootstrap.modes import RejoinMode
 from weave.ipam.bootstrap.startup_sync import StartupRingSync
 from weave.ipam.limits import MAX_CONFLICTS_SHOWN
 from weave.ipam.ownership import RingOwnership
-from weave.ipam.requests.address_requests import AddressRequests
+from weave.ipam.requests.address_requests import AddressRequestQueue
 from weave.ipam.space import AddressPool
 from weave.ipam.views import IpamView, OwnerView, PaxosView, RangeView
 from weave.names import PeerName
@@ -42,7 +42,7 @@ class IpamStatus:
         me: PeerName,
         address_range: AllocationRange,
         space: AddressPool,
-        address_requests: AddressRequests,
+        address_requests: AddressRequestQueue,
         bootstrap: RingBootstrap,
         startup_sync: StartupRingSync,
     ) -> None:
@@ -90,9 +90,9 @@ class IpamStatus:
 
     def status(self) -> str:
         """Return the allocator's status as one sentence."""
-        return self._code_and_message()[1]
+        return self._status_code_and_message()[1]
 
-    def _code_and_message(self) -> tuple[str, str]:
+    def _status_code_and_message(self) -> tuple[str, str]:
         """Return the allocator's status as a stable code and as one sentence."""
         if conflict := self._describe_blocking_conflict():
             return "cloned" if self.has_clone else "conflict", f"conflict: {conflict}"
@@ -101,14 +101,14 @@ class IpamStatus:
         owners = {segment.range.owner for segment in self.ownership.ring.segments()}
         if not owners & {self.me, *self.reachable}:
             return "owners-unreachable", ALL_LOST
-        if not self.address_requests.pending:
+        if not self.address_requests.pending_by_id:
             return "ready", "ready"
         return ("waiting", WAITING) if self.startup_sync.is_done else ("syncing", SYNCING)
 
     def view(self) -> IpamView:
         """Return a snapshot of the allocator's state for status reports."""
-        pending = self.address_requests.pending.values()
-        code, status = self._code_and_message()
+        pending = self.address_requests.pending_by_id.values()
+        code, status = self._status_code_and_message()
         return IpamView(
             status=status,
             code=code,
@@ -136,11 +136,11 @@ class IpamStatus:
     def _status_without_ring(self) -> tuple[str, str]:
         if isinstance(mode := self.bootstrap.mode, RejoinMode):
             return "awaiting-network", (
-                f"waiting for peers: the state file is new, but {mode.evidence} shows that this host was in a network "
-                "before; start the other hosts, or run `weave connect HOST`; if this host is really alone, restart its "
-                "router with --ipalloc-init consensus=1"
+                f"waiting for peers: the state file is new, but {mode.previous_router_evidence} shows that this host "
+                "was in a network before; start the other hosts, or run `weave connect HOST`; if this host is really "
+                "alone, restart its router with --ipalloc-init consensus=1"
             )
-        if not (self.address_requests.pending or self.address_requests.waiting_for_ring):
+        if not (self.address_requests.pending_by_id or self.address_requests.requests_awaiting_ring):
             return "idle", "idle"
         paxos = self._paxos_view()
         if paxos is None:
@@ -149,7 +149,7 @@ class IpamStatus:
 
     def _paxos_view(self) -> PaxosView | None:
         paxos = self.bootstrap.paxos
-        if self.ownership is not None or not paxos.is_elector:
+        if self.ownership is not None or not paxos.is_voter:
             return None
         return PaxosView(True, len(paxos.voters()), paxos.quorum, paxos.expected_voters)
 
@@ -186,7 +186,7 @@ class IpamStatus:
             return CLONED
         if self.ownership is not None:
             return self._describe_superseding_ring(self.ownership) if self.is_superseded else ""
-        mismatch = self.bootstrap.peer_with_other_range()
+        mismatch = self.bootstrap.peer_with_mismatched_range()
         if mismatch is None:
             return ""
         peer, network = mismatch
@@ -207,7 +207,9 @@ class IpamStatus:
                 f"{ownership.initial_allocation.network}; allocation is suspended here: run `weave reset` on this side "
                 f"and launch with --ipalloc-range {other.network}"
             )
-        remote, local = (len(self.bootstrap.ring_peers(ring.ring_id)) for ring in (other, ownership.initial_allocation))
+        remote, local = (
+            len(self.bootstrap.reachable_peers_in_ring(ring.ring_id)) for ring in (other, ownership.initial_allocation)
+        )
         advice = "run `weave reset` on this side and launch again, or reset the other side to keep the local ring"
         if self._ring_predates(ownership.initial_allocation, other):
             advice = RESET_NEWER
@@ -240,10 +242,10 @@ class IpamStatus:
                     f"{self.address_range.to_cidr(block)} was given to {self.format_peer(held.owner)} and to "
                     f"{self.format_peer(loser.owner)} concurrently; {self.format_peer(held.owner)} owns it now"
                 )
-        for address in self.address_range.filter_addresses(self.space.unowned_addresses):
-            yield self._describe_unowned_address(address, ownership.ring.range_at(address).owner)
+        for address in self.address_range.addresses_in_range(self.space.allocated_outside_owned_space):
+            yield self._describe_ip_in_remote_range(address, ownership.ring.range_at(address).owner)
 
-    def _describe_unowned_address(self, address: int, owner: PeerName) -> str:
+    def _describe_ip_in_remote_range(self, address: int, owner: PeerName) -> str:
         """Describe an address that is allocated here but owned by another peer, and how the conflict is resolved."""
         allocation = self.space.allocation(address)
         assert allocation is not None, "only allocated addresses are listed as unowned"

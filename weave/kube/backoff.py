@@ -19,7 +19,7 @@ class ApiBackoff:
     """The backoff between the requests for one kind of object."""
 
     def __init__(self, rng: "Random") -> None:
-        self.may_be_starting = True
+        self.server_may_be_starting = True
         """No watch has succeeded since this process started, or since the server failed or closed a watch early."""
         self._rng = rng
         self._next_delay_s = limits.FIRST_RETRY_S
@@ -37,16 +37,16 @@ class ApiBackoff:
         if status is not None:
             self.record_response()
         self._is_unreachable = status is None
-        self.may_be_starting |= status is None or status >= SERVER_ERROR
+        self.server_may_be_starting |= status is None or status >= SERVER_ERROR
 
     def record_early_watch_close(self) -> None:
         """Record that a watch closed early, as happens when the API server shuts down."""
-        self.may_be_starting = True
+        self.server_may_be_starting = True
 
     def record_success(self) -> None:
         """Record a successful watch, and reset the backoff."""
         self._next_delay_s = limits.FIRST_RETRY_S
-        self.may_be_starting = False
+        self.server_may_be_starting = False
 
     def delay_after_failure(self, min_s: float = 0.0, max_s: float | None = None) -> float:
         """Return the seconds to wait before retrying a failed request, and increase the backoff."""
@@ -57,12 +57,12 @@ class ApiBackoff:
 
     def delay_after_auth_failure(self) -> float:
         """Return the retry delay after HTTP 401 or 403. The delay is short if the API server may be starting."""
-        if self.may_be_starting:
+        if self.server_may_be_starting:
             return self.delay_after_failure()
         return limits.DENIED_RETRY_S * (1 + self._rng.random())
 
     def delay_after_missing_resource(self) -> float:
         """Return the delay before checking again whether the API server serves a missing resource kind."""
-        if self.may_be_starting:
+        if self.server_may_be_starting:
             return self.delay_after_failure(max_s=limits.ABSENT_RETRY_S)
         return limits.ABSENT_RETRY_S * self._rng.uniform(*limits.JITTER)

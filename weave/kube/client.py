@@ -17,7 +17,7 @@ import trio
 from weave.errors import RemoteError
 from weave.kube import limits
 from weave.kube.config import ApiConfig
-from weave.kube.connection import Credentials, ReloadingPool
+from weave.kube.connection import ApiConnectionPool, Credentials
 from weave.kube.failure import NOT_FOUND, TOO_LARGE, ApiFailure
 from weave.kube.reflector import ListRequest, WatchRequest
 from weave.kube.resource import ApiResource, as_mapping, as_text
@@ -35,7 +35,7 @@ class LineSplitter:
     """Collect bytes and return complete lines; raise `RemoteError` for a line over the limit."""
 
     max_line_bytes: int
-    _pending: bytearray = field(default_factory=bytearray)
+    _partial_line: bytearray = field(default_factory=bytearray)
 
     def feed(self, data: bytes) -> list[bytes]:
         """Return the lines that are complete now, without line ends; skip empty lines."""
@@ -44,30 +44,30 @@ class LineSplitter:
             return []
         first, *others = data.split(b"\n")
         self._append(first)
-        lines = [bytes(self._pending), *others[:-1]]
-        self._pending.clear()
+        lines = [bytes(self._partial_line), *others[:-1]]
+        self._partial_line.clear()
         if any(len(line) > self.max_line_bytes for line in lines):
             raise RemoteError(f"a line from the API server is longer than {self.max_line_bytes} bytes")
         self._append(others[-1])
         return [line for line in lines if line.strip()]
 
     def _append(self, data: bytes) -> None:
-        if len(self._pending) + len(data) > self.max_line_bytes:
+        if len(self._partial_line) + len(data) > self.max_line_bytes:
             raise RemoteError(f"a line from the API server is longer than {self.max_line_bytes} bytes")
-        self._pending += data
+        self._partial_line += data
 
 
 @asynccontextmanager
 async def open_client(config: ApiConfig, user_agent: str) -> AsyncIterator["KubeClient"]:
     """Context manager that opens a client for one API server, and closes its connections on exit."""
-    async with aclosing(ReloadingPool(config)) as pool:
+    async with aclosing(ApiConnectionPool(config)) as pool:
         yield KubeClient(pool, config, user_agent)
 
 
 class KubeClient:
     """Sends requests to one API server through an open connection pool."""
 
-    def __init__(self, pool: ReloadingPool, config: ApiConfig, user_agent: str) -> None:
+    def __init__(self, pool: ApiConnectionPool, config: ApiConfig, user_agent: str) -> None:
         """Wrap an open connection pool. Callers should use `open_client` rather than this constructor."""
         self._pool = pool
         self._config = config
@@ -149,10 +149,10 @@ class KubeClient:
             "watch": "true",
             "allowWatchBookmarks": "true",
             "resourceVersion": request.resource_version,
-            "timeoutSeconds": str(request.timeout_s),
+            "timeoutSeconds": str(request.server_timeout_s),
         }
         async with (
-            self._stream("GET", resource.path(), query=query, read_timeout_s=request.deadline_s) as response,
+            self._stream("GET", resource.path(), query=query, read_timeout_s=request.client_timeout_s) as response,
             _stream_chunks(response) as pieces,
             aclosing(_split_lines(pieces, f"watching {resource.plural}")) as lines,
         ):

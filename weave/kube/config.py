@@ -25,18 +25,18 @@ class ApiConfig:
 
     server: str
     """`https://HOST:PORT`, without a trailing slash."""
-    authority: str | None
+    ca_pem: str | None
     """The CA certificates in PEM; None selects the system trust store."""
     token_file: Path | None = None
     """The token file is reloaded when it changes, because a service account token expires after an hour."""
     token: str = field(default="", repr=False)
-    certificate: str = field(default="", repr=False)
-    """The client certificate in PEM; set together with `key`."""
-    key: str = field(default="", repr=False)
+    client_cert_pem: str = field(default="", repr=False)
+    """The client certificate in PEM; set together with `client_key_pem`."""
+    client_key_pem: str = field(default="", repr=False)
     server_name: str | None = None
     """The name in the server's certificate, if it differs from the host name."""
     ca_file: Path | None = None
-    """The file that contains `authority`; it is reloaded when it changes."""
+    """The file that contains `ca_pem`; it is reloaded when it changes."""
 
 
 def discover_config(environ: Mapping[str, str], kubeconfig: Path | None = None) -> ApiConfig:
@@ -84,13 +84,15 @@ def parse_kubeconfig(content: str, directory: Path, context: str | None = None) 
             "token or a certificate"
         )
     token_file = as_text(user.get("tokenFile"))
-    certificate, key = (_pem_data(user, name, directory) or "" for name in ("client-certificate", "client-key"))
+    certificate, key = (
+        _read_kubeconfig_pem(user, name, directory) or "" for name in ("client-certificate", "client-key")
+    )
     if bool(certificate) != bool(key):
         raise LocalError("the kubeconfig has a client certificate without a key, or a key without a certificate")
     authority = as_text(cluster.get("certificate-authority")) if not cluster.get("certificate-authority-data") else ""
     return ApiConfig(
         server,
-        _pem_data(cluster, "certificate-authority", directory),
+        _read_kubeconfig_pem(cluster, "certificate-authority", directory),
         directory / token_file if token_file else None,
         as_text(user.get("token")),
         certificate,
@@ -107,7 +109,7 @@ def _find_named_entry(document: Mapping[str, object], section: str, kind: str, n
     raise LocalError(f"the kubeconfig has no {kind} {name!r}")
 
 
-def _pem_data(section: Mapping[str, object], name: str, directory: Path) -> str | None:
+def _read_kubeconfig_pem(section: Mapping[str, object], name: str, directory: Path) -> str | None:
     """Return PEM data from the kubeconfig, or from the file that the kubeconfig refers to."""
     inline = as_text(section.get(f"{name}-data"))
     if inline:

@@ -53,17 +53,17 @@ class Credentials:
     """Provides the bearer token for each request."""
 
     def __init__(self, config: ApiConfig) -> None:
-        self._file = None if config.token_file is None else _WatchedFile(config.token_file)
+        self._token_file = None if config.token_file is None else _WatchedFile(config.token_file)
         self._token = config.token
 
     def headers(self) -> dict[str, str]:
         """Return the Authorization header, or no header if there is no token."""
-        if self._file is not None:
+        if self._token_file is not None:
             try:
-                self._set_token(self._file.read_if_changed())
+                self._set_token(self._token_file.read_if_changed())
             except OSError as exc:
                 raise ApiFailure(
-                    "reading the service account token", None, f"{self._file.path}: {exc.strerror}"
+                    "reading the service account token", None, f"{self._token_file.path}: {exc.strerror}"
                 ) from exc
         return {"Authorization": f"Bearer {self._token}"} if self._token else {}
 
@@ -76,19 +76,19 @@ class Credentials:
         self._token = token
 
 
-class ReloadingPool:
+class ApiConnectionPool:
     """The connection pool for the API server; it is replaced when the CA certificate changes."""
 
     def __init__(self, config: ApiConfig) -> None:
         self._config = config
-        self._file = None if config.ca_file is None else _WatchedFile(config.ca_file)
+        self._ca_file = None if config.ca_file is None else _WatchedFile(config.ca_file)
         self._current_pool = _create_pool(config)
         self._previous_pool: httpcore2.AsyncConnectionPool | None = None
         """The pool from before the last change, which may still have requests in flight."""
 
     async def current(self) -> httpcore2.AsyncConnectionPool:
         """Return the pool for the next request."""
-        changed = self._changed_config()
+        changed = self._config_with_new_ca()
         if changed is not None:
             await self._replace_pool(changed)
         return self._current_pool
@@ -99,13 +99,13 @@ class ReloadingPool:
         if self._previous_pool is not None:
             await self._previous_pool.aclose()
 
-    def _changed_config(self) -> ApiConfig | None:
+    def _config_with_new_ca(self) -> ApiConfig | None:
         """Return the configuration with the new CA certificates; None if the CA file is unchanged or unreadable."""
         try:
-            authority = None if self._file is None else self._file.read_if_changed()
+            authority = None if self._ca_file is None else self._ca_file.read_if_changed()
         except OSError:
             return None
-        return None if authority in (None, self._config.authority) else replace(self._config, authority=authority)
+        return None if authority in (None, self._config.ca_pem) else replace(self._config, ca_pem=authority)
 
     async def _replace_pool(self, config: ApiConfig) -> None:
         try:
@@ -137,11 +137,11 @@ def _create_pool(config: ApiConfig) -> httpcore2.AsyncConnectionPool:
 
 def _create_tls_context(config: ApiConfig) -> ssl.SSLContext:
     try:
-        context = ssl.create_default_context(cadata=config.authority)
+        context = ssl.create_default_context(cadata=config.ca_pem)
         context.minimum_version = ssl.TLSVersion.TLSv1_2
         # Since Python 3.13 the default rejects CA certificates without key identifiers, which many clusters have.
         context.verify_flags &= ~ssl.VERIFY_X509_STRICT
-        if config.certificate:
+        if config.client_cert_pem:
             _load_certificate(context, config)
     except (ssl.SSLError, ValueError) as exc:
         raise LocalError(f"cannot use the certificates for {config.server}: {exc}") from exc
@@ -153,7 +153,7 @@ def _load_certificate(context: ssl.SSLContext, config: ApiConfig) -> None:
     descriptor, path = tempfile.mkstemp(prefix="weave-kube-")
     try:
         with os.fdopen(descriptor, "w", encoding="ascii") as file:
-            file.write(f"{config.certificate}\n{config.key}\n")
+            file.write(f"{config.client_cert_pem}\n{config.client_key_pem}\n")
         context.load_cert_chain(path)
     except OSError as exc:
         if isinstance(exc, ssl.SSLError):

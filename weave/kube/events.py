@@ -36,7 +36,7 @@ class KubeEvent:
     message: str
     is_type_normal: bool = False
     """The event has type Normal instead of Warning."""
-    nonce: str = ""
+    dedup_nonce: str = ""
     """Distinguishes repeated events that have the same message."""
 
 
@@ -47,7 +47,7 @@ def build_event_object(event: KubeEvent, component: str, host: str, now: str) ->
     name = as_text(meta.get("name"))
     namespace = as_text(meta.get("namespace"))
     uid = as_text(meta.get("uid"))
-    content = f"{uid}\0{meta.get('generation')}\0{event.message}{event.nonce}".encode()
+    content = f"{uid}\0{meta.get('generation')}\0{event.message}{event.dedup_nonce}".encode()
     home = namespace or FALLBACK_NAMESPACE
     return {
         "apiVersion": "v1",
@@ -76,27 +76,27 @@ def build_event_object(event: KubeEvent, component: str, host: str, now: str) ->
     }
 
 
-class EventPoster:
+class EventRecorder:
     """Creates events one at a time, with a rate limit."""
 
     def __init__(self, client: KubeClient, component: str, host: str) -> None:
         """Create the poster. `component` and `host` appear as the source of each Kubernetes event."""
-        self.dropped = 0
+        self.dropped_event_count = 0
         self._client = client
         self._component = component
         self._host = host
         self._rate_limit = RateLimit(limits.EVENT_BURST, limits.EVENT_INTERVAL_S)
         self._send, self._receive = trio.open_memory_channel[KubeEvent](MAX_WAITING)
 
-    def report(self, event: KubeEvent) -> bool:
+    def enqueue(self, event: KubeEvent) -> bool:
         """Queue an event without blocking; return False if the queue is full or the event is rate-limited."""
-        if self._rate_limit.admit(event.reason, trio.current_time()) is None:
-            self.dropped += 1
+        if self._rate_limit.admit_event(event.reason, trio.current_time()) is None:
+            self.dropped_event_count += 1
             return False
         try:
             self._send.send_nowait(event)
         except trio.WouldBlock:
-            self.dropped += 1
+            self.dropped_event_count += 1
             return False
         return True
 
@@ -111,5 +111,5 @@ class EventPoster:
                     await self._client.create(EVENTS.path(as_text(metadata(body).get("namespace"))), body)
             except (ApiFailure, trio.TooSlowError) as failure:
                 if not (isinstance(failure, ApiFailure) and failure.status == CONFLICT):
-                    self.dropped += 1
+                    self.dropped_event_count += 1
                     log.debug("cannot create an event", extra=fields(reason=failure))

@@ -30,7 +30,7 @@ class ApiFailure(EnvironmentFailure):
         code = "" if status is None else f" with status {status}"
         reason = message or ("no response" if status is None else "")
         super().__init__(f"{subject} failed{code}{f': {reason}' if reason else ''}{advice}")
-        self.subject = subject
+        self.operation = subject
         self.status = status
         self.message = message
         self.retry_after_s = retry_after_s

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from types import MappingProxyType
 from typing import Generic, TypeVar
 
-from weave.kube.reflector import Change, InitialListDone, ObjectDeleted, Upsert
+from weave.kube.reflector import Change, InitialListDone, ObjectDeleted, ObjectUpserted
 from weave.kube.resource import Object
 
 T = TypeVar("T")
@@ -68,17 +68,17 @@ class Informer(Generic[T]):
         updates: list[ObjectUpdate[T]] = []
         for change in changes:
             match change:
-                case Upsert(key, value):
-                    updates += self._set(key, self._parse(value))
+                case ObjectUpserted(key, value):
+                    updates += self._set_object(key, self._parse(value))
                 case ObjectDeleted(key):
-                    updates += self._set(key, None)
+                    updates += self._set_object(key, None)
                 case InitialListDone():
                     self.is_synced = True
         if updates or self.is_synced != was_synced:
             for subscriber in self._subscribers:
                 subscriber(updates)
 
-    def _set(self, key: str, new: T | None) -> list[ObjectUpdate[T]]:
+    def _set_object(self, key: str, new: T | None) -> list[ObjectUpdate[T]]:
         old = self._objects.get(key)
         if old == new:
             return []

@@ -41,7 +41,7 @@ def _exec_router(options: NodeOptions) -> None:
     """Register this node and exec `weave router`; return only if a signal arrives first."""
     environment = router_environment(options, os.environ)
     make_sysctls_writable()
-    seed = trio.run(_register, options, strict_exception_groups=True)
+    seed = trio.run(_register_node, options, strict_exception_groups=True)
     if seed:
         _block_new_pods(options)
         arguments = [
@@ -83,13 +83,13 @@ def _block_new_pods(options: NodeOptions) -> None:
     router then rejects new pods (`--expect-npc`).
     """
     from weave.kube.node.cni_install import CniPaths, remove_configuration
-    from weave.nft.admission import has_policy_table
+    from weave.nft.admission import has_admission_table
 
-    if options.expects_npc and not has_policy_table():
+    if options.expects_npc and not has_admission_table():
         remove_configuration(CniPaths(options.cni_source, options.cni_bin, options.cni_conf))
 
 
-async def _register(options: NodeOptions) -> tuple[str, ...]:
+async def _register_node(options: NodeOptions) -> tuple[str, ...]:
     """Register this node in the cluster, and return the peers that seed the IPAM ring; empty after a stop signal."""
     from weave.kube.client import open_client
     from weave.kube.config import discover_config
@@ -98,7 +98,7 @@ async def _register(options: NodeOptions) -> tuple[str, ...]:
     seed: tuple[str, ...] = ()
     config = discover_config(os.environ, options.kubeconfig)
     async with open_client(config, USER_AGENT) as client, trio.open_nursery() as nursery:
-        await nursery.start(process.stop_at_signal, lambda _: nursery.cancel_scope.cancel())
+        await nursery.start(process.handle_stop_signals, lambda _: nursery.cancel_scope.cancel())
         seed = await register_node(options, client)
         nursery.cancel_scope.cancel()
     return seed
@@ -111,7 +111,7 @@ async def _run_agent(options: NodeOptions) -> None:
 
     config = discover_config(os.environ, options.kubeconfig)
     async with open_client(config, USER_AGENT) as client, trio.open_nursery() as nursery:
-        await nursery.start(process.stop_at_signal, lambda _: nursery.cancel_scope.cancel())
+        await nursery.start(process.handle_stop_signals, lambda _: nursery.cancel_scope.cancel())
         await Agent(options, client, random.Random()).run()  # noqa: S311 - jitter
 
 

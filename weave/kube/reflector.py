@@ -54,8 +54,8 @@ class WatchRequest:
     """Request a watch that starts after this resource version and ends by the deadline."""
 
     resource_version: str
-    timeout_s: int
-    deadline_s: float
+    server_timeout_s: int
+    client_timeout_s: float
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,7 +74,7 @@ Action: TypeAlias = ListRequest | WatchRequest | ResourceVersionCheck | WaitUnti
 
 
 @dataclass(frozen=True, slots=True)
-class Upsert:
+class ObjectUpserted:
     """An object was created or changed."""
 
     key: str
@@ -105,7 +105,7 @@ class WatchHealth:
     """RBAC forbids reading the kind."""
 
 
-Change: TypeAlias = Upsert | ObjectDeleted | InitialListDone | WatchHealth
+Change: TypeAlias = ObjectUpserted | ObjectDeleted | InitialListDone | WatchHealth
 
 
 class Reflector:
@@ -119,22 +119,22 @@ class Reflector:
         """The number of invalid lines and objects that were skipped."""
         self._kind = kind
         self._rng = rng
-        self._may_be_absent = may_be_absent
-        self._resource_versions: dict[str, str] = {}
+        self._is_kind_optional = may_be_absent
+        self._resource_version_by_key: dict[str, str] = {}
         self._listed_keys: set[str] = set()
         self._continue_token = ""
         self._kind_absent_since: float | None = None
         """The time at which the API server first reported the kind as not installed."""
         self._page_size = limits.PAGE_OBJECTS
-        self._stale_list_count = 0
-        self._page_failures = 0
+        self._pagination_failure_count = 0
+        self._current_page_failure_count = 0
         """The number of failed requests for the current page."""
         self._resource_version = ""
         """The last resource version seen; empty if a list is needed."""
-        self._must_check_resource_version = False
+        self._must_check_for_rollback = False
         """The server's resource version must be checked for a rollback (etcd restore) before the next watch."""
-        self._opened_at: float | None = None
-        self._had_event = False
+        self._watch_opened_at: float | None = None
+        self._has_received_event = False
         self._backoff = ApiBackoff(rng)
         self._has_version_expired = False
         """The server reported a version as expired, and no watch has succeeded since."""
@@ -149,7 +149,7 @@ class Reflector:
     @property
     def is_watching(self) -> bool:
         """Return whether a watch is open."""
-        return self._opened_at is not None
+        return self._watch_opened_at is not None
 
     # --- outcomes of a list --------------------------------------------------------------------------------------
 
@@ -166,7 +166,7 @@ class Reflector:
             key = self._upsert_object(entry, changes)
             if key is not None:
                 self._listed_keys.add(key)
-        self._page_failures = 0
+        self._current_page_failure_count = 0
         self._continue_token = as_text(metadata(page).get("continue"))
         if self._continue_token:
             self._backoff.record_response()
@@ -183,17 +183,17 @@ class Reflector:
         deleted = self._delete_unlisted_objects()
         self._resource_version = version
         self._kind_absent_since = None
-        self._stale_list_count = 0
+        self._pagination_failure_count = 0
         self._page_size = self._page_size or limits.PAGE_OBJECTS
-        self._must_check_resource_version = False
+        self._must_check_for_rollback = False
         self._request_watch()
         self.is_synced = True
-        return [*deleted, InitialListDone(), *self._report_health(self._healthy_state())]
+        return [*deleted, InitialListDone(), *self._report_health(self._healthy_status())]
 
     def _delete_unlisted_objects(self) -> list[Change]:
-        deleted = sorted(self._resource_versions.keys() - self._listed_keys)
+        deleted = sorted(self._resource_version_by_key.keys() - self._listed_keys)
         for key in deleted:
-            del self._resource_versions[key]
+            del self._resource_version_by_key[key]
         self._listed_keys.clear()
         return [ObjectDeleted(key) for key in deleted]
 
@@ -201,12 +201,12 @@ class Reflector:
 
     def handle_watch_opened(self, now: float) -> list[Change]:
         """Record that the server accepted the watch."""
-        self._opened_at = now
-        self._had_event = False
+        self._watch_opened_at = now
+        self._has_received_event = False
         self._backoff.record_response()
-        return self._report_health(self._healthy_state())
+        return self._report_health(self._healthy_status())
 
-    def handle_line(self, line: bytes, now: float) -> list[Change]:
+    def handle_watch_line(self, line: bytes, now: float) -> list[Change]:
         """Process one line of the watch stream, which is one JSON event; return the resulting changes."""
         try:
             event = as_mapping(json.loads(line))
@@ -238,8 +238,8 @@ class Reflector:
         version = resource_version_of(value)
         if version:
             self._resource_version = version
-            self._had_event = True
-            self._record_success()
+            self._has_received_event = True
+            self._record_watch_success()
 
     def _upsert_object(self, value: object, changes: list[Change]) -> str | None:
         key = key_of(value)
@@ -247,35 +247,35 @@ class Reflector:
         if key is None or not version or not isinstance(value, dict):
             self.skipped_object_count += 1
             return None
-        if key not in self._resource_versions and len(self._resource_versions) >= limits.MAX_OBJECTS:
+        if key not in self._resource_version_by_key and len(self._resource_version_by_key) >= limits.MAX_OBJECTS:
             self.skipped_object_count += 1
             return None
-        if self._resource_versions.get(key) != version:
-            self._resource_versions[key] = version
-            changes.append(Upsert(key, value))
+        if self._resource_version_by_key.get(key) != version:
+            self._resource_version_by_key[key] = version
+            changes.append(ObjectUpserted(key, value))
         return key
 
     def _delete_object(self, value: object, changes: list[Change]) -> None:
         key = key_of(value)
         if key is None:
             self.skipped_object_count += 1
-        elif self._resource_versions.pop(key, None) is not None:
+        elif self._resource_version_by_key.pop(key, None) is not None:
             changes.append(ObjectDeleted(key))
 
     def handle_watch_closed(self, now: float) -> list[Change]:
         """Record that the server, the network or the client's deadline closed the watch without an error."""
-        opened = self._opened_at
-        self._opened_at = None
+        opened = self._watch_opened_at
+        self._watch_opened_at = None
         lasted = 0.0 if opened is None else now - opened
-        requested_s = self._next_action.timeout_s if isinstance(self._next_action, WatchRequest) else 0
-        self._must_check_resource_version = not self._had_event or lasted < requested_s
-        is_success = opened is not None and (self._had_event or lasted >= limits.STABLE_WATCH_S)
+        requested_s = self._next_action.server_timeout_s if isinstance(self._next_action, WatchRequest) else 0
+        self._must_check_for_rollback = not self._has_received_event or lasted < requested_s
+        is_success = opened is not None and (self._has_received_event or lasted >= limits.STABLE_WATCH_S)
         if is_success:
-            self._record_success()
+            self._record_watch_success()
         if lasted < requested_s:
             self._backoff.record_early_watch_close()
         if is_success:
-            self._resume()
+            self._resume_list_or_watch()
         else:
             self._back_off(now)
         return []
@@ -291,8 +291,8 @@ class Reflector:
                 ApiFailure(f"listing {self._kind}", None, "the list has no resource version"), now
             )
         self._backoff.record_response()
-        self._must_check_resource_version = False
-        if _is_older(current, self._resource_version):
+        self._must_check_for_rollback = False
+        if _is_older_version(current, self._resource_version):
             self._relist()
             self._next_action = ListRequest(self._page_size, "")
         else:
@@ -303,8 +303,8 @@ class Reflector:
 
     def handle_failure(self, failure: ApiFailure, now: float) -> list[Change]:
         """Record that a request failed, or that a watch reported an error."""
-        self._opened_at = None
-        self._must_check_resource_version = True
+        self._watch_opened_at = None
+        self._must_check_for_rollback = True
         status = failure.status
         self._backoff.record_failure(status)
         if status == GONE:
@@ -313,7 +313,7 @@ class Reflector:
             self._handle_oversized_response()
         if status == NOT_FOUND:
             self._relist()
-            if self._may_be_absent and self._is_crd_uninstalled(now):
+            if self._is_kind_optional and self._is_crd_uninstalled(now):
                 return self._handle_missing_resource(now)
         if self._continue_token:
             self._handle_page_failure(status)
@@ -333,7 +333,7 @@ class Reflector:
         is_first = bool(self._resource_version) and not self._has_version_expired
         self._has_version_expired = True
         self._relist()
-        self._had_event = False
+        self._has_received_event = False
         if is_first:
             self._next_action = ListRequest(self._page_size, "")
         else:
@@ -342,16 +342,16 @@ class Reflector:
 
     def _handle_page_failure(self, status: int | None) -> None:
         """Restart the list if the continue token may have become invalid."""
-        self._page_failures += 1
-        if status != BAD_REQUEST and self._page_failures < limits.MAX_PAGE_FAILURES:
+        self._current_page_failure_count += 1
+        if status != BAD_REQUEST and self._current_page_failure_count < limits.MAX_PAGE_FAILURES:
             return
         if status is not None and status not in OVERLOADED:  # an unpaginated list would overload the server further
             self._count_pagination_failure()
         self._relist()
 
     def _count_pagination_failure(self) -> None:
-        self._stale_list_count += 1
-        if self._stale_list_count >= limits.MAX_STALE_PAGES:
+        self._pagination_failure_count += 1
+        if self._pagination_failure_count >= limits.MAX_STALE_PAGES:
             self._page_size = 0
 
     def _handle_oversized_response(self) -> None:
@@ -370,7 +370,7 @@ class Reflector:
         """
         if self._kind_absent_since is None:
             self._kind_absent_since = now
-        return not self._resource_versions or now - self._kind_absent_since >= limits.DENIED_RETRY_S
+        return not self._resource_version_by_key or now - self._kind_absent_since >= limits.DENIED_RETRY_S
 
     def _handle_missing_resource(self, now: float) -> list[Change]:
         deleted = self._delete_unlisted_objects()
@@ -387,7 +387,7 @@ class Reflector:
         ]
 
     def _relist_after_backoff(self, now: float) -> list[Change]:
-        self._opened_at = None
+        self._watch_opened_at = None
         self._relist()
         self._back_off(now)
         return []
@@ -396,10 +396,10 @@ class Reflector:
         self.relist_count += 1
         self._resource_version = ""
         self._continue_token = ""
-        self._page_failures = 0
+        self._current_page_failure_count = 0
         self._listed_keys.clear()
 
-    def _record_success(self) -> None:
+    def _record_watch_success(self) -> None:
         """Record a successful watch."""
         self._backoff.record_success()
         self._has_version_expired = False
@@ -416,18 +416,18 @@ class Reflector:
 
     def end_backoff(self) -> None:
         """Resume after the backoff delay."""
-        self._resume()
+        self._resume_list_or_watch()
 
-    def _resume(self) -> None:
+    def _resume_list_or_watch(self) -> None:
         if not self._resource_version:
             is_first = not self.is_synced and not self.relist_count and not self._continue_token
             self._next_action = ListRequest(self._page_size, self._continue_token, CACHED if is_first else "")
-        elif self._must_check_resource_version:
+        elif self._must_check_for_rollback:
             self._next_action = ResourceVersionCheck()
         else:
             self._request_watch()
 
-    def _healthy_state(self) -> WatchHealth:
+    def _healthy_status(self) -> WatchHealth:
         return WatchHealth(is_healthy=True, message=f"watching {self._kind}")
 
     def _report_health(self, state: WatchHealth) -> list[Change]:
@@ -437,7 +437,7 @@ class Reflector:
         return [state]
 
 
-def _is_older(version: str, than: str) -> bool:
+def _is_older_version(version: str, than: str) -> bool:
     """Return whether a resource version is older than `than`. A non-numeric version is older if it differs."""
     if version.isdecimal() and than.isdecimal():
         return int(version) < int(than)

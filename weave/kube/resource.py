@@ -91,7 +91,7 @@ def resource_version_of(value: object) -> str:
     return as_text(metadata(value).get("resourceVersion"))
 
 
-def service_of(endpoint_slice: object) -> str:
+def service_key_of(endpoint_slice: object) -> str:
     """Return `namespace/name` of the service that an EndpointSlice belongs to."""
     meta = metadata(endpoint_slice)
     return (

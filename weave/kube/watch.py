@@ -117,7 +117,7 @@ async def _run_watch_request(
                 lines = await stack.enter_async_context(client.watch(resource, action, selection))
             await forward(reflector.handle_watch_opened(trio.current_time()))
             async for line in lines:
-                await forward(reflector.handle_line(line, trio.current_time()))
+                await forward(reflector.handle_watch_line(line, trio.current_time()))
                 if reflector.next_action is not action:
                     return
         changes = reflector.handle_watch_closed(trio.current_time())

@@ -17,7 +17,7 @@ def start_controllers(lab: Lab, policies: Path) -> list[str]:
     """Start `weave-npc` on the hosts where it is not running, and return their names once policy is enforced."""
     if not policies.is_dir():
         raise LocalError(f"{policies} is not a directory; create it, or pass another directory to --policy-dir")
-    stopped = [host.name for host in lab.hosts() if not _is_running(lab, host.name)]
+    stopped = [host.name for host in lab.hosts() if not _is_npc_running(lab, host.name)]
     _start_npc(lab, stopped, str(policies.resolve()))
     return stopped
 
@@ -33,7 +33,7 @@ def _start_npc(lab: Lab, hosts: list[str], policy_dir: str) -> None:
         for host in hosts:
             state.hosts[host].policy_dir = policy_dir
             command, environment = lab.command(host, [sys.executable, "-m", "weave.npc", "--policy-dir", policy_dir])
-            with log_file(lab, host).open("ab") as output:
+            with npc_log_file(lab, host).open("ab") as output:
                 subprocess.Popen(
                     command,
                     env=environment,
@@ -46,7 +46,7 @@ def _start_npc(lab: Lab, hosts: list[str], policy_dir: str) -> None:
         _wait_ready(lab, host)
 
 
-def log_file(lab: Lab, host: str) -> Path:
+def npc_log_file(lab: Lab, host: str) -> Path:
     """Return the path of the log file of a host's policy controller."""
     return lab.log_file(host).with_name("npc.log")
 
@@ -56,7 +56,7 @@ def _read_npc_status(lab: Lab, host: str) -> dict[str, object]:
     return response if isinstance(response, dict) else {}
 
 
-def _is_running(lab: Lab, host: str) -> bool:
+def _is_npc_running(lab: Lab, host: str) -> bool:
     try:
         _read_npc_status(lab, host)
     except WeaveError:
@@ -81,5 +81,5 @@ def _wait_ready(lab: Lab, host: str) -> None:
             break  # waiting does not make a file readable
         time.sleep(POLL_S)
     raise EnvironmentFailure(
-        f"the policy controller of {host} does not enforce policy: {reason}; see {log_file(lab, host)}"
+        f"the policy controller of {host} does not enforce policy: {reason}; see {npc_log_file(lab, host)}"
     )

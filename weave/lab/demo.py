@@ -51,12 +51,12 @@ class DemoState:
     """The state that the steps of the demo share."""
 
     lab: Lab
-    addresses: dict[str, str] = field(default_factory=dict)
+    container_ips: dict[str, str] = field(default_factory=dict)
     """The address of each container, without the prefix length."""
-    servers: ExitStack = field(default_factory=ExitStack)
+    server_processes: ExitStack = field(default_factory=ExitStack)
     """The servers in the containers, which run until the demo ends."""
 
-    def report(self, host: str) -> Mapping[str, object]:
+    def router_report(self, host: str) -> Mapping[str, object]:
         """Return the report of a host's router."""
         return self.lab.report(host)
 
@@ -78,7 +78,7 @@ def run_demo(report: Callable[[Step, bool], None]) -> list[Step]:
     require_programs(DEMO_PROGRAMS)
     steps: list[Step] = []
     with temporary_lab(LAB) as lab, ExitStack() as servers:
-        scenario = DemoState(lab, servers=servers)
+        scenario = DemoState(lab, server_processes=servers)
         for title, function in (*STEPS, ("the lab is removed", _remove_lab)):
             step = Step(title)
             steps.append(step)
@@ -110,7 +110,7 @@ def _form_mesh(scenario: DemoState) -> Iterator[str]:
     scenario.lab.up(len(HOSTS), options=OPTIONS)
     for host in HOSTS:
         report = probes.wait_for(
-            lambda host=host: scenario.report(host),  # type: ignore[misc]
+            lambda host=host: scenario.router_report(host),  # type: ignore[misc]
             lambda seen: len(probes.connected_peers(seen)) == len(HOSTS) - 1,
             f"{host} did not connect to both other hosts",
             SETTLE_DEADLINE_S,
@@ -124,30 +124,34 @@ def _start_containers(scenario: DemoState) -> Iterator[str]:
     for host, names in CONTAINERS.items():
         for name in names:
             _run_container(scenario, host, name)
-        yield f"{host}: " + ", ".join(f"{name} {scenario.addresses[name]}" for name in names)
-    expect(len(set(scenario.addresses.values())) == len(scenario.addresses), "two containers have the same address")
-    ranges = {probes.report_section(scenario.report(host), "IPAM")["Range"] for host in HOSTS}
+        yield f"{host}: " + ", ".join(f"{name} {scenario.container_ips[name]}" for name in names)
+    expect(
+        len(set(scenario.container_ips.values())) == len(scenario.container_ips), "two containers have the same address"
+    )
+    ranges = {probes.report_section(scenario.router_report(host), "IPAM")["Range"] for host in HOSTS}
     expect(len(ranges) == 1, f"the hosts do not agree on the range: {sorted(map(str, ranges))}")
-    outside = [name for name, text in scenario.addresses.items() if ip_address(text) not in ip_network(str(*ranges))]
+    outside = [
+        name for name, text in scenario.container_ips.items() if ip_address(text) not in ip_network(str(*ranges))
+    ]
     expect(not outside, f"the addresses of {outside} are not in the range")
 
 
 def _run_container(scenario: DemoState, host: str, name: str) -> None:
     """Create a container with two servers: one echoes data, and one returns the container's name."""
     address, *_ = scenario.lab.run(host, name)
-    scenario.addresses[name] = address.partition("/")[0]
+    scenario.container_ips[name] = address.partition("/")[0]
     for script, port in ((probes.SERVER, WEB_PORT), (probes.ECHO, ECHO_PORT)):
-        scenario.servers.enter_context(
+        scenario.server_processes.enter_context(
             probes.run_in_background(scenario.lab, name, sys.executable, "-ISc", script, str(port), name)
         )
 
 
 def _connect_by_address(scenario: DemoState) -> Iterator[str]:
-    yield _check_connectivity(scenario, scenario.addresses, lambda name: scenario.addresses[name], "address")
+    yield _check_connectivity(scenario, scenario.container_ips, lambda name: scenario.container_ips[name], "address")
 
 
 def _connect_by_name(scenario: DemoState) -> Iterator[str]:
-    for name, address in sorted(scenario.addresses.items()):
+    for name, address in sorted(scenario.container_ips.items()):
         for client in (CONTAINERS["h1"][0], CONTAINERS["h3"][1]):
             fqdn = f"{name}.weave.local."
             answer = probes.run(scenario.lab, client, "dig", "+short", fqdn, "A").split()
@@ -158,13 +162,13 @@ def _connect_by_name(scenario: DemoState) -> Iterator[str]:
                 probes.run(scenario.lab, client, sys.executable, "-ISc", probes.RESOLVE, name).splitlines()
             )
             expect(resolved == {name: address}, f"getaddrinfo({name}) in {client} gave {resolved}")
-    yield f"dig A, dig -x and getaddrinfo agree on {len(scenario.addresses)} names"
-    yield _check_connectivity(scenario, scenario.addresses, lambda name: name, "name")
+    yield f"dig A, dig -x and getaddrinfo agree on {len(scenario.container_ips)} names"
+    yield _check_connectivity(scenario, scenario.container_ips, lambda name: name, "name")
 
 
 def _check_connectivity(scenario: DemoState, clients: Iterable[str], place: Callable[[str], str], by: str) -> str:
     """Connect from each client to every container, check the responses, and return a summary."""
-    names = sorted(scenario.addresses)
+    names = sorted(scenario.container_ips)
     for client in sorted(clients):
         places = [place(name) for name in names if name != client]
         lines = probes.run(scenario.lab, client, sys.executable, "-ISc", probes.CLIENT, str(WEB_PORT), *places)
@@ -179,7 +183,7 @@ def _count_vxlan_packets(scenario: DemoState) -> Iterator[str]:
     """Count VXLAN packets on the underlay with nftables, because tcpdump does not run in a user namespace."""
     source = CONTAINERS["h1"][0]
     target = CONTAINERS["h2"][0]
-    pair = "{ " + ", ".join(str(int(ip_address(scenario.addresses[name]))) for name in (source, target)) + " }"
+    pair = "{ " + ", ".join(str(int(ip_address(scenario.container_ips[name]))) for name in (source, target)) + " }"
     # bit offsets from the UDP header: the inner EtherType, IPv4 source and destination, ARP sender and target
     ipv4 = "udp dport 6784 @th,224,16 0x0800"
     arp = "udp dport 6784 @th,224,16 0x0806"
@@ -192,7 +196,7 @@ def _count_vxlan_packets(scenario: DemoState) -> Iterator[str]:
         # without neighbour entries, the container sends an ARP request, which must not leave the host
         probes.run(scenario.lab, source, "ip", "neigh", "flush", "all")
         answer = probes.run(
-            scenario.lab, source, sys.executable, "-ISc", probes.CLIENT, str(WEB_PORT), scenario.addresses[target]
+            scenario.lab, source, sys.executable, "-ISc", probes.CLIENT, str(WEB_PORT), scenario.container_ips[target]
         )
         expect(target in answer.split(), f"{source} did not reach {target}: {answer.strip()}")
     expect(packets["carried"] > 0, "no VXLAN packet was seen between h1 and h2")
@@ -211,7 +215,7 @@ def _run_weave_check(scenario: DemoState) -> Iterator[str]:
         output = f"{' '.join(command)}: {verdict}"
         expect(done.returncode == 0, output)
         yield output
-    unused = str(max(map(ip_address, scenario.addresses.values()), key=int) + 1000)
+    unused = str(max(map(ip_address, scenario.container_ips.values()), key=int) + 1000)
     done = scenario.lab.execute("h3", "weave", "check", client, unused)
     broken_line = next((line for line in done.stdout.splitlines() if "BROKEN" in line), "?")
     expect(
@@ -224,15 +228,15 @@ def _run_weave_check(scenario: DemoState) -> Iterator[str]:
 def _restart_router(scenario: DemoState) -> Iterator[str]:
     source = CONTAINERS["h1"][0]
     target = CONTAINERS["h2"][0]
-    before = _durable_state(scenario, "h2")
+    before = _read_persistent_state(scenario, "h2")
     with probes.run_in_background(
-        scenario.lab, source, sys.executable, "-ISc", probes.STREAM, scenario.addresses[target], str(ECHO_PORT), "3"
+        scenario.lab, source, sys.executable, "-ISc", probes.STREAM, scenario.container_ips[target], str(ECHO_PORT), "3"
     ) as stream:
         scenario.lab.kill("h2")
         yield "router of h2 killed with -9 while web1 and web2 have an open connection"
-        yield _check_connectivity(scenario, CONTAINERS["h2"], lambda name: scenario.addresses[name], "address")
+        yield _check_connectivity(scenario, CONTAINERS["h2"], lambda name: scenario.container_ips[name], "address")
         probes.wait_for(
-            lambda: scenario.report("h1"),
+            lambda: scenario.router_report("h1"),
             lambda seen: "h2" not in probes.connected_peers(seen),
             "h1 did not detect that the router of h2 is down",
             SETTLE_DEADLINE_S,
@@ -242,13 +246,13 @@ def _restart_router(scenario: DemoState) -> Iterator[str]:
         yield f"the open connection survived: {output.strip()} round trips"
     scenario.lab.start("h2")
     after = probes.wait_for(
-        lambda: _durable_state(scenario, "h2"),
+        lambda: _read_persistent_state(scenario, "h2"),
         lambda seen: seen == before,
         f"h2 did not restore its state {before}",
         SETTLE_DEADLINE_S,
     )
     probes.wait_for(
-        lambda: scenario.report("h2"),
+        lambda: scenario.router_report("h2"),
         lambda seen: len(probes.connected_peers(seen)) == len(HOSTS) - 1,
         "h2 did not reconnect",
         SETTLE_DEADLINE_S,
@@ -256,14 +260,14 @@ def _restart_router(scenario: DemoState) -> Iterator[str]:
     yield f"h2 restarted as {after['name']} with the same ring and {len(before['containers'])} containers"
     scenario.lab.run("h2", "late")
     address = probes.run(scenario.lab, "h2", "weave", "dns-lookup", "late").split()
-    expect(len(address) == 1 and address[0] not in scenario.addresses.values(), f"new container got {address}")
+    expect(len(address) == 1 and address[0] not in scenario.container_ips.values(), f"new container got {address}")
     scenario.lab.remove("late")
     yield f"h2 allocates an unused address to a new container: {address[0]}"
 
 
-def _durable_state(scenario: DemoState, host: str) -> dict[str, Any]:
+def _read_persistent_state(scenario: DemoState, host: str) -> dict[str, Any]:
     """Return the state that a restart must keep: peer name, IPAM ring and containers."""
-    seen = scenario.report(host)
+    seen = scenario.router_report(host)
     name = probes.report_section(seen, "Router")["Name"]
     ring = [
         (row["Token"], row["Peer"]) for row in probes.report_table_rows(probes.report_section(seen, "IPAM"), "Entries")
@@ -280,17 +284,17 @@ def _join_new_host(scenario: DemoState) -> Iterator[str]:
     scenario.lab.up(len(HOSTS) + 1, options=OPTIONS)
     host = host_name(len(HOSTS) + 1)
     _run_container(scenario, host, "web4")
-    ipam = probes.report_section(scenario.report(host), "IPAM")
+    ipam = probes.report_section(scenario.router_report(host), "IPAM")
     owners = {row["Nickname"]: row["IPs"] for row in probes.report_table_rows(ipam, "Owners")}
     expect(bool(owners.get(host)), f"{host} got no address space: {owners}")
-    yield f"{host} joined, was given {owners[host]} addresses and runs web4 at {scenario.addresses['web4']}"
+    yield f"{host} joined, was given {owners[host]} addresses and runs web4 at {scenario.container_ips['web4']}"
     probes.wait_for(
         lambda: probes.run(scenario.lab, "web1", "dig", "+short", "web4.weave.local.").split(),
-        lambda seen: seen == [scenario.addresses["web4"]],
+        lambda seen: seen == [scenario.container_ips["web4"]],
         "web1 cannot resolve web4",
         SETTLE_DEADLINE_S,
     )
-    yield _check_connectivity(scenario, scenario.addresses, lambda name: scenario.addresses[name], "address")
+    yield _check_connectivity(scenario, scenario.container_ips, lambda name: scenario.container_ips[name], "address")
 
 
 def _join_with_wrong_password(scenario: DemoState) -> Iterator[str]:
@@ -298,27 +302,27 @@ def _join_with_wrong_password(scenario: DemoState) -> Iterator[str]:
     number = len(HOSTS) + 2
     scenario.lab.up(number, options=("--password", WRONG_PASSWORD, "--no-dns"))
     joining = probes.wait_for(
-        lambda: _failure_reasons(scenario, host, str(underlay_address(1))),
+        lambda: _connection_errors(scenario, host, str(underlay_address(1))),
         bool,
         f"{host} shows no reason for being refused",
         SETTLE_DEADLINE_S,
     )
     accepting = probes.wait_for(
-        lambda: _failure_reasons(scenario, "h1", str(underlay_address(number))),
+        lambda: _connection_errors(scenario, "h1", str(underlay_address(number))),
         bool,
         f"h1 shows no reason for refusing {host}",
         SETTLE_DEADLINE_S,
     )
     reason = RefusalReason.WRONG_PASSWORD.message
     expect(all(reason in info for info in (*accepting, *joining)), f"the reasons differ: {accepting} and {joining}")
-    expect(host not in probes.connected_peers(scenario.report("h1")), f"{host} joined with a wrong password")
+    expect(host not in probes.connected_peers(scenario.router_report("h1")), f"{host} joined with a wrong password")
     scenario.lab.kill(host)
     yield f"{host} was refused; both hosts report: {reason}"
 
 
-def _failure_reasons(scenario: DemoState, host: str, other: str) -> list[str]:
+def _connection_errors(scenario: DemoState, host: str, other: str) -> list[str]:
     """Return the error message of each failed mesh connection from `host` to the underlay address `other`."""
-    connections = probes.report_table_rows(probes.report_section(scenario.report(host), "Router"), "Connections")
+    connections = probes.report_table_rows(probes.report_section(scenario.router_report(host), "Router"), "Connections")
     return [
         str(row["Info"])
         for row in connections

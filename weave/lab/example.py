@@ -14,7 +14,7 @@ from weave.lab import kernel
 from weave.lab.controllers import start_controllers
 from weave.lab.lab import Lab
 from weave.lab.names import SWITCH, UNDERLAY, namespace
-from weave.lab.progress import progress
+from weave.lab.progress import progress_display
 from weave.lab.state import lab_directory
 
 EXTERNAL_IP = UNDERLAY[250]
@@ -30,7 +30,7 @@ class ExampleWorkload(NamedTuple):
     port: int = 0
     """The listening TCP port; 0 for a program that is only a client."""
     reply_bytes: int = 0
-    servers: Sequence[str] = ()
+    upstreams: Sequence[str] = ()
 
 
 WORKLOADS = (
@@ -38,8 +38,8 @@ WORKLOADS = (
     ExampleWorkload("cache", 1, 6379, 300),
     ExampleWorkload("api", 2, 8080, 4_000, ("db-1:5432", "cache-1:6379")),
     ExampleWorkload("web", 2, 80, 20_000, ("api:8080",)),
-    ExampleWorkload("worker", 1, servers=("db-1:5432", "cache-1:6379")),
-    ExampleWorkload("report", 1, servers=("db-1:5432",)),
+    ExampleWorkload("worker", 1, upstreams=("db-1:5432", "cache-1:6379")),
+    ExampleWorkload("report", 1, upstreams=("db-1:5432",)),
 )
 SERVICES = (
     ("api", "8080", "--of", "label:app=api"),
@@ -102,7 +102,7 @@ def start_example(lab: Lab) -> list[str]:
         for replica in range(1, workload.replicas + 1)
         if (name := f"{workload.name}-{replica}") not in existing
     ]
-    with progress() as show:
+    with progress_display() as show:
         for number, (name, workload) in enumerate(missing):
             show(f"{number} of {len(missing)} containers are running")
             # With a default route, a backend sees the source IP of the external client.
@@ -113,14 +113,14 @@ def start_example(lab: Lab) -> list[str]:
     switch = namespace(lab.name, SWITCH)
     if not kernel.pids_in(switch):
         kernel.add_address(switch, kernel.BRIDGE, f"{CLIENT_IP}/{UNDERLAY.prefixlen}")
-        _start_program(lab, SWITCH, ExampleWorkload("client", 1, servers=(f"{EXTERNAL_IP}:80",)))
+        _start_program(lab, SWITCH, ExampleWorkload("client", 1, upstreams=(f"{EXTERNAL_IP}:80",)))
     return [name for name, _ in missing]
 
 
 def _start_program(lab: Lab, location: str, workload: ExampleWorkload) -> None:
     """Start the example's program in the background. `weave lab down` kills the program with its namespace."""
     command, environment = lab.command(
-        location, [sys.executable, "-ISc", PROGRAM, str(workload.port), str(workload.reply_bytes), *workload.servers]
+        location, [sys.executable, "-ISc", PROGRAM, str(workload.port), str(workload.reply_bytes), *workload.upstreams]
     )
     with (lab_directory(lab.name) / "example.log").open("ab") as output:
         subprocess.Popen(

@@ -63,8 +63,8 @@ def add_namespace(name: str) -> None:
 
     descriptor = new_namespace()
     try:
-        run_in_netns(descriptor, lambda: iproute.bind_namespace(NETNS_DIR / name))
-        run_in_netns(descriptor, lambda: iproute.set_up("lo"))
+        run_in_netns(descriptor, lambda: iproute.bind_mount_namespace(NETNS_DIR / name))
+        run_in_netns(descriptor, lambda: iproute.set_link_up("lo"))
     finally:
         os.close(descriptor)
 
@@ -115,7 +115,7 @@ def plug(switch: str, host: str, *, port: str, mac: str, address: str) -> None:
             switch, lambda: iproute.add_veth(port, bridge=BRIDGE, peer="eth0", peer_mac=mac, peer_namespace=descriptor)
         )
     add_address(host, "eth0", address)
-    _run_in_netns(host, lambda: iproute.set_up("eth0"))
+    _run_in_netns(host, lambda: iproute.set_link_up("eth0"))
 
 
 def unplug_host(switch: str, port: str) -> None:

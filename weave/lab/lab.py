@@ -39,7 +39,7 @@ from weave.lab.names import (
     underlay_mac,
 )
 from weave.lab.programs import require_programs
-from weave.lab.progress import progress
+from weave.lab.progress import progress_display
 from weave.lab.state import (
     LabHost,
     LabProcess,
@@ -101,7 +101,7 @@ class Lab:
         try:
             return self._add_hosts(count, options)
         except BaseException:  # ctrl-c too
-            self._roll_back(before)
+            self._roll_back_new_hosts(before)
             raise
 
     def _add_hosts(self, count: int, options: Sequence[str]) -> list[str]:
@@ -121,7 +121,7 @@ class Lab:
                 self._add_host(state, name, int(name[1:]), list(options))
             for name in added:
                 self._start_router(state, name, initial_peers=count if first_up else 0)
-        with progress() as show:
+        with progress_display() as show:
             for ready, name in enumerate(added):
                 show(f"{ready} of {len(added)} routers are ready")
                 self._wait_ready(name, ROUTER_READY_DEADLINE_S + len(added) * READY_EACH_S)
@@ -142,7 +142,7 @@ class Lab:
             router = self._require_host(state, host).router
             if router is None or not router.alive:
                 raise LocalError(f"no router runs on {host}; `{self.lab_command_prefix} start {host}` starts it")
-            _terminate(router, number)
+            _signal_and_wait(router, number)
 
     def reboot(self, host: str, *, start: bool = True) -> None:
         """Power-cycle a host: kill its processes, and remove its containers, kernel state and runtime files.
@@ -309,7 +309,7 @@ class Lab:
                 parent.rmdir()
         return len(namespaces)
 
-    def _roll_back(self, kept: set[str]) -> None:
+    def _roll_back_new_hosts(self, kept: set[str]) -> None:
         """Roll back a failed `up`: remove the new hosts, or the whole lab if all hosts are new."""
         if not kept:
             self.down()
@@ -318,7 +318,7 @@ class Lab:
             for name in sorted(set(state.hosts) - kept):
                 host = state.hosts.pop(name)
                 if host.router is not None and host.router.alive:
-                    _terminate(host.router, signal.SIGKILL)
+                    _signal_and_wait(host.router, signal.SIGKILL)
                 kernel.delete_namespace(namespace(self.name, name))
                 shutil.rmtree(lab_directory(self.name) / name, ignore_errors=True)
 
@@ -475,7 +475,7 @@ def _kill_netns_processes(namespaces: Sequence[str]) -> None:
         for pid in kernel.pids_in(netns):
             started = start_time(pid)
             if started is not None and pid != os.getpid():
-                _terminate(LabProcess(pid, started), signal.SIGKILL)
+                _signal_and_wait(LabProcess(pid, started), signal.SIGKILL)
 
 
 def _destroy_namespaces(namespaces: Sequence[str]) -> None:
@@ -486,7 +486,7 @@ def _destroy_namespaces(namespaces: Sequence[str]) -> None:
         shutil.rmtree(ETC_NETNS / netns, ignore_errors=True)
 
 
-def _terminate(process: LabProcess, number: int) -> None:
+def _signal_and_wait(process: LabProcess, number: int) -> None:
     """Send a signal to a process and wait until it has exited; raise `EnvironmentFailure` on timeout."""
     try:
         os.kill(process.pid, number)

@@ -157,7 +157,7 @@ class Capture:
 
 
 @contextmanager
-def capture(lab: Lab, location: str, device: str, expression: str) -> Iterator[Capture]:
+def capture_packets(lab: Lab, location: str, device: str, expression: str) -> Iterator[Capture]:
     """Run tcpdump on a device during the `with` block, with the filter `expression`. VXLAN payloads are decoded."""
     seen = Capture()
     path = Path(f"/run/weave-lab/{lab.name}/capture-{location}-{device}")

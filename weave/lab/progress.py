@@ -15,7 +15,7 @@ _ERASE = "\r\033[K"
 
 
 @contextmanager
-def progress() -> Iterator[Callable[[str], None]]:
+def progress_display() -> Iterator[Callable[[str], None]]:
     """Provide a function that displays a progress message.
 
     On a terminal, the message is erased when the `with` block ends.

@@ -110,7 +110,7 @@ def reserve_name(name: str) -> Iterator[str]:
     """Reserve a lab name during the `with` block: `name` if it is free, otherwise `name-2`, `name-3` and so on."""
     for number in count(1):
         candidate = name if number == 1 else f"{name}-{number}"
-        with _flock(_reservation_file(candidate), wait=False) as is_acquired:
+        with _flock(_lab_reservation_file(candidate), wait=False) as is_acquired:
             if is_acquired:
                 yield candidate
                 return
@@ -118,11 +118,11 @@ def reserve_name(name: str) -> Iterator[str]:
 
 def is_lab_name_reserved(name: str) -> bool:
     """Return whether a process has reserved this name for a temporary lab."""
-    with _flock(_reservation_file(name), wait=False) as is_acquired:
+    with _flock(_lab_reservation_file(name), wait=False) as is_acquired:
         return not is_acquired
 
 
-def _reservation_file(name: str) -> Path:
+def _lab_reservation_file(name: str) -> Path:
     return RESERVATIONS_DIR / f"weave-lab-{name}"
 
 

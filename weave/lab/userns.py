@@ -52,7 +52,7 @@ def is_privileged() -> bool:
 def enter_temporary_namespaces() -> None:
     """If this process is unprivileged, run the rest of the program in new namespaces, which are removed at exit."""
     if not is_privileged():
-        _join_and_fork(_create_namespaces(""), lambda: False)
+        _join_namespaces_and_fork(_create_namespaces(""), lambda: False)
 
 
 def enter_rootless_lab(lab: str, *, keep: Callable[[], bool] | None = None) -> None:
@@ -65,7 +65,7 @@ def enter_rootless_lab(lab: str, *, keep: Callable[[], bool] | None = None) -> N
         return
     pid = _find_unshare_pid(lab)
     if pid is not None or keep is not None:
-        _join_and_fork(pid or _create_namespaces(lab), keep or (lambda: True))
+        _join_namespaces_and_fork(pid or _create_namespaces(lab), keep or (lambda: True))
 
 
 def gain_lab_file_access(lab: str) -> None:
@@ -149,7 +149,7 @@ def _join_namespaces(pid: int, kinds: Sequence[str]) -> None:
         os.chdir(directory)
 
 
-def _join_and_fork(pid: int, keep: Callable[[], bool]) -> None:
+def _join_namespaces_and_fork(pid: int, keep: Callable[[], bool]) -> None:
     """Join all namespaces of a lab and fork, because only a child process can enter a PID namespace.
 
     Only the child returns. The parent waits for the child, and exits with the child's status.

@@ -22,24 +22,24 @@ class CloneTracker:
     def __init__(self) -> None:
         self._cloned_peers: dict[PeerName, tuple[str, float]] = {}
         """For each cloned peer: the address of the rejected machine, and the time of the rejection."""
-        self._seen_at = -inf
+        self._local_clone_seen_at = -inf
         """The time of the last evidence for a clone of this peer."""
-        self._alive_until = -inf
+        self._local_clone_alive_until = -inf
         """The time until which the clone counts as running without new evidence."""
-        self._has_handshake = False
+        self._had_clone_handshake = False
         """Whether this peer has had a handshake with its clone."""
-        self._addresses: tuple[str, ...] = ()
-        self._dialled_at = -inf
-        self._dial_due = inf
-        self._dial_until = -inf
+        self._suspect_addresses: tuple[str, ...] = ()
+        self._suspects_dialled_at = -inf
+        self._next_suspect_dial_at = inf
+        self._dial_suspects_until = -inf
 
     # --- other peers ---------------------------------------------------------------------------------------------
 
-    def add(self, peer: PeerName, address: str, now: float) -> None:
+    def record_cloned_peer(self, peer: PeerName, address: str, now: float) -> None:
         """Record that two machines run with a peer's key. `address` belongs to the machine that was rejected."""
         self._cloned_peers[peer] = (address, now)
 
-    def expire(self, now: float) -> None:
+    def expire_cloned_peers(self, now: float) -> None:
         """Forget the clones of other peers that were last detected at least `CLONE_WARNING_S` ago."""
         self._cloned_peers = {
             name: seen for name, seen in self._cloned_peers.items() if now - seen[1] < limits.CLONE_WARNING_S
@@ -55,9 +55,9 @@ class CloneTracker:
     def add_suspect_addresses(self, addresses: tuple[str, ...], now: float) -> None:
         """Schedule dials to addresses at which a clone of this peer is suspected."""
         if addresses:
-            self._addresses = addresses
-            self._dial_until = max(self._dial_until, now + limits.CLONE_SUSPECTED_S)
-            self._dial_due = max(now, self._dialled_at + limits.CLONE_DIAL_MIN_INTERVAL_S)
+            self._suspect_addresses = addresses
+            self._dial_suspects_until = max(self._dial_suspects_until, now + limits.CLONE_SUSPECTED_S)
+            self._next_suspect_dial_at = max(now, self._suspects_dialled_at + limits.CLONE_DIAL_MIN_INTERVAL_S)
 
     def record_local_peer_clone(self, now: float, *, has_handshake: bool = False, has_witness: bool = False) -> None:
         """Record evidence that a clone of this peer is running.
@@ -65,31 +65,33 @@ class CloneTracker:
         The evidence is a handshake (`has_handshake`) or another peer's report (`has_witness`). If neither flag is set,
         the evidence is a gossip entry that another process signed with this peer's key.
         """
-        self._has_handshake |= has_handshake
-        self._seen_at = now
+        self._had_clone_handshake |= has_handshake
+        self._local_clone_seen_at = now
         indirect_s = limits.CLONE_WITNESSED_S if has_witness else limits.CLONE_HIDDEN_S
-        lasts_s = limits.CLONE_TIMEOUT_S if self._has_handshake else indirect_s
-        self._alive_until = max(self._alive_until if not has_handshake else -inf, now + lasts_s)
-        self._dial_until = self._alive_until
-        if self._addresses:
-            self._dial_due = min(self._dial_due, now + limits.CLONE_DIAL_INTERVAL_S)
+        lasts_s = limits.CLONE_TIMEOUT_S if self._had_clone_handshake else indirect_s
+        self._local_clone_alive_until = max(self._local_clone_alive_until if not has_handshake else -inf, now + lasts_s)
+        self._dial_suspects_until = self._local_clone_alive_until
+        if self._suspect_addresses:
+            self._next_suspect_dial_at = min(self._next_suspect_dial_at, now + limits.CLONE_DIAL_INTERVAL_S)
 
     def due_suspect_addresses(self, now: float) -> tuple[str, ...]:
         """Return the suspected clone addresses that are due to be dialled."""
-        if now < self._dial_due:
+        if now < self._next_suspect_dial_at:
             return ()
-        self._dialled_at = now
-        self._dial_due = now + limits.CLONE_DIAL_INTERVAL_S if now < self._dial_until else inf
-        return self._addresses
+        self._suspects_dialled_at = now
+        self._next_suspect_dial_at = now + limits.CLONE_DIAL_INTERVAL_S if now < self._dial_suspects_until else inf
+        return self._suspect_addresses
 
     def is_local_peer_clone_alive(self, now: float) -> bool:
         """Return whether a clone of this peer is assumed to be still running."""
-        return now < self._alive_until
+        return now < self._local_clone_alive_until
 
     def was_local_peer_clone_seen(self, now: float) -> bool:
         """Return whether a clone of this peer was detected recently."""
-        return now - self._seen_at < limits.CLONE_WARNING_S
+        return now - self._local_clone_seen_at < limits.CLONE_WARNING_S
 
     def deadline(self, now: float) -> float:
         """Return the time to call `due_suspect_addresses` or `is_local_peer_clone_alive` next."""
-        return min(self._dial_due, self._alive_until if self.is_local_peer_clone_alive(now) else inf)
+        return min(
+            self._next_suspect_dial_at, self._local_clone_alive_until if self.is_local_peer_clone_alive(now) else inf
+        )

@@ -35,13 +35,13 @@ class MeshConnection:
     is_established: bool = False
     is_congested: bool = False
     rtt_s: float | None = None
-    last_heartbeat_timestamp: int = 0
+    remote_heartbeat_timestamp: int = 0
     """The time stamp in the last heartbeat received."""
     heartbeat_received_at: float = 0.0
     """When the last heartbeat was received."""
     heartbeat_sent_at: float = 0.0
     """When the last heartbeat was sent."""
-    root_hashes: dict[str, int] = field(default_factory=dict)
+    remote_root_hashes: dict[str, int] = field(default_factory=dict)
     """The root hashes of the gossip channels in the last heartbeat received."""
     outbox: Outbox = field(default_factory=Outbox)
     queued_unicasts: deque[Unicast] = field(default_factory=deque)
@@ -61,9 +61,9 @@ class Connections:
         self._connections_by_id: dict[int, MeshConnection] = {}
         self.active_by_peer: dict[PeerName, MeshConnection] = {}
         """The active connection to each peer: the oldest established connection."""
-        self._duplicated_at: dict[PeerName, float] = {}
+        self._duplicate_opened_at: dict[PeerName, float] = {}
         """Peers with several connections, and when the newest of these connections was opened."""
-        self._previous_uids: dict[PeerName, tuple[int, ...]] = {}
+        self._replaced_process_uids: dict[PeerName, tuple[int, ...]] = {}
         """The uids of each peer's previous router processes, the latest last."""
 
     def __iter__(self) -> Iterator[MeshConnection]:
@@ -83,64 +83,68 @@ class Connections:
     def remove(self, connection: MeshConnection) -> None:
         """Remove a connection."""
         del self._connections_by_id[connection.connection_id]
-        if len(self.to_peer(connection.peer)) < 2:
-            self._duplicated_at.pop(connection.peer, None)
+        if len(self.connections_to(connection.peer)) < 2:
+            self._duplicate_opened_at.pop(connection.peer, None)
         self._select_active_connection(connection.peer)
 
-    def establish(self, connection: MeshConnection) -> None:
+    def mark_established(self, connection: MeshConnection) -> None:
         """Mark a connection as established."""
         connection.is_established = True
         self._select_active_connection(connection.peer)
 
-    def to_peer(self, peer: PeerName) -> list[MeshConnection]:
+    def connections_to(self, peer: PeerName) -> list[MeshConnection]:
         """Return the connections to a peer, the oldest first."""
         connections = [other for other in self._connections_by_id.values() if other.peer == peer]
         return sorted(connections, key=lambda other: other.connection_id)
 
-    def stale_connections(self, connection: MeshConnection) -> list[MeshConnection]:
+    def pre_restart_connections(self, connection: MeshConnection) -> list[MeshConnection]:
         """Return the stale connections to the same peer, left over from before that peer's router restarted."""
-        others = self.to_peer(connection.peer)
+        others = self.connections_to(connection.peer)
         return [other for other in others if other.remote.uid != connection.remote.uid]
 
     def mark_remote_restarted(self, connection: MeshConnection) -> None:
         """Record that the router process at the remote end of a connection was replaced by a newer process."""
-        uids = self._previous_uids.pop(connection.peer, ())
-        self._previous_uids[connection.peer] = (*uids, connection.remote.uid)[-MAX_PREVIOUS_PROCESSES:]
-        if len(self._previous_uids) > limits.MAX_OWNERS:
-            del self._previous_uids[next(iter(self._previous_uids))]
+        uids = self._replaced_process_uids.pop(connection.peer, ())
+        self._replaced_process_uids[connection.peer] = (*uids, connection.remote.uid)[-MAX_PREVIOUS_PROCESSES:]
+        if len(self._replaced_process_uids) > limits.MAX_OWNERS:
+            del self._replaced_process_uids[next(iter(self._replaced_process_uids))]
 
-    def is_clone(self, connection: MeshConnection) -> bool:
+    def reveals_clone(self, connection: MeshConnection) -> bool:
         """Return whether a new connection reveals a clone: two running routers with the same key.
 
         That is the case if a router process that seemed to have been replaced reconnects while its replacement is still
         connected.
         """
-        is_back = connection.remote.uid in self._previous_uids.get(connection.peer, ())
-        return is_back and any(other.remote.uid != connection.remote.uid for other in self.to_peer(connection.peer))
+        is_back = connection.remote.uid in self._replaced_process_uids.get(connection.peer, ())
+        return is_back and any(
+            other.remote.uid != connection.remote.uid for other in self.connections_to(connection.peer)
+        )
 
     def exceeds_limit(self, connection: MeshConnection) -> bool:
         """Return whether the remote process has more than `MAX_CONNECTIONS_OF_PEER` connections to this peer."""
-        same = [other for other in self.to_peer(connection.peer) if other.remote.uid == connection.remote.uid]
+        same = [other for other in self.connections_to(connection.peer) if other.remote.uid == connection.remote.uid]
         return len(same) > limits.MAX_CONNECTIONS_OF_PEER
 
-    def duplicate_connections(self, connection: MeshConnection, now: float) -> list[MeshConnection]:
+    def record_duplicates(self, connection: MeshConnection, now: float) -> list[MeshConnection]:
         """Return the existing connections that a new connection duplicates: those to the same remote process."""
-        others = [other for other in self.to_peer(connection.peer) if other is not connection]
+        others = [other for other in self.connections_to(connection.peer) if other is not connection]
         if others:
-            self._duplicated_at[connection.peer] = now
+            self._duplicate_opened_at[connection.peer] = now
         return others
 
-    def surplus_connections(self, peer: PeerName) -> list[MeshConnection]:
+    def duplicates_to_close(self, peer: PeerName) -> list[MeshConnection]:
         """Return the duplicate connections to a peer that should be closed: all except the oldest.
 
         Only the peer with the lower name closes duplicates, and only after new data has arrived on every connection.
         """
-        if peer not in self._duplicated_at or self._local_peer > peer:
+        if peer not in self._duplicate_opened_at or self._local_peer > peer:
             return []
-        local = self.to_peer(peer)
-        if not all(other.is_established and other.last_received_at > self._duplicated_at[peer] for other in local):
+        local = self.connections_to(peer)
+        if not all(
+            other.is_established and other.last_received_at > self._duplicate_opened_at[peer] for other in local
+        ):
             return []
-        del self._duplicated_at[peer]
+        del self._duplicate_opened_at[peer]
         return local[1:]
 
     def expired_connections(self, now: float) -> list[MeshConnection]:
@@ -158,19 +162,19 @@ class Connections:
         this connection, and its FIN or RST was lost.
         """
         dead_at = connection.last_received_at + limits.DEAD_AFTER_S
-        started = self._duplicated_at.get(connection.peer, inf)
+        started = self._duplicate_opened_at.get(connection.peer, inf)
         if connection.last_received_at <= started < dead_at and any(
-            other.last_received_at > started for other in self.to_peer(connection.peer)
+            other.last_received_at > started for other in self.connections_to(connection.peer)
         ):
             return min(dead_at, started + limits.ABANDONED_AFTER_S)
         return dead_at
 
-    def extend_deadlines(self, now: float) -> None:
+    def extend_timeouts_after_resume(self, now: float) -> None:
         """Extend the timeouts of all connections, because this process was suspended."""
         for connection in self._connections_by_id.values():
             connection.last_received_at = max(connection.last_received_at, now - limits.DEAD_AFTER_S / 2)
 
-    def links(self) -> tuple[LinkRecord, ...]:
+    def link_records(self) -> tuple[LinkRecord, ...]:
         """Return the topology links to gossip: one for each connected peer, sorted."""
         best = dict(self.active_by_peer)
         for connection in self._connections_by_id.values():
@@ -197,7 +201,7 @@ class Connections:
         ]
 
     def _select_active_connection(self, peer: PeerName) -> None:
-        established = [other for other in self.to_peer(peer) if other.is_established]
+        established = [other for other in self.connections_to(peer) if other.is_established]
         if established:
             self.active_by_peer[peer] = established[0]
         else:

@@ -34,7 +34,7 @@ from weave.mesh.gossip import rows
 from weave.mesh.gossip.entries import ChannelChange, SignatureVerifier, Signer
 from weave.mesh.gossip.replication import Gossip, GossipReceiveResult
 from weave.mesh.gossip.sender import GossipSender
-from weave.mesh.heartbeats import Heartbeats
+from weave.mesh.heartbeats import HeartbeatScheduler
 from weave.mesh.membership import MeshMembership
 from weave.mesh.messages import (
     Digest,
@@ -49,8 +49,8 @@ from weave.mesh.messages import (
 )
 from weave.mesh.peers import LocalPeer, MeshConfig, RemotePeer
 from weave.mesh.routing import topology
-from weave.mesh.routing.network import MeshNetwork, RouteCache
-from weave.mesh.routing.relays import GossipRelays
+from weave.mesh.routing.network import MeshTopologyView, RouteCache
+from weave.mesh.routing.relays import GossipRelaySelector
 from weave.mesh.routing.unicast import UnicastRouter
 from weave.mesh.status import MeshStatus
 from weave.names import PeerName
@@ -89,14 +89,14 @@ class MeshCore(MeshStatus):
     ) -> None:
         effects: list[Effect] = []
         gossip = Gossip(local_peer, signer, verifier, config, restored or {})
-        network = MeshNetwork(local_peer.name, route_cache or RouteCache())
+        network = MeshTopologyView(local_peer.name, route_cache or RouteCache())
         connections = Connections(local_peer.name)
         sender = GossipSender(gossip, effects)
         chosen = PlannerConfig(
             discovery=config.discovery,
             conn_limit=config.conn_limit,
             default_port=config.default_port,
-            full_mesh_peers=config.full_mesh_peers,
+            max_full_mesh_peers=config.max_full_mesh_peers,
         )
         super().__init__(
             local_peer,
@@ -108,20 +108,20 @@ class MeshCore(MeshStatus):
         )
         self._now = now
         self._effects = effects
-        self._rows: list[Change] = []
-        self._relays = GossipRelays(local_peer.name, network, connections, sender, rng)
+        self._pending_store_changes: list[Change] = []
+        self._relays = GossipRelaySelector(local_peer.name, network, connections, sender, rng)
         self._unicast = UnicastRouter(local_peer.name, network, connections, sender, effects, gossip.rejection_counts)
         self._membership = MeshMembership(
             network, connections, gossip, self._relays, effects, local_peer=local_peer.name, config=config, now=now
         )
         self._stored_peers = stored_peers.StoredPeers((restored or {}).get(stored_peers.TABLE, {}))
         self._planner.restore(self._stored_peers.addresses, now)
-        self._heartbeats = Heartbeats(connections, gossip, sender, rng, now)
-        self._is_planning_due = True
-        self._clone_reported = False
-        self._timeout_due = inf
+        self._heartbeats = HeartbeatScheduler(connections, gossip, sender, rng, now)
+        self._is_dial_plan_due = True
+        self._last_reported_clone_alive = False
+        self._next_timeout_at = inf
         """When the next connection may time out."""
-        self._sweep_due = now + limits.FLOOR_DELAY_S if local_peer.incarnation > 1 else inf
+        self._stale_entry_sweep_at = now + limits.FLOOR_DELAY_S if local_peer.incarnation > 1 else inf
         """When to remove the entries of previous router processes."""
 
     # --- start and time --------------------------------------------------------------------------------------
@@ -129,12 +129,12 @@ class MeshCore(MeshStatus):
     def start(self, now: float) -> list[Effect]:
         """Announce this peer to the mesh, and pass the stored gossip entries to listeners. Call once, at start-up."""
         self._now = now
-        self._membership.publish_peer(self._local_peer, now)
+        self._membership.publish_peer_record(self._local_peer, now)
         self._membership.purge_departed_peers(now)
         restored = (
             (name, tuple(channel.live_entries_as_changes()))
             for name, channel in self._gossip.channels()
-            if channel.durable
+            if channel.is_durable
         )
         self._effects += [ChannelChanged(name, changes) for name, changes in restored if changes]
         return self._collect_effects()
@@ -157,15 +157,15 @@ class MeshCore(MeshStatus):
 
     def _republish_peer_record(self, local_peer: LocalPeer) -> list[Effect]:
         """Replace this peer's description; raise `LocalError` and change nothing if other peers would reject it."""
-        self._membership.publish_peer(local_peer, self._now)
+        self._membership.publish_peer_record(local_peer, self._now)
         self._local_peer = local_peer
         return self._collect_effects()
 
     def deadline(self) -> float:
         """Return the time to call `tick` next."""
         return min(
-            self._timeout_due,
-            self._sweep_due,
+            self._next_timeout_at,
+            self._stale_entry_sweep_at,
             self._membership.deadline(),
             self._heartbeats.next_round_at,
             self._sender.next_flush_at,
@@ -174,45 +174,45 @@ class MeshCore(MeshStatus):
             self._gossip.own_versions.next_incarnation_bump_at,
         )
 
-    def schedule_stale_gossip_sweep(self, due: float) -> None:
+    def schedule_stale_entry_sweep(self, due: float) -> None:
         """Set the time at which the entries of previous router processes are removed, unless that has happened."""
-        if self._sweep_due < inf:
-            self._sweep_due = due
+        if self._stale_entry_sweep_at < inf:
+            self._stale_entry_sweep_at = due
 
     def tick(self, now: float) -> list[Effect]:
         """Run the expired timers and return their effects."""
         self._now = now
         late_s = now - self.deadline()
         if late_s > limits.STALL_GRACE_S:
-            self._connections.extend_deadlines(now)
+            self._connections.extend_timeouts_after_resume(now)
         if late_s > limits.SUSPENDED_S:
             self._effects.append(ResumedFromSuspend())  # first, so that no component acts on stale state
-        if now >= self._timeout_due:
-            self._close_idle_connections()
-        if now >= self._membership.graph_refresh_at:
+        if now >= self._next_timeout_at:
+            self._close_timed_out_connections()
+        if now >= self._membership.next_graph_refresh_at:
             self._refresh_graph()
-        if now >= self._membership.links_publish_at:
+        if now >= self._membership.next_links_publish_at:
             self._membership.publish_links(now)
         if now >= self._heartbeats.next_round_at:
             self._heartbeats.send_round(now)
-        if now >= self._sweep_due:
-            self._sweep_due = inf
+        if now >= self._stale_entry_sweep_at:
+            self._stale_entry_sweep_at = inf
             self._gossip.delete_stale_entries(self._relays.next_hops, now)
         if now >= self._gossip.own_versions.next_incarnation_bump_at and self._gossip.bump_incarnation(
             self._relays.next_hops, now
         ):
             self._effects.append(IncarnationBumped(self._gossip.own_versions.incarnation))
-        if now >= self._membership.forget_check_at:
-            self._clones.expire(now)
+        if now >= self._membership.next_peer_expiry_check_at:
+            self._clones.expire_cloned_peers(now)
             self._membership.forget_unreachable(now)
-        if now >= self._membership.departed_peer_gc_at:
+        if now >= self._membership.next_departed_peer_gc_at:
             self._membership.purge_departed_peers(now)
-        if now >= self._membership.discovery_refresh_at:
+        if now >= self._membership.next_discovery_refresh_at:
             self._planner.set_known_peers(self._membership.dialable_addresses(now), now)
-            self._is_planning_due = True
+            self._is_dial_plan_due = True
         if now >= self._sender.next_flush_at:
             self._sender.flush_all(now)
-        self._is_planning_due |= now >= self._planner.next_plan_at()
+        self._is_dial_plan_due |= now >= self._planner.next_plan_at()
         self._effects += map(Dial, self._clones.due_suspect_addresses(now))
         return self._collect_effects()
 
@@ -247,21 +247,21 @@ class MeshCore(MeshStatus):
             self.count_rejection(rejection)
             self._close(connection, rejection)
             return self._collect_effects()
-        for stale in self._connections.stale_connections(connection):
+        for stale in self._connections.pre_restart_connections(connection):
             self._connections.mark_remote_restarted(stale)
             if host_of(stale.address) != host_of(connection.address):
                 self._sender.send(connection, self._build_clone_report(PREVIOUS_KIND, stale))
             self._close(stale, RESTARTED)
         self._heartbeats.send(connection, now)
-        duplicates = self._connections.duplicate_connections(connection, now)
+        duplicates = self._connections.record_duplicates(connection, now)
         for duplicate in duplicates:
             self._heartbeats.send(duplicate, now)
         timeout_s = limits.ABANDONED_AFTER_S if duplicates else limits.DEAD_AFTER_S
-        self._timeout_due = min(self._timeout_due, now + timeout_s)
-        self._links_changed()
+        self._next_timeout_at = min(self._next_timeout_at, now + timeout_s)
+        self._on_links_changed()
         return self._collect_effects()
 
-    def connection_down(self, connection_id: int, reason: ConnectionFailure, now: float) -> list[Effect]:
+    def on_connection_down(self, connection_id: int, reason: ConnectionFailure, now: float) -> list[Effect]:
         """Remove a closed connection; do nothing if this peer initiated the close."""
         connection = self._connections.get(connection_id)
         if connection is None:
@@ -270,11 +270,11 @@ class MeshCore(MeshStatus):
         self._remove_connection(connection, reason)
         return self._collect_effects()
 
-    def dial_failed(self, target: str, reason: ConnectionFailure, retry: bool, now: float) -> list[Effect]:
+    def on_dial_failure(self, target: str, reason: ConnectionFailure, retry: bool, now: float) -> list[Effect]:
         """Record a failed connection attempt; `retry` is False if the attempt can never succeed."""
         self._now = now
         self._planner.on_dial_failure(target, reason, retry, now)
-        self._is_planning_due = True
+        self._is_dial_plan_due = True
         return self._collect_effects()
 
     def on_bytes_received(self, connection_id: int, now: float) -> None:
@@ -291,22 +291,22 @@ class MeshCore(MeshStatus):
         self._now = now
         connection.is_congested = is_congested
         if not is_congested:
-            self._sender.resume(connection)
+            self._sender.send_queued_unicasts(connection)
             self._sender.flush_now(connection, now)
         return self._collect_effects()
 
-    def add_targets(self, addresses: Sequence[str], now: float, *, replace: bool = False) -> list[Effect]:
+    def add_dial_targets(self, addresses: Sequence[str], now: float, *, replace: bool = False) -> list[Effect]:
         """Add addresses that the user configured as persistent targets; raise `LocalError` for an invalid address."""
         self._now = now
         self._planner.add_targets(addresses, now, replace)
-        self._is_planning_due = True
+        self._is_dial_plan_due = True
         return self._collect_effects()
 
     def remove_dial_targets(self, addresses: Sequence[str], now: float) -> list[Effect]:
         """Stop trying to connect to these addresses."""
         self._now = now
-        self._planner.forget(addresses, now)
-        self._is_planning_due = True
+        self._planner.forget_addresses(addresses, now)
+        self._is_dial_plan_due = True
         return self._collect_effects()
 
     def unreachable_since(self) -> Mapping[PeerName, float]:
@@ -315,34 +315,36 @@ class MeshCore(MeshStatus):
 
     def set_alive_unreachable_peers(self, peers: frozenset[PeerName]) -> None:
         """Set the unreachable peers that are known to be alive, so that their gossip entries do not expire."""
-        self._membership.retain_peers(peers)
+        self._membership.set_alive_unreachable_peers(peers)
 
-    def evict(self, remains_member: Callable[[PeerName, bytes], bool], reason: str, now: float) -> list[Effect]:
+    def evict_non_members(
+        self, remains_member: Callable[[PeerName, bytes], bool], reason: str, now: float
+    ) -> list[Effect]:
         """Disconnect and forget every peer for which `is_kept(name, encoded_identity)` returns False."""
         self._now = now
-        identities = self._gossip.identities
-        known = identities.names().union(self._stored_peers.addresses) - {self._local_peer.name}
+        identities = self._gossip.pinned_keys
+        known = identities.pinned_peers().union(self._stored_peers.addresses) - {self._local_peer.name}
         evicted = {name for name in known if not remains_member(name, identities.identity_of(name) or b"")}
         for view in self._connections.views():
             connection = self._connections.get(view.connection_id)
             if connection is not None and view.peer in evicted:
                 self._close(connection, reason)
-        self._membership.forget(sorted(evicted), now)
+        self._membership.forget_peers(sorted(evicted), now)
         self._stop_dialling(evicted)
         self._refresh_graph()
         return self._collect_effects()
 
     def _stop_dialling(self, peers: Collection[PeerName]) -> None:
         self._planner.remove_peers(peers, self._now)
-        self._is_planning_due = True
+        self._is_dial_plan_due = True
 
     def _rejection_reason(self, connection: MeshConnection) -> str:
         """Return the reason to reject a new connection, or an empty string to accept it."""
-        rejection = self._gossip.identities.pin(connection.peer, connection.remote.identity)
+        rejection = self._gossip.pinned_keys.pin(connection.peer, connection.remote.identity)
         if rejection:
             return rejection
-        if self._connections.is_clone(connection):
-            self._clones.add(connection.peer, connection.address, self._now)
+        if self._connections.reveals_clone(connection):
+            self._clones.record_cloned_peer(connection.peer, connection.address, self._now)
             self._unicast.route(self._build_clone_report(CLONE_KIND, connection))
             return CLONED
         return TOO_MANY if self._connections.exceeds_limit(connection) else ""
@@ -363,30 +365,30 @@ class MeshCore(MeshStatus):
         self._sender.forget_connection(connection)
         self._gossip.drop_connection(connection.connection_id)
         self._planner.on_disconnect(connection.connection_id, reason, self._now)
-        self._links_changed()
+        self._on_links_changed()
 
-    def _close_idle_connections(self) -> None:
+    def _close_timed_out_connections(self) -> None:
         for connection in self._connections.expired_connections(self._now):
             self._close(connection, SILENT, notify=False)
-        self._timeout_due = self._connections.next_timeout_at()
+        self._next_timeout_at = self._connections.next_timeout_at()
 
-    def _links_changed(self) -> None:
-        self._membership.links_changed(self._now)
-        self._is_planning_due = True
+    def _on_links_changed(self) -> None:
+        self._membership.on_links_changed(self._now)
+        self._is_dial_plan_due = True
 
     # --- applications ----------------------------------------------------------------------------------------
 
     def publish(self, channel: str, key: bytes, value: bytes | None, now: float) -> list[Effect]:
         """Set an entry of this peer in a channel, or withdraw it with None; raise `LocalError` if it is refused."""
         self._now = now
-        self._rows += self._gossip.publish(channel, key, value, self._relays.next_hops, now)
-        self._membership.entries_merged(channel, (self._local_peer.name,), now)
+        self._pending_store_changes += self._gossip.publish(channel, key, value, self._relays.next_hops, now)
+        self._membership.on_entries_merged(channel, (self._local_peer.name,), now)
         return self._collect_effects()
 
-    def write_ahead_rows(self, channel: str, key: bytes, value: bytes | None) -> list[Change]:
+    def build_write_ahead_rows(self, channel: str, key: bytes, value: bytes | None) -> list[Change]:
         """Return the state file rows that persist a gossip entry. The caller stores them before it calls `publish`."""
         self._gossip.check_publishable(channel, key, value)
-        entry = self._gossip.entry_writers[channel].sign_unpublished(key, value)
+        entry = self._gossip.entry_writers[channel].sign_without_publishing(key, value)
         return [rows.identity_row(self._local_peer.name, self._local_peer.identity), rows.entry_row(channel, entry)]
 
     def send(self, destination: PeerName, kind: str, payload: bytes, now: float) -> list[Effect]:
@@ -418,10 +420,10 @@ class MeshCore(MeshStatus):
         self._now = now
         connection.last_received_at = now
         if not connection.is_established:
-            self._connections.establish(connection)
-            self._links_changed()
+            self._connections.mark_established(connection)
+            self._on_links_changed()
         self._dispatch_message(connection, message)
-        for surplus in self._connections.surplus_connections(connection.peer):
+        for surplus in self._connections.duplicates_to_close(connection.peer):
             self._close(surplus, DUPLICATE_CONNECTION)
         return self._collect_effects()
 
@@ -457,7 +459,7 @@ class MeshCore(MeshStatus):
             self._clones.record_local_peer_clone(self._now, has_witness=True)
 
     def _on_heartbeat(self, connection: MeshConnection, message: Heartbeat) -> None:
-        is_first = connection.last_heartbeat_timestamp == 0
+        is_first = connection.remote_heartbeat_timestamp == 0
         self._heartbeats.on_heartbeat(connection, message, self._now)
         if connection.is_congested:
             return  # a peer that does not read fast enough gets no further messages
@@ -473,21 +475,21 @@ class MeshCore(MeshStatus):
 
     def _on_delta(self, connection: MeshConnection, message: GossipDelta) -> None:
         received = self._gossip.receive(connection.connection_id, message, self._relays.next_hops, self._now)
-        self._rows += received.rows
+        self._pending_store_changes += received.store_changes
         if received.changes:
-            self._membership.entries_changed(message.channel, received.changes, self._now)
+            self._membership.on_entries_changed(message.channel, received.changes, self._now)
         if received.has_new_entries:
-            self._membership.entries_merged(message.channel, (group.owner for group in message.groups), self._now)
+            self._membership.on_entries_merged(message.channel, (group.owner for group in message.batches), self._now)
         if message.channel == topology.CHANNEL and (retired := topology.withdrawn_peers(received.changes)):
             self._stop_dialling(retired)
         if received.unknown_self_originated_entries:
-            self._handle_foreign_entries(message.channel, received)
+            self._handle_self_originated(message.channel, received)
         anti_entropy = self._gossip.anti_entropy.get(message.channel)
         if anti_entropy is not None:
             for other, reply in anti_entropy.on_delta_merged(connection, message.root_hash, self._now):
                 self._sender.send(other, reply)
 
-    def _handle_foreign_entries(self, channel: str, received: GossipReceiveResult) -> None:
+    def _handle_self_originated(self, channel: str, received: GossipReceiveResult) -> None:
         """Handle gossip entries that have this peer's signature, but come from an earlier run or a cloned host."""
         self._effects.append(
             UnknownSelfOriginatedEntries(
@@ -501,7 +503,9 @@ class MeshCore(MeshStatus):
             self._clones.record_local_peer_clone(self._now)
         for entry in received.unknown_self_originated_entries:
             if entry.key == topology.PEER_KEY:
-                self._clones.add_suspect_addresses(topology.clone_addresses(entry.value, self._local_peer), self._now)
+                self._clones.add_suspect_addresses(
+                    topology.addresses_of_clone(entry.value, self._local_peer), self._now
+                )
 
     def _on_anti_entropy_message(
         self, connection: MeshConnection, message: Digest | OwnerSummaryList | EntryRequest
@@ -516,23 +520,23 @@ class MeshCore(MeshStatus):
 
     def _collect_effects(self) -> list[Effect]:
         """Update the topology graph and the dial plan if they are due; return and clear the pending I/O actions."""
-        if self._membership.graph_refresh_at <= self._now:
+        if self._membership.next_graph_refresh_at <= self._now:
             self._refresh_graph()
-        if self._is_planning_due:
-            self._is_planning_due = False
+        if self._is_dial_plan_due:
+            self._is_dial_plan_due = False
             self._run_dial_plan()
-        if self._clones.is_local_peer_clone_alive(self._now) != self._clone_reported:
-            self._clone_reported = not self._clone_reported
-            self._effects.append(CloneStateChanged(self._clone_reported))
-        if self._rows:
-            self._effects.append(CommitToStore(tuple(self._rows)))
-            self._rows.clear()
+        if self._clones.is_local_peer_clone_alive(self._now) != self._last_reported_clone_alive:
+            self._last_reported_clone_alive = not self._last_reported_clone_alive
+            self._effects.append(CloneStateChanged(self._last_reported_clone_alive))
+        if self._pending_store_changes:
+            self._effects.append(CommitToStore(tuple(self._pending_store_changes)))
+            self._pending_store_changes.clear()
         effects = self._effects.copy()
         self._effects.clear()
         return effects
 
     def _refresh_graph(self) -> None:
-        reach = self._membership.refresh(self._now)
+        reach = self._membership.refresh_graph(self._now)
         if reach.has_link_changes:
             self._heartbeats.schedule_round_within(limits.REWIRED_HEARTBEAT_DELAY_S, self._now)
         if reach.now_reachable or reach.now_unreachable:
@@ -541,7 +545,7 @@ class MeshCore(MeshStatus):
     def _run_dial_plan(self) -> None:
         step = self._planner.plan(self._now)
         self._effects.extend(map(Dial, step.addresses_to_dial))
-        self._rows += self._stored_peers.update(self._planner.peers_to_store())
+        self._pending_store_changes += self._stored_peers.update(self._planner.peers_to_store())
         for connection_id in step.connections_to_close:
             connection = self._connections.get(connection_id)
             if connection is not None:

@@ -27,7 +27,7 @@ class CloseConnection:
 
 @dataclass(frozen=True, slots=True)
 class Dial:
-    """Connect to an address; report the result with `on_connection_up` or `dial_failed`."""
+    """Connect to an address; report the result with `on_connection_up` or `on_dial_failure`."""
 
     target: str
 
@@ -87,7 +87,7 @@ class IncarnationBumped:
 class CloneStateChanged:
     """Report that a clone of this peer is running, or that it appears to have stopped."""
 
-    is_alive: bool
+    is_clone_alive: bool
 
 
 @dataclass(frozen=True, slots=True)

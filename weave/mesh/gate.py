@@ -1,7 +1,7 @@
 """The keys of a mesh: which pre-shared keys its handshakes use, and which connections may carry gossip.
 
 `AdmissionPolicy` has the configured passwords. `weave.features.revocation` extends `AdmissionPolicy` to replace the
-password at runtime. Whether a peer with a valid key is admitted is decided by the hook `MeshService.admit_peer`.
+password at runtime. Whether a peer with a valid key is admitted is decided by the hook `MeshService.peer_refusal_hook`.
 """
 
 from collections.abc import Mapping

@@ -23,7 +23,7 @@ UNMEASURED_BONUS_S = limits.HEARTBEAT_ROUNDS * limits.HEARTBEAT_INTERVAL_S / 2
 _MICROSECONDS = 1_000_000
 
 
-class Heartbeats:
+class HeartbeatScheduler:
     """The heartbeats of all connections of this peer."""
 
     def __init__(
@@ -53,20 +53,20 @@ class Heartbeats:
         """Send a heartbeat immediately."""
         held = (
             round((now - connection.heartbeat_received_at) * _MICROSECONDS)
-            if connection.last_heartbeat_timestamp
+            if connection.remote_heartbeat_timestamp
             else 0
         )
         stamp = 1 + round((now - connection.opened_at) * _MICROSECONDS)
         connection.heartbeat_sent_at = now
         self._sender.send(
-            connection, Heartbeat(stamp, connection.last_heartbeat_timestamp, held, self._gossip.root_hashes())
+            connection, Heartbeat(stamp, connection.remote_heartbeat_timestamp, held, self._gossip.root_hashes())
         )
 
     def on_heartbeat(self, connection: MeshConnection, message: Heartbeat, now: float) -> None:
         """Store the root hashes of a received heartbeat, and compute the round-trip time."""
-        connection.last_heartbeat_timestamp = message.timestamp
+        connection.remote_heartbeat_timestamp = message.timestamp
         connection.heartbeat_received_at = now
-        connection.root_hashes = dict(message.root_hashes)
+        connection.remote_root_hashes = dict(message.root_hashes)
         if message.echoed_timestamp:
             sent_at = connection.opened_at + message.echoed_timestamp / _MICROSECONDS
             connection.rtt_s = max(0.0, now - sent_at - message.echo_delay_us / _MICROSECONDS)

@@ -61,7 +61,9 @@ class PublicIdentity:
     def verify(self, signature: bytes, data: bytes, context: bytes = RECORD_CONTEXT) -> bool:
         """Return whether the owner of this identity signed `data` with this domain separation context; never raises."""
         try:
-            Ed25519PublicKey.from_public_bytes(self.signing_key).verify(signature, _prefix_context(context, data))
+            Ed25519PublicKey.from_public_bytes(self.signing_key).verify(
+                signature, _prepend_signature_context(context, data)
+            )
         except (InvalidSignature, ValueError):
             return False
         return True
@@ -137,7 +139,7 @@ class Identity:
 
     def sign(self, data: bytes, context: bytes = RECORD_CONTEXT) -> bytes:
         """Sign `data` with a domain separation context, and return the signature."""
-        return self._signing_key.sign(_prefix_context(context, data))
+        return self._signing_key.sign(_prepend_signature_context(context, data))
 
     def __repr__(self) -> str:
         return f"<Identity {self.name}>"
@@ -147,7 +149,7 @@ def _derive_key(seed: bytes, purpose: bytes) -> bytes:
     return HKDF(SHA256(), KEY_BYTES, salt=b"weave 3 identity", info=purpose).derive(seed)
 
 
-def _prefix_context(context: bytes, data: bytes) -> bytes:
+def _prepend_signature_context(context: bytes, data: bytes) -> bytes:
     """Return the bytes to sign: the domain separation context, a zero byte, and the data."""
     assert b"\0" not in context, "a signature context must not contain a zero byte"
     return context + b"\0" + data

@@ -33,9 +33,9 @@ class InterClusterService(MeshService):
     """Runs the inter-cluster mesh. It has no listener: the local cluster's mesh passes inbound connections to it."""
 
     def __init__(self, local: MeshService, core: MeshCore) -> None:
-        super().__init__(local._identity, core, local._config, local.gate)
+        super().__init__(local._identity, core, local._config, local.admission_policy)
         self._local_mesh = local
-        local.inter_cluster = self
+        local.inter_cluster_mesh = self
 
     def _open_listeners(self) -> Sequence[trio.SocketListener]:
         return ()
@@ -68,9 +68,9 @@ class InterClusterStore:
 
     async def commit(self, changes: Sequence[Change]) -> None:
         """Store all changes or none."""
-        await self._store.commit(with_table_prefix(changes))
+        await self._store.commit(prefix_inter_cluster_tables(changes))
 
 
-def with_table_prefix(changes: Sequence[Change]) -> list[Change]:
+def prefix_inter_cluster_tables(changes: Sequence[Change]) -> list[Change]:
     """Prefix the table names in these state file writes, so that the inter-cluster mesh has its own tables."""
     return [replace(change, table=TABLE_PREFIX + change.table) for change in changes]

@@ -62,16 +62,16 @@ def token_psk(token: str) -> bytes:
     return hashlib.sha256(_CONTEXT + token.encode()).digest()
 
 
-def key_id(key: bytes) -> str:
+def invitation_id_of(key: bytes) -> str:
     """Return the ID of the invitation with this pre-shared key. The ID does not reveal the token."""
     return hashlib.sha256(key).hexdigest()[:ID_CHARACTERS]
 
 
 @dataclass(slots=True)
-class Invitations:
+class InvitationStore:
     """The invitation tokens that this router currently accepts."""
 
-    _expires_at: dict[bytes, float] = field(default_factory=dict, repr=False)
+    _expiry_by_psk: dict[bytes, float] = field(default_factory=dict, repr=False)
     """The expiry time of each token's key."""
     _failed_attempts: int = 0
 
@@ -82,32 +82,32 @@ class Invitations:
                 f"limit of {MAX_OPEN} open invitations reached; each expires when used, or after "
                 f"{VALID_S / 60:g} minutes"
             )
-        self._expires_at[token_psk(token)] = now + VALID_S
+        self._expiry_by_psk[token_psk(token)] = now + VALID_S
 
     def valid_psks(self, now: float) -> tuple[bytes, ...]:
         """Return the pre-shared keys of the tokens that are valid now."""
-        self._expires_at = {key: end for key, end in self._expires_at.items() if now < end}
-        if not self._expires_at:
+        self._expiry_by_psk = {key: end for key, end in self._expiry_by_psk.items() if now < end}
+        if not self._expiry_by_psk:
             self._failed_attempts = 0
-        return tuple(self._expires_at)
+        return tuple(self._expiry_by_psk)
 
     def redeem(self, key: bytes, now: float) -> bool:
         """Consume a token; return False if another host has used it, or if it has expired."""
         is_valid = key in self.valid_psks(now)
-        self._expires_at.pop(key, None)
+        self._expiry_by_psk.pop(key, None)
         return is_valid
 
-    def remaining_s(self, now: float) -> dict[str, float]:
+    def remaining_s_by_id(self, now: float) -> dict[str, float]:
         """Return the remaining lifetime of each open invitation by its ID, the oldest invitation first."""
-        return {key_id(key): self._expires_at[key] - now for key in self.valid_psks(now)}
+        return {invitation_id_of(key): self._expiry_by_psk[key] - now for key in self.valid_psks(now)}
 
     def revoke(self, invitation_id: str, now: float) -> bool:
         """Revoke an invitation; return False if no open invitation has this ID."""
-        return any(self.redeem(key, now) for key in self.valid_psks(now) if key_id(key) == invitation_id)
+        return any(self.redeem(key, now) for key in self.valid_psks(now) if invitation_id_of(key) == invitation_id)
 
     def revoke_all(self) -> None:
         """Revoke all open invitations."""
-        self._expires_at.clear()
+        self._expiry_by_psk.clear()
 
     def record_failed_attempt(self, now: float) -> bool:
         """Count a handshake that failed because of a wrong pre-shared key, if any invitation is open.
@@ -129,7 +129,7 @@ class JoinSettings:
 
     password: str = field(repr=False)
     """The mesh password; empty if the mesh has none."""
-    peers: tuple[str, ...]
+    peer_addresses: tuple[str, ...]
     """Addresses of some other hosts, with port."""
     options: Mapping[str, str]
     """Values of `SHARED_OPTIONS`, if they are not the defaults."""
@@ -143,7 +143,9 @@ class JoinSettings:
                 "the password of this network has leading or trailing spaces or control characters, so a "
                 "password file cannot store it; change the password first"
             )
-        return pack({"password": self.password, "peers": self.peers[:MAX_JOIN_PEERS], "options": dict(self.options)})
+        return pack(
+            {"password": self.password, "peers": self.peer_addresses[:MAX_JOIN_PEERS], "options": dict(self.options)}
+        )
 
     @classmethod
     def decode(cls, data: bytes) -> "JoinSettings":

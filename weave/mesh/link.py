@@ -115,13 +115,13 @@ class Link:
             try:
                 _enable_keepalive(self.stream, self.keepalive_idle_s)
                 async with trio.open_nursery() as nursery:
-                    nursery.start_soon(self._write)
-                    await self._read(leftover, on_message)
+                    nursery.start_soon(self._write_loop)
+                    await self._read_loop(leftover, on_message)
             except* (RemoteError, OSError, trio.BrokenResourceError, trio.ClosedResourceError) as group:
                 self.close_reason = self.close_reason or _disconnect_reason(group)
         return self.close_reason or ConnectionFailure("closed")
 
-    async def _write(self) -> None:
+    async def _write_loop(self) -> None:
         while True:
             await self._wakeup.wait()
             self._wakeup = trio.Event()
@@ -137,7 +137,7 @@ class Link:
             if self.close_reason:
                 self.cancel_scope.cancel()
 
-    async def _read(self, leftover: bytes, on_message: Callable[[int, Message], None]) -> None:
+    async def _read_loop(self, leftover: bytes, on_message: Callable[[int, Message], None]) -> None:
         data = leftover
         while True:
             for payload in self.session.receive(data):
@@ -191,7 +191,7 @@ async def run_handshake(stream: trio.SocketStream, handshake: Handshake) -> Hand
         with trio.fail_after(HANDSHAKE_DEADLINE_S):
             return await _exchange_handshake_bytes(stream, handshake)
     except trio.TooSlowError as exc:
-        if handshake.established is not None:  # the last message could not be sent: the other end does not read
+        if handshake.result is not None:  # the last message could not be sent: the other end does not read
             raise LinkClosed(f"the handshake did not complete within {HANDSHAKE_DEADLINE_S:g} s") from exc
         rejection = handshake.refuse(RefusalReason.TIMEOUT, f"no answer for {HANDSHAKE_DEADLINE_S:g} s")
     except HandshakeRefused as exc:
@@ -204,14 +204,14 @@ async def run_handshake(stream: trio.SocketStream, handshake: Handshake) -> Hand
 
 async def _exchange_handshake_bytes(stream: trio.SocketStream, handshake: Handshake) -> HandshakeResult:
     await stream.send_all(handshake.start())
-    while handshake.established is None:
+    while handshake.result is None:
         data = await stream.receive_some(RECEIVE_BYTES)
         if not data:
             raise LinkClosed("the other end closed the connection during the handshake")
         reply = handshake.receive(data)
         if reply:
             await stream.send_all(reply)
-    return handshake.established
+    return handshake.result
 
 
 async def _send_rejection(stream: trio.SocketStream, reply: bytes) -> None:

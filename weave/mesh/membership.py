@@ -11,13 +11,13 @@ from math import inf
 from weave.mesh import limits
 from weave.mesh.connections import Connections
 from weave.mesh.effects import ChannelChanged, CommitToStore, Effect, PeersChanged
-from weave.mesh.gossip.departed import COLLECTS_DEPARTED, DepartedPeers
+from weave.mesh.gossip.departed import COLLECTS_DEPARTED, DepartedPeerTracker
 from weave.mesh.gossip.entries import ChannelChange
 from weave.mesh.gossip.replication import EntryRemovalResult, Gossip
 from weave.mesh.peers import LocalPeer, MeshConfig
 from weave.mesh.routing import topology
-from weave.mesh.routing.network import Addresses, MeshNetwork, TopologyChange
-from weave.mesh.routing.relays import GossipRelays
+from weave.mesh.routing.network import Addresses, MeshTopologyView, TopologyChange
+from weave.mesh.routing.relays import GossipRelaySelector
 from weave.names import PeerName
 
 
@@ -26,69 +26,73 @@ class MeshMembership:
 
     def __init__(
         self,
-        network: MeshNetwork,
+        network: MeshTopologyView,
         connections: Connections,
         gossip: Gossip,
-        relays: GossipRelays,
+        relays: GossipRelaySelector,
         effects: list[Effect],
         *,
         local_peer: PeerName,
         config: MeshConfig,
         now: float,
     ) -> None:
-        self.graph_refresh_at = self.links_publish_at = self.discovery_refresh_at = self.departed_peer_gc_at = inf
-        self.forget_check_at = now + limits.FORGET_CHECK_S
+        self.next_graph_refresh_at = self.next_links_publish_at = self.next_discovery_refresh_at = (
+            self.next_departed_peer_gc_at
+        ) = inf
+        self.next_peer_expiry_check_at = now + limits.FORGET_CHECK_S
         self.reachability_changed_at = -inf
         """When a peer last became reachable or unreachable."""
-        self._network = network
+        self._topology_view = network
         self._connections = connections
         self._gossip = gossip
         self._relays = relays
         self._effects = effects
         self._local_peer = local_peer
-        self._discovery = config.discovery
-        self._departed_peers = DepartedPeers(
-            [channel for _, channel in gossip.channels() if channel.durable], config.retention_by_channel
+        self._is_discovery_enabled = config.discovery
+        self._departed_peers = DepartedPeerTracker(
+            [channel for _, channel in gossip.channels() if channel.is_durable], config.retention_by_channel
         )
-        self._excluded_peers: frozenset[PeerName] = frozenset()
+        self._anti_entropy_exclusions: frozenset[PeerName] = frozenset()
         """The departed peers whose entries are neither hashed nor offered."""
-        self._unreachable_peers = UnreachablePeers()
+        self._unreachable_peers = UnreachablePeerTracker()
         self.unreachable_since: dict[PeerName, float] = {}
         """When each unreachable peer was lost, oldest first. An entry outlasts the peer's gossip entries."""
-        self._retained_peers: frozenset[PeerName] = frozenset()
-        self._graph_done_at = self._links_done_at = self._discovery_done_at = -inf
+        self._alive_unreachable_peers: frozenset[PeerName] = frozenset()
+        self._graph_refreshed_at = self._links_published_at = self._discovery_refreshed_at = -inf
 
     def deadline(self) -> float:
         """Return the next timer deadline: graph refresh, link publication, peer discovery or peer expiry."""
         return min(
-            self.graph_refresh_at,
-            self.links_publish_at,
-            self.discovery_refresh_at,
-            self.forget_check_at,
-            self.departed_peer_gc_at,
+            self.next_graph_refresh_at,
+            self.next_links_publish_at,
+            self.next_discovery_refresh_at,
+            self.next_peer_expiry_check_at,
+            self.next_departed_peer_gc_at,
         )
 
     # --- this peer -------------------------------------------------------------------------------------------
 
-    def publish_peer(self, local_peer: LocalPeer, now: float) -> None:
+    def publish_peer_record(self, local_peer: LocalPeer, now: float) -> None:
         """Publish this peer's description (nickname, addresses, capabilities) in the topology channel."""
         value = topology.encode_peer(local_peer)
         self._gossip.publish(topology.CHANNEL, topology.PEER_KEY, value, self._relays.next_hops, now)
-        self._network.apply([ChannelChange(local_peer.name, topology.PEER_KEY, value)])
-        self._topology_changed(now)
+        self._topology_view.apply_topology_changes([ChannelChange(local_peer.name, topology.PEER_KEY, value)])
+        self._on_topology_changed(now)
 
-    def links_changed(self, now: float) -> None:
+    def on_links_changed(self, now: float) -> None:
         """Update this peer's links in the topology graph immediately, and schedule gossiping them to other peers."""
-        self._network.set_own_links(self._connections.links())
-        if self.links_publish_at == inf:
-            self.links_publish_at = max(now + limits.LINKS_DELAY_S, self._links_done_at + limits.LINKS_INTERVAL_S)
-        self._topology_changed(now)
+        self._topology_view.set_own_links(self._connections.link_records())
+        if self.next_links_publish_at == inf:
+            self.next_links_publish_at = max(
+                now + limits.LINKS_DELAY_S, self._links_published_at + limits.LINKS_INTERVAL_S
+            )
+        self._on_topology_changed(now)
 
     def publish_links(self, now: float) -> None:
         """Gossip the list of this peer's control connections in the topology channel."""
-        self.links_publish_at = inf
-        self._links_done_at = now
-        links = self._connections.links()
+        self.next_links_publish_at = inf
+        self._links_published_at = now
+        links = self._connections.link_records()
         if len(links) > limits.MAX_LINKS:
             self._gossip.rejection_counts["more connections than we can tell others of"] += 1
         value = topology.encode_links(links)
@@ -96,23 +100,23 @@ class MeshMembership:
 
     # --- the others ------------------------------------------------------------------------------------------
 
-    def entries_changed(self, channel: str, changes: Sequence[ChannelChange], now: float) -> None:
+    def on_entries_changed(self, channel: str, changes: Sequence[ChannelChange], now: float) -> None:
         """Notify a gossip channel's listeners of changes; apply topology changes to the graph."""
         if channel != topology.CHANNEL:
             self._effects.append(ChannelChanged(channel, tuple(changes)))
             return
-        self._gossip.rejection_counts.update(self._network.apply(changes))
-        self._topology_changed(now)
+        self._gossip.rejection_counts.update(self._topology_view.apply_topology_changes(changes))
+        self._on_topology_changed(now)
 
-    def refresh(self, now: float) -> TopologyChange:
+    def refresh_graph(self, now: float) -> TopologyChange:
         """Recompute the graph; return which peers became reachable or unreachable."""
-        self.graph_refresh_at = inf
-        self._graph_done_at = now
-        reach = self._network.refresh()
-        self._relays.graph_changed(reach, now)
+        self.next_graph_refresh_at = inf
+        self._graph_refreshed_at = now
+        reach = self._topology_view.refresh()
+        self._relays.on_graph_changed(reach, now)
         if reach.now_reachable or reach.now_unreachable:
             self.reachability_changed_at = now
-            self._exclude_from_anti_entropy(self._excluded_peers - self._network.reachable)
+            self._exclude_from_anti_entropy(self._anti_entropy_exclusions - self._topology_view.reachable_peers)
             self._unreachable_peers.remove(reach.now_reachable)
             self._unreachable_peers.add(reach.now_unreachable, now)
             self._record_unreachable_since(reach.now_unreachable, now)
@@ -124,82 +128,86 @@ class MeshMembership:
 
     def dialable_addresses(self, now: float) -> Addresses:
         """Return the addresses at which the reachable peers may be dialled."""
-        self.discovery_refresh_at = inf
-        self._discovery_done_at = now
-        return self._network.dialable_addresses(self._gossip.root_hash_of(topology.CHANNEL))
+        self.next_discovery_refresh_at = inf
+        self._discovery_refreshed_at = now
+        return self._topology_view.dialable_addresses(self._gossip.root_hash_of(topology.CHANNEL))
 
-    def retain_peers(self, names: frozenset[PeerName]) -> None:
+    def set_alive_unreachable_peers(self, names: frozenset[PeerName]) -> None:
         """Set the peers that are not forgotten although they are unreachable."""
-        self._retained_peers = names
+        self._alive_unreachable_peers = names
 
     def forget_unreachable(self, now: float) -> None:
         """Remove the peers that have been unreachable for `FORGET_AFTER_S`, and those that ran `weave reset`."""
-        self.forget_check_at = now + limits.FORGET_CHECK_S
-        self._unreachable_peers.add(self._gossip.peers_with_expirable_state() - self._network.reachable, now)
-        self._unreachable_peers.remove(self._retained_peers)
+        self.next_peer_expiry_check_at = now + limits.FORGET_CHECK_S
+        self._unreachable_peers.add(
+            self._gossip.peers_with_expirable_state() - self._topology_view.reachable_peers, now
+        )
+        self._unreachable_peers.remove(self._alive_unreachable_peers)
         self.purge_departed_peers(now)
-        self.forget(self._unreachable_peers.pop_expired(now, self._gossip.withdrawn_peers()), now)
+        self.forget_peers(self._unreachable_peers.pop_expired(now, self._gossip.withdrawn_peers()), now)
 
-    def entries_merged(self, channel: str, owners: Iterable[PeerName], now: float) -> None:
+    def on_entries_merged(self, channel: str, owners: Iterable[PeerName], now: float) -> None:
         """Record that a channel has new entries of `owners`, which may change which peers have departed."""
         replica = self._gossip.channel(channel)
-        if replica.durable and not self._network.reachable.issuperset(replica.owners):
+        if replica.is_durable and not self._topology_view.reachable_peers.issuperset(replica.entries_by_owner):
             self._departed_peers.unmark_departed(owners)
             self._schedule_departed_peer_gc(now)
 
     def purge_departed_peers(self, now: float) -> None:
         """Exclude departed peers from anti-entropy, and delete their durable entries when these are due."""
-        self.departed_peer_gc_at = inf
-        present = self._network.reachable.union(connection.peer for connection in self._connections)
+        self.next_departed_peer_gc_at = inf
+        present = self._topology_view.reachable_peers.union(connection.peer for connection in self._connections)
         departed = self._departed_peers
-        if self._supports_departed_gc(self._local_peer):
+        if self._supports_departed_peer_gc(self._local_peer):
             departed.update(present, self._gossip.withdrawn_peers(), now)
-        has_older_router = not all(map(self._supports_departed_gc, self._network.reachable))
+        has_older_router = not all(map(self._supports_departed_peer_gc, self._topology_view.reachable_peers))
         if not has_older_router:
             self._gossip.clear_purged_entry_filter()
-        for name in departed.pop_due(now, has_older_router=has_older_router):
+        for name in departed.pop_peers_to_purge(now, has_older_router=has_older_router):
             self._emit_entry_removals(self._gossip.purge_departed_peer(name, is_offered_again=has_older_router), now)
         self._exclude_from_anti_entropy(frozenset() if has_older_router else departed.names())
 
-    def _supports_departed_gc(self, name: PeerName) -> bool:
-        record = self._network.peer_record(name)
+    def _supports_departed_peer_gc(self, name: PeerName) -> bool:
+        record = self._topology_view.peer_record(name)
         return record is None or COLLECTS_DEPARTED in (record.features or ())
 
     def _exclude_from_anti_entropy(self, departed: frozenset[PeerName]) -> None:
-        self._excluded_peers = departed
-        self._gossip.set_replicated_owners(self._network.reachable, departed)
+        self._anti_entropy_exclusions = departed
+        self._gossip.set_replicated_owners(self._topology_view.reachable_peers, departed)
 
     def _schedule_departed_peer_gc(self, now: float) -> None:
-        self.departed_peer_gc_at = min(self.departed_peer_gc_at, now + limits.DEPARTURE_REVIEW_DELAY_S)
+        self.next_departed_peer_gc_at = min(self.next_departed_peer_gc_at, now + limits.DEPARTURE_REVIEW_DELAY_S)
 
     def _emit_entry_removals(self, removed: EntryRemovalResult, now: float) -> None:
         for channel, changes in removed.changes.items():
-            self.entries_changed(channel, changes, now)
-        if removed.rows:
-            self._effects.append(CommitToStore(tuple(removed.rows)))
+            self.on_entries_changed(channel, changes, now)
+        if removed.store_changes:
+            self._effects.append(CommitToStore(tuple(removed.store_changes)))
 
-    def forget(self, names: Sequence[PeerName], now: float) -> None:
+    def forget_peers(self, names: Sequence[PeerName], now: float) -> None:
         """Remove the gossip entries of these peers from all channels that are not persisted."""
         for name in names:
             self._emit_entry_removals(self._gossip.remove_ephemeral_entries(name), now)
         if names:
             self._effects.append(PeersChanged(forgotten=tuple(names)))
 
-    def _topology_changed(self, now: float) -> None:
-        if self.graph_refresh_at == inf and self._network.is_stale:
-            self.graph_refresh_at = max(now, self._graph_done_at + limits.GRAPH_INTERVAL_S)
+    def _on_topology_changed(self, now: float) -> None:
+        if self.next_graph_refresh_at == inf and self._topology_view.is_stale:
+            self.next_graph_refresh_at = max(now, self._graph_refreshed_at + limits.GRAPH_INTERVAL_S)
         self._schedule_discovery(now)
 
     def _record_unreachable_since(self, lost: Iterable[PeerName], now: float) -> None:
-        earlier = [entry for entry in self.unreachable_since.items() if entry[0] not in self._network.reachable]
+        earlier = [
+            entry for entry in self.unreachable_since.items() if entry[0] not in self._topology_view.reachable_peers
+        ]
         self.unreachable_since = dict([*earlier, *((name, now) for name in sorted(lost))][-limits.MAX_OWNERS :])
 
     def _schedule_discovery(self, now: float) -> None:
-        if self.discovery_refresh_at == inf and self._discovery:
-            self.discovery_refresh_at = max(now, self._discovery_done_at + limits.DISCOVERY_INTERVAL_S)
+        if self.next_discovery_refresh_at == inf and self._is_discovery_enabled:
+            self.next_discovery_refresh_at = max(now, self._discovery_refreshed_at + limits.DISCOVERY_INTERVAL_S)
 
 
-class UnreachablePeers:
+class UnreachablePeerTracker:
     """The unreachable peers, each with the time at which it became unreachable."""
 
     def __init__(self) -> None:

@@ -61,11 +61,11 @@ class EntryRequest:
 
 
 @dataclass(frozen=True, slots=True)
-class OwnerEntryGroup:
+class GossipEntryBatch:
     """The gossip entries that one peer published, with the identity that signed them."""
 
     owner: PeerName
-    identity: bytes
+    owner_identity: bytes
     entries: tuple[GossipEntry, ...]
 
 
@@ -74,7 +74,7 @@ class GossipDelta:
     """A batch of gossip entries. The last batch of an anti-entropy reply also carries the sender's root hash."""
 
     channel: str
-    groups: tuple[OwnerEntryGroup, ...]
+    batches: tuple[GossipEntryBatch, ...]
     root_hash: int | None = None
     malformed_count: int = 0
     """The number of invalid entries that decoding left out; not part of the message."""
@@ -84,11 +84,11 @@ def split_delta(delta: GossipDelta) -> Iterator[GossipDelta]:
     """Split a delta into smaller deltas that have the same effect when merged in order."""
     size = limits.MERGE_BATCH_SIZE
     groups = [
-        OwnerEntryGroup(group.owner, group.identity, group.entries[start : start + size])
-        for group in delta.groups
+        GossipEntryBatch(group.owner, group.owner_identity, group.entries[start : start + size])
+        for group in delta.batches
         for start in range(0, len(group.entries), size)
     ]
-    chosen: list[OwnerEntryGroup] = []
+    chosen: list[GossipEntryBatch] = []
     for group in groups:
         if chosen and sum(len(group.entries) for group in chosen) + len(group.entries) > size:
             yield GossipDelta(delta.channel, tuple(chosen))
@@ -153,7 +153,7 @@ def _message_to_fields(message: Message) -> list[wire.Plain]:
             return [
                 DELTA,
                 message.channel,
-                [_entry_group_to_fields(group) for group in message.groups],
+                [_entry_batch_to_fields(group) for group in message.batches],
                 message.root_hash,
             ]
         case Unicast():
@@ -165,9 +165,9 @@ def _message_to_fields(message: Message) -> list[wire.Plain]:
             return [message.type]
 
 
-def _entry_group_to_fields(group: OwnerEntryGroup) -> list[wire.Plain]:
+def _entry_batch_to_fields(group: GossipEntryBatch) -> list[wire.Plain]:
     entries = [[entry.key, entry.version, entry.value, entry.signature] for entry in group.entries]
-    return [peer_name_to_bytes(group.owner), group.identity, entries]
+    return [peer_name_to_bytes(group.owner), group.owner_identity, entries]
 
 
 def size_of(message: Message) -> int:
@@ -182,7 +182,7 @@ def size_of(message: Message) -> int:
         case EntryRequest():
             return 12 + 17 * len(message.known_versions)
         case GossipDelta():
-            return 24 + sum(size_of_group(group) for group in message.groups)
+            return 24 + sum(size_of_entry_batch(group) for group in message.batches)
         case Unicast():
             return 24 + len(message.kind) + len(message.payload)
         case Disconnect():
@@ -191,9 +191,9 @@ def size_of(message: Message) -> int:
             return 2
 
 
-def size_of_group(group: OwnerEntryGroup) -> int:
+def size_of_entry_batch(group: GossipEntryBatch) -> int:
     """Return the approximate encoded size, in bytes, of one peer's group of gossip entries."""
-    return _GROUP_OVERHEAD_BYTES + len(group.identity) + sum(entry.size_bytes for entry in group.entries)
+    return _GROUP_OVERHEAD_BYTES + len(group.owner_identity) + sum(entry.size_bytes for entry in group.entries)
 
 
 def decode(data: bytes) -> Message:
@@ -248,7 +248,7 @@ def _decode_delta(fields: list[object]) -> Message:
     malformed = 0
     for encoded in wire.expect_list(fields[2], "groups", max_len=limits.MAX_GROUPS):
         try:
-            group, bad = _decode_group(encoded)
+            group, bad = _decode_entry_batch(encoded)
         except WireError:
             malformed += 1
             continue
@@ -258,7 +258,7 @@ def _decode_delta(fields: list[object]) -> Message:
     return GossipDelta(_decode_channel(fields[1]), tuple(groups), root, malformed)
 
 
-def _decode_group(encoded: object) -> tuple[OwnerEntryGroup, int]:
+def _decode_entry_batch(encoded: object) -> tuple[GossipEntryBatch, int]:
     if not _has_min_fields(encoded, 3):
         _raise_truncated("group")
     fields = wire.expect_list(encoded, "group")
@@ -271,7 +271,7 @@ def _decode_group(encoded: object) -> tuple[OwnerEntryGroup, int]:
             entries.append(decode_entry(owner, raw))
         except WireError:
             malformed += 1
-    return OwnerEntryGroup(owner, identity, tuple(entries)), malformed
+    return GossipEntryBatch(owner, identity, tuple(entries)), malformed
 
 
 def decode_entry(owner: PeerName, raw: object) -> GossipEntry:

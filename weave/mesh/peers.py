@@ -72,9 +72,9 @@ class MeshConfig:
     durable_channels: frozenset[str] = frozenset({"drains", "egress", "imports", "ipam", "services"})
     retention_by_channel: Mapping[str, RetentionRule] = field(default_factory=dict)
     """The retention rules by channel. A durable channel without a rule retains every entry that is not a tombstone."""
-    decoders: Mapping[str, Decoder] = field(default_factory=dict)
+    decoders_by_channel: Mapping[str, Decoder] = field(default_factory=dict)
     """The receivers' decoders by channel. This peer publishes no entry that its channel's decoder rejects."""
     discovery: bool = True
     conn_limit: int = 200
     default_port: int = 6783
-    full_mesh_peers: int = FULL_MESH_PEERS
+    max_full_mesh_peers: int = FULL_MESH_PEERS

@@ -17,7 +17,7 @@ import trio
 
 from store.changes import Change
 from weave.addresses import IPAddress, IPNetwork
-from weave.clock import Timer, total_suspend_time_s
+from weave.clock import DeadlineTimer, total_suspend_time_s
 from weave.connection_failures import ConnectionFailure, FailureCode
 from weave.errors import EnvironmentFailure, RemoteError
 from weave.hooks import AsyncHook, Hook, QueryHook
@@ -46,7 +46,7 @@ from weave.mesh.handshake.exchange import Handshake, HandshakeRefused, Handshake
 from weave.mesh.handshake.preamble import PROTOCOL_MAX, PROTOCOL_MIN
 from weave.mesh.handshake.reasons import Refusal, RefusalReason
 from weave.mesh.identity import Identity
-from weave.mesh.invitations import Invitations
+from weave.mesh.invitations import InvitationStore
 from weave.mesh.link import HANDSHAKE_DEADLINE_S, Link, LinkClosed, run_handshake
 from weave.mesh.messages import Message
 from weave.mesh.peers import RemotePeer
@@ -107,7 +107,7 @@ class AuthenticatedPeer:
     hello: Hello
     psk: bytes = field(repr=False)
     """The pre-shared key that the peer has proved."""
-    is_inter_cluster_responder: bool
+    is_inter_cluster_dial: bool
     """Whether the inter-cluster mesh has dialled the peer."""
 
 
@@ -119,41 +119,41 @@ class MeshService:
     ) -> None:
         """Without a `gate`, the mesh uses the pre-shared keys of `config` for as long as it runs."""
         self.core = core
-        self.gate = gate or AdmissionPolicy(config.psks)
+        self.admission_policy = gate or AdmissionPolicy(config.psks)
         self.handshake_failures: Counter[str] = Counter()
-        self.terminations = 0
-        self.on_changed = Hook[[str, Sequence[ChannelChange]]]()
-        self.on_deliver = Hook[[str, PeerName, bytes]]()
+        self.closed_connection_count = 0
+        self.on_channel_changed = Hook[[str, Sequence[ChannelChange]]]()
+        self.on_unicast = Hook[[str, PeerName, bytes]]()
         self.on_peers_changed = Hook[[]]()
-        self.on_persist = Hook[[Sequence[Change]]]()
-        self.invitations = Invitations()
-        self.join_settings = QueryHook[[], bytes]()
+        self.on_commit_to_store = Hook[[Sequence[Change]]]()
+        self.invitations = InvitationStore()
+        self.join_settings_hook = QueryHook[[], bytes]()
         """Returns the encoded `JoinSettings` for a host that presents an invitation token."""
         self.on_local_event = Hook[[LocalEvent]]()
-        self.on_published = Hook[[str]]()
+        self.on_entry_published = Hook[[str]]()
         self.on_connections_changed = Hook[[]]()
-        self.on_invited = AsyncHook[[Hello]]()
+        self.on_invitation_redeemed = AsyncHook[[Hello]]()
         """Awaited after a token is redeemed and before the join settings are sent; may raise `LinkClosed`."""
-        self.hello_features = QueryHook[[], Mapping[str, Plain]]()
+        self.hello_features_hook = QueryHook[[], Mapping[str, Plain]]()
         """Returns additional fields for the hello message of each handshake."""
-        self.admit_peer = QueryHook[[AuthenticatedPeer], RefusalReason | Refusal]()
+        self.peer_refusal_hook = QueryHook[[AuthenticatedPeer], RefusalReason | Refusal]()
         """Returns the reason to refuse a peer of this mesh or of the inter-cluster mesh; None admits the peer."""
-        self.inter_cluster: MeshService | None = None
+        self.inter_cluster_mesh: MeshService | None = None
         """The mesh that spans the joined clusters (`weave.mesh.inter_cluster`); None without `--cluster-name`."""
         self.inbound_refusals: deque[InboundRefusal] = deque(maxlen=MAX_INBOUND_REFUSALS)
         self._identity = identity
         self._config = config
         self._links: dict[int, Link] = {}
-        self._next_conn = 1
-        self._half_open_connections = 0
-        self._timer = Timer(self.core.deadline)
-        self._slept_s = total_suspend_time_s()
+        self._next_connection_id = 1
+        self._pending_handshake_count = 0
+        self._timer = DeadlineTimer(self.core.deadline)
+        self._total_suspend_time_s = total_suspend_time_s()
         """The machine's total suspended time at the last check."""
         self._log_rate_limit = RateLimit()
         self._logged_rejection_counts: Counter[str] = Counter()
         """The refused entries that were logged already."""
         self._nursery: trio.Nursery | None = None
-        self._early_dials: list[Dial] = []
+        self._dials_queued_before_run: list[Dial] = []
         """The dials of stored peers that an entry published before `run` has triggered."""
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
@@ -165,7 +165,7 @@ class MeshService:
                 nursery.start_soon(self._accept, listener)
             nursery.start_soon(self._run_timers)
             nursery.start_soon(self._close_dead_connections)
-            self._apply_effects([*self.core.start(trio.current_time()), *self._early_dials])
+            self._apply_effects([*self.core.start(trio.current_time()), *self._dials_queued_before_run])
             task_status.started()
 
     def _open_listeners(self) -> Sequence[trio.SocketListener]:
@@ -178,11 +178,11 @@ class MeshService:
     def publish(self, channel: str, key: bytes, value: bytes | None) -> None:
         """Set an entry of this peer, or withdraw it with None; gossip propagates the change."""
         self._apply_effects(self.core.publish(channel, key, value, trio.current_time()))
-        self.on_published(channel)
+        self.on_entry_published(channel)
 
     def schedule_stale_entry_sweep(self, due: float) -> None:
         """Set the time at which the entries of previous router processes are removed, unless that has happened."""
-        self.core.schedule_stale_gossip_sweep(due)
+        self.core.schedule_stale_entry_sweep(due)
         self._timer.reschedule()
 
     def send(self, destination: PeerName, kind: str, payload: bytes) -> None:
@@ -191,9 +191,9 @@ class MeshService:
 
     def connect(self, addresses: Sequence[str], *, replace: bool = False) -> None:
         """Add peer addresses to dial, with retries; with `replace`, remove all other dial targets."""
-        self._apply_effects(self.core.add_targets(addresses, trio.current_time(), replace=replace))
+        self._apply_effects(self.core.add_dial_targets(addresses, trio.current_time(), replace=replace))
 
-    def forget(self, addresses: Sequence[str]) -> None:
+    def remove_dial_targets(self, addresses: Sequence[str]) -> None:
         """Remove dial targets; existing connections stay up."""
         self._apply_effects(self.core.remove_dial_targets(addresses, trio.current_time()))
 
@@ -214,13 +214,13 @@ class MeshService:
     async def withdraw_entries(self) -> None:
         """Withdraw this peer's gossip entries when it leaves permanently; return once the withdrawals are sent."""
         self._apply_effects(self.core.withdraw_entries(trio.current_time()))
-        if self.inter_cluster is not None:
-            self.inter_cluster._apply_effects(self.inter_cluster.core.withdraw_entries(trio.current_time()))
+        if self.inter_cluster_mesh is not None:
+            self.inter_cluster_mesh._apply_effects(self.inter_cluster_mesh.core.withdraw_entries(trio.current_time()))
         await trio.sleep(WITHDRAWAL_S)
 
-    def evict(self, remains_member: Callable[[PeerName, bytes], bool], reason: str) -> None:
+    def evict_non_members(self, remains_member: Callable[[PeerName, bytes], bool], reason: str) -> None:
         """Disconnect and forget every peer for which `is_kept(name, encoded_identity)` returns False."""
-        self._apply_effects(self.core.evict(remains_member, reason, trio.current_time()))
+        self._apply_effects(self.core.evict_non_members(remains_member, reason, trio.current_time()))
 
     def link(self, connection_id: int) -> Link | None:
         """Return the `Link` object of a control connection, so that the caller can read the traffic counters."""
@@ -235,7 +235,7 @@ class MeshService:
 
     def _start_dial(self, dial: Dial) -> None:
         if self._nursery is None:
-            self._early_dials.append(dial)
+            self._dials_queued_before_run.append(dial)
         else:
             self._nursery.start_soon(self._dial, dial.target)
 
@@ -252,16 +252,16 @@ class MeshService:
             case Dial():
                 self._start_dial(effect)
             case ChannelChanged(channel, changes):
-                self.on_changed(channel, changes)
+                self.on_channel_changed(channel, changes)
             case DeliverUnicast(source, kind, payload):
-                self.on_deliver(kind, source, payload)
+                self.on_unicast(kind, source, payload)
             case PeersChanged(now_unreachable=vanished):
                 nicknames = self.core.nicknames() if vanished else {}
                 for peer in vanished:
                     log.info("peer unreachable", extra=fields(peer=peer, nickname=nicknames.get(peer, "unknown")))
                 self.on_peers_changed()
             case CommitToStore(changes):
-                self.on_persist(changes)
+                self.on_commit_to_store(changes)
             case UnknownSelfOriginatedEntries() | IncarnationBumped() | CloneStateChanged() | ResumedFromSuspend():
                 self.on_local_event(effect)
 
@@ -279,11 +279,11 @@ class MeshService:
         """
         now = trio.current_time()
         slept_s = total_suspend_time_s()
-        if slept_s - self._slept_s > limits.SUSPENDED_S:
+        if slept_s - self._total_suspend_time_s > limits.SUSPENDED_S:
             self._apply_effects(self.core.on_resume(now))
         elif now - self.core.deadline() > limits.SUSPENDED_S:
             self._apply_effects(self.core.tick(now))
-        self._slept_s = slept_s
+        self._total_suspend_time_s = slept_s
 
     async def _close_dead_connections(self) -> None:
         """Close connections to hosts whose kernel no longer responds.
@@ -325,7 +325,7 @@ class MeshService:
                 log.warning("cannot accept connections", extra=fields(reason=exc.strerror))
                 await trio.sleep(ACCEPT_RETRY_S)
                 continue
-            if self._half_open_connections >= MAX_HALF_OPEN:
+            if self._pending_handshake_count >= MAX_HALF_OPEN:
                 self.handshake_failures["too many at once"] += 1
                 stream.socket.close()
                 continue
@@ -335,7 +335,7 @@ class MeshService:
         """Serve an inbound connection."""
         address = remote_address(stream)
         self.core.on_inbound_connection(host_of(address), trio.current_time())
-        self._half_open_connections += 1
+        self._pending_handshake_count += 1
         try:
             async with stream:
                 try:
@@ -344,12 +344,12 @@ class MeshService:
                         stream, self._new_handshake(stream, initiator=False, tokens=tokens)
                     )
                 finally:
-                    self._half_open_connections -= 1
+                    self._pending_handshake_count -= 1
                 if established.psk in tokens:
                     await self._redeem_invitation(stream, established, established.psk, address)
                     return
-                mesh = (INTER_CLUSTER in established.hello.features and self.inter_cluster) or self
-                await mesh._serve(stream, established, address=address, target=None)
+                mesh = (INTER_CLUSTER in established.hello.features and self.inter_cluster_mesh) or self
+                await mesh._run_connection(stream, established, address=address, target=None)
         except (HandshakeRefused, LinkClosed) as exc:
             self._log_rejection(exc, address)
             if (
@@ -358,7 +358,7 @@ class MeshService:
                 and self.invitations.record_failed_attempt(trio.current_time())
             ):
                 log.warning("too many wrong tokens or passwords; all invitations are revoked")
-            harmless = (RefusalReason.JOIN_CANCELLED, *(() if self.inter_cluster is None else _NOT_OWN_MESH))
+            harmless = (RefusalReason.JOIN_CANCELLED, *(() if self.inter_cluster_mesh is None else _NOT_OWN_MESH))
             if not (isinstance(exc, HandshakeRefused) and exc.reason in harmless):
                 self.inbound_refusals.append(InboundRefusal(address, exc.failure, trio.current_time()))
 
@@ -370,9 +370,9 @@ class MeshService:
             return
         log.info("invitation used", extra=fields(nickname=established.hello.nickname, address=address))
         # Before any await, so that the settings are those of the token's lifetime.
-        settings = self.join_settings.first_result() or b""
+        settings = self.join_settings_hook.first_result() or b""
         with trio.move_on_after(HANDSHAKE_DEADLINE_S):
-            await self.on_invited(established.hello)
+            await self.on_invitation_redeemed(established.hello)
             try:
                 await stream.send_all(established.session.encrypt(settings))
             except trio.BrokenResourceError as exc:
@@ -384,24 +384,24 @@ class MeshService:
             stream = await connect(target)
             async with stream:
                 established = await run_handshake(stream, self._new_outbound_handshake(stream))
-                await self._serve(stream, established, address=remote_address(stream), target=target)
+                await self._run_connection(stream, established, address=remote_address(stream), target=target)
         except (HandshakeRefused, LinkClosed, EnvironmentFailure) as exc:
             self._log_rejection(exc, target)
-            retry = not isinstance(exc, HandshakeRefused) or exc.reason.retry
+            retry = not isinstance(exc, HandshakeRefused) or exc.reason.is_retryable
             failure = ConnectionFailure(str(exc)) if isinstance(exc, EnvironmentFailure) else exc.failure
-            self._apply_effects(self.core.dial_failed(target, failure, retry, trio.current_time()))
+            self._apply_effects(self.core.on_dial_failure(target, failure, retry, trio.current_time()))
 
-    async def _serve(
+    async def _run_connection(
         self, stream: trio.SocketStream, established: HandshakeResult, *, address: str, target: str | None
     ) -> None:
         hello = established.hello
-        connection_id = self._next_conn
-        self._next_conn = self._next_conn + 1
+        connection_id = self._next_connection_id
+        self._next_connection_id = self._next_connection_id + 1
         link = Link(
-            connection_id, stream, established.session, self._on_congested, self._on_received, self._on_malformed
+            connection_id, stream, established.session, self._on_congested, self._on_bytes_received, self._on_malformed
         )
         self._configure_keepalive(link, outbound=target is not None)
-        self.gate.register_connection(link, established)
+        self.admission_policy.register_connection(link, established)
         self._links[connection_id] = link
         remote = RemotePeer(
             identity=hello.identity.encode(),
@@ -431,29 +431,29 @@ class MeshService:
             reason = await link.run(established.unread_bytes, self._on_message)
         finally:
             del self._links[connection_id]
-            self.gate.unregister_connection(link)
-            self.terminations += 1
+            self.admission_policy.unregister_connection(link)
+            self.closed_connection_count += 1
             log.info(
                 "connection down",
                 extra=fields(peer=remote.name, nickname=hello.nickname, address=address, reason=str(reason)),
             )
-            self._apply_effects(self.core.connection_down(connection_id, reason, trio.current_time()))
+            self._apply_effects(self.core.on_connection_down(connection_id, reason, trio.current_time()))
             self.on_connections_changed()
 
     def _on_message(self, connection_id: int, message: Message) -> None:
-        if not self.gate.accepts_message(self._links[connection_id], message):
+        if not self.admission_policy.accepts_message(self._links[connection_id], message):
             return
         self._apply_effects(self.core.handle_message(connection_id, message, trio.current_time()))
         if self.core.rejection_counts.total() != self._logged_rejection_counts.total():
             self._log_rejected_entries(connection_id)
 
-    def _on_received(self, connection_id: int) -> None:
+    def _on_bytes_received(self, connection_id: int) -> None:
         self.core.on_bytes_received(connection_id, trio.current_time())
 
     def _on_malformed(self, connection_id: int, exc: RemoteError) -> None:
         """Count and log a message that cannot be decoded; the connection stays up."""
         self.core.count_rejection("malformed message")
-        held_back = self._log_rate_limit.admit(f"malformed {connection_id}", trio.current_time())
+        held_back = self._log_rate_limit.admit_event(f"malformed {connection_id}", trio.current_time())
         if held_back is not None:
             log.warning("message refused", extra=fields(conn=connection_id, reason=exc, held_back=held_back))
 
@@ -485,16 +485,20 @@ class MeshService:
             trusts_remote=self.is_trusted_address(remote),
             features={
                 OBSERVED_ADDRESS: remote.packed,
-                **{name: value for features in self.hello_features.all_results() for name, value in features.items()},
-                **self.gate.hello_features(),
+                **{
+                    name: value
+                    for features in self.hello_features_hook.all_results()
+                    for name, value in features.items()
+                },
+                **self.admission_policy.hello_features(),
                 **({INTER_CLUSTER: True} if dials_inter_cluster else {}),
             },
         )
         return Handshake(
             identity=self._identity,
             hello=hello,
-            psks=(*self.gate.psks(), *tokens),
-            select_psk=self.gate.select_psk,
+            psks=(*self.admission_policy.psks(), *tokens),
+            select_psk=self.admission_policy.select_psk,
             initiator=initiator,
             ephemeral=secrets.token_bytes(32),
             authorize=lambda hello, psk: self._authorize(AuthenticatedPeer(hello, psk, dials_inter_cluster)),
@@ -506,12 +510,12 @@ class MeshService:
 
     def _authorize(self, peer: AuthenticatedPeer) -> RefusalReason | Refusal | None:
         """Return the reason to refuse an authenticated peer, or None to admit the peer."""
-        if (reason := self.admit_peer.first_result(peer)) is not None:
+        if (reason := self.peer_refusal_hook.first_result(peer)) is not None:
             return reason
         identity = peer.hello.identity
         if self.core.identity_of(identity.name) not in (None, identity.encode()):
             return RefusalReason.DUPLICATE_NAME
-        if INTER_CLUSTER in peer.hello.features and self.inter_cluster is None:
+        if INTER_CLUSTER in peer.hello.features and self.inter_cluster_mesh is None:
             return RefusalReason.NO_CLUSTER, ""
         return None
 
@@ -521,7 +525,7 @@ class MeshService:
         self._logged_rejection_counts = self.core.rejection_counts.copy()
         remote = next((view for view in self.core.connections() if view.connection_id == connection_id), None)
         peer = "unknown" if remote is None else remote.peer
-        held_back = self._log_rate_limit.admit(f"records {peer}", trio.current_time())
+        held_back = self._log_rate_limit.admit_event(f"records {peer}", trio.current_time())
         if held_back is not None:
             reasons = ", ".join(f"{reason} ({count})" for reason, count in sorted(fresh.items()))
             log.warning("gossip entries refused", extra=fields(peer=peer, reason=reasons, held_back=held_back))
@@ -532,6 +536,6 @@ class MeshService:
         if isinstance(exc, HandshakeRefused) and exc.reason is RefusalReason.CLONED_IDENTITY:
             self._apply_effects(self.core.on_clone_detected(trio.current_time()))
         host = address.rpartition(":")[0] or address  # without the port, which differs for each inbound connection
-        held_back = self._log_rate_limit.admit(f"{kind} {host}", trio.current_time())
+        held_back = self._log_rate_limit.admit_event(f"{kind} {host}", trio.current_time())
         if held_back is not None:
             log.warning("connection refused", extra=fields(address=address, reason=str(exc), held_back=held_back))

@@ -14,7 +14,7 @@ from weave.mesh.gossip.entries import ChannelChange
 from weave.mesh.gossip.replication import Gossip
 from weave.mesh.gossip.sender import GossipSender
 from weave.mesh.peers import LocalPeer
-from weave.mesh.routing.network import MeshNetwork
+from weave.mesh.routing.network import MeshTopologyView
 from weave.mesh.views import BroadcastRoute, ChannelView, ConnectionView, PeerView, UnicastRoute
 from weave.names import PeerName
 
@@ -26,14 +26,14 @@ class MeshStatus:
         self,
         local_peer: LocalPeer,
         gossip: Gossip,
-        network: MeshNetwork,
+        network: MeshTopologyView,
         connections: Connections,
         sender: GossipSender,
         planner: DialPlanner,
     ) -> None:
         self._local_peer = local_peer
         self._gossip = gossip
-        self._network = network
+        self._topology_view = network
         self._connections = connections
         self._sender = sender
         self._planner = planner
@@ -48,21 +48,21 @@ class MeshStatus:
 
     def reachable_peers(self) -> frozenset[PeerName]:
         """Return the reachable peers, including this one."""
-        return self._network.reachable
+        return self._topology_view.reachable_peers
 
     def is_reachable(self, peer: PeerName) -> bool:
         """Return whether there is a path to a peer."""
-        return peer in self._network.reachable
+        return peer in self._topology_view.reachable_peers
 
     def identity_of(self, peer: PeerName) -> bytes | None:
         """Return the encoded public identity that is pinned to a peer name, or None."""
-        return self._gossip.identities.identity_of(peer)
+        return self._gossip.pinned_keys.identity_of(peer)
 
-    def entries(self, channel: str) -> list[ChannelChange]:
+    def gossip_entries(self, channel: str) -> list[ChannelChange]:
         """Return a gossip channel's entries, without tombstones; raise `LocalError` if the channel does not exist."""
         return list(self._gossip.channel(channel).live_entries_as_changes())
 
-    def entries_of(self, channel: str, owner: PeerName) -> list[ChannelChange]:
+    def gossip_entries_of(self, channel: str, owner: PeerName) -> list[ChannelChange]:
         """Return one peer's entries in a gossip channel, without tombstones, sorted by key."""
         held = self._gossip.channel(channel).entries_of(owner)
         return (
@@ -77,7 +77,7 @@ class MeshStatus:
 
     def peers(self) -> list[PeerView]:
         """Return all known peers, reachable or not, sorted by name."""
-        return self._network.peers()
+        return self._topology_view.peers()
 
     def underlay_addresses(self) -> tuple[str, ...]:
         """Return the underlay addresses that this peer publishes."""
@@ -85,13 +85,13 @@ class MeshStatus:
 
     def nicknames(self) -> dict[PeerName, str]:
         """Return the nicknames of all known peers."""
-        return self._network.nicknames()
+        return self._topology_view.nicknames()
 
     def connections(self) -> list[ConnectionView]:
         """Return the connections of this peer, the oldest first."""
         return self._connections.views()
 
-    def targets(self) -> list[DialTargetView]:
+    def dial_targets(self) -> list[DialTargetView]:
         """Return the dial state of the configured peer addresses, and of discovered peers that are not connected."""
         return self._planner.targets()
 
@@ -105,11 +105,11 @@ class MeshStatus:
 
     def unicast_routes(self) -> list[UnicastRoute]:
         """Return the next hop to every reachable peer."""
-        return self._network.unicast_routes()
+        return self._topology_view.unicast_routes()
 
     def broadcast_routes(self) -> list[BroadcastRoute]:
         """Return, for every reachable peer, the neighbours to which its gossip is forwarded."""
-        return self._network.broadcast_routes()
+        return self._topology_view.broadcast_routes()
 
     def channel_counters(self) -> list[ChannelView]:
         """Return the counters of all gossip channels."""
@@ -122,11 +122,14 @@ class MeshStatus:
     def warnings(self) -> list[Finding]:
         """Return the warnings about cloned peers and an outdated state file."""
         warnings = [
-            codes.PEER_CLONED.finding(name=name, nickname=self._network.nickname(name), address=address)
+            codes.PEER_CLONED.finding(name=name, nickname=self._topology_view.nickname(name), address=address)
             for name, address in self._clones.cloned_peers()
         ]
         if self._clones.is_local_peer_clone_alive(self._now):
             warnings.append(codes.HOST_CLONED.finding(name=self._local_peer.name))
-        elif not self.has_clone() and self._now - self._gossip.own_versions.outdated_at < limits.CLONE_WARNING_S:
+        elif (
+            not self.has_clone()
+            and self._now - self._gossip.own_versions.foreign_version_seen_at < limits.CLONE_WARNING_S
+        ):
             warnings.append(codes.STATE_OUTDATED.finding())
         return warnings

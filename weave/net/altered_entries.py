@@ -33,18 +33,18 @@ class ForwardingDriftTracker:
     """Tracks drift: the FDB and neighbour entries that another program changed after the router wrote them."""
 
     def __init__(self, entries: ExpectedForwardingEntries) -> None:
-        self._entries = entries
+        self._expected_entries = entries
         self._drifted_entries: set[tuple[int, bytes, bytes]] = set()
 
     def __bool__(self) -> bool:
-        """Return whether an FDB or neighbour entry has drifted. First pass all pending notifications to `process`."""
+        """Return whether an FDB or neighbour entry has drifted. Handle all pending notifications first."""
         return bool(self._drifted_entries)
 
     def clear(self) -> None:
         """Clear the recorded drift, because the caller is about to resync all FDB and neighbour entries."""
         self._drifted_entries = set()
 
-    def process(self, notification: KernelReply, bridge: int, ports: frozenset[int]) -> None:
+    def handle_notification(self, notification: KernelReply, bridge: int, ports: frozenset[int]) -> None:
         """Record whether an FDB or neighbour notification shows drift. `ports` are the tunnel devices' ifindexes."""
         family, device, *_ = read_header(NEIGHBOUR, notification.body)
         if family != AF_BRIDGE and device != bridge:
@@ -54,11 +54,11 @@ class ForwardingDriftTracker:
         if family != AF_BRIDGE:
             key = 0, entry.destination or b"", b""
             is_altered = self._has_neighbour_drift(entry, is_deleted=is_deleted)
-        elif entry.is_bridge_entry or entry.device in ports:
+        elif entry.is_bridge_entry or entry.ifindex in ports:
             # a multicast MAC, and that of zeros, has an entry for each underlay address
             vtep = b"" if entry.mac[:1] and not entry.mac[0] & _GROUP_BIT and any(entry.mac) else entry.destination
-            key = -1 if entry.is_bridge_entry else entry.device, entry.mac, vtep or b""
-            is_altered = self._has_fdb_drift(entry, is_deleted=is_deleted, is_tunnel=entry.device in ports)
+            key = -1 if entry.is_bridge_entry else entry.ifindex, entry.mac, vtep or b""
+            is_altered = self._has_fdb_drift(entry, is_deleted=is_deleted, is_tunnel=entry.ifindex in ports)
         else:
             return
         if not is_altered:
@@ -69,7 +69,7 @@ class ForwardingDriftTracker:
     def _has_neighbour_drift(self, entry: RawNeighbour, *, is_deleted: bool) -> bool:
         if entry.destination is None:
             return False
-        expected = self._entries.neighbour_mac(Packed(entry.destination))
+        expected = self._expected_entries.neighbour_mac(Packed(entry.destination))
         if is_deleted or entry.state & NUD_FAILED:  # the kernel marks an entry as failed before it removes it
             return expected is not None and entry.protocol == PROTOCOL
         return (Mac(entry.mac) if entry.protocol == PROTOCOL else None) != expected
@@ -82,7 +82,9 @@ class ForwardingDriftTracker:
         # Entries that the bridge learned age out; the router's entries are permanent or externally learned.
         is_written = bool(entry.state & (NUD_PERMANENT | NUD_NOARP) or entry.flags & NTF_EXT_LEARNED)
         if is_deleted:
-            return is_tunnel and is_written and self._entries.has_fdb_entry(mac, vtep)
+            return is_tunnel and is_written and self._expected_entries.has_fdb_entry(mac, vtep)
         if is_tunnel and (vtep is not None or entry.flags & NTF_EXT_LEARNED):
-            return not self._entries.has_fdb_entry(mac, vtep)
-        return entry.is_bridge_entry and self._entries.has_fdb_entry(mac, None)  # the bridge learned it at another port
+            return not self._expected_entries.has_fdb_entry(mac, vtep)
+        return entry.is_bridge_entry and self._expected_entries.has_fdb_entry(
+            mac, None
+        )  # the bridge learned it at another port

@@ -24,7 +24,7 @@ from weave.net import limits, naming
 from weave.net.bridge import devices
 from weave.net.bridge.exposure import BridgeAddressManager
 from weave.net.bridge.groups import MulticastMembership, Receivers
-from weave.net.bridge.ports import BridgePorts
+from weave.net.bridge.ports import BridgeForwardingView
 from weave.net.containers.shaping import BandwidthLimit
 from weave.net.containers.veth_pairs import VethPairManager
 from weave.net.drift import DriftMonitor
@@ -82,23 +82,23 @@ class Datapath:
         self._config = config
         self._netlink = netlink
         self._nftables = netfilter
-        self._namespace = where
+        self._netns_fd = where
         self.repairs = DriftRepairLog()
         """The recent changes by other programs that the router has reverted."""
         self._overlay = Overlay(config, mtu, netlink, where, self.repairs, WeaveFirewallTables(config, netfilter))
-        self._source_guard = AntiSpoofingTable(netfilter, enabled=config.guard_sources)
-        self._veth_pairs = VethPairManager(config, mtu, netlink, where, self._source_guard, grants, self.repairs)
-        self._exposure = BridgeAddressManager(config, self._overlay, netlink, where, self.repairs)
+        self._anti_spoofing = AntiSpoofingTable(netfilter, enabled=config.guard_sources)
+        self._veth_pairs = VethPairManager(config, mtu, netlink, where, self._anti_spoofing, grants, self.repairs)
+        self._bridge_addresses = BridgeAddressManager(config, self._overlay, netlink, where, self.repairs)
         self._host_firewall = HostFirewall(config, netlink, where, self.repairs)
         self._drift_monitor = DriftMonitor(
             netfilter,
             lambda: self._overlay.devices,
-            self._overlay.table,
+            self._overlay.forwarding_table,
             self._host_firewall,
-            self._veth_pairs.registry.has_index,
-            lambda index: self._veth_pairs.is_port_broken(index, self._overlay.bridge),
+            self._veth_pairs.registry.has_ifindex,
+            lambda index: self._veth_pairs.is_port_broken(index, self._overlay.bridge_index),
         )
-        self._local_entries = Reconciler(
+        self._local_neighbour_reconciler = Reconciler(
             "local-neighbours",
             self._update_local_neighbours,
             debounce_s=limits.ATTACH_DEBOUNCE_S,
@@ -106,7 +106,7 @@ class Datapath:
         )
         self._is_running = False
         self._mtu_lock = trio.Lock()
-        self._underlay: tuple[float, frozenset[IPAddress], tuple[IPAddress, ...]] | None = None
+        self._underlay_address_cache: tuple[float, frozenset[IPAddress], tuple[IPAddress, ...]] | None = None
         """The cache of `underlay_addresses`: expiry time, argument and result."""
 
     @classmethod
@@ -128,7 +128,7 @@ class Datapath:
         """
         nft.require_nft("drop VXLAN packets from unknown hosts", elsewhere=netns is not None)
         with run_in_netns(netns, Netlink) as netlink:
-            carries = mtu = max(config.mtu or inspection.segment_mtu(netlink, config), config.least_mtu)
+            carries = mtu = max(config.mtu or inspection.overlay_mtu(netlink, config), config.least_mtu)
             if not config.mtu:
                 bridge = devices.find_device(netlink, config.bridge)
                 mtu = carries if bridge is None else min(carries, max(bridge.mtu, config.least_mtu))
@@ -138,18 +138,18 @@ class Datapath:
                 closing(datapath._overlay.snooping),
                 datapath._drift_monitor.subscribe(),
                 datapath._overlay.firewall.table.watch_for_drift(),
-                datapath._source_guard.table.watch_for_drift(),
+                datapath._anti_spoofing.table.watch_for_drift(),
             ):
                 await datapath._adopt_kernel_state()
                 yield datapath
 
     async def _adopt_kernel_state(self) -> None:
         await self._overlay.open()
-        self._exposure.adopt_existing_addresses()
-        self._veth_pairs.reconcile(self._overlay.bridge)
+        self._bridge_addresses.adopt_existing_addresses()
+        self._veth_pairs.reconcile(self._overlay.bridge_index)
         self._overlay.remove_stale_bridges()
-        attachments = self._veth_pairs.scan(adopting=True)
-        await self._source_guard.start(map(guarded_port_of, attachments))
+        attachments = self._veth_pairs.scan_attachments(adopting=True)
+        await self._anti_spoofing.start(map(guarded_port_of, attachments))
         self._veth_pairs.allow_sibling_interface_ips(attachments)
         await self._update_local_neighbours()
         log.info("datapath open", extra=fields(bridge=self._config.bridge, mtu=self.mtu, containers=len(attachments)))
@@ -177,7 +177,7 @@ class Datapath:
     @property
     def has_enabled_forwarding(self) -> bool:
         """Return whether this process has changed `net.ipv4.ip_forward` from 0 to 1."""
-        return self._exposure.has_enabled_forwarding
+        return self._bridge_addresses.has_enabled_forwarding
 
     @property
     def bridge_mac(self) -> str:
@@ -194,19 +194,19 @@ class Datapath:
         them only if another program has changed an entry, or every ten minutes.
         """
         entries |= self._drift_monitor.take_forwarding_drift_flag()
-        self._underlay = None
-        listing |= self._drift_monitor.take_ruleset_changed_flag() or self._host_firewall.has_failed
+        self._underlay_address_cache = None
+        listing |= self._drift_monitor.take_ruleset_changed_flag() or self._host_firewall.has_last_update_failed
         if listing:
             await self._host_firewall.reconcile()  # first, because the host's firewall can block all containers
         await self._overlay.reconcile(entries=entries)
-        self._exposure.reconcile()
-        self._veth_pairs.reconcile(self._overlay.bridge)
-        self._veth_pairs.scan()
+        self._bridge_addresses.reconcile()
+        self._veth_pairs.reconcile(self._overlay.bridge_index)
+        self._veth_pairs.scan_attachments()
         if self._veth_pairs.has_oversized_mtu():
             async with self._mtu_lock:  # while `set_mtu` lowers the containers, `self.mtu` is still the old MTU
                 await self._veth_pairs.set_mtu(self.mtu)
         if listing:
-            await self._source_guard.table.apply()
+            await self._anti_spoofing.table.apply()
         await self._update_local_neighbours()
 
     async def links_changed(self) -> None:
@@ -218,7 +218,7 @@ class Datapath:
 
     async def wait_for_drift(self) -> None:
         """Wait until another program may have changed weave's kernel state. The caller then runs `reconcile`."""
-        await self._drift_monitor.wait()
+        await self._drift_monitor.wait_for_drift()
 
     async def set_remotes(self, remotes: Sequence[Remote], accepted: Collection[IPAddress] = ()) -> None:
         """Replace the set of peers. Broadcasts are flooded to these peers, and VXLAN from other hosts is dropped.
@@ -282,10 +282,14 @@ class Datapath:
         A confirmed address that this host does not have, such as a NAT gateway's, is ignored.
         """
         now = trio.current_time()
-        if self._underlay is None or self._underlay[0] < now or self._underlay[1] != confirmed:
+        if (
+            self._underlay_address_cache is None
+            or self._underlay_address_cache[0] < now
+            or self._underlay_address_cache[1] != confirmed
+        ):
             addresses = inspection.underlay_addresses(self._netlink, self._config, confirmed)
-            self._underlay = now + limits.UNDERLAY_CACHE_S, confirmed, addresses
-        return self._underlay[2]
+            self._underlay_address_cache = now + limits.UNDERLAY_CACHE_S, confirmed, addresses
+        return self._underlay_address_cache[2]
 
     def host_addresses(self) -> Mapping[IPAddress, str]:
         """Return the host's addresses with their device names, except the addresses on weave's devices."""
@@ -293,7 +297,7 @@ class Datapath:
 
     def addresses_by_stability(self) -> Mapping[IPAddress, str]:
         """Return the `host_addresses` that have passed duplicate address detection, the most stable address first."""
-        return inspection.addresses_by_stability(self._netlink, self._config.devices)
+        return inspection.addresses_most_stable_first(self._netlink, self._config.devices)
 
     def overlapping_routes(self, network: IPNetwork) -> list[ForeignRoute]:
         """Return the host's routes that overlap a container network and do not point to the bridge."""
@@ -320,9 +324,9 @@ class Datapath:
 
         Once started, the call ignores cancellation, so that the caller always learns what was attached and can undo it.
         """
-        attachment = await self._veth_pairs.attach(request, self._overlay.bridge)
+        attachment = await self._veth_pairs.attach(request, self._overlay.bridge_index)
         if self._is_running:
-            self._local_entries.trigger()
+            self._local_neighbour_reconciler.trigger()
         else:
             await self._try_update_local_neighbours()
         return attachment
@@ -333,7 +337,11 @@ class Datapath:
         While this runs, `attach` does not wait for the neighbour entries.
         """
         async with trio.open_nursery() as nursery:
-            for task in (self._overlay.firewall.table.run, self._source_guard.table.run, self._local_entries.run):
+            for task in (
+                self._overlay.firewall.table.run,
+                self._anti_spoofing.table.run,
+                self._local_neighbour_reconciler.run,
+            ):
                 await nursery.start(task)
             self._is_running = True
             task_status.started()
@@ -344,11 +352,11 @@ class Datapath:
 
     def plan_interface(self, request: AttachRequest) -> tuple[str, int]:
         """Return the MAC and MTU that a new interface will have; raise `LocalError` for an invalid request."""
-        return self._veth_pairs.plan_interface(request)
+        return self._veth_pairs.choose_mac_and_mtu(request)
 
     async def rename(self, container: str, interface: str, other: str) -> None:
         """Assign an interface on the bridge to another container id. The container stays connected."""
-        await self._veth_pairs.rename(container, interface, other)
+        await self._veth_pairs.reassign_to_container(container, interface, other)
 
     async def detach(self, container: str, interface: str) -> None:
         """Remove a container's interface, if it exists."""
@@ -364,13 +372,13 @@ class Datapath:
 
     async def attachments(self) -> list[Attachment]:
         """Return the attachments whose veth pairs exist, sorted by container and interface."""
-        attachments = self._veth_pairs.scan()
+        attachments = self._veth_pairs.scan_attachments()
         await trio.lowlevel.checkpoint()
         return attachments
 
     async def inspect(self, container: str, interface: str, netns: Path) -> ContainerLinkState | None:
         """Read the state of a container's interface from the kernel; return None if it does not exist."""
-        return await self._veth_pairs.inspect(container, interface, netns, self._overlay.bridge)
+        return await self._veth_pairs.inspect(container, interface, netns, self._overlay.bridge_index)
 
     def host_veth_name_and_mac(self, container: str, interface: str) -> tuple[str, str]:
         """Return the name and MAC for the host end of a veth pair."""
@@ -395,7 +403,7 @@ class Datapath:
     def are_admitted(self, addresses: Sequence[IPAddress]) -> bool:
         """Return whether the policy controller has loaded rules for these IPs; True if its nftables table is absent."""
         with self._nftables.keep_socket_open() as netfilter:
-            return admission.are_admitted(netfilter, addresses)
+            return admission.is_policy_loaded_for(netfilter, addresses)
 
     # The host itself
 
@@ -405,16 +413,16 @@ class Datapath:
 
     def bridge_addresses(self) -> list[IPInterface]:
         """Return the IP addresses that weave assigned to the bridge."""
-        return self._exposure.addresses
+        return self._bridge_addresses.addresses
 
     async def add_bridge_address(self, interface: IPInterface) -> None:
         """Add an address to the bridge, so that the host and the local containers can reach each other."""
-        if await self._exposure.add(interface):
+        if await self._bridge_addresses.add(interface):
             await self._update_local_neighbours()
 
     async def remove_bridge_address(self, interface: IPInterface) -> None:
         """Remove an address from the bridge, if present."""
-        if await self._exposure.remove(interface):
+        if await self._bridge_addresses.remove(interface):
             await self._update_local_neighbours()
 
     async def restore_exposed_addresses(
@@ -425,10 +433,10 @@ class Datapath:
         `interfaces` are the bridge addresses. The host routes the subnets of the addresses in `lent` with SNAT, and the
         subnets of the addresses in `exposed` without SNAT. Addresses that other programs added to the bridge stay.
         """
-        await self._exposure.restore(interfaces, lent, exposed)
-        await self._host_firewall.set_exposed_subnets(self._exposure.exposed_subnets)
+        await self._bridge_addresses.restore(interfaces, lent, exposed)
+        await self._host_firewall.set_exposed_subnets(self._bridge_addresses.exposed_subnets)
         await self._update_local_neighbours()
-        self.repairs.is_started = True
+        self.repairs.is_startup_complete = True
 
     async def expose(self, interface: IPInterface, *, masquerade: bool = True) -> None:
         """Give the host an IP in the overlay network, and route between external hosts and that IP's subnet.
@@ -437,13 +445,13 @@ class Datapath:
         the host's IPs in that subnet has `masquerade` set.
         """
         await self.add_bridge_address(interface)
-        await self._exposure.expose(interface, masquerade=masquerade)
-        await self._host_firewall.set_exposed_subnets(self._exposure.exposed_subnets)
+        await self._bridge_addresses.expose(interface, masquerade=masquerade)
+        await self._host_firewall.set_exposed_subnets(self._bridge_addresses.exposed_subnets)
 
     async def unexpose(self, interface: IPInterface) -> None:
         """Undo the routing and masquerading of `expose`, but keep the address on the bridge."""
-        await self._exposure.unexpose(interface)
-        await self._host_firewall.set_exposed_subnets(self._exposure.exposed_subnets)
+        await self._bridge_addresses.unexpose(interface)
+        await self._host_firewall.set_exposed_subnets(self._bridge_addresses.exposed_subnets)
 
     async def hide(self, interface: IPInterface) -> None:
         """Remove the host's overlay address from the bridge, and undo the routing and masquerading of `expose`."""
@@ -463,9 +471,9 @@ class Datapath:
 
     async def wipe(self) -> None:
         """Remove all of weave's state from the kernel. The datapath cannot be used afterwards."""
-        for attachment in self._veth_pairs.scan():
+        for attachment in self._veth_pairs.scan_attachments():
             await self._veth_pairs.detach(attachment.container, attachment.interface)
-        await self._source_guard.wipe()
+        await self._anti_spoofing.wipe()
         await self._overlay.wipe()
         await self._host_firewall.wipe()
 
@@ -473,7 +481,7 @@ class Datapath:
         """Create the service for direct links, which bypass VXLAN on a LAN for containers in `networks`."""
         from weave.net.direct.service import DirectLinks
 
-        return DirectLinks(self._config, networks, lambda: self._veth_pairs.registry.neighbours)
+        return DirectLinks(self._config, networks, lambda: self._veth_pairs.registry.newest_mac_by_ip)
 
     async def remove_direct_links(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Remove the direct links of the previous router process, if it had any."""
@@ -489,32 +497,35 @@ class Datapath:
         """Read the kernel's neighbour entry for an address and its forwarding entry for a MAC."""
         return await self._overlay.next_hop(address, mac)
 
-    def ports(self) -> BridgePorts:
+    def ports(self) -> BridgeForwardingView:
         """Return the bridge's ports and forwarding entries as last programmed, without reading the kernel's state."""
-        actual = self._overlay.table.cached_entries
-        return BridgePorts(
-            self._veth_pairs.registry.by_index, self._overlay.vxlan_devices, actual.vtep_by_mac, actual.neighbours
+        actual = self._overlay.forwarding_table.cached_entries
+        return BridgeForwardingView(
+            self._veth_pairs.registry.records_by_ifindex,
+            self._overlay.vxlan_ifindex_by_ip_version,
+            actual.vtep_by_mac,
+            actual.neighbours,
         )
 
     def bridge_state(self) -> BridgeState:
         """Read the state of the bridge from the kernel."""
-        link = inspection.link_by_index(self._netlink, self._overlay.bridge)
+        link = inspection.link_by_index(self._netlink, self._overlay.bridge_index)
         return BridgeState(
             link.name,
             link.mac,
             link.mtu,
             tuple(inspection.interface_addresses(self._netlink, link.index)),
-            run_in_netns(self._namespace, sysctl.is_bridge_netfilter_enabled),
+            run_in_netns(self._netns_fd, sysctl.is_bridge_netfilter_enabled),
         )
 
     def counters(self) -> Mapping[str, int]:
         """Return all counters, by the names of their metrics."""
-        actual = self._overlay.table.cached_entries
+        actual = self._overlay.forwarding_table.cached_entries
         return {
             "attached_total": self._veth_pairs.created_count,
             "detached_total": self._veth_pairs.removed_count,
-            "netlink_messages_total": self._netlink.sent,
-            "netlink_refused_total": self._netlink.refused,
+            "netlink_messages_total": self._netlink.sent_message_count,
+            "netlink_refused_total": self._netlink.error_count,
             "forwarding_resyncs_total": self._overlay.resync_count,
             "device_steps_total": self._overlay.device_change_count,
             "firewall_changes_total": self._overlay.firewall.table.transaction_count,
@@ -538,11 +549,11 @@ class Datapath:
     async def _update_local_neighbours(self) -> None:
         registry = self._veth_pairs.registry
         await self._overlay.set_local_entries(
-            LocalMacsAndIps(registry.macs, registry.neighbours, self._exposure.packed_addresses),
-            registry.take_changed_addresses,
+            LocalMacsAndIps(registry.mac_refcounts, registry.newest_mac_by_ip, self._bridge_addresses.packed_addresses),
+            registry.take_changed_macs_and_ips,
         )
 
     async def _try_update_local_neighbours(self) -> None:
         """Update the neighbour entries of local containers. Ignore a failure: the reconciler logs it and retries."""
         with trio.CancelScope(shield=True), suppress(EnvironmentFailure):
-            await self._local_entries.reconcile_now()
+            await self._local_neighbour_reconciler.reconcile_now()

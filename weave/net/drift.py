@@ -65,14 +65,14 @@ class DriftMonitor:
         The callback `is_port` returns whether a device is, or was, a container's bridge port. The callback `is_broken`
         queries the kernel, and returns whether a container's bridge port has stopped forwarding.
         """
-        self._overlay = overlay
+        self._get_overlay_devices = overlay
         self._host_firewall = host_firewall
-        self._is_port = is_port
-        self._is_broken = is_broken
-        self._suspect_ports: set[int] = set()
+        self._is_container_port = is_port
+        self._is_port_broken = is_broken
+        self._down_or_detached_ports: set[int] = set()
         """Devices that went down or left a bridge."""
         self._ports_changed = trio.Event()
-        self._entry_drift = ForwardingDriftTracker(entries)
+        self._forwarding_drift = ForwardingDriftTracker(entries)
         self._has_lost_notifications = False
         """The rtnetlink socket has overflowed."""
         self._nftables = nftables
@@ -93,7 +93,7 @@ class DriftMonitor:
 
     def take_ruleset_changed_flag(self) -> bool:
         """Return whether another program has changed nftables since the last call."""
-        self._nftables.poll()
+        self._nftables.poll_notifications()
         has_changed = self._has_ruleset_changed
         self._has_ruleset_changed = False
         return has_changed
@@ -101,7 +101,7 @@ class DriftMonitor:
     async def wait_for_port_change(self) -> None:
         """Wait until a container's bridge port may have been removed or had its MTU changed since the last call.
 
-        The kernel's notifications are read only while another task runs `DriftMonitor.wait`.
+        The kernel's notifications are read only while another task runs `DriftMonitor.wait_for_drift`.
         """
         await self._ports_changed.wait()
         self._ports_changed = trio.Event()
@@ -112,23 +112,23 @@ class DriftMonitor:
 
     def take_forwarding_drift_flag(self) -> bool:
         """Return whether forwarding or neighbour entries may have been altered since the last call."""
-        is_altered = self._has_lost_notifications or bool(self._entry_drift)
+        is_altered = self._has_lost_notifications or bool(self._forwarding_drift)
         self._has_lost_notifications = False
-        self._entry_drift.clear()
+        self._forwarding_drift.clear()
         return is_altered
 
-    async def wait(self) -> None:
+    async def wait_for_drift(self) -> None:
         """Wait until the kernel state has drifted, and then for a short debounce interval."""
         async with trio.open_nursery() as nursery:
             for wait in (self._wait_for_link_drift, self._firewall_drift.wait, self._poll_legacy_iptables):
-                nursery.start_soon(_cancel_after, wait, nursery.cancel_scope)
+                nursery.start_soon(_wait_then_cancel, wait, nursery.cancel_scope)
             nursery.start_soon(self._nftables.dispatch_notifications)
         await trio.sleep(DRIFT_DEBOUNCE_S)
-        self._nftables.poll()
+        self._nftables.poll_notifications()
         self._firewall_drift = trio.Event()
         with suppress(BlockingIOError):
             while not self._has_lost_notifications:
-                self._receive_link_drift()
+                self._read_and_detect_drift()
                 await trio.lowlevel.checkpoint()
         drain(self._rtnetlink_socket)
         self.notify_port_change()  # a notification that was discarded above may have been about a port
@@ -139,10 +139,10 @@ class DriftMonitor:
             await trio.sleep(NOTIFICATION_DELAY_S)
             with suppress(BlockingIOError):
                 while True:  # until the socket is empty
-                    if any(self._receive_link_drift() for _ in range(NOTIFICATION_BATCH)):
+                    if any(self._read_and_detect_drift() for _ in range(NOTIFICATION_BATCH)):
                         return
                     await trio.lowlevel.checkpoint()
-            if self._entry_drift or self._has_broken_port():
+            if self._forwarding_drift or self._has_broken_port():
                 return
 
     async def _poll_legacy_iptables(self) -> None:
@@ -153,30 +153,30 @@ class DriftMonitor:
                 return
 
     def _has_broken_port(self) -> bool:
-        suspects = sorted(self._suspect_ports)
-        self._suspect_ports = set()
-        return any(self._is_broken(index) for index in suspects)
+        suspects = sorted(self._down_or_detached_ports)
+        self._down_or_detached_ports = set()
+        return any(self._is_port_broken(index) for index in suspects)
 
     def _is_link_drift(self, notification: KernelReply) -> bool:
-        overlay = self._overlay()
+        overlay = self._get_overlay_devices()
         if notification.kind in (RTM_NEWNEIGH, RTM_DELNEIGH):
-            self._entry_drift.process(notification, overlay.bridge_index, overlay.tunnel_indexes)
+            self._forwarding_drift.handle_notification(notification, overlay.bridge_index, overlay.tunnel_indexes)
             return False
         suspect = down_or_detached_port(notification)
         if suspect is not None:
-            self._suspect_ports.add(suspect)
+            self._down_or_detached_ports.add(suspect)
         removed = removed_ifindex(notification)
-        if removed is not None and self._is_port(removed):
+        if removed is not None and self._is_container_port(removed):
             self.notify_port_change()
         return is_link_drift(notification, overlay)
 
     def _on_ruleset_change(self, notifications: Sequence[KernelReply] | None) -> None:
         self._has_ruleset_changed = True
-        is_relevant = partial(is_firewall_drift, deciding_chains=self._host_firewall.chains)
+        is_relevant = partial(is_firewall_drift, deciding_chains=self._host_firewall.chains_that_may_drop)
         if notifications is None or any(_needs_resync(is_relevant, notification) for notification in notifications):
             self._firewall_drift.set()
 
-    def _receive_link_drift(self) -> bool:
+    def _read_and_detect_drift(self) -> bool:
         """Read one rtnetlink datagram, and return whether it reports drift. Lost notifications count as drift."""
         try:
             notifications = split_datagram(self._rtnetlink_socket.recv(NOTIFICATION_BYTES))
@@ -190,7 +190,7 @@ class DriftMonitor:
         return any(_needs_resync(self._is_link_drift, notification) for notification in notifications)
 
 
-async def _cancel_after(wait: Callable[[], Awaitable[None]], scope: trio.CancelScope) -> None:
+async def _wait_then_cancel(wait: Callable[[], Awaitable[None]], scope: trio.CancelScope) -> None:
     await wait()
     scope.cancel()
 

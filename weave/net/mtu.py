@@ -26,7 +26,7 @@ class SegmentMtu:
         """The peer that supports the lowest MTU, if that MTU is lower than this host's."""
         self._min_mtu = min(floor, own)
         self._peer_mtus: dict[PeerName, int] = {}
-        self._raise_at = inf
+        self._increase_mtu_at = inf
 
     def update(self, claims: Mapping[PeerName, int], now: float) -> int:
         """Record the MTU that each reachable peer supports (`claims`); return the overlay MTU to use now."""
@@ -36,26 +36,26 @@ class SegmentMtu:
         least = max(self._min_mtu, below[0][0]) if below else self.own
         if least <= self.value:
             self.value = least
-            self._raise_at = inf
-        elif self._raise_at == inf:
-            self._raise_at = now + limits.MTU_RAISE_S
-        elif self._raise_at <= now:
+            self._increase_mtu_at = inf
+        elif self._increase_mtu_at == inf:
+            self._increase_mtu_at = now + limits.MTU_RAISE_S
+        elif self._increase_mtu_at <= now:
             self.value = least
-            self._raise_at = inf
+            self._increase_mtu_at = inf
         return self.value
 
     def deadline(self) -> float:
         """Return the time at which `update` must be called to raise the MTU."""
-        return self._raise_at
+        return self._increase_mtu_at
 
     def explain(self, names: Mapping[PeerName, str], now: float) -> str:
         """Return why the overlay MTU is below this host's maximum; empty if the MTU is at the maximum."""
         if self.value == self.own:
             return ""
-        if self._raise_at != inf:
+        if self._increase_mtu_at != inf:
             return (
-                f"the host that needed it has left; it will be raised in {max(0.0, self._raise_at - now):.0f} s; "
-                f"this host supports {self.own}"
+                f"the host that needed it has left; it will be raised in "
+                f"{max(0.0, self._increase_mtu_at - now):.0f} s; this host supports {self.own}"
             )
         if self.weakest is None:
             return f"the bridge already had this MTU; this host supports {self.own}"

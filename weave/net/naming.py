@@ -20,7 +20,7 @@ def host_veth_name(container: str, interface: str) -> str:
     return HOST_PREFIX + _digest(container, interface)[:4].hex()
 
 
-def host_mac(host_interface: str, peer: PeerName) -> str:
+def host_veth_mac(host_interface: str, peer: PeerName) -> str:
     """Return the MAC for the host end of a veth pair. No packets are ever sent to this MAC."""
     return _locally_administered_mac(
         _digest("near end", host_interface, peer)
@@ -83,7 +83,7 @@ def validate_interface_name(interface: str) -> None:
         )
 
 
-def check_mac(mac: str) -> str:
+def normalize_unicast_mac(mac: str) -> str:
     """Return a MAC in lower case; raise `LocalError` if it is not a valid unicast MAC."""
     lowered = mac.strip().lower().replace("-", ":")
     if not _MAC.fullmatch(lowered) or int(lowered[:2], 16) & _MULTICAST or not int(lowered.replace(":", ""), 16):

@@ -30,7 +30,7 @@ from weave.netlink.nftables import (
     NFT_MSG_NEWCHAIN,
     NFT_MSG_NEWRULE,
     changed_chain_and_hook,
-    changed_table,
+    changed_table_name,
 )
 from weave.netlink.replies import read_link, read_multicast_groups
 from weave.nft.hooks import GUARD, NAT, PORTS
@@ -111,13 +111,13 @@ def down_or_detached_port(notification: KernelReply) -> int | None:
     return int(index) if is_off_bridge or is_set_down else None
 
 
-def is_membership_change(notification: KernelReply) -> bool:
+def is_multicast_membership_change(notification: KernelReply) -> bool:
     """Return whether a bridge MDB notification affects which hosts must receive multicast traffic.
 
     That is the case if it names a multicast router port, or a group that is sent only to hosts with members.
     """
     groups = read_multicast_groups(notification.body)
-    return bool(groups.router_ports) or any(is_pruned(multicast_mac(group)) for _, group in groups.members)
+    return bool(groups.router_ports) or any(is_pruned(multicast_mac(group)) for _, group in groups.mdb_entries)
 
 
 def _is_device_drift(notification: KernelReply, overlay: OverlayDevices) -> bool:
@@ -136,7 +136,7 @@ def is_firewall_drift(notification: KernelReply, deciding_chains: Collection[str
     when a rule changes in weave's chains of the host's firewall, in a built-in chain of iptables, or in one of the
     `deciding_chains` chains, which all packets pass.
     """
-    table = changed_table(notification)
+    table = changed_table_name(notification)
     kind = notification.kind & 0xFF
     if not table or table.startswith(WEAVE_TABLES):
         return table in _DATAPATH_TABLES

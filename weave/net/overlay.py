@@ -21,7 +21,7 @@ from weave.net.bridge.desired import NO_LOCAL, DesiredForwarding
 from weave.net.bridge.forwarding import ADDRESS_BYTES, ForwardingTable
 from weave.net.bridge.groups import MulticastMembership, Receivers, is_pruned, multicast_entries, multicast_mac
 from weave.net.bridge.queries import general_query_frames
-from weave.net.containers.frames import gratuitous_frame
+from weave.net.containers.frames import gratuitous_arp_ndp_frame
 from weave.net.containers.gratuitous import queue_gratuitous_arp_ndp
 from weave.net.firewall.tables import WeaveFirewallTables
 from weave.net.host import inspection, sysctl
@@ -38,7 +38,7 @@ from weave.net.model import (
     Packed,
     Remote,
 )
-from weave.net.notifications import OverlayDevices, is_membership_change
+from weave.net.notifications import OverlayDevices, is_multicast_membership_change
 from weave.net.plan import ForwardingChange, LocalMacsAndIps, merge_changes, plan_flood_and_multicast
 from weave.net.repairs import DriftRepairLog
 from weave.netlink import messages
@@ -75,16 +75,16 @@ class MulticastSnooping:
             await trio.lowlevel.wait_readable(self._socket)
             await trio.sleep(MEMBERSHIP_DEBOUNCE_S)
             notifications = receive_notifications(self._socket)
-            if notifications is None or any(map(is_membership_change, notifications)):
+            if notifications is None or any(map(is_multicast_membership_change, notifications)):
                 return
 
-    def read(self, bridge: int, tunnels: Collection[int]) -> MulticastMembership:
+    def read_local_membership(self, bridge: int, tunnels: Collection[int]) -> MulticastMembership:
         """Return the multicast groups with local members. Memberships learned on the `tunnels` ports are ignored."""
         bridges = map(
             read_multicast_groups, self._netlink.dump(messages.dump_multicast_groups(), "list multicast groups")
         )
-        local = [groups for groups in bridges if groups.bridge == bridge]
-        macs = {multicast_mac(group) for groups in local for port, group in groups.members if port not in tunnels}
+        local = [groups for groups in bridges if groups.bridge_index == bridge]
+        macs = {multicast_mac(group) for groups in local for port, group in groups.mdb_entries if port not in tunnels}
         pruned = frozenset(mac for mac in macs if is_pruned(mac))
         has_router = any(port not in tunnels for groups in local for port in groups.router_ports)
         if has_router or len(pruned) > MAX_ANNOUNCED_GROUPS:
@@ -104,14 +104,14 @@ class Overlay:
         repairs: DriftRepairLog,
         firewall: WeaveFirewallTables,
     ) -> None:
-        self.local_entries = NO_LOCAL
+        self.local_macs_and_ips = NO_LOCAL
         self.mtu = mtu
-        self.bridge = 0
+        self.bridge_index = 0
         """Index of the bridge."""
         self.resync_count = 0
         self.device_change_count = 0
         self.firewall = firewall
-        self.table = ForwardingTable(netlink)
+        self.forwarding_table = ForwardingTable(netlink)
         self.snooping = MulticastSnooping(netlink, namespace)
         self._config = config
         self._netlink = netlink
@@ -119,17 +119,17 @@ class Overlay:
         self._repair_log = repairs
         self._remotes: tuple[Remote, ...] | None = None
         self._desired_forwarding = DesiredForwarding()
-        self._receivers: Receivers = {}
+        self._multicast_receivers: Receivers = {}
         self._underlay_ip_versions = {4}
         """The IP versions of the underlay for which a device is desired."""
         self._macs_of_removed_ips: dict[Packed, Mac] = {}
         """The last MAC of each removed address, oldest first."""
-        self._tunnels: dict[int, int] = {}
+        self._tunnel_index_by_version: dict[int, int] = {}
         """The index of each device that exists, by IP version of the underlay."""
         self._device_errors: Mapping[str, EnvironmentFailure] = {}
         """The desired devices that could not be created, each with the reason."""
         self._is_entry_cache_stale = True
-        self._compared_at = 0.0
+        self._last_resync_at = 0.0
         """The time of the last full resync of the entries."""
         self._lock = trio.Lock()
 
@@ -141,20 +141,20 @@ class Overlay:
             if devices.find_device(self._netlink, name) is not None
         }
         self.firewall.adopt_existing_tables()
-        self._remove_devices(stale_devices.stale_tunnels(inspection.links(self._netlink), self._config))
+        self._remove_devices(stale_devices.stale_tunnels(inspection.list_links(self._netlink), self._config))
         self._reconcile_devices()
         if self._config.vxlan in self._device_errors:
             raise self._device_errors[self._config.vxlan]
         await self._refresh_entry_cache()
-        self.firewall.subnets = frozenset(
-            address.network for address in inspection.interface_addresses(self._netlink, self.bridge)
+        self.firewall.bridge_subnets = frozenset(
+            address.network for address in inspection.interface_addresses(self._netlink, self.bridge_index)
         )
-        self.firewall.vteps |= {ip_address(vtep) for vtep in self.table.cached_entries.flood_vteps}
+        self.firewall.allowed_vteps |= {ip_address(vtep) for vtep in self.forwarding_table.cached_entries.flood_vteps}
         await self.firewall.table.apply()
 
     def remove_stale_bridges(self) -> None:
         """Remove bridges left over from an earlier `--bridge` value, after moving their ports to the current bridge."""
-        self._remove_devices(stale_devices.stale_bridges(inspection.links(self._netlink), self._config))
+        self._remove_devices(stale_devices.stale_bridges(inspection.list_links(self._netlink), self._config))
 
     async def reconcile(self, *, entries: bool) -> None:
         """Reconcile weave's devices, FDB and neighbour entries, and nftables tables with the desired state.
@@ -162,7 +162,7 @@ class Overlay:
         With `entries`, reread the FDB and neighbour entries from the kernel instead of using the cached copy.
         """
         async with self._lock:
-            cached = None if self._is_entry_cache_stale else self.table.cached_entries
+            cached = None if self._is_entry_cache_stale else self.forwarding_table.cached_entries
             steps = self.device_change_count
             self._reconcile_devices()
             if self.device_change_count != steps:
@@ -171,19 +171,21 @@ class Overlay:
                     "another program changed the bridge or one of its tunnel devices; the router restored them",
                     trio.current_time(),
                 )
-            self._is_entry_cache_stale |= entries or trio.current_time() > self._compared_at + limits.RESYNC_INTERVAL_S
+            self._is_entry_cache_stale |= (
+                entries or trio.current_time() > self._last_resync_at + limits.RESYNC_INTERVAL_S
+            )
             await self._program_forwarding_entries(cached)
             await self.firewall.table.apply()
 
     @property
     def devices(self) -> OverlayDevices:
         """Return the indexes and the MTU of weave's devices."""
-        return OverlayDevices(self.bridge, frozenset(self._tunnels.values()), self.mtu)
+        return OverlayDevices(self.bridge_index, frozenset(self._tunnel_index_by_version.values()), self.mtu)
 
     @property
-    def vxlan_devices(self) -> dict[int, int]:
+    def vxlan_ifindex_by_ip_version(self) -> dict[int, int]:
         """Return the ifindex of each VXLAN device, by the IP version of its underlay."""
-        return {version: index for version, index in self._tunnels.items() if version != SLEEVE_VERSION}
+        return {version: index for version, index in self._tunnel_index_by_version.items() if version != SLEEVE_VERSION}
 
     @property
     def device_error(self) -> str | None:
@@ -195,7 +197,7 @@ class Overlay:
 
         A VTEP that has only a flood entry gets an empty list.
         """
-        by_vtep: dict[Packed, list[Endpoint]] = {vtep: [] for vtep in self.table.cached_entries.flood_vteps}
+        by_vtep: dict[Packed, list[Endpoint]] = {vtep: [] for vtep in self.forwarding_table.cached_entries.flood_vteps}
         for vtep, endpoint in self._adopted_endpoints():
             if any(vtep):
                 by_vtep.setdefault(vtep, []).append(endpoint)
@@ -206,7 +208,7 @@ class Overlay:
         return [endpoint for vtep, endpoint in self._adopted_endpoints() if vtep == SLEEVE]
 
     def _adopted_endpoints(self) -> Iterator[tuple[Packed, Endpoint]]:
-        actual = self.table.cached_entries
+        actual = self.forwarding_table.cached_entries
         addresses: dict[Mac, list[IPInterface]] = {}
         for packed, owner in actual.neighbours.items():
             addresses.setdefault(owner, []).append(ip_interface(ip_address(packed)))
@@ -248,9 +250,9 @@ class Overlay:
                 for version in self._underlay_ip_versions
                 if self._config.tunnel_device_names[version] not in self._device_errors
             }
-            if self._device_errors or needed - self._tunnels.keys():
+            if self._device_errors or needed - self._tunnel_index_by_version.keys():
                 self._reconcile_devices()
-            self.firewall.vteps = vteps | frozenset(accepted)
+            self.firewall.allowed_vteps = vteps | frozenset(accepted)
             await self.firewall.table.apply()
             await self._program_forwarding_entries()
 
@@ -272,14 +274,14 @@ class Overlay:
 
     async def set_receivers(self, receivers: Receivers) -> None:
         """Set the receiving peers of each multicast group. Unlisted groups are flooded to all peers."""
-        if receivers != self._receivers:
-            self._receivers = receivers
+        if receivers != self._multicast_receivers:
+            self._multicast_receivers = receivers
             async with self._lock:
                 await self._program_forwarding_entries()
 
     def multicast_membership(self) -> MulticastMembership:
         """Return the multicast groups with members on this host."""
-        return self.snooping.read(self.bridge, self._tunnels.values())
+        return self.snooping.read_local_membership(self.bridge_index, self._tunnel_index_by_version.values())
 
     async def send_multicast_queries(self) -> None:
         """Send IGMP and MLD general queries to the containers of all hosts."""
@@ -293,7 +295,7 @@ class Overlay:
 
         Each call of `take_changes` returns the container MACs and IPs that may have changed since the last call.
         """
-        self.local_entries = local
+        self.local_macs_and_ips = local
         async with self._lock:
             self._desired_forwarding.set_local_entries(local, *take_changes())
             await self._program_forwarding_entries()
@@ -304,28 +306,28 @@ class Overlay:
             self.mtu = mtu
             self._reconcile_devices()
 
-    async def set_subnets(self, subnets: frozenset[IPNetwork]) -> None:
+    async def set_bridge_subnets(self, subnets: frozenset[IPNetwork]) -> None:
         """Replace the set of subnets in which the bridge has addresses."""
         async with self._lock:
-            self.firewall.subnets = subnets
+            self.firewall.bridge_subnets = subnets
             await self.firewall.table.apply()
 
     async def set_masqueraded_subnets(self, subnets: frozenset[IPNetwork]) -> None:
         """Replace the set of subnets that are masqueraded."""
         async with self._lock:
-            self.firewall.masqueraded = subnets
+            self.firewall.subnets_to_masquerade = subnets
             await self.firewall.table.apply()
 
     async def preserve_client_ips(self, local: frozenset[IPAddress] | None) -> None:
         """Stop masquerading external clients' packets to the containers in `local`; None restores the masquerading."""
         async with self._lock:
-            self.firewall.source_preserving_ips = local
+            self.firewall.snat_exempt_container_ips = local
             await self.firewall.table.apply()
 
     async def wipe(self) -> None:
         """Remove weave's devices and tables."""
         async with self._lock:
-            links = inspection.links(self._netlink)
+            links = inspection.list_links(self._netlink)
             self._remove_devices(stale_devices.stale_tunnels(links, self._config))
             self._remove_devices([link for name in self._config.devices for link in links if link.name == name])
             self.remove_stale_bridges()
@@ -337,7 +339,7 @@ class Overlay:
             log.info("device removed", extra=fields(device=link.name))
 
     def _reconcile_devices(self) -> None:
-        ipv6 = self.mtu >= limits.MIN_MTU_V6 and sysctl.has_ipv6()
+        ipv6 = self.mtu >= limits.MIN_MTU_V6 and sysctl.kernel_supports_ipv6()
         desired = devices.desired_devices(self._config, self.mtu, self._underlay_ip_versions, ipv6=ipv6)
         result = devices.reconcile_devices(desired, self._netlink, self._namespace)
         if result.change_count:
@@ -351,36 +353,36 @@ class Overlay:
                     "cannot create a tunnel device; the peers that need it are unreachable",
                     extra=fields(device=name, reason=failure),
                 )
-        links = result.links
+        links = result.ready_devices
         self._device_errors = result.errors
-        self.bridge = links[self._config.bridge].index
+        self.bridge_index = links[self._config.bridge].index
         tunnels = {
             version: links[name].index for version, name in self._config.tunnel_device_names.items() if name in links
         }
-        if tunnels != self._tunnels:
-            self._tunnels = tunnels
+        if tunnels != self._tunnel_index_by_version:
+            self._tunnel_index_by_version = tunnels
             self._is_entry_cache_stale = True
         try:
             ipv6 = run_in_netns(
-                self._namespace, lambda: sysctl.configure_interface(self._config.bridge, ipv6=self._config.ipv6)
+                self._namespace, lambda: sysctl.configure_address_sysctls(self._config.bridge, ipv6=self._config.ipv6)
             )
         except OSError as exc:
             raise EnvironmentFailure(
                 f"cannot write {exc.filename}: {exc.strerror}; mount /proc/sys writable for the router"
             ) from exc
-        if ipv6 != self._desired_forwarding.has_ipv6:
-            self._desired_forwarding.has_ipv6 = ipv6
+        if ipv6 != self._desired_forwarding.bridge_has_ipv6:
+            self._desired_forwarding.bridge_has_ipv6 = ipv6
             self._is_entry_cache_stale = True
 
     async def _refresh_entry_cache(self) -> None:
-        await self._dump_entries_into(self.table)
+        await self._dump_entries_into(self.forwarding_table)
         self._desired_forwarding.mark_all_dirty()
         self._is_entry_cache_stale = False
-        self._compared_at = trio.current_time()
+        self._last_resync_at = trio.current_time()
 
     async def _dump_entries_into(self, table: ForwardingTable) -> None:
         with run_in_netns(self._namespace, Netlink) as netlink:
-            for _ in table.read(netlink, self.bridge, self._tunnels):
+            for _ in table.load_from_kernel(netlink, self.bridge_index, self._tunnel_index_by_version):
                 await trio.lowlevel.checkpoint()
 
     async def _program_forwarding_entries(self, cached: ForwardingEntries | None = None) -> None:
@@ -391,7 +393,7 @@ class Overlay:
                 if self._is_entry_cache_stale:
                     self.resync_count += 1
                     await self._refresh_entry_cache()
-                    self._detect_entry_drift(cached)
+                    self._record_forwarding_drift(cached)
                 await self._apply_change(await self._plan_entries())
                 self._desired_forwarding.clear_dirty()
             except EnvironmentFailure as exc:
@@ -403,27 +405,29 @@ class Overlay:
 
     async def _plan_entries(self) -> ForwardingChange:
         """Return the FDB and neighbour changes to make: the desired entries compared with the cached kernel entries."""
-        actual = self.table.cached_entries
+        actual = self.forwarding_table.cached_entries
         parts = []
         if self._remotes is not None:
             vteps = {
                 remote.peer: SLEEVE if remote.vtep is None else Packed(remote.vtep.packed)
                 for remote in self._remotes
-                if _tunnel_ip_version(remote) in self._tunnels
+                if _tunnel_ip_version(remote) in self._tunnel_index_by_version
             }
             self._desired_forwarding.set_vteps(vteps)
             floods = frozenset(vteps.values()) - {SLEEVE}
             parts.append(
-                plan_flood_and_multicast(floods, frozenset(multicast_entries(self._receivers, vteps, floods)), actual)
+                plan_flood_and_multicast(
+                    floods, frozenset(multicast_entries(self._multicast_receivers, vteps, floods)), actual
+                )
             )
         for part in self._desired_forwarding.plan_changes(actual):
             parts.append(part)
             await trio.lowlevel.checkpoint()
         return merge_changes(parts)
 
-    def _detect_entry_drift(self, cached: ForwardingEntries | None) -> None:
+    def _record_forwarding_drift(self, cached: ForwardingEntries | None) -> None:
         """Compare the kernel's FDB and neighbour entries with the desired entries, and record any drift."""
-        actual = self.table.cached_entries
+        actual = self.forwarding_table.cached_entries
         if cached is not None and (cached.vtep_by_mac, cached.neighbours, cached.flood_vteps) != (
             actual.vtep_by_mac,
             actual.neighbours,
@@ -441,10 +445,10 @@ class Overlay:
             return
         moved = self._gratuitous_arp_nd_frames(change)
         self._is_entry_cache_stale = True
-        for _ in self.table.apply(change):
+        for _ in self.forwarding_table.apply(change):
             await trio.lowlevel.checkpoint()
         self._is_entry_cache_stale = False
-        if moved and self.local_entries.neighbours:
+        if moved and self.local_macs_and_ips.container_macs_by_ip:
             await run_in_netns_async(self._namespace, partial(queue_gratuitous_arp_ndp, self._config.bridge, moved))
 
     def _gratuitous_arp_nd_frames(self, change: ForwardingChange) -> list[bytes]:
@@ -452,11 +456,12 @@ class Overlay:
 
         The gratuitous ARP and ND frames of the remote container do not arrive, because the bridge suppresses them.
         """
-        known = self.table.cached_entries.neighbours
+        known = self.forwarding_table.cached_entries.neighbours
         frames = [
-            gratuitous_frame(mac, ip)
+            gratuitous_arp_ndp_frame(mac, ip)
             for ip, mac in change.neighbours
-            if known.get(ip, self._macs_of_removed_ips.pop(ip, mac)) != mac and ip not in self.local_entries.neighbours
+            if known.get(ip, self._macs_of_removed_ips.pop(ip, mac)) != mac
+            and ip not in self.local_macs_and_ips.container_macs_by_ip
         ]
         self._macs_of_removed_ips.update(change.stale_neighbours)
         while len(self._macs_of_removed_ips) > limits.MAX_REMOVED_NEIGHBOURS:

@@ -30,7 +30,7 @@ class DesiredDevice:
     mtu: int
     immutable_options: Mapping[int, bytes] = field(default_factory=dict)
     """Options that cannot be changed later: if one differs, the device is replaced."""
-    unreported_options: Mapping[int, bytes] = field(default_factory=dict)
+    write_only_options: Mapping[int, bytes] = field(default_factory=dict)
     """More fixed options, which the kernel does not show."""
     options: Mapping[int, bytes] = field(default_factory=dict)
     master: str | None = None
@@ -51,7 +51,7 @@ class ActualDevice:
     mtu: int
     is_up: bool
     master: str | None
-    has_no_link_local: bool
+    is_link_local_disabled: bool
     options: Mapping[int, bytes]
     port_options: Mapping[int, bytes]
     group: int = 0
@@ -131,7 +131,7 @@ def _plan_device_changes(desired: DesiredDevice, device: ActualDevice) -> list[D
         options=_changed_options(desired.options, device.options),
         master=desired.master if desired.master != device.master else None,
         port_options=_changed_options(desired.port_options, device.port_options),
-        remove_link_local=desired.disables_ipv6_link_local and not device.has_no_link_local,
+        remove_link_local=desired.disables_ipv6_link_local and not device.is_link_local_disabled,
         group=desired.group if desired.group not in (None, device.group) else None,
         up=not device.is_up,
     )
@@ -150,7 +150,7 @@ class LocalMacsAndIps:
     """The MACs and IPs on this host. If a peer announces the same MAC or IP, the local entry takes priority."""
 
     macs: Container[Mac]
-    neighbours: Mapping[Packed, Mac]
+    container_macs_by_ip: Mapping[Packed, Mac]
     """Addresses of local containers."""
     bridge_addresses: frozenset[Packed]
     """Addresses of the bridge itself."""

@@ -17,25 +17,25 @@ class DriftRepair:
     repaired_at: float
     changed_component: str
     """What was changed: `firewall`, `forwarding`, `bridge` or `forward`."""
-    text: str
+    description: str
 
 
 class DriftRepairLog:
     """Records the router's latest drift repairs of kernel state. Repairs during startup are ignored."""
 
     def __init__(self) -> None:
-        self.is_started = False
+        self.is_startup_complete = False
         """During startup, differences are expected: the state is missing or comes from the previous router process."""
         self._recent_repairs: deque[DriftRepair] = deque(maxlen=MAX_REPAIRS)
 
     def record(self, subject: str, text: str, now: float) -> None:
         """Record a repair of kernel state, replacing any older repair with the same text."""
-        if self.is_started:
+        if self.is_startup_complete:
             self._recent_repairs = deque(
-                (repair for repair in self._recent_repairs if repair.text != text), maxlen=MAX_REPAIRS
+                (repair for repair in self._recent_repairs if repair.description != text), maxlen=MAX_REPAIRS
             )
             self._recent_repairs.append(DriftRepair(now, subject, text))
 
-    def recent(self, now: float) -> list[DriftRepair]:
+    def recent_repairs(self, now: float) -> list[DriftRepair]:
         """Return the repairs of kernel state from the last ten minutes, newest first."""
         return [repair for repair in reversed(self._recent_repairs) if now - repair.repaired_at <= RECENT_S]

@@ -113,7 +113,7 @@ def read_attributes(data: bytes, offset: int = 0) -> dict[int, bytes]:
     return attributes
 
 
-def read_list(data: bytes) -> list[bytes]:
+def read_attribute_list(data: bytes) -> list[bytes]:
     """Return the payloads of a nested attribute that is a list."""
     items: list[bytes] = []
     offset = 0
@@ -179,7 +179,7 @@ def read_error(reply: KernelReply) -> tuple[int, str]:
     return -code, read_text(read_attributes(reply.body, offset).get(NLMSGERR_ATTR_MSG))
 
 
-def read_done(reply: KernelReply) -> tuple[int, str]:
+def read_dump_status(reply: KernelReply) -> tuple[int, str]:
     """Return the errno (0: complete) and the kernel's explanation from the NLMSG_DONE message that ends a dump."""
     (code,) = read_header(_ERROR_CODE, reply.body)
     words = read_attributes(reply.body, _ERROR_CODE.size) if reply.flags & NLM_F_ACK_TLVS else {}

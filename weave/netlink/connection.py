@@ -18,7 +18,7 @@ from struct import Struct
 from typing import Self
 
 from weave.errors import EnvironmentFailure
-from weave.netlink.codec import HEADER, KernelReply, Message, read_done, read_error, split_datagram
+from weave.netlink.codec import HEADER, KernelReply, Message, read_dump_status, read_error, split_datagram
 from weave.netlink.constants import (
     AF_NETLINK,
     NETLINK_CAP_ACK,
@@ -86,7 +86,7 @@ EXPLANATIONS = {
 class BatchError:
     """The kernel's error for one message of a batch."""
 
-    index: int
+    message_index: int
     """The index of the message in its batch."""
     code: int
     reason: str
@@ -115,8 +115,8 @@ class Netlink:
 
     def __init__(self, protocol: int = NETLINK_ROUTE) -> None:
         """Open the socket in the network namespace of the calling thread."""
-        self.sent = 0
-        self.refused = 0
+        self.sent_message_count = 0
+        self.error_count = 0
         self._sequence = 0
         try:
             self._socket = socket.socket(AF_NETLINK, socket.SOCK_RAW | socket.SOCK_CLOEXEC, protocol)
@@ -154,7 +154,7 @@ class Netlink:
         index of the failed message.
         """
         for error in self.run_collecting_errors(messages):
-            text = subject if isinstance(subject, str) else subject(error.index)
+            text = subject if isinstance(subject, str) else subject(error.message_index)
             raise NetlinkFailure(text, error.code, error.reason)
 
     def run_collecting_errors(self, messages: Sequence[Message]) -> list[BatchError]:
@@ -162,8 +162,8 @@ class Netlink:
         errors: list[BatchError] = []
         for start in range(0, len(messages), BATCH_MESSAGES):
             errors += self._run_batch(messages[start : start + BATCH_MESSAGES], start)
-        self.sent += len(messages)
-        self.refused += len(errors)
+        self.sent_message_count += len(messages)
+        self.error_count += len(errors)
         return errors
 
     def transact(self, messages: Sequence[Message], subject: str) -> None:
@@ -173,14 +173,14 @@ class Netlink:
         """
         first = self._send(messages, NLM_F_ACK, flagged=-2)
         last = first + len(messages) - 2
-        self.sent += 1
+        self.sent_message_count += 1
         while True:
             for reply in self._receive(subject):
                 if reply.kind != NLMSG_ERROR or not first <= reply.sequence <= last:
                     continue
                 code, reason = read_error(reply)
                 if code:
-                    self.refused += 1
+                    self.error_count += 1
                     raise NetlinkFailure(subject, code, reason)
                 if reply.sequence == last:
                     return
@@ -231,7 +231,7 @@ class Netlink:
                     continue
                 interrupted = interrupted or bool(reply.flags & NLM_F_DUMP_INTR)
                 if reply.kind == NLMSG_DONE:
-                    code, reason = read_done(reply)
+                    code, reason = read_dump_status(reply)
                     if code:
                         raise NetlinkFailure(subject, code, reason)
                     is_complete = True

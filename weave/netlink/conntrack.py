@@ -78,17 +78,17 @@ class NatEntry(NamedTuple):
     client_port: int
     original_destination: IPAddress
     """The destination before DNAT."""
-    port: int
+    original_destination_port: int
     server_address: IPAddress
     """The destination after DNAT."""
     server_port: int
-    source: IPAddress
+    snat_address: IPAddress
     """The source after SNAT."""
-    source_port: int
+    snat_port: int
     has_seen_reply: bool
     zone: int = 0
     """The conntrack zone of the original tuple. The default zone is 0."""
-    key: bytes = b""
+    id_attributes: bytes = b""
     """The attributes that identify the entry. They exclude a later entry with the same tuple, as for a repeated SYN."""
     is_assured: bool = False
     """Whether packets have shown that the connection is in use. A full table evicts only the other entries."""
@@ -99,25 +99,31 @@ class NatEntry(NamedTuple):
     @property
     def original_tuple(self) -> FiveTuple:
         """Return the tuple of the client's packets before NAT."""
-        return self.client_address.packed, self.original_destination.packed, self.protocol, self.client_port, self.port
+        return (
+            self.client_address.packed,
+            self.original_destination.packed,
+            self.protocol,
+            self.client_port,
+            self.original_destination_port,
+        )
 
     @property
     def reply_tuple(self) -> FiveTuple:
         """Return the tuple of the server's packets before NAT is reversed."""
-        return self.server_address.packed, self.source.packed, self.protocol, self.server_port, self.source_port
+        return self.server_address.packed, self.snat_address.packed, self.protocol, self.server_port, self.snat_port
 
     @property
     def is_dnat(self) -> bool:
         """Return whether NAT changes the destination's address or port."""
-        return self.server_address != self.original_destination or self.server_port != self.port
+        return self.server_address != self.original_destination or self.server_port != self.original_destination_port
 
     @property
     def has_nat(self) -> bool:
         """Return whether NAT changes any address or port."""
-        return self.is_dnat or self.source != self.client_address or self.source_port != self.client_port
+        return self.is_dnat or self.snat_address != self.client_address or self.snat_port != self.client_port
 
     @property
-    def is_answered_tcp(self) -> bool:
+    def is_tcp_with_reply(self) -> bool:
         """Return whether this is a TCP connection that its server has answered, which cannot move to another server."""
         return self.has_seen_reply and self.protocol == IPPROTO_TCP
 
@@ -165,7 +171,7 @@ def read_entry(body: bytes) -> NatEntry | None:
         source_port,
         has_seen_reply=bool(status & IPS_SEEN_REPLY),
         zone=int.from_bytes(attributes.get(CTA_ZONE) or original.get(CTA_TUPLE_ZONE, b"")),
-        key=nested(CTA_TUPLE_ORIG, packed_original) + b"".join(identifiers),
+        id_attributes=nested(CTA_TUPLE_ORIG, packed_original) + b"".join(identifiers),
         is_assured=bool(status & IPS_ASSURED),
         tcp_state=_read_tcp_state(attributes),
         timeout_s=int.from_bytes(attributes.get(CTA_TIMEOUT, b"")),
@@ -183,7 +189,7 @@ def create_entry(entry: NatEntry, timeout_s: int, *, reply_zone: int = 0) -> Mes
         entry.original_destination.packed,
         entry.client_address.packed,
         entry.protocol,
-        entry.port,
+        entry.original_destination_port,
         entry.client_port,
     )
     zone = attribute(CTA_TUPLE_ZONE, reply_zone.to_bytes(2)) if reply_zone else b""
@@ -192,7 +198,7 @@ def create_entry(entry: NatEntry, timeout_s: int, *, reply_zone: int = 0) -> Mes
         nested(CTA_TUPLE_ORIG, _pack_tuple(entry.original_tuple)),
         nested(CTA_TUPLE_REPLY, _pack_tuple(untranslated_reply), zone),
         _nat_attribute(CTA_NAT_DST, entry.server_address, entry.server_port),
-        _nat_attribute(CTA_NAT_SRC, entry.source, entry.source_port),
+        _nat_attribute(CTA_NAT_SRC, entry.snat_address, entry.snat_port),
         attribute(CTA_STATUS, status.to_bytes(4)),
         attribute(CTA_TIMEOUT, timeout_s.to_bytes(4)),
     ]
@@ -213,9 +219,9 @@ def _nat_attribute(kind: int, address: IPAddress, port: int) -> bytes:
 
 def delete_entry(entry: NatEntry) -> Message:
     """Delete a conntrack entry, so that the next packet of the connection passes the NAT rules again."""
-    assert entry.key, "without attributes, the kernel would flush the whole table"
+    assert entry.id_attributes, "without attributes, the kernel would flush the whole table"
     family = AF_INET if entry.client_address.version == 4 else AF_INET6
-    return Message(_message_type(IPCTNL_MSG_CT_DELETE), 0, GENERIC.pack(family, 0, 0) + entry.key)
+    return Message(_message_type(IPCTNL_MSG_CT_DELETE), 0, GENERIC.pack(family, 0, 0) + entry.id_attributes)
 
 
 def get_entry(connection: FiveTuple) -> Message:
@@ -282,7 +288,7 @@ def _pack_tuple(connection: FiveTuple) -> bytes:
     )
 
 
-def destroy_socket(connection: NatEntry) -> Message:
+def destroy_client_socket(connection: NatEntry) -> Message:
     """Destroy the socket that opened a NATed connection, which also resets the connection.
 
     Send this message on a `NETLINK_SOCK_DIAG` socket.
@@ -297,7 +303,7 @@ def destroy_socket(connection: NatEntry) -> Message:
             0,
             ANY_STATE,
             connection.client_port,
-            connection.port,
+            connection.original_destination_port,
             connection.client_address.packed,
             connection.original_destination.packed,
             0,

@@ -24,16 +24,16 @@ _libc = ctypes.CDLL(None, use_errno=True)
 
 
 @dataclass(frozen=True, slots=True)
-class TrafficControl:
+class DeviceTcConfig:
     """The qdiscs and tc filters of one device."""
 
     qdiscs: tuple[str, ...]
     """The kind of each qdisc."""
-    filtered_directions: tuple[str, ...]
+    directions_with_filters: tuple[str, ...]
     """The directions that have a filter: `ingress`, `egress`."""
 
 
-def bind_namespace(path: Path) -> None:
+def bind_mount_namespace(path: Path) -> None:
     """Bind-mount the calling thread's network namespace at a path, as `ip netns add` does."""
     with _translate_errors(f"create the network namespace {path}"):
         path.parent.mkdir(mode=0o755, exist_ok=True)
@@ -57,7 +57,7 @@ def list_interfaces() -> list[str]:
         return [link.get("ifname") for link in route.get_links()]
 
 
-def set_up(device: str) -> None:
+def set_link_up(device: str) -> None:
     """Set a device up."""
     with _open_iproute(f"set {device} up") as route:
         route.link("set", index=_ifindex(route, device), state="up")
@@ -89,7 +89,7 @@ def replace_address(device: str, address: str) -> None:
         route.addr("replace", index=_ifindex(route, device), address=ip, prefixlen=int(prefix_length))
 
 
-def read_traffic_control(devices: Collection[str]) -> dict[str, TrafficControl]:
+def read_traffic_control(devices: Collection[str]) -> dict[str, DeviceTcConfig]:
     """Return the qdiscs and tc filters of each device; omit devices that do not exist."""
     with _open_iproute("list the qdiscs and tc filters") as route:
         qdiscs = list(route.get_qdiscs())
@@ -98,11 +98,11 @@ def read_traffic_control(devices: Collection[str]) -> dict[str, TrafficControl]:
             for index in route.link_lookup(ifname=device):
                 kinds = tuple(qdisc.get_attr("TCA_KIND") for qdisc in qdiscs if qdisc["index"] == index)
                 has_hooks = "clsact" in kinds or "ingress" in kinds
-                controls[device] = TrafficControl(kinds, _filtered_directions(route, index) if has_hooks else ())
+                controls[device] = DeviceTcConfig(kinds, _directions_with_filters(route, index) if has_hooks else ())
         return controls
 
 
-def _filtered_directions(route: pyroute2.IPRoute, index: int) -> tuple[str, ...]:
+def _directions_with_filters(route: pyroute2.IPRoute, index: int) -> tuple[str, ...]:
     """Return the directions that have a filter. An entry without a handle is only the header of a priority."""
     return tuple(
         direction

@@ -123,12 +123,12 @@ def _change_link_message(index: int, name: str, *attributes: bytes, up: bool = F
     return Message(nl.RTM_NEWLINK, 0, LINK.pack(nl.AF_UNSPEC, 0, index, flags, flags) + which + b"".join(attributes))
 
 
-def set_up(index: int, name: str = "") -> Message:
+def set_link_up(index: int, name: str = "") -> Message:
     """Bring up a link, given by index or by name."""
     return _change_link_message(index, name, up=True)
 
 
-def set_down(index: int) -> Message:
+def set_link_down(index: int) -> Message:
     """Set a link down."""
     return Message(nl.RTM_NEWLINK, 0, LINK.pack(nl.AF_UNSPEC, 0, index, 0, nl.IFF_UP))
 
@@ -207,7 +207,7 @@ def set_container_link_up(index: int) -> Message:
     return _change_link_message(index, "", _KEEP_SECONDARIES, up=True)
 
 
-def set_no_link_local(index: int) -> Message:
+def disable_ipv6_link_local(index: int) -> Message:
     """Disable the automatic IPv6 link-local address of a host-side veth."""
     return _change_link_message(index, "", _NO_LINK_LOCAL)
 

@@ -18,8 +18,8 @@ from weave.netlink.codec import (
     Message,
     attribute,
     nested,
+    read_attribute_list,
     read_attributes,
-    read_list,
     read_text,
     string_attribute,
 )
@@ -86,7 +86,7 @@ _VERDICT = Struct(">i")
 
 
 class Element(NamedTuple):
-    """One element of a set or map. In a verdict map, `goto` names the target chain."""
+    """One element of a set or map. In a verdict map, `goto_chain` names the target chain."""
 
     family: int
     table: str
@@ -94,7 +94,7 @@ class Element(NamedTuple):
     """The name of the set."""
     key: bytes
     """The key in the kernel's encoding: each part is padded to a multiple of four bytes."""
-    goto: str | None = None
+    goto_chain: str | None = None
     value: bytes = b""
     """The value of a map element. A removal omits it."""
 
@@ -112,19 +112,19 @@ class RuleInfo(NamedTuple):
 
     chain: str
     comment: str
-    packets: int
+    packet_count: int
 
 
-def transaction(removed: Sequence[Element], added: Sequence[Element]) -> list[Message]:
+def element_transaction(removed: Sequence[Element], added: Sequence[Element]) -> list[Message]:
     """Return an nfnetlink transaction that changes set elements. The elements must be grouped by set.
 
     Adding an element that already exists is not an error. On newer kernels, removing a missing element is not an error
     either. A missing table or set is an error (ENOENT).
     """
-    return as_batch([*delete_elements(removed), *add_elements(added)])
+    return wrap_in_batch([*delete_elements(removed), *add_elements(added)])
 
 
-def as_batch(changes: Sequence[Message]) -> list[Message]:
+def wrap_in_batch(changes: Sequence[Message]) -> list[Message]:
     """Wrap nftables messages in the batch delimiters that make them one transaction."""
     edge = GENERIC.pack(0, 0, NFNL_SUBSYS_NFTABLES)
     return [Message(NFNL_MSG_BATCH_BEGIN, 0, edge), *changes, Message(NFNL_MSG_BATCH_END, 0, edge)]
@@ -164,7 +164,7 @@ def delete_table(family: int, name: str) -> Message:
     )
 
 
-def read_table(body: bytes) -> TableFingerprint:
+def read_table_fingerprint(body: bytes) -> TableFingerprint:
     """Read the reply to `get_table`."""
     attributes = read_attributes(body, GENERIC.size)
     return TableFingerprint(attributes.get(NFTA_TABLE_HANDLE, b""), attributes.get(NFTA_TABLE_USE, b""))
@@ -182,7 +182,7 @@ def read_rule(body: bytes) -> RuleInfo:
     attributes = read_attributes(body, GENERIC.size)
     data = attributes.get(NFTA_RULE_USERDATA, b"")
     comment = read_text(data[2:]) if data[:1] == bytes([NFTNL_UDATA_RULE_COMMENT]) else ""
-    expressions = map(read_attributes, read_list(attributes.get(NFTA_RULE_EXPRESSIONS, b"")))
+    expressions = map(read_attributes, read_attribute_list(attributes.get(NFTA_RULE_EXPRESSIONS, b"")))
     packets = sum(
         int.from_bytes(read_attributes(expression.get(NFTA_EXPR_DATA, b"")).get(NFTA_COUNTER_PACKETS, b""))
         for expression in expressions
@@ -219,7 +219,7 @@ def read_generation(body: bytes) -> int:
     return int.from_bytes(read_attributes(body, GENERIC.size).get(NFTA_GEN_ID, b""))
 
 
-def changed_table(notification: KernelReply) -> str:
+def changed_table_name(notification: KernelReply) -> str:
     """Return the name of the table in a notification; empty if the notification names no table."""
     if notification.kind >> 8 != NFNL_SUBSYS_NFTABLES or notification.kind & 0xFF == NFT_MSG_NEWGEN:
         return ""
@@ -259,9 +259,9 @@ def _pack_element(element: Element) -> bytes:
     parts = nested(NFTA_SET_ELEM_KEY, attribute(NFTA_DATA_VALUE, element.key))
     if element.value:
         parts += nested(NFTA_SET_ELEM_DATA, attribute(NFTA_DATA_VALUE, element.value))
-    if element.goto is not None:
+    if element.goto_chain is not None:
         verdict = attribute(NFTA_VERDICT_CODE, _VERDICT.pack(NFT_GOTO)) + string_attribute(
-            NFTA_VERDICT_CHAIN, element.goto
+            NFTA_VERDICT_CHAIN, element.goto_chain
         )
         parts += nested(NFTA_SET_ELEM_DATA, nested(NFTA_DATA_VERDICT, verdict))
     return nested(NFTA_LIST_ELEM, parts)

@@ -64,7 +64,7 @@ def bind_queue(queue: int, copied_bytes: int, max_waiting: int) -> Sequence[Mess
     ]
 
 
-def queued_packets(datagram: bytes) -> Iterator[QueuedPacket]:
+def read_queued_packets(datagram: bytes) -> Iterator[QueuedPacket]:
     """Yield the packets of a datagram; raise `MalformedNetlink` if it is invalid."""
     for notification in split_datagram(datagram):
         if notification.kind == _PACKET:

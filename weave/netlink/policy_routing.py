@@ -57,8 +57,8 @@ class Rule(NamedTuple):
     table: int = 0
     source: IPNetwork | None = None
     """The prefix of a plain rule `from PREFIX lookup TABLE`; None for every other rule."""
-    mark: int = 0
-    mask: int = 0
+    fwmark: int = 0
+    fwmask: int = 0
     iif: str = ""
 
 
@@ -82,8 +82,8 @@ def read_rule(body: bytes) -> Rule:
         is_added_by_weave=attributes.get(_FRA_PROTOCOL) == bytes([PROTOCOL]),
         table=codec.read_u32(attributes.get(_FRA_TABLE)),
         source=_read_prefix(attributes.get(_FRA_SRC), source_bits) if is_plain else None,
-        mark=codec.read_u32(attributes.get(_FRA_FWMARK)),
-        mask=codec.read_u32(attributes.get(_FRA_FWMASK)),
+        fwmark=codec.read_u32(attributes.get(_FRA_FWMARK)),
+        fwmask=codec.read_u32(attributes.get(_FRA_FWMASK)),
         iif=codec.read_text(attributes.get(_FRA_IIFNAME)),
     )
 
@@ -118,7 +118,7 @@ def delete_lookup_main_rule(priority: int, destination: IPNetwork) -> Message:
     return Message(nl.RTM_DELRULE, 0, _pack_main_table_rule(priority, destination))
 
 
-def add_rule(
+def add_fwmark_rule(
     version: int, priority: int, table: int, *, mark: int, mask: int, iif: str, source: IPNetwork | None = None
 ) -> Message:
     """Add the rule `from SOURCE fwmark MARK/MASK iif IIF lookup TABLE`. Fail with EEXIST if the rule exists."""
@@ -146,7 +146,7 @@ def add_udp_port_rule(version: int, priority: int, table: int, port: int) -> Mes
 
 
 def delete_rule(version: int, priority: int, table: int, *, iif: str) -> Message:
-    """Revert `add_rule`."""
+    """Revert `add_fwmark_rule`."""
     return Message(nl.RTM_DELRULE, 0, _pack_rule(version, priority, table) + codec.string_attribute(_FRA_IIFNAME, iif))
 
 

@@ -14,7 +14,7 @@ TCMSG = Struct("=B3xiIII")
 class Qdisc(NamedTuple):
     """A qdisc of a device."""
 
-    device: int
+    ifindex: int
     kind: str
 
 

@@ -10,9 +10,9 @@ from weave.addresses import IPAddress, IPInterface, IPNetwork
 from weave.netlink.codec import (
     NOTHING,
     MalformedNetlink,
+    read_attribute_list,
     read_attributes,
     read_header,
-    read_list,
     read_mac,
     read_text,
     read_u32,
@@ -86,7 +86,7 @@ class NetworkDevice:
     """Index of the bridge that the link is a port of, or 0."""
     peer_index: int
     """Index of the other end of a veth pair, in that end's namespace, or 0."""
-    peer_namespace: int | None
+    peer_nsid: int | None
     """The nsid of the other end; None if that end is in this namespace, or its namespace has no nsid."""
     alias: str
     ipv6_addr_gen_mode: int | None
@@ -121,7 +121,7 @@ class Address:
 class FdbEntry:
     """A forwarding database (FDB) entry of a bridge or of a VXLAN device. Only VXLAN entries have a `vtep`."""
 
-    device: int
+    ifindex: int
     mac: str
     vtep: IPAddress | None
     is_bridge_entry: bool
@@ -133,7 +133,7 @@ class FdbEntry:
 class Neighbour:
     """A neighbour entry: an IP address and its MAC."""
 
-    device: int
+    ifindex: int
     address: IPAddress
     mac: str
     state: int
@@ -143,7 +143,7 @@ class Neighbour:
 class RawNeighbour(NamedTuple):
     """An FDB or neighbour entry with undecoded addresses."""
 
-    device: int
+    ifindex: int
     state: int
     flags: int
     mac: bytes
@@ -171,8 +171,8 @@ class KernelRoute:
 class MulticastGroups:
     """The multicast groups of one bridge."""
 
-    bridge: int
-    members: tuple[tuple[int, IPAddress], ...]
+    bridge_index: int
+    mdb_entries: tuple[tuple[int, IPAddress], ...]
     """The MDB entries as pairs of interface index (a port or the bridge) and multicast group."""
     router_ports: tuple[int, ...]
     """The ports with a multicast router, detected or configured."""
@@ -194,7 +194,7 @@ def read_link(body: bytes) -> NetworkDevice:
         mac=read_mac(attributes.get(IFLA_ADDRESS)),
         master=read_u32(attributes.get(IFLA_MASTER)),
         peer_index=read_u32(attributes.get(IFLA_LINK)),
-        peer_namespace=None if namespace is None else read_u32(namespace),
+        peer_nsid=None if namespace is None else read_u32(namespace),
         alias=read_text(attributes.get(IFLA_IFALIAS)),
         ipv6_addr_gen_mode=_ipv6_addr_gen_mode(attributes.get(IFLA_AF_SPEC)),
         info_data=_read_nested(info.get(IFLA_INFO_DATA)),
@@ -288,9 +288,11 @@ def read_multicast_groups(body: bytes) -> MulticastGroups:
     """Decode a bridge's multicast groups from an RTM_GETMDB reply or an MDB notification; skip non-IP groups."""
     _, bridge = read_header(BRIDGE_PORT, body)
     attributes = read_attributes(body, BRIDGE_PORT.size)
-    entries = [entry for group in read_list(attributes.get(MDBA_MDB, b"")) for entry in read_list(group)]
+    entries = [
+        entry for group in read_attribute_list(attributes.get(MDBA_MDB, b"")) for entry in read_attribute_list(group)
+    ]
     members = [(port, group) for port, group in map(_read_mdb_entry, entries) if group is not None]
-    routers = [read_header(_U32, router)[0] for router in read_list(attributes.get(MDBA_ROUTER, b""))]
+    routers = [read_header(_U32, router)[0] for router in read_attribute_list(attributes.get(MDBA_ROUTER, b""))]
     return MulticastGroups(bridge, tuple(members), tuple(routers))
 
 

@@ -7,7 +7,7 @@ Source: linux/netfilter/nf_tables.h.
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from weave.netlink.codec import Message, read_attributes, read_list, string_attribute
+from weave.netlink.codec import Message, read_attribute_list, read_attributes, string_attribute
 from weave.netlink.nftables import (
     GENERIC,
     NFNL_SUBSYS_NFTABLES,
@@ -37,7 +37,7 @@ class ElementWithCounters(NamedTuple):
 
 def read_map_elements(body: bytes) -> Iterator[tuple[bytes, bytes]]:
     """Decode one reply to `dump_elements` into (key, value) pairs. Only map elements have a non-empty value."""
-    for encoded in read_list(read_attributes(body, GENERIC.size).get(NFTA_SET_ELEM_LIST_ELEMENTS, b"")):
+    for encoded in read_attribute_list(read_attributes(body, GENERIC.size).get(NFTA_SET_ELEM_LIST_ELEMENTS, b"")):
         element = read_attributes(encoded)
         key, value = (
             read_attributes(element.get(kind, b"")).get(NFTA_DATA_VALUE, b"")
@@ -59,7 +59,7 @@ def dump_elements(family: int, table: str, name: str) -> Message:
 def read_elements(body: bytes) -> Iterator[ElementWithCounters]:
     """Decode one reply to `dump_elements`. An element without a counter reports a count of 0."""
     attributes = read_attributes(body, GENERIC.size)
-    for encoded in read_list(attributes.get(NFTA_SET_ELEM_LIST_ELEMENTS, b"")):
+    for encoded in read_attribute_list(attributes.get(NFTA_SET_ELEM_LIST_ELEMENTS, b"")):
         element = read_attributes(encoded)
         key = read_attributes(element.get(NFTA_SET_ELEM_KEY, b"")).get(NFTA_DATA_VALUE, b"")
         expression = read_attributes(element.get(NFTA_SET_ELEM_EXPR, b""))

@@ -108,17 +108,17 @@ def _pack_host_route(device: int, address: IPAddress) -> bytes:
     )
 
 
-def set_route(device: int, address: IPAddress, source: IPAddress | None) -> Message:
+def set_host_route(device: int, address: IPAddress, source: IPAddress | None) -> Message:
     """Add a host route. The kernel deletes an IPv4 route when its preferred source address `source` is removed."""
     preferred = b"" if source is None else codec.attribute(nl.RTA_PREFSRC, source.packed)
     return Message(nl.RTM_NEWROUTE, _REPLACE, _pack_host_route(device, address) + preferred)
 
 
-def delete_route(device: int, address: IPAddress) -> Message:
-    """Revert `set_route`."""
+def delete_host_route(device: int, address: IPAddress) -> Message:
+    """Revert `set_host_route`."""
     return Message(nl.RTM_DELROUTE, 0, _pack_host_route(device, address))
 
 
 def dump_routes(version: int, protocol: int = PROTOCOL) -> Message:
-    """Request the routes of one routing protocol; by default, those that `set_route` has added."""
+    """Request the routes of one routing protocol; by default, those that `set_host_route` has added."""
     return Message(nl.RTM_GETROUTE, 0, ROUTE.pack(_FAMILY[version], 0, 0, 0, 0, protocol, 0, 0, 0))

@@ -12,7 +12,7 @@ from struct import Struct
 
 from weave.addresses import IPAddress, IPNetwork, ip_network
 from weave.netlink import codec
-from weave.netlink.codec import MalformedNetlink, Message, read_attributes, read_list, read_text
+from weave.netlink.codec import MalformedNetlink, Message, read_attribute_list, read_attributes, read_text
 from weave.netlink.constants import AF_INET, AF_INET6
 from weave.netlink.generic import GENERIC
 
@@ -175,7 +175,7 @@ def read_device(body: bytes) -> WireGuardDevice:
         read_text(attributes.get(WGDEVICE_A_IFNAME)),
         b"" if key == bytes(KEY_BYTES) else key,
         _read_integer(_U16, attributes.get(WGDEVICE_A_LISTEN_PORT)),
-        tuple(_read_peer(peer) for peer in read_list(attributes.get(WGDEVICE_A_PEERS, b""))),
+        tuple(_read_peer(peer) for peer in read_attribute_list(attributes.get(WGDEVICE_A_PEERS, b""))),
     )
 
 
@@ -202,7 +202,9 @@ def _read_peer(payload: bytes) -> WireGuardPeer:
         key,
         preshared,
         _read_socket_address(attributes.get(WGPEER_A_ENDPOINT)),
-        frozenset(_read_allowed_ip(allowed_ip) for allowed_ip in read_list(attributes.get(WGPEER_A_ALLOWEDIPS, b""))),
+        frozenset(
+            _read_allowed_ip(allowed_ip) for allowed_ip in read_attribute_list(attributes.get(WGPEER_A_ALLOWEDIPS, b""))
+        ),
         _read_integer(_U16, attributes.get(WGPEER_A_KEEPALIVE)),
         _read_integer(_TIMESPEC, attributes.get(WGPEER_A_LAST_HANDSHAKE_TIME)),
         _read_integer(_U64, attributes.get(WGPEER_A_RX_BYTES)),

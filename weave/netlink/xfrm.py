@@ -79,7 +79,7 @@ class SecurityAssociation:
 
 
 @dataclass(frozen=True, slots=True)
-class AssociationState:
+class InstalledAssociation:
     """An IPsec SA in the kernel, without its key."""
 
     source: IPAddress
@@ -87,7 +87,7 @@ class AssociationState:
     spi: int
     reqid: int
     byte_count: int
-    packets: int
+    packet_count: int
 
 
 @dataclass(frozen=True, slots=True, order=True)
@@ -101,7 +101,7 @@ class PolicySelector:
 
 
 @dataclass(frozen=True, slots=True)
-class PolicyState:
+class InstalledPolicy:
     """An XFRM policy in the kernel."""
 
     selector: PolicySelector
@@ -219,16 +219,16 @@ def _pack_selector(key: PolicySelector) -> bytes:
     )
 
 
-def read_association(body: bytes) -> AssociationState:
+def read_association(body: bytes) -> InstalledAssociation:
     """Read an XFRM_MSG_NEWSA."""
     source, destination, spi = _read_sa_id(body)
     offset = _SELECTOR.size + _ID.size + _ADDRESS_BYTES + _LIFETIMES.size
     byte_count, packets, _, _ = _USED.unpack_from(body, offset)
     _, reqid, *_ = _STATE_TAIL.unpack_from(body, offset + _USED.size + _STATISTICS_BYTES)
-    return AssociationState(source, destination, spi, reqid, byte_count, packets)
+    return InstalledAssociation(source, destination, spi, reqid, byte_count, packets)
 
 
-def read_policy(body: bytes) -> PolicyState | None:
+def read_policy(body: bytes) -> InstalledPolicy | None:
     """Read an XFRM_MSG_NEWPOLICY; None if weave did not create the policy."""
     _require_length(body, POLICY_BYTES)
     destination, source, port, mask, _, _, family, _, _, protocol, _, _ = _SELECTOR.unpack_from(body)
@@ -243,7 +243,7 @@ def read_policy(body: bytes) -> PolicyState | None:
         return None
     _, spi, _ = _ID.unpack_from(template)
     reqid, *_ = _TEMPLATE_TAIL.unpack_from(template, TEMPLATE_BYTES - _TEMPLATE_TAIL.size)
-    return PolicyState(
+    return InstalledPolicy(
         PolicySelector(
             direction == XFRM_POLICY_OUT,
             _read_address(family, source),

@@ -4,7 +4,8 @@ Admitted addresses are in the sets `admitted4` and `admitted6` of the table `bri
 waits for the result, so this module uses netlink instead of running `nft`. A query takes tens of microseconds.
 
 If the table does not exist, either no controller is used, or the controller has not started yet after a boot. Only the
-operator knows which. So there are two checks: `has_policy_table` for the table, and `are_admitted` for addresses.
+operator knows which. So there are two checks: `has_admission_table` for the table, and `is_policy_loaded_for` for
+addresses.
 
 Layout of a netlink query, which starts with `struct nfgenmsg`:
 
@@ -26,7 +27,7 @@ _NO_TABLE = frozenset({errno.ENOENT, errno.EAFNOSUPPORT, errno.EOPNOTSUPP, errno
 """The table does not exist, or the kernel has no nf_tables for bridges."""
 
 
-def has_policy_table() -> bool:
+def has_admission_table() -> bool:
     """Return whether the policy controller's nftables table exists in the calling thread's network namespace."""
     with Netlink(NETLINK_NETFILTER) as netfilter:
         return _nft_object_exists(netfilter, get_table(NFPROTO_BRIDGE, ADMISSION.name), _NO_TABLE)
@@ -38,7 +39,7 @@ def has_policy_rules() -> bool:
         return _nft_object_exists(netfilter, get_table(NFPROTO_INET, POLICY.name), _NO_TABLE)
 
 
-def are_admitted(netfilter: Netlink, addresses: Sequence[IPAddress]) -> bool:
+def is_policy_loaded_for(netfilter: Netlink, addresses: Sequence[IPAddress]) -> bool:
     """Return whether the network policy controller has loaded its rules for all these IPs.
 
     The result is also True if the controller's nftables table does not exist.

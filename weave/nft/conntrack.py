@@ -85,28 +85,33 @@ class ConntrackCleaner(Generic[Rule]):
         no entry can be stale.
         """
         self._build_stale_filter = stale_test
-        self._removed_rules: dict[Rule, float] = {}
+        self._scan_deadline_by_rule: dict[Rule, float] = {}
         """Each removed rule, with the time until which the scans delete its entries."""
-        self._is_due = False
+        self._is_scan_due = False
         self._reconciler = Reconciler(
-            f"{name}-conntrack", self._scan, impact="open flows may keep an outdated NAT", debounce_s=DEBOUNCE_S
+            f"{name}-conntrack",
+            self._delete_stale_entries,
+            impact="open flows may keep an outdated NAT",
+            debounce_s=DEBOUNCE_S,
         )
 
     def record_removed_rules(self, rules: Iterable[Rule]) -> None:
         """Remember rules that the next load removes or replaces, for `RETRY_WINDOW_S`."""
-        self._removed_rules |= dict.fromkeys(rules, trio.current_time() + RETRY_WINDOW_S)
+        self._scan_deadline_by_rule |= dict.fromkeys(rules, trio.current_time() + RETRY_WINDOW_S)
 
     def trigger(self) -> None:
         """Request a scan."""
-        self._is_due = True
+        self._is_scan_due = True
         self._reconciler.trigger()
 
     async def run(self) -> None:
         """Scan after each trigger, until cancelled."""
         await self._reconciler.run()
 
-    async def _scan(self) -> None:
+    async def _delete_stale_entries(self) -> None:
         now = trio.current_time()
-        self._removed_rules = {rule: until for rule, until in self._removed_rules.items() if now < until}
-        if self._is_due and (test := self._build_stale_filter(frozenset(self._removed_rules))) is not None:
+        self._scan_deadline_by_rule = {
+            rule: until for rule, until in self._scan_deadline_by_rule.items() if now < until
+        }
+        if self._is_scan_due and (test := self._build_stale_filter(frozenset(self._scan_deadline_by_rule))) is not None:
             await trio.to_thread.run_sync(delete_stale_on_host, test, abandon_on_cancel=True)

@@ -77,7 +77,7 @@ class BaseChain:
     """A chain that the kernel calls for every packet at a hook."""
 
     table: TableName
-    chain: str
+    name: str
     priority: int
     kind: str = "filter"
 
@@ -257,7 +257,7 @@ DIVERTED = 0x57D
 """Packet mark of the TCP segments of a local DNS server that weave-npc has copied, and that the bridge must drop."""
 
 _BY_NAME = {
-    (entry.table, entry.chain): (hook.partition(" ")[2], entry)
+    (entry.table, entry.name): (hook.partition(" ")[2], entry)
     for hook, entries in BASE_CHAINS.items()
     for entry in entries
 }
@@ -301,5 +301,5 @@ def priority_of(table: TableName, chain: str) -> int:
         base_chain.priority
         for items in BASE_CHAINS.values()
         for base_chain in items
-        if (base_chain.table, base_chain.chain) == (table, chain)
+        if (base_chain.table, base_chain.name) == (table, chain)
     )

@@ -77,12 +77,12 @@ class Nftables:
         self.namespace = namespace
         self._run_in_namespace = run_in_namespace
         self._netlink: Netlink | None = None
-        self._listener: socket.socket | None = None
+        self._notification_socket: socket.socket | None = None
         self._socket_refcount = 0
-        self._sockets = ExitStack()
+        self._socket_exit_stack = ExitStack()
         self._watchers: list[Watcher] = []
-        self._reader = trio.Lock()
-        self._own_ports: list[int] = []
+        self._notification_lock = trio.Lock()
+        self._own_netlink_port_ids: list[int] = []
         """The netlink ports whose changes are not foreign."""
         self._generation: int | None = None
         """The ruleset generation after the latest large change of this process, if no other change came before it."""
@@ -91,8 +91,10 @@ class Nftables:
     def keep_socket_open(self) -> Iterator[Netlink]:
         """Keep the request socket open during the `with` block, because closing it can block for milliseconds."""
         if self._netlink is None:
-            self._netlink = self._sockets.enter_context(self._run_in_namespace(partial(Netlink, NETLINK_NETFILTER)))
-            self._own_ports = [self._netlink.port_id]
+            self._netlink = self._socket_exit_stack.enter_context(
+                self._run_in_namespace(partial(Netlink, NETLINK_NETFILTER))
+            )
+            self._own_netlink_port_ids = [self._netlink.port_id]
         self._socket_refcount += 1
         try:
             yield self._netlink
@@ -100,42 +102,44 @@ class Nftables:
             self._socket_refcount -= 1
             if not self._socket_refcount:
                 self._netlink = None
-                self._sockets.close()
+                self._socket_exit_stack.close()
 
     @contextmanager
     def subscribe(self, watcher: Watcher) -> Iterator[None]:
-        """Subscribe `watcher` to nftables changes by other programs. `dispatch` or `poll` delivers the changes."""
+        """Subscribe `watcher` to other programs' nftables changes, for `dispatch` or `poll_notifications`."""
         with self.keep_socket_open():
-            if self._listener is None:
-                self._listener = self._run_in_namespace(partial(listen, NETLINK_NETFILTER, (NFNLGRP_NFTABLES,)))
+            if self._notification_socket is None:
+                self._notification_socket = self._run_in_namespace(
+                    partial(listen, NETLINK_NETFILTER, (NFNLGRP_NFTABLES,))
+                )
             self._watchers.append(watcher)
             try:
                 yield
             finally:
                 self._watchers.remove(watcher)
                 if not self._watchers:
-                    self._listener.close()
-                    self._listener = None
+                    self._notification_socket.close()
+                    self._notification_socket = None
 
     async def dispatch_notifications(self) -> None:
         """Deliver notifications until cancelled. Several subscribers may run this task; they take turns reading."""
-        async with self._reader:
-            while self._listener is not None:
-                await trio.lowlevel.wait_readable(self._listener)
-                self.poll()
+        async with self._notification_lock:
+            while self._notification_socket is not None:
+                await trio.lowlevel.wait_readable(self._notification_socket)
+                self.poll_notifications()
                 await trio.sleep(BATCH_S)
 
-    def poll(self) -> None:
+    def poll_notifications(self) -> None:
         """Pass the queued notifications of other programs' nftables changes to the subscribers, without blocking."""
-        if self._listener is None:
+        if self._notification_socket is None:
             return
-        received = receive_notifications(self._listener)
+        received = receive_notifications(self._notification_socket)
         if received is None and self._generation == self._read_generation():
             return  # only the notifications of this process's own change were lost
         foreign = (
             None
             if received is None
-            else [notification for notification in received if notification.port_id not in self._own_ports]
+            else [notification for notification in received if notification.port_id not in self._own_netlink_port_ids]
         )
         for watcher in dict.fromkeys(self._watchers) if foreign != [] else ():
             watcher(foreign)
@@ -146,14 +150,14 @@ class Nftables:
 
         def started(pid: int) -> None:
             pids.append(pid)
-            self._own_ports.append(pid)
+            self._own_netlink_port_ids.append(pid)
 
         with self.keep_socket_open():
             try:
                 with self._ignore_notification_overflow():
                     await nft.load(text, self.namespace, purpose, advice, on_started=started)
             finally:
-                self._own_ports = [port for port in self._own_ports if port not in pids]
+                self._own_netlink_port_ids = [port for port in self._own_netlink_port_ids if port not in pids]
 
     def transact(self, messages: Sequence[Message], purpose: str) -> None:
         """Run one nftables transaction over netlink (0.1 ms, compared with 20 ms for `nft`)."""
@@ -189,7 +193,7 @@ class Nftables:
 
     def packet_count(self, table: TableName) -> int:
         """Return the sum of the packet counters in the rules of a table."""
-        return sum(rule.packets for rule in self.rules(table))
+        return sum(rule.packet_count for rule in self.rules(table))
 
     async def elements_match(self, table: Table) -> bool:
         """Return whether the kernel's sets have exactly the elements that `table` defines.
@@ -227,7 +231,7 @@ class Nftables:
     def _ignore_notification_overflow(self) -> Iterator[None]:
         """Wrap a large nftables transaction, so that the resulting notification overflow is not reported as drift."""
         generation = self._read_generation()
-        self.poll()
+        self.poll_notifications()
         self._generation = generation + 1
         try:
             yield
@@ -235,7 +239,7 @@ class Nftables:
             self._generation = None
             raise
         finally:
-            self.poll()
+            self.poll_notifications()
             self._generation = None
 
     def _read_generation(self) -> int:

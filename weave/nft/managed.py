@@ -22,7 +22,7 @@ from weave.hooks import Hook
 from weave.logs import fields
 from weave.netlink.codec import KernelReply, MalformedNetlink, Message
 from weave.netlink.connection import NetlinkFailure
-from weave.netlink.nftables import STALE, changed_set_name, changed_table
+from weave.netlink.nftables import STALE, changed_set_name, changed_table_name
 from weave.nft.conntrack import ConntrackCleaner
 from weave.nft.hooks import TableName
 from weave.nft.kernel import Nftables, host_nftables
@@ -30,12 +30,12 @@ from weave.nft.presence import FAMILIES
 from weave.nft.table import (
     SetUpdateMethod,
     Table,
-    delete_commands,
-    diff_commands,
     element_command,
+    element_diff_script,
+    element_replacement_script,
     existing_dynamic_sets,
-    replace_commands,
-    replace_elements_commands,
+    table_deletion_script,
+    table_replacement_script,
 )
 from weave.system.reconciler import Reconciler
 
@@ -73,24 +73,24 @@ class ManagedTable:
         self.reconciler = Reconciler(name, self._reconcile, impact=impact, debounce_s=debounce_s)
         self.on_applied = Hook[[]]()
         """Called after each successful pass."""
-        self.on_damaged = Hook[[TableName]]()
+        self.on_drift = Hook[[TableName]]()
         """Called when another program has changed a table, before the repair."""
-        self.on_diverged = Hook[[]]()
+        self.on_out_of_sync = Hook[[]]()
         """Called as soon as the kernel may lack the desired state: after a foreign change, or after a failed load."""
-        self._conntrack = conntrack
+        self._conntrack_cleaner = conntrack
         self._restore_dependencies: list[Callable[[], Awaitable[None]]] = []
         self.transaction_count = 0
         """The number of transactions so far."""
-        self._names = tuple(tables)
+        self._owned_table_names = tuple(tables)
         self._desired_tables = desired
         self._failure_advice = advice
-        self._kernel = kernel
+        self._explicit_nft_client = kernel
         self._loaded_tables: dict[TableName, Table | None] = {}
         """The state of each table in the kernel. A table that is not listed has an unknown state."""
         self._drifted_tables: set[TableName] = set()
         self._dynamic_sets: set[tuple[TableName, str | None]] = set()
-        self._must_verify = False
-        self._has_updates = False
+        self._must_verify_tables = False
+        self._has_element_updates = False
         """Whether `update_elements` has written elements since the last pass began."""
         self._updates_to_replay: list[Sequence[Message]] | None = None
         """During a pass, the netlink updates that are newer than the description that the pass loads."""
@@ -98,7 +98,7 @@ class ManagedTable:
     @property
     def nft_client(self) -> Nftables:
         """Return the `Nftables` client. Changes made through this client do not count as drift."""
-        return self._kernel or host_nftables()
+        return self._explicit_nft_client or host_nftables()
 
     def loaded_table(self, name: TableName) -> Table | None:
         """Return the `Table` last loaded into the kernel; None if the table does not exist or its state is unknown."""
@@ -118,14 +118,14 @@ class ManagedTable:
         With `verify`, first check the kernel's tables for changes by other programs. That is needed only if neither
         `run` nor `watch_for_drift` is active.
         """
-        self._must_verify |= verify
+        self._must_verify_tables |= verify
         await self.reconciler.reconcile_now()
 
     @contextmanager
     def watch_for_drift(self) -> Iterator[None]:
         """Detect table changes by other programs during the `with` block. Use this to call `apply` before `run`."""
         with self.nft_client.subscribe(self._on_notifications):
-            self._must_verify = True
+            self._must_verify_tables = True
             yield
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
@@ -133,8 +133,8 @@ class ManagedTable:
         with self.watch_for_drift():
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self.nft_client.dispatch_notifications)
-                if self._conntrack is not None:
-                    nursery.start_soon(self._conntrack.run)
+                if self._conntrack_cleaner is not None:
+                    nursery.start_soon(self._conntrack_cleaner.run)
                 await self.reconciler.run(task_status)
 
     def update_elements(self, transaction: Sequence[Message]) -> None:
@@ -145,35 +145,35 @@ class ManagedTable:
         add elements that the next reconcile would add anyway. If the table is missing or has an unexpected structure,
         the reconciler reloads it.
         """
-        self._has_updates = True
+        self._has_element_updates = True
         if self._updates_to_replay is not None:
             self._updates_to_replay.append(transaction)
         try:
-            self.nft_client.transact(transaction, f"change elements of the nftables table {self._table_names}")
+            self.nft_client.transact(transaction, f"change elements of the nftables table {self._table_names_text}")
             self.transaction_count += 1
         except NetlinkFailure as exc:
             if self._updates_to_replay is None:
                 self._loaded_tables.clear()
-            self._must_verify = True
+            self._must_verify_tables = True
             self.trigger()
             if exc.code not in STALE:
                 raise
 
     @property
-    def _table_names(self) -> str:
-        return " and ".join(map(str, self._names))
+    def _table_names_text(self) -> str:
+        return " and ".join(map(str, self._owned_table_names))
 
     def _on_notifications(self, notifications: Sequence[KernelReply] | None) -> None:
         try:
             changes = {
-                (notification.body[:1], changed_table(notification), changed_set_name(notification))
+                (notification.body[:1], changed_table_name(notification), changed_set_name(notification))
                 for notification in notifications or ()
             }
         except MalformedNetlink:
             notifications = None
             changes = set()
-        self._must_verify |= notifications is None
-        for name in self._names:
+        self._must_verify_tables |= notifications is None
+        for name in self._owned_table_names:
             if any(
                 (family, changed) == (bytes([FAMILIES[name.family]]), name.name)
                 and (name, set_name) not in self._dynamic_sets
@@ -181,19 +181,19 @@ class ManagedTable:
             ):
                 self._drifted_tables.add(name)
         if self._drifted_tables:
-            self.on_diverged()
-        if self._drifted_tables or self._must_verify:
+            self.on_out_of_sync()
+        if self._drifted_tables or self._must_verify_tables:
             self.reconciler.trigger_at(trio.current_time() + REPAIR_DELAY_S)
 
     async def _reconcile(self) -> None:
-        self.nft_client.poll()
+        self.nft_client.poll_notifications()
         for restore in self._restore_dependencies if self._drifted_tables else ():
             with suppress(WeaveError):  # the reconciler of that table reports the error
                 await restore()
         described = self._desired_tables()
         if described is None:
             return
-        desired: Desired = dict.fromkeys(self._names) | {table.name: table for table in described}
+        desired: Desired = dict.fromkeys(self._owned_table_names) | {table.name: table for table in described}
         self._dynamic_sets = {
             (table.name, nft_set.name)
             for table in filter(None, desired.values())
@@ -202,15 +202,15 @@ class ManagedTable:
         }
         with self.nft_client.keep_socket_open():
             damaged = self._take_drifted_tables(desired)
-            self._has_updates = False
+            self._has_element_updates = False
             loaded = self._loaded_tables
             self._loaded_tables = {}  # unknown, should this pass fail or be cancelled
             self._updates_to_replay = []
             try:
-                is_reloaded = await self._load(desired, loaded, damaged)
+                is_reloaded = await self._apply_desired_tables(desired, loaded, damaged)
             except BaseException:
                 self._drifted_tables |= damaged
-                self.on_diverged()
+                self.on_out_of_sync()
                 raise
             finally:
                 replay = self._updates_to_replay
@@ -222,15 +222,15 @@ class ManagedTable:
 
     def _take_drifted_tables(self, desired: Desired) -> set[TableName]:
         """Report and return the tables that another program has changed since the last reconcile."""
-        if self._must_verify:
+        if self._must_verify_tables:
             self._verify_kernel_tables(desired)
         damaged = self._drifted_tables
         self._drifted_tables = set()
-        self._must_verify = False
+        self._must_verify_tables = False
         for name in sorted(damaged & self._loaded_tables.keys()):
             if self._loaded_tables[name] is not None:
                 log.warning("another program changed an nftables table; restoring it", extra=fields(table=name))
-                self.on_damaged(name)
+                self.on_drift(name)
         return damaged
 
     def _verify_kernel_tables(self, desired: Desired) -> None:
@@ -243,7 +243,7 @@ class ManagedTable:
                 self._drifted_tables.add(name)
             elif self._set_sizes_match(loaded, desired[name] or loaded):
                 continue
-            elif desired[name] == loaded and not self._has_updates:
+            elif desired[name] == loaded and not self._has_element_updates:
                 self._drifted_tables.add(name)
             else:  # this process may have caused the difference, so refill the sets without a warning
                 del self._loaded_tables[name]
@@ -262,7 +262,7 @@ class ManagedTable:
                 return False
         return True
 
-    async def _load(self, desired: Desired, loaded: Desired, drifted: set[TableName]) -> bool:
+    async def _apply_desired_tables(self, desired: Desired, loaded: Desired, drifted: set[TableName]) -> bool:
         """Bring the kernel's tables to the `desired` state: incrementally if possible, otherwise by replacing them.
 
         Return True if set elements may have been overwritten with those of `desired`, rather than updated one by one.
@@ -276,27 +276,27 @@ class ManagedTable:
                 text += (
                     ""
                     if (is_known and old is None) or self.nft_client.table_schema(name) is None
-                    else delete_commands(name)
+                    else table_deletion_script(name)
                 )
             elif old is not None and old.structure_text == table.structure_text:
-                text += diff_commands(old, table)
+                text += element_diff_script(old, table)
             elif name not in drifted and (actual := self.nft_client.table_schema(name)) and actual.matches(table):
-                text = text + ("" if await self.nft_client.elements_match(table) else replace_elements_commands(table))
+                text = text + ("" if await self.nft_client.elements_match(table) else element_replacement_script(table))
                 is_refilled = True
             else:
-                text = text + await self._replace_commands(table)
+                text = text + await self._table_replacement_script(table)
                 is_refilled = True
         if not text:
             return False
         try:
             await self._run_transaction(text)
         except EnvironmentFailure as exc:
-            return await self._replace_all(desired, text, exc)
+            return await self._replace_all_tables(desired, text, exc)
         return is_refilled
 
-    async def _replace_commands(self, table: Table) -> str:
+    async def _table_replacement_script(self, table: Table) -> str:
         """Return the commands that delete and recreate a table, and restore the elements of its dynamic sets."""
-        text = replace_commands(table)
+        text = table_replacement_script(table)
         actual = self.nft_client.table_schema(table.name)
         for nft_set, source in existing_dynamic_sets(table, actual) if actual else ():
             try:
@@ -310,12 +310,12 @@ class ManagedTable:
                 text += element_command("add", table.name, nft_set.name, elements)
         return text
 
-    async def _replace_all(self, desired: Desired, refused: str, failure: EnvironmentFailure) -> bool:
+    async def _replace_all_tables(self, desired: Desired, refused: str, failure: EnvironmentFailure) -> bool:
         """Replace the tables after a failed transaction. Preserve their dynamic set elements if possible."""
         tables = [table for table in desired.values() if table is not None]
-        deletions = "".join(delete_commands(name) for name, table in desired.items() if table is None)
-        plain = deletions + "".join(map(replace_commands, tables))
-        copying = deletions + "".join([await self._replace_commands(table) for table in tables])
+        deletions = "".join(table_deletion_script(name) for name, table in desired.items() if table is None)
+        plain = deletions + "".join(map(table_replacement_script, tables))
+        copying = deletions + "".join([await self._table_replacement_script(table) for table in tables])
         for text in dict.fromkeys(text for text in (copying, plain) if text != refused):
             try:
                 await self._run_transaction(text)
@@ -325,13 +325,13 @@ class ManagedTable:
             if text != copying:
                 log.warning(
                     "reloading an nftables table emptied its dynamic sets; open connections may be reset",
-                    extra=fields(table=self._table_names, reason=failure),
+                    extra=fields(table=self._table_names_text, reason=failure),
                 )
             return True
         raise failure
 
     async def _run_transaction(self, text: str) -> None:
-        await self.nft_client.load(text, f"load the nftables table {self._table_names}", self._failure_advice)
+        await self.nft_client.load(text, f"load the nftables table {self._table_names_text}", self._failure_advice)
         self.transaction_count += 1
-        if self._conntrack is not None:
-            self._conntrack.trigger()
+        if self._conntrack_cleaner is not None:
+            self._conntrack_cleaner.trigger()

@@ -115,7 +115,7 @@ async def list_table_json(table: TableName, namespace: int | None) -> Mapping[st
     )
 
 
-async def table_schema(table: TableName) -> Mapping[str, object] | None:
+async def list_table_terse_json(table: TableName) -> Mapping[str, object] | None:
     """Return the output of `nft -j list table`, without the elements of sets and maps."""
     return await _list_json(["table", table.family, table.name], None, "-t")
 

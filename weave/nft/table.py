@@ -93,11 +93,11 @@ class Table:
 class TableSchema:
     """The chains, sets and rule counts of a table in the kernel."""
 
-    sets: frozenset[str] = frozenset()
+    set_names: frozenset[str] = frozenset()
     rule_counts: Mapping[str, int] = field(default_factory=dict)
     """The number of rules in each chain that has rules."""
-    revision: str = ""
-    """The comment in the chain `revision`."""
+    stored_digest: str = ""
+    """The comment in the chain `stored_digest`."""
 
     def matches(self, table: Table) -> bool:
         """Return whether the kernel's table has the set names, the rule count per chain and the digest of `table`."""
@@ -110,7 +110,7 @@ def base_chain(table: TableName, name: str, rules: Iterable[str], devices: Seque
     return Chain(name, tuple(rules), hook_declaration(table, name, devices))
 
 
-def rule(text: str, comment: str) -> str:
+def commented_rule(text: str, comment: str) -> str:
     """Return a rule with a comment, which `nft list ruleset` shows to the operator."""
     return f'{text} comment "{comment}"'
 
@@ -134,30 +134,30 @@ def anonymous_set(networks: Iterable[IPNetwork], version: int) -> str:
     return f"{{ {listed} }}" if (listed := ", ".join(map(str, merged))) else ""
 
 
-def delete_commands(name: TableName) -> str:
+def table_deletion_script(name: TableName) -> str:
     """Return the commands that delete a table, whether or not it exists."""
     return f"table {name}\ndelete table {name}\n"
 
 
-def replace_commands(table: Table) -> str:
+def table_replacement_script(table: Table) -> str:
     """Return the commands that create a table, in place of any table with the same name."""
     return (
-        f"{delete_commands(table.name)}table {table.name} {{\n{table.structure_text}\n"
+        f"{table_deletion_script(table.name)}table {table.name} {{\n{table.structure_text}\n"
         f'chain {REVISION} {{ accept comment "{table.digest}"; }}\n}}\n'
         + "".join(element_command("add", table.name, nft_set.name, nft_set.elements) for nft_set in table.sets)
     )
 
 
-def replace_elements_commands(table: Table) -> str:
+def element_replacement_script(table: Table) -> str:
     """Return the commands that replace the kernel's set elements with those in `table`, except in dynamic sets."""
     return "".join(
-        _replace_set_elements_commands(table.name, nft_set)
+        _set_replacement_script(table.name, nft_set)
         for nft_set in table.sets
         if nft_set.update_method is not SetUpdateMethod.DYNAMIC
     )
 
 
-def diff_commands(loaded: Table, desired: Table) -> str:
+def element_diff_script(loaded: Table, desired: Table) -> str:
     """Return the nft commands that update the set elements of `loaded` to match `desired`.
 
     Only sets in the mode `UpdateMethod.DECLARED` are updated. Both tables must have the same set definitions and
@@ -168,7 +168,7 @@ def diff_commands(loaded: Table, desired: Table) -> str:
         if new.update_method is not SetUpdateMethod.DECLARED or old.elements == new.elements:
             continue
         if new.has_intervals:  # nft 1.0 cannot delete an interval and add an overlapping one in one transaction
-            commands.append(_replace_set_elements_commands(desired.name, new))
+            commands.append(_set_replacement_script(desired.name, new))
             continue
         keys = [element.partition(" : ")[0] for element in old.elements - new.elements]
         commands += [
@@ -184,7 +184,7 @@ def existing_dynamic_sets(table: Table, actual: TableSchema) -> Iterator[tuple[N
     Each set is paired with its name in the kernel, which may be one of the set's `former_names`.
     """
     for nft_set in table.sets:
-        source = next((name for name in (nft_set.name, *nft_set.former_names) if name in actual.sets), None)
+        source = next((name for name in (nft_set.name, *nft_set.former_names) if name in actual.set_names), None)
         if nft_set.update_method is SetUpdateMethod.DYNAMIC and source is not None:
             yield nft_set, source
 
@@ -210,7 +210,7 @@ def element_command(verb: str, table: TableName, name: str, elements: Iterable[s
     return f"{verb} element {table} {name} {{ {listed} }}\n" if listed else ""
 
 
-def _replace_set_elements_commands(table: TableName, nft_set: NftSet) -> str:
+def _set_replacement_script(table: TableName, nft_set: NftSet) -> str:
     return f"flush {nft_set.kind} {table} {nft_set.name}\n" + element_command(
         "add", table, nft_set.name, nft_set.elements
     )

@@ -39,19 +39,19 @@ class HandshakeState:
         assert psks, "the pattern needs a pre-shared key"
         assert all(len(psk) == PSK_BYTES for psk in psks), "pre-shared keys have 32 bytes"
         self._pattern = protocol.pattern
-        self._initiator = initiator
-        self._static = static
+        self._is_initiator = initiator
+        self._static_key_pair = static
         self._ephemeral_seed = ephemeral
-        self._ephemeral: KeyPair | None = None
+        self._ephemeral_key_pair: KeyPair | None = None
         self._psks = tuple(psks)
         self.psk_index = 0
         """The index of the key in `psks` that is in use; final when the handshake is finished."""
         self.remote_static = remote_static
         self._remote_ephemeral: bytes | None = None
-        self._next_message = 0
+        self._next_message_index = 0
         self._symmetric_state = SymmetricState(protocol)
         self._symmetric_state.mix_hash(prologue)
-        if self._pattern.knows_responder_key:
+        if self._pattern.is_responder_key_known:
             known = remote_static if initiator else static.public
             assert known is not None, f"{self._pattern.name} needs the responder's static key beforehand"
             self._symmetric_state.mix_hash(known)
@@ -59,7 +59,7 @@ class HandshakeState:
     @property
     def is_finished(self) -> bool:
         """Return whether all messages of the pattern were written or read."""
-        return self._next_message == len(self._pattern.messages)
+        return self._next_message_index == len(self._pattern.messages)
 
     @property
     def psk(self) -> bytes:
@@ -100,29 +100,29 @@ class HandshakeState:
         """Return the sending and the receiving cipher state; call this once, after the last message."""
         assert self.is_finished, "the handshake is not finished"
         from_initiator, from_responder = self._symmetric_state.split()
-        return (from_initiator, from_responder) if self._initiator else (from_responder, from_initiator)
+        return (from_initiator, from_responder) if self._is_initiator else (from_responder, from_initiator)
 
     def split_keys(self) -> tuple[bytes, bytes]:
         """Return the raw send and receive keys, for a tunnel protocol that manages nonces itself."""
         assert self.is_finished, "the handshake is not finished"
         from_initiator, from_responder = self._symmetric_state.split_keys()
-        return (from_initiator, from_responder) if self._initiator else (from_responder, from_initiator)
+        return (from_initiator, from_responder) if self._is_initiator else (from_responder, from_initiator)
 
     def _next_tokens(self, *, writing: bool) -> tuple[NoisePatternToken, ...]:
         assert not self.is_finished, "the handshake is finished"
-        local = (self._next_message % 2 == 0) == self._initiator
+        local = (self._next_message_index % 2 == 0) == self._is_initiator
         assert local == writing, "the pattern expects the next message in the other direction"
-        tokens = self._pattern.messages[self._next_message]
-        self._next_message += 1
+        tokens = self._pattern.messages[self._next_message_index]
+        self._next_message_index += 1
         return tokens
 
     def _write_token(self, token: NoisePatternToken) -> bytes:
         if token is NoisePatternToken.E:
-            self._ephemeral = KeyPair.from_private(self._ephemeral_seed)
-            self._mix_ephemeral(self._ephemeral.public)
-            return self._ephemeral.public
+            self._ephemeral_key_pair = KeyPair.from_private(self._ephemeral_seed)
+            self._mix_ephemeral(self._ephemeral_key_pair.public)
+            return self._ephemeral_key_pair.public
         if token is NoisePatternToken.S:
-            return self._symmetric_state.encrypt_and_hash(self._static.public)
+            return self._symmetric_state.encrypt_and_hash(self._static_key_pair.public)
         if token is NoisePatternToken.PSK:
             self._symmetric_state.mix_key_and_hash(self._psks[self.psk_index])
         else:
@@ -166,8 +166,8 @@ class HandshakeState:
         """Return the Diffie-Hellman secret for a Noise token such as `es`."""
         initiators = token.value[0]
         responders = token.value[1]
-        local, remote = (initiators, responders) if self._initiator else (responders, initiators)
-        pair = self._ephemeral if local == "e" else self._static
+        local, remote = (initiators, responders) if self._is_initiator else (responders, initiators)
+        pair = self._ephemeral_key_pair if local == "e" else self._static_key_pair
         public = self._remote_ephemeral if remote == "e" else self.remote_static
         assert pair is not None, "the pattern uses an ephemeral key before it creates it"
         assert public is not None, "the pattern uses a public key before it is received"

@@ -41,7 +41,7 @@ class HandshakePattern:
     """A handshake pattern: the initiator writes messages 0, 2, …, the responder 1, 3, …"""
 
     name: str
-    knows_responder_key: bool
+    is_responder_key_known: bool
     messages: tuple[tuple[NoisePatternToken, ...], ...]
 
     def __post_init__(self) -> None:
@@ -63,7 +63,7 @@ class Hash:
     """A hash function, with its name in Noise and its name in `hashlib`."""
 
     name: str
-    algorithm: str
+    hashlib_name: str
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,8 +82,8 @@ class NoiseProtocol:
 
 _E, _S, _EE, _ES, _SE, _SS, _PSK = NoisePatternToken
 
-XXPSK3 = HandshakePattern("XXpsk3", knows_responder_key=False, messages=((_E,), (_E, _EE, _S, _ES), (_S, _SE, _PSK)))
-IKPSK2 = HandshakePattern("IKpsk2", knows_responder_key=True, messages=((_E, _ES, _S, _SS), (_E, _EE, _SE, _PSK)))
+XXPSK3 = HandshakePattern("XXpsk3", is_responder_key_known=False, messages=((_E,), (_E, _EE, _S, _ES), (_S, _SE, _PSK)))
+IKPSK2 = HandshakePattern("IKpsk2", is_responder_key_known=True, messages=((_E, _ES, _S, _SS), (_E, _EE, _SE, _PSK)))
 
 AES_GCM = Cipher("AESGCM", AESGCM, struct.Struct(">4xQ"))
 CHACHA_POLY = Cipher("ChaChaPoly", ChaCha20Poly1305, struct.Struct("<4xQ"))

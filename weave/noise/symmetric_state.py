@@ -77,11 +77,11 @@ class SymmetricState:
         return twin
 
     def _digest(self, data: bytes) -> bytes:
-        return hashlib.new(self._protocol.hash.algorithm, data).digest()
+        return hashlib.new(self._protocol.hash.hashlib_name, data).digest()
 
     def _hkdf(self, secret: bytes, outputs: int) -> tuple[bytes, ...]:
         """Derive two or three keys with HKDF (section 4.3)."""
-        algorithm = self._protocol.hash.algorithm
+        algorithm = self._protocol.hash.hashlib_name
         temporary = hmac.digest(self._chaining_key, secret, algorithm)
         keys: list[bytes] = []
         for index in range(1, outputs + 1):

@@ -23,7 +23,7 @@ from weave.errors import EnvironmentFailure, WeaveError
 from weave.logs import RateLimit, fields
 from weave.nft.runner import passes_dry_run
 from weave.npc.denials import DenialLog, DeniedAttempt
-from weave.npc.domains.addresses import ResolvedAddresses
+from weave.npc.domains.addresses import LearnedAddressCache
 from weave.npc.domains.journal import LearnedAddressJournal
 from weave.npc.domains.learner import DomainLearner
 from weave.npc.endpoints import EndpointStore, RouterEndpoint, subnets_of
@@ -37,9 +37,9 @@ from weave.npc.placement import CompilerInput, CompilerInputBuilder, PodSource
 from weave.npc.policy.fail_closed import FailClosedRewriter
 from weave.npc.policy.groups import collect_references
 from weave.npc.policy.model import Protocol
-from weave.npc.policy.unknown_labels import UnknownLabelDenyRules
+from weave.npc.policy.unknown_labels import UnknownLabelRewriter
 from weave.npc.router_watch import RouterEndpointWatcher
-from weave.npc.ruleset.compiler import Compiler, LocalPods
+from weave.npc.ruleset.compiler import LocalPods, RulesetCompiler
 from weave.npc.ruleset.model import PolicyRuleset
 from weave.npc.ruleset.nft_text import render_nflog_probe, strip_log_rules
 from weave.npc.ruleset.requests import compile_http_rules, strip_http_rules
@@ -72,50 +72,50 @@ class ReconcileDurations:
 class PolicyController:
     """Compiles and enforces policy whenever the policy source (API server or files) or the router reports a change."""
 
-    source: PolicySource
+    policy_source: PolicySource
     router_socket: Path
     pod_source: PodSource
     netlink: PolicyNetlink
     options: EnforcerOptions
     node_name: str = ""
-    http_directory: Path = HTTP_DIRECTORY
+    http_proxy_directory: Path = HTTP_DIRECTORY
     """The directory for the HTTP proxy's configuration and sockets."""
     http_proxy_mode: str = "own"
     """Where the HTTP proxy runs: the value of `--http-proxy`."""
-    domains_file: Path = DOMAINS_FILE
+    learned_addresses_file: Path = DOMAINS_FILE
     """The journal of the IPs that were learned for domain names."""
     domain_min_lifetime_s: float = 0.0
-    store: PolicyStore = field(default_factory=PolicyStore)
+    policy_store: PolicyStore = field(default_factory=PolicyStore)
     endpoint_store: EndpointStore = field(default_factory=EndpointStore)
-    timings: ReconcileDurations = field(default_factory=ReconcileDurations)
+    reconcile_durations: ReconcileDurations = field(default_factory=ReconcileDurations)
     denied_packet_counts: dict[tuple[str, str], int] = field(default_factory=dict)
     """The number of logged denied packets, by protocol and destination port."""
     denied_http_request_count: int = 0
     """The number of HTTP requests that the proxy denied."""
-    denials: DenialLog = field(default_factory=DenialLog)
+    denial_log: DenialLog = field(default_factory=DenialLog)
     compiler_input: CompilerInput | None = None
     """The input of the last compilation."""
-    logging_error: str = ""
+    denial_logging_error: str = ""
     initial_policy_enforced: trio.Event = field(default_factory=trio.Event)
     """Set when policy is in force for the first time."""
     enforcer: Enforcer = field(init=False)
-    router_watch: RouterEndpointWatcher = field(init=False)
+    router_watcher: RouterEndpointWatcher = field(init=False)
     domain_learner: DomainLearner = field(init=False)
-    http: HttpProxy = field(init=False)
+    http_proxy: HttpProxy = field(init=False)
     _can_log_denials: bool = True
     _has_restored_domain_ips: bool = False
-    _compiler: Compiler = field(default_factory=Compiler)
+    _compiler: RulesetCompiler = field(default_factory=RulesetCompiler)
     _fail_closed_rewriter: FailClosedRewriter = field(default_factory=FailClosedRewriter)
-    _unknown_label_guard: UnknownLabelDenyRules = field(default_factory=UnknownLabelDenyRules)
+    _unknown_label_rewriter: UnknownLabelRewriter = field(default_factory=UnknownLabelRewriter)
     _input_builder: CompilerInputBuilder = field(init=False)
     _reconciler: Reconciler = field(init=False)
     _policy_required_reporter: Reconciler = field(init=False)
-    _error: str = "nothing is enforced yet"
-    _update_enforced: trio.Event = field(default_factory=trio.Event)
+    _enforcement_error: str = "nothing is enforced yet"
+    _ruleset_enforced: trio.Event = field(default_factory=trio.Event)
     """Signals that a ruleset update is in force. A new event then replaces this event."""
     _proxied_domains: frozenset[str] = frozenset()
     """The domain names that have HTTP rules."""
-    _log_rate_limit: RateLimit = field(default_factory=RateLimit)
+    _denial_log_rate_limit: RateLimit = field(default_factory=RateLimit)
 
     def __post_init__(self) -> None:
         self._reconciler = Reconciler(
@@ -127,35 +127,39 @@ class PolicyController:
             impact="after a boot, containers may start before policy is enforced",
         )
         self.enforcer = Enforcer(self.options, self.netlink)
-        self.router_watch = RouterEndpointWatcher(self.router_socket, self.endpoint_store, self._trigger)
-        addresses = ResolvedAddresses(self.domain_min_lifetime_s)
+        self.router_watcher = RouterEndpointWatcher(self.router_socket, self.endpoint_store, self._trigger_reconcile)
+        addresses = LearnedAddressCache(self.domain_min_lifetime_s)
         self.domain_learner = DomainLearner(
             self.enforcer,
-            self._trigger,
+            self._trigger_reconcile,
             self._wait_for_proxy_rules,
             addresses,
-            LearnedAddressJournal(self.domains_file, addresses),
+            LearnedAddressJournal(self.learned_addresses_file, addresses),
         )
-        self.http = HttpProxy(
-            self.http_directory, self.options.bridge, self._trigger, self._log_denied_request, self.http_proxy_mode
+        self.http_proxy = HttpProxy(
+            self.http_proxy_directory,
+            self.options.bridge,
+            self._trigger_reconcile,
+            self._log_denied_request,
+            self.http_proxy_mode,
         )
         self._input_builder = CompilerInputBuilder(self.pod_source)
 
     async def run(self) -> None:
         """Enforce policy; never returns."""
         enable_bridge_netfilter()
-        await self.http.adopt_running_proxy()
+        await self.http_proxy.adopt_running_proxy()
         self._can_log_denials = await passes_dry_run(render_nflog_probe())
         if not self._can_log_denials:
-            self.logging_error = "this kernel lacks nft_log, so denied packets are counted but not logged"
-            log.warning("cannot log denied packets", extra=fields(reason=self.logging_error))
+            self.denial_logging_error = "this kernel lacks nft_log, so denied packets are counted but not logged"
+            log.warning("cannot log denied packets", extra=fields(reason=self.denial_logging_error))
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self.source.run, self._apply_source_changes)
-            nursery.start_soon(self.router_watch.run)
+            nursery.start_soon(self.policy_source.run, self._apply_source_changes)
+            nursery.start_soon(self.router_watcher.run)
             nursery.start_soon(self._policy_required_reporter.run)
             nursery.start_soon(self.enforcer.run)
             nursery.start_soon(self.domain_learner.run)
-            nursery.start_soon(self.http.run)
+            nursery.start_soon(self.http_proxy.run)
             if self._can_log_denials:
                 nursery.start_soon(self._log_denials)
             await self._reconciler.run()
@@ -168,7 +172,7 @@ class PolicyController:
     @property
     def enforcement_error(self) -> str:
         """Return the enforcement error; empty if the current rules are loaded in the kernel."""
-        return self._error or self.enforcer.drift_reconciler.error or ""
+        return self._enforcement_error or self.enforcer.drift_reconciler.error or ""
 
     @property
     def is_ready(self) -> bool:
@@ -181,7 +185,7 @@ class PolicyController:
         if self.enforcer.loaded_ruleset is None or not self.enforcer.loaded_ruleset.diverts_dns_replies:
             return ""
         if (
-            self.pod_source is PodSource.CONTAINERS and not self.router_watch.has_dns
+            self.pod_source is PodSource.CONTAINERS and not self.router_watcher.router_serves_dns
         ):  # Kubernetes pods use the cluster DNS
             return "the router's DNS is off; start the router without --no-dns"
         return self.domain_learner.error
@@ -191,7 +195,11 @@ class PolicyController:
         """Return a warning if policies select nodes or the Cilium entity `world`, but the host IPs are unknown."""
         hosts = self.endpoint_store.hosts
         is_known = hosts.hosts and hosts.is_complete
-        if self.compiler_input is None or is_known or not collect_references([self.store.cluster]).has_node_peers:
+        if (
+            self.compiler_input is None
+            or is_known
+            or not collect_references([self.policy_store.snapshot]).has_node_peers
+        ):
             return ""
         if not hosts.is_complete:
             return "the router has not received the addresses of other hosts yet, so egress to external IPs is limited."
@@ -201,38 +209,38 @@ class PolicyController:
         )
 
     def _apply_source_changes(self, changes: Sequence[SourceChange]) -> None:
-        if self.store.apply(changes):
-            self._trigger()
+        if self.policy_store.apply(changes):
+            self._trigger_reconcile()
 
-    def _trigger(self) -> None:
-        self._reconciler.trigger_at(trio.current_time() + max(COALESCE_S, self.timings.compile_s))
+    def _trigger_reconcile(self) -> None:
+        self._reconciler.trigger_at(trio.current_time() + max(COALESCE_S, self.reconcile_durations.compile_s))
 
     async def _wait_for_proxy_rules(self, resolved: Sequence[tuple[str, IPAddress]]) -> None:
         """Wait until the HTTP proxy has loaded the rules for newly resolved IP addresses."""
         proxied = [(name, address) for name, address in resolved if name in self._proxied_domains]
         while any(
-            self.compiler_input is None or address not in self.compiler_input.cluster.domains.get(name, ())
+            self.compiler_input is None or address not in self.compiler_input.cluster.addresses_by_domain.get(name, ())
             for name, address in proxied
         ):
-            self._trigger()
-            await self._update_enforced.wait()
+            self._trigger_reconcile()
+            await self._ruleset_enforced.wait()
 
     async def _reconcile(self) -> None:
         endpoints = self.endpoint_store.endpoints(trio.current_time())
-        if (expiry := self.endpoint_store.deadline()) is not None:
+        if (expiry := self.endpoint_store.restart_grace_deadline()) is not None:
             self._reconciler.trigger_at(expiry)
         try:
-            if self._awaits_remote_endpoints():
-                self._error = "the router is still receiving the endpoints of its peers"
-            elif self.endpoint_store.is_synced and self.store.is_synced:
+            if self._must_keep_previous_rules():
+                self._enforcement_error = "the router is still receiving the endpoints of its peers"
+            elif self.endpoint_store.is_synced and self.policy_store.is_synced:
                 await self._enforce(endpoints)
             elif self.endpoint_store.is_synced:
                 await self._block_new_containers(endpoints)
         except WeaveError as exc:
-            self._error = str(exc)
+            self._enforcement_error = str(exc)
             raise
 
-    def _awaits_remote_endpoints(self) -> bool:
+    def _must_keep_previous_rules(self) -> bool:
         """Return whether the previous process's rules must stay, because they know containers that the router lacks.
 
         Rules without those containers would cut their connections, and would exempt them from deny rules.
@@ -246,17 +254,19 @@ class PolicyController:
         start = time.perf_counter()
         if not self._has_restored_domain_ips:
             placed = self._build_compiler_input(endpoints)
-            await self.domain_learner.restore(self._compiler.compile(placed.cluster, placed.local_pods))
+            await self.domain_learner.restore_learned_addresses(
+                self._compiler.compile(placed.cluster, placed.local_pods)
+            )
             self._has_restored_domain_ips = True
         placed, rules = await self._compile(endpoints)
         compiled = time.perf_counter()
         await self.enforcer.enforce(rules if self._can_log_denials else strip_log_rules(rules))
-        self.timings = ReconcileDurations(compiled - start, time.perf_counter() - compiled)
-        first = bool(self._error)
+        self.reconcile_durations = ReconcileDurations(compiled - start, time.perf_counter() - compiled)
+        first = bool(self._enforcement_error)
         self.compiler_input = placed
-        self._error = ""
-        self._update_enforced.set()
-        self._update_enforced = trio.Event()
+        self._enforcement_error = ""
+        self._ruleset_enforced.set()
+        self._ruleset_enforced = trio.Event()
         self.initial_policy_enforced.set()
         self._policy_required_reporter.trigger()
         if first:
@@ -265,7 +275,7 @@ class PolicyController:
                 extra=fields(
                     policies=len(placed.cluster.policies) + len(placed.cluster.cluster_policies),
                     pods=len(placed.cluster.pods),
-                    local=len(placed.local_pods.pods),
+                    local=len(placed.local_pods.addresses_by_pod),
                     chains=len(rules.chains),
                     sets=len(rules.sets),
                 ),
@@ -275,34 +285,34 @@ class PolicyController:
         """Let the router block containers after a boot while policies exist. On Kubernetes, the agent delays pods."""
         if self.pod_source is PodSource.CONTAINERS and self.compiler_input is not None:
             cluster = self.compiler_input.cluster
-            await self.router_watch.sync_policy_required(bool(cluster.policies or cluster.cluster_policies))
+            await self.router_watcher.sync_policy_required(bool(cluster.policies or cluster.cluster_policies))
 
     def _build_compiler_input(self, endpoints: Sequence[RouterEndpoint]) -> CompilerInput:
         """Combine the policies with the router's endpoints and the learned IPs of domain names."""
-        self.domain_learner.set_policies(self.store.cluster)
+        self.domain_learner.set_policies(self.policy_store.snapshot)
         hosts = self.endpoint_store.hosts
         known = self._fail_closed_rewriter.apply(
-            self.store.cluster,
+            self.policy_store.snapshot,
             knows_hosts=hosts.is_complete,
-            can_list_services=self.store.state.can_list_services,
+            can_list_services=self.policy_store.source_health.can_list_services,
             subnets=subnets_of(endpoints) if self.pod_source is PodSource.CONTAINERS else (),
         )
         placed = self._input_builder.build(known, endpoints, hosts.hosts)
         return replace(
             placed,
             cluster=replace(
-                self._unknown_label_guard.add_deny_rules(placed.cluster),
-                domains=self.domain_learner.resolved_addresses.addresses_by_pattern,
+                self._unknown_label_rewriter.add_deny_rules(placed.cluster),
+                addresses_by_domain=self.domain_learner.address_cache.addresses_by_pattern,
                 cluster_identity=self.endpoint_store.cluster_identity,
-                joined_endpoints=self.endpoint_store.joined_endpoints,
+                joined_cluster_endpoints=self.endpoint_store.joined_cluster_endpoints,
             ),
         )
 
     async def _compile(self, endpoints: Sequence[RouterEndpoint]) -> tuple[CompilerInput, PolicyRuleset]:
         placed = self._build_compiler_input(endpoints)
         plan = compile_http_rules(placed.cluster, placed.local_pods)
-        self._proxied_domains = plan.domains
-        steering = await self.http.load_rules(plan, endpoints, placed.cluster.joined_endpoints)
+        self._proxied_domains = plan.egress_domains
+        steering = await self.http_proxy.load_rules(plan, endpoints, placed.cluster.joined_cluster_endpoints)
         cluster = strip_http_rules(placed.cluster) if steering is None else placed.cluster
         rules = replace(self._compiler.compile(cluster, placed.local_pods), proxy_redirects=steering)
         self.domain_learner.start_if_dns_diverted(rules)
@@ -310,11 +320,13 @@ class PolicyController:
 
     async def _block_new_containers(self, endpoints: Sequence[RouterEndpoint]) -> None:
         """Block new containers until the policies are loaded. Existing containers keep their connectivity."""
-        self._error = f"policies are not loaded yet: {self.store.state.message}"
+        self._enforcement_error = f"policies are not loaded yet: {self.policy_store.source_health.message}"
         if self.netlink.table_fingerprints() != (None, None) or self.enforcer.loaded_ruleset is not None:
             return
         here = frozenset(address for endpoint in endpoints if endpoint.is_local for address in endpoint.addresses)
-        await self.enforcer.enforce(self._compiler.compile(self.store.cluster, LocalPods(non_pod_addresses=here)))
+        await self.enforcer.enforce(
+            self._compiler.compile(self.policy_store.snapshot, LocalPods(non_pod_addresses=here))
+        )
         log.warning("policies are not loaded yet; new containers are blocked until they are")
 
     async def _log_denials(self) -> None:
@@ -322,30 +334,30 @@ class PolicyController:
         while True:
             try:
                 with reports.open_nflog_socket() as opened:
-                    self.logging_error = ""
+                    self.denial_logging_error = ""
                     while True:
                         for report in await reports.receive_denied_packets(opened):
                             self._log_denial(report)
             except EnvironmentFailure as exc:
-                if self.logging_error != str(exc):
+                if self.denial_logging_error != str(exc):
                     log.warning("denied packets are counted but not logged", extra=fields(reason=exc))
-                self.logging_error = str(exc)
+                self.denial_logging_error = str(exc)
             await trio.sleep(NFLOG_RETRY_S)
 
     def _log_denied_request(self, denied: DeniedRequest) -> None:
         """Log a request that the HTTP proxy denied, and add it to the list of denials."""
         source = denied.source
         destination = denied.destination
-        direction, policy = self.http.find_denying_policies(denied)
+        direction, policy = self.http_proxy.find_denying_policies(denied)
         self.denied_http_request_count += 1
-        self.denials.add(
+        self.denial_log.add(
             DeniedAttempt(
                 source, destination, Protocol.TCP.value, denied.port, policy, direction, denied.method_and_path
             ),
             denied.source_port,
             trio.current_time(),
         )
-        held_back = self._log_rate_limit.admit(f"{policy} {source} {destination}", trio.current_time())
+        held_back = self._denial_log_rate_limit.admit_event(f"{policy} {source} {destination}", trio.current_time())
         if held_back is not None:
             log.warning(
                 "request refused by policy",
@@ -366,7 +378,7 @@ class PolicyController:
         self.denied_packet_counts[where] = self.denied_packet_counts.get(where, 0) + 1
         rules: PolicyRuleset | None = self.enforcer.loaded_ruleset
         reason = None if rules is None else rules.denial_reasons.get(report.nflog_tag)
-        self.denials.add(
+        self.denial_log.add(
             DeniedAttempt(
                 report.source,
                 report.destination,
@@ -378,7 +390,7 @@ class PolicyController:
             report.source_port,
             trio.current_time(),
         )
-        held_back = self._log_rate_limit.admit(
+        held_back = self._denial_log_rate_limit.admit_event(
             f"{report.nflog_tag} {report.source} {report.destination}", trio.current_time()
         )
         if held_back is None:

@@ -22,7 +22,7 @@ class DeniedAttempt(NamedTuple):
     destination: IPAddress
     protocol: str
     port: int
-    policy: str
+    policy_names: str
     """The names of the policies; empty if unknown."""
     direction: Direction | None
     http_method_and_path: str = ""
@@ -44,9 +44,9 @@ class DenialReport(TypedDict):
 
 
 @dataclass(slots=True)
-class _DenialCount:
-    connections: int = 0
-    source_port: int = 0
+class _DenialStats:
+    connection_count: int = 0
+    last_source_port: int = 0
     last_seen_at: float = 0.0
 
 
@@ -54,7 +54,7 @@ class DenialLog:
     """A bounded list of denied connections."""
 
     def __init__(self) -> None:
-        self._counts: OrderedDict[DeniedAttempt, _DenialCount] = OrderedDict()
+        self._stats_by_attempt: OrderedDict[DeniedAttempt, _DenialStats] = OrderedDict()
         """The counts, with the most recent denial last."""
         self._entries_per_http_request: Counter[str] = Counter()
         """The number of denial entries for each HTTP request (method and path)."""
@@ -63,19 +63,19 @@ class DenialLog:
         """Count a denied packet or request; retransmissions from the same source port count once."""
         self._expire_denials(now)
         if attempt.http_method_and_path:
-            attempt = attempt._replace(http_method_and_path=self._truncate_request(attempt.http_method_and_path))
-        if attempt not in self._counts:
+            attempt = attempt._replace(http_method_and_path=self._bounded_request_label(attempt.http_method_and_path))
+        if attempt not in self._stats_by_attempt:
             self._entries_per_http_request[attempt.http_method_and_path] += 1
-        count = self._counts.setdefault(attempt, _DenialCount())
-        if attempt.http_method_and_path or not count.connections or count.source_port != source_port:
-            count.connections += 1
-        count.source_port = source_port
+        count = self._stats_by_attempt.setdefault(attempt, _DenialStats())
+        if attempt.http_method_and_path or not count.connection_count or count.last_source_port != source_port:
+            count.connection_count += 1
+        count.last_source_port = source_port
         count.last_seen_at = now
-        self._counts.move_to_end(attempt)
-        if len(self._counts) > MAX_DENIALS:
+        self._stats_by_attempt.move_to_end(attempt)
+        if len(self._stats_by_attempt) > MAX_DENIALS:
             self._evict_oldest()
 
-    def _truncate_request(self, request: str) -> str:
+    def _bounded_request_label(self, request: str) -> str:
         """Return the truncated text under which a denied HTTP request is recorded.
 
         Once `MAX_REQUESTS` distinct requests are recorded, return "other requests" for any new request.
@@ -85,34 +85,34 @@ class DenialLog:
         return "other requests" if is_full and shown not in self._entries_per_http_request else shown
 
     def _expire_denials(self, now: float) -> None:
-        while self._counts and now - next(iter(self._counts.values())).last_seen_at > KEPT_S:
+        while self._stats_by_attempt and now - next(iter(self._stats_by_attempt.values())).last_seen_at > KEPT_S:
             self._evict_oldest()
 
     def _evict_oldest(self) -> None:
-        attempt, _ = self._counts.popitem(last=False)
+        attempt, _ = self._stats_by_attempt.popitem(last=False)
         self._entries_per_http_request[attempt.http_method_and_path] -= 1
         if not self._entries_per_http_request[attempt.http_method_and_path]:
             del self._entries_per_http_request[attempt.http_method_and_path]
 
-    def reports(self, now: float, since_s: float) -> Sequence[DenialReport]:
+    def recent_denials(self, now: float, since_s: float) -> Sequence[DenialReport]:
         """Return the denials of the last `since_s` seconds, and drop expired ones."""
         self._expire_denials(now)
         return [
             _build_report(attempt, count, now)
-            for attempt, count in self._counts.items()
+            for attempt, count in self._stats_by_attempt.items()
             if now - count.last_seen_at <= since_s
         ]
 
 
-def _build_report(attempt: DeniedAttempt, count: _DenialCount, now: float) -> DenialReport:
+def _build_report(attempt: DeniedAttempt, count: _DenialStats, now: float) -> DenialReport:
     report: DenialReport = {
         "source": str(attempt.source),
         "destination": str(attempt.destination),
         "protocol": attempt.protocol.lower(),
         "port": attempt.port,
-        "policy": attempt.policy,
+        "policy": attempt.policy_names,
         "direction": "" if attempt.direction is None else attempt.direction.value,
-        "connections": count.connections,
+        "connections": count.connection_count,
         "seconds_ago": round(now - count.last_seen_at, 1),
     }
     if attempt.http_method_and_path:

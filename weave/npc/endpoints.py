@@ -5,7 +5,7 @@ from dataclasses import dataclass, field
 
 from weave.addresses import IPAddress, IPNetwork, ip_address, ip_interface, ip_network
 from weave.errors import RemoteError
-from weave.labels import POD_NAME, namespace_and_pod_name, pod_of, read_pod_labels
+from weave.labels import POD_NAME, namespace_and_pod_name, pod_key_of, read_pod_labels
 from weave.npc.policy.model import ClusterIdentity, Labels, NamespacedName, RemoteClusterEndpoint
 
 HOST = "weave:expose"
@@ -39,16 +39,16 @@ class RouterEndpoint:
     @property
     def pod(self) -> NamespacedName | None:
         """Return the pod that owns the interface; None for a container outside Kubernetes."""
-        pod = pod_of(self.labels)
+        pod = pod_key_of(self.labels)
         return None if pod is None else NamespacedName(*pod)
 
     @property
-    def is_host(self) -> bool:
+    def is_host_interface(self) -> bool:
         """Return whether this interface belongs to a host (weave bridge, `weave expose`) rather than to a container."""
         return self.container == HOST
 
     @property
-    def key(self) -> NamespacedName:
+    def namespaced_name(self) -> NamespacedName:
         """Return the namespace and name under which policies see this container. Other hosts may use the same name."""
         return NamespacedName(*namespace_and_pod_name(self.labels, self.container))
 
@@ -64,7 +64,7 @@ class MeshHost:
 
 
 @dataclass(frozen=True, slots=True)
-class MeshHosts:
+class MeshHostList:
     """The hosts that the router knows."""
 
     hosts: tuple[MeshHost, ...] = ()
@@ -77,11 +77,11 @@ def subnets_of(endpoints: Sequence[RouterEndpoint]) -> list[IPNetwork]:
     return [ip_network(text) for text in sorted({text for endpoint in endpoints for text in endpoint.subnets})]
 
 
-def parse_mesh_hosts(value: object) -> MeshHosts:
+def parse_mesh_hosts(value: object) -> MeshHostList:
     """Parse the hosts in the response to `GET /endpoints`. Routers of earlier releases list no hosts."""
     try:
         assert isinstance(value, Mapping)
-        return MeshHosts(
+        return MeshHostList(
             tuple(
                 MeshHost(
                     str(entry["peer"]),
@@ -104,7 +104,7 @@ def is_endpoint_list_complete(value: object) -> bool:
     return not isinstance(value, Mapping) or value.get("endpoints_complete") is not False
 
 
-def read_cluster_identity(value: object) -> ClusterIdentity:
+def parse_cluster_identity(value: object) -> ClusterIdentity:
     """Parse the local cluster's name and IP ranges from the response to `GET /endpoints` or `GET /policy/state`.
 
     The result is empty if the router has no `--cluster-name`.
@@ -126,7 +126,7 @@ def read_cluster_identity(value: object) -> ClusterIdentity:
         ) from exc
 
 
-def read_joined_endpoints(value: object) -> tuple[int | None, tuple[RemoteClusterEndpoint, ...] | None]:
+def parse_joined_cluster_endpoints(value: object) -> tuple[int | None, tuple[RemoteClusterEndpoint, ...] | None]:
     """Parse the router's list of other clusters' endpoints; return its generation number and the endpoints.
 
     Each of the two values is None if the router's response omits it.
@@ -153,7 +153,7 @@ def read_joined_endpoints(value: object) -> tuple[int | None, tuple[RemoteCluste
         ) from exc
 
 
-def read_endpoints(value: object) -> tuple[int, list[RouterEndpoint]]:
+def parse_router_endpoints(value: object) -> tuple[int, list[RouterEndpoint]]:
     """Parse `GET /endpoints` into the list's generation number and the endpoints; raise `RemoteError` if invalid."""
     if not isinstance(value, Mapping) or not isinstance(value.get("endpoints"), list):
         raise RemoteError("the router's response has no endpoints; run the same version of the router and weave-npc")
@@ -162,10 +162,10 @@ def read_endpoints(value: object) -> tuple[int, list[RouterEndpoint]]:
         raise RemoteError(
             "the router's endpoint list has no generation number; run the same version of the router and weave-npc"
         )
-    return generation, [_read_endpoint(entry) for entry in value["endpoints"]]
+    return generation, [_parse_router_endpoint(entry) for entry in value["endpoints"]]
 
 
-def _read_endpoint(entry: object) -> RouterEndpoint:
+def _parse_router_endpoint(entry: object) -> RouterEndpoint:
     try:
         assert isinstance(entry, Mapping)
         labels = entry["labels"]
@@ -201,38 +201,38 @@ class EndpointStore:
     """The router has reported its endpoints at least once."""
     has_all_remote_endpoints: bool = True
     """False while a router that has just started waits for the endpoints of its peers."""
-    hosts: MeshHosts = MeshHosts()
+    hosts: MeshHostList = MeshHostList()
     cluster_identity: ClusterIdentity = field(default_factory=ClusterIdentity)
-    joined_endpoints: tuple[RemoteClusterEndpoint, ...] = ()
+    joined_cluster_endpoints: tuple[RemoteClusterEndpoint, ...] = ()
     _endpoints_by_mac: dict[str, RouterEndpoint] = field(default_factory=dict)
     _pre_restart_endpoints: dict[str, RouterEndpoint] = field(default_factory=dict)
     """The remote endpoints from before the router's restart."""
-    _pre_restart_expiry: float = 0.0
+    _restart_grace_ends_at: float = 0.0
 
     def record_router_restart(self, now: float) -> None:
         """Record a router restart: the known remote endpoints stay valid for `GRACE_S`, while the router resyncs."""
         remote = {mac: endpoint for mac, endpoint in self._endpoints_by_mac.items() if not endpoint.is_local}
         self._pre_restart_endpoints = {
-            **(self._pre_restart_endpoints if now < self._pre_restart_expiry else {}),
+            **(self._pre_restart_endpoints if now < self._restart_grace_ends_at else {}),
             **remote,
         }
-        self._pre_restart_expiry = now + GRACE_S
+        self._restart_grace_ends_at = now + GRACE_S
 
-    def apply(self, endpoints: Sequence[RouterEndpoint]) -> None:
+    def replace_endpoints(self, endpoints: Sequence[RouterEndpoint]) -> None:
         """Replace the stored endpoints with the router's current list."""
         self.is_synced = True
         self._endpoints_by_mac = {endpoint.mac: self._intern_endpoint(endpoint) for endpoint in endpoints}
 
-    def deadline(self) -> float | None:
+    def restart_grace_deadline(self) -> float | None:
         """Return the expiry time of the remote endpoints kept from before a router restart; None if there are none."""
-        return self._pre_restart_expiry if self._pre_restart_endpoints else None
+        return self._restart_grace_ends_at if self._pre_restart_endpoints else None
 
     def endpoints(self, now: float) -> list[RouterEndpoint]:
         """Return the router's endpoints, sorted by MAC.
 
         For `GRACE_S` after a router restart, the result includes remote endpoints that the router has not relearned.
         """
-        if now >= self._pre_restart_expiry:
+        if now >= self._restart_grace_ends_at:
             self._pre_restart_endpoints = {}
         retained = {
             mac: endpoint for mac, endpoint in self._pre_restart_endpoints.items() if mac not in self._endpoints_by_mac

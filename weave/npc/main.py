@@ -53,7 +53,7 @@ def _start(arguments: Sequence[str]) -> None:
     settings = parse_options(arguments, os.environ)
     logs.configure(settings.log_level, settings.log_format)
     if settings.http_proxy_mode == "only":
-        exec_haproxy_launcher(http_directory(settings))
+        exec_haproxy_launcher(http_proxy_directory(settings))
     tune_gc()
     trio.run(_run, settings, strict_exception_groups=True)
 
@@ -78,7 +78,7 @@ async def _run(settings: ControllerSettings) -> None:
         await wipe(settings)
         return
     check_platform()
-    if is_running(settings.status_socket):
+    if is_socket_listening(settings.status_socket):
         raise LocalError(
             f"another weave-npc runs on this host (it listens on {settings.status_socket}). To restart it, run "
             "`systemctl restart weave-npc`, or stop that process first"
@@ -94,13 +94,13 @@ async def _run(settings: ControllerSettings) -> None:
             kernel,
             EnforcerOptions(bridge=settings.bridge, allows_multicast=settings.allows_multicast),
             settings.node_name or "",
-            http_directory(settings),
+            http_proxy_directory(settings),
             settings.http_proxy_mode,
             learned_addresses_file(settings),
             settings.domain_min_lifetime_s,
         )
         async with trio.open_nursery() as nursery:
-            await nursery.start(process.stop_at_signal, partial(_stop_on_signal, nursery.cancel_scope))
+            await nursery.start(process.handle_stop_signals, partial(_stop_on_signal, nursery.cancel_scope))
             await nursery.start(partial(serve_unix, controller, settings.status_socket))
             if settings.metrics_address is not None:
                 await nursery.start(partial(serve_tcp, controller, *settings.metrics_address))
@@ -113,7 +113,7 @@ async def _run(settings: ControllerSettings) -> None:
 async def require_router(api_socket: Path) -> None:
     """Raise `EnvironmentFailure` if no router runs. `systemctl start` would otherwise block until its timeout."""
     with trio.move_on_after(ROUTER_TIMEOUT_S):
-        while not is_running(api_socket):  # noqa: ASYNC110 - another process creates the socket
+        while not is_socket_listening(api_socket):  # noqa: ASYNC110 - another process creates the socket
             await trio.sleep(ROUTER_POLL_S)
         return
     raise EnvironmentFailure(f"cannot enforce policy without a router at {api_socket}; {start_advice(str(api_socket))}")
@@ -121,7 +121,7 @@ async def require_router(api_socket: Path) -> None:
 
 async def wipe(settings: ControllerSettings) -> None:
     """Remove the controller's nftables tables, its HTTP proxy and its learned IPs."""
-    if is_running(settings.status_socket):
+    if is_socket_listening(settings.status_socket):
         raise LocalError(
             f"cannot remove the policy rules: weave-npc is running (it listens on {settings.status_socket}) and would "
             "restore them. Stop it first, for example with `systemctl disable --now weave-npc`"
@@ -133,7 +133,7 @@ async def wipe(settings: ControllerSettings) -> None:
         learned_addresses_file(settings).unlink(missing_ok=True)
     except OSError as exc:
         raise EnvironmentFailure(f"cannot remove {exc.filename}: {exc.strerror}") from exc
-    if is_running(settings.socket):
+    if is_socket_listening(settings.socket):
         await report_policy_required(settings.socket, is_required=False)
     else:
         log.warning(
@@ -147,12 +147,12 @@ def learned_addresses_file(settings: ControllerSettings) -> Path:
     return settings.status_socket.with_suffix(".domains")
 
 
-def http_directory(settings: ControllerSettings) -> Path:
+def http_proxy_directory(settings: ControllerSettings) -> Path:
     """Return the directory for the HTTP proxy's files, next to the controller's socket."""
     return settings.status_socket.with_suffix(".http")
 
 
-def is_running(path: Path) -> bool:
+def is_socket_listening(path: Path) -> bool:
     """Return whether a process is listening on this socket."""
     with socket.socket(socket.AF_UNIX) as probe:
         return probe.connect_ex(str(path)) == 0

@@ -52,14 +52,14 @@ class _ControllerCollector(Collector):
             dropped.add_metric([name], count)
         yield dropped
         yield CounterMetricFamily(
-            "weavenpc_policy_enforcement_errors", "Failed updates of the nftables rules.", value=done.errors
+            "weavenpc_policy_enforcement_errors", "Failed updates of the nftables rules.", value=done.failed_updates
         )
         # Weave Net's name, without `_total`, which the library always adds to a counter.
         yield UntypedMetricFamily(
-            "weavenpc_policy_enforcement_errors", "Failed updates (Weave Net's metric name).", value=done.errors
+            "weavenpc_policy_enforcement_errors", "Failed updates (Weave Net's metric name).", value=done.failed_updates
         )
         yield CounterMetricFamily(
-            "weavenpc_repairs", "Rule reloads after changes by another process.", value=done.repairs
+            "weavenpc_repairs", "Rule reloads after changes by another process.", value=done.drift_repairs
         )
         changes = CounterMetricFamily("weavenpc_changes", "Updates of the nftables rules.", labels=["kind"])
         for kind, count in (
@@ -71,7 +71,7 @@ class _ControllerCollector(Collector):
         yield changes
         failures = CounterMetricFamily("weavenpc_reconcile_failures", "Failed reconcile passes.", labels=["reconciler"])
         for reconciler in controller.reconcilers:
-            failures.add_metric([reconciler.name], reconciler.failures)
+            failures.add_metric([reconciler.name], reconciler.failure_count)
         yield failures
         yield GaugeMetricFamily(
             "weavenpc_ready", "1 while the loaded rules match the policies.", value=controller.is_ready
@@ -79,13 +79,17 @@ class _ControllerCollector(Collector):
         yield GaugeMetricFamily(
             "weavenpc_problems",
             "Invalid objects and unreadable files.",
-            value=sum(1 for _ in controller.store.problems()),
+            value=sum(1 for _ in controller.policy_store.problems()),
         )
         yield GaugeMetricFamily(
-            "weavenpc_compile_seconds", "Duration of the last compilation.", value=controller.timings.compile_s
+            "weavenpc_compile_seconds",
+            "Duration of the last compilation.",
+            value=controller.reconcile_durations.compile_s,
         )
         yield GaugeMetricFamily(
-            "weavenpc_enforce_seconds", "Duration of the last kernel update.", value=controller.timings.enforce_s
+            "weavenpc_enforce_seconds",
+            "Duration of the last kernel update.",
+            value=controller.reconcile_durations.enforce_s,
         )
 
 

@@ -119,14 +119,14 @@ def parse_options(argv: Sequence[str], environ: Mapping[str, str]) -> Controller
         log_level=level,
         log_format=args.log_format,
         http_proxy_mode=args.http_proxy,
-        domain_min_lifetime_s=_parse_min_lifetime(
+        domain_min_lifetime_s=_parse_domain_min_lifetime(
             args.domain_min_lifetime or environ.get("WEAVE_NPC_DOMAIN_MIN_LIFETIME") or "0"
         ),
         wipe=args.wipe,
     )
 
 
-def _parse_min_lifetime(text: str) -> int:
+def _parse_domain_min_lifetime(text: str) -> int:
     if not text.isdecimal() or len(text) > len(str(MAX_MIN_LIFETIME_S)) or int(text) > MAX_MIN_LIFETIME_S:
         raise LocalError(
             f"invalid --domain-min-lifetime {text[:40]!r}; use a number of seconds from 0 to {MAX_MIN_LIFETIME_S}"

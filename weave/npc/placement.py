@@ -52,7 +52,7 @@ class CompilerInput:
 
     cluster: ClusterSnapshot
     local_pods: LocalPods
-    unadmitted_pods: frozenset[NamespacedName] = frozenset()
+    pods_awaiting_metadata: frozenset[NamespacedName] = frozenset()
     """The local pods that are not admitted yet, because the source has not reported them or their namespaces."""
 
 
@@ -65,12 +65,12 @@ class CompilerInputBuilder:
 
     pod_source: PodSource
     _pods: dict[NamespacedName, Pod] = field(default_factory=dict)
-    _implied_namespaces: dict[str, Namespace] = field(default_factory=dict)
+    _undeclared_namespaces: dict[str, Namespace] = field(default_factory=dict)
     """The namespaces that have no manifest."""
-    _namespaces: tuple[Mapping[str, Namespace], Mapping[str, Namespace]] = ({}, {})
+    _cached_namespaces: tuple[Mapping[str, Namespace], Mapping[str, Namespace]] = ({}, {})
     """A cached pair: the source's namespaces, and the same namespaces plus those that have no manifest."""
     _nodes_cache_key: tuple[object, ...] = ()
-    _cached_nodes: tuple[Mapping[str, Node], str] = ({}, "")
+    _cached_nodes_and_local_name: tuple[Mapping[str, Node], str] = ({}, "")
     """The cached result of `_merge_hosts_into_nodes` for `_nodes_cache_key`."""
 
     def build(
@@ -82,12 +82,12 @@ class CompilerInputBuilder:
         )(cluster, endpoints)
         if (cluster.nodes, endpoints, hosts) != self._nodes_cache_key:
             self._nodes_cache_key = (cluster.nodes, endpoints, hosts)
-            self._cached_nodes = _merge_hosts_into_nodes(
-                cluster.nodes, _add_bridge_addresses(hosts, endpoints), self._cached_nodes[0]
+            self._cached_nodes_and_local_name = _merge_hosts_into_nodes(
+                cluster.nodes, _add_bridge_addresses(hosts, endpoints), self._cached_nodes_and_local_name[0]
             )
-        nodes, own = self._cached_nodes
+        nodes, own = self._cached_nodes_and_local_name
         return replace(
-            placed, cluster=replace(placed.cluster, nodes=nodes), local_pods=replace(placed.local_pods, node=own)
+            placed, cluster=replace(placed.cluster, nodes=nodes), local_pods=replace(placed.local_pods, node_name=own)
         )
 
     def _build_from_kubernetes_pods(
@@ -128,13 +128,13 @@ class CompilerInputBuilder:
         groups: dict[_Home, list[RouterEndpoint]] = {}
         others: set[IPAddress] = set()
         for endpoint in endpoints:
-            if not endpoint.is_host:
-                groups.setdefault((endpoint.key, endpoint.nickname, endpoint.peer), []).append(endpoint)
+            if not endpoint.is_host_interface:
+                groups.setdefault((endpoint.namespaced_name, endpoint.nickname, endpoint.peer), []).append(endpoint)
             elif endpoint.is_local:
                 others.update(endpoint.addresses)
         named = _assign_unique_names(groups)
         made = {
-            key: self._intern_pod(key, _container_to_pod(key, group, cluster.pods.get(group[0].key)))
+            key: self._intern_pod(key, _container_to_pod(key, group, cluster.pods.get(group[0].namespaced_name)))
             for key, group in named.items()
         }
         self._pods = made
@@ -145,12 +145,12 @@ class CompilerInputBuilder:
     def _all_namespaces(self, cluster: ClusterSnapshot, pods: Mapping[NamespacedName, Pod]) -> Mapping[str, Namespace]:
         """Return all namespaces, including undeclared namespaces of pods. Reuse the last result if nothing changed."""
         missing = sorted({key.namespace for key in pods} - cluster.namespaces.keys())
-        if self._namespaces[0] is not cluster.namespaces or missing != list(self._implied_namespaces):
-            self._implied_namespaces = {
-                name: self._implied_namespaces.get(name) or Namespace(name, {NAME_LABEL: name}) for name in missing
+        if self._cached_namespaces[0] is not cluster.namespaces or missing != list(self._undeclared_namespaces):
+            self._undeclared_namespaces = {
+                name: self._undeclared_namespaces.get(name) or Namespace(name, {NAME_LABEL: name}) for name in missing
             }
-            self._namespaces = (cluster.namespaces, {**cluster.namespaces, **self._implied_namespaces})
-        return self._namespaces[1]
+            self._cached_namespaces = (cluster.namespaces, {**cluster.namespaces, **self._undeclared_namespaces})
+        return self._cached_namespaces[1]
 
     def _intern_pod(self, key: NamespacedName, pod: Pod) -> Pod:
         known = self._pods.get(key)
@@ -166,7 +166,7 @@ def _add_bridge_addresses(hosts: Sequence[MeshHost], endpoints: Sequence[RouterE
     by_peer = {host.peer: host for host in hosts}
     used: set[IPAddress] = set()
     for endpoint in endpoints:
-        if endpoint.is_host:
+        if endpoint.is_host_interface:
             known = by_peer.get(endpoint.peer) or MeshHost(
                 endpoint.peer, endpoint.nickname, frozenset(), endpoint.is_local
             )
@@ -184,12 +184,12 @@ def _merge_hosts_into_nodes(
     own = ""
     taken: set[str] = set()
     for host in sorted(hosts, key=lambda host: (not host.is_local, host.peer)):
-        name = _valid_pod_name(host.nickname or host.peer)
+        name = _truncate_pod_name(host.nickname or host.peer)
         node = objects.get(name) or Node(name, {}, ())
         if name in taken:  # nicknames need not be unique
-            node = Node(_valid_pod_name(f"{name}@{host.peer}"), node.labels, ())
+            node = Node(_truncate_pod_name(f"{name}@{host.peer}"), node.labels, ())
         taken.add(node.name)
-        node = replace(node, mesh_addresses=_sort_addresses(host.addresses.difference(node.addresses)))
+        node = replace(node, router_reported_ips=_sort_addresses(host.addresses.difference(node.addresses)))
         nodes[node.name] = previous[node.name] if previous.get(node.name) == node else node
         own = node.name if host.is_local else own
     return nodes, own
@@ -216,16 +216,16 @@ def _assign_unique_names(
     named: dict[NamespacedName, Sequence[RouterEndpoint]] = {}
     for (key, host, peer), group in groups.items():
         name = key.name or NAMELESS
-        name = _valid_pod_name(name if homes[key] == 1 or group[0].is_local else f"{name}@{host or peer}")
+        name = _truncate_pod_name(name if homes[key] == 1 or group[0].is_local else f"{name}@{host or peer}")
         while (
             NamespacedName(key.namespace, name) in named
         ):  # two hosts have the same nickname, or a container has such a name
-            name = _valid_pod_name(f"{name}@{peer}")
+            name = _truncate_pod_name(f"{name}@{peer}")
         named[NamespacedName(key.namespace, name)] = group
     return named
 
 
-def _valid_pod_name(name: str) -> str:
+def _truncate_pod_name(name: str) -> str:
     """Shorten a container name so that it is a valid Kubernetes pod name.
 
     Routers allow 255 characters for the names of containers and of hosts. The end of a longer name is replaced by a
@@ -243,7 +243,7 @@ def _container_to_pod(key: NamespacedName, group: Sequence[RouterEndpoint], mani
         labels[SERVICE_ACCOUNT_LABEL] = manifest.labels[SERVICE_ACCOUNT_LABEL]
     addresses = _sort_addresses({address for endpoint in group for address in endpoint.addresses})
     ports = () if manifest is None else manifest.ports
-    return Pod(key.namespace, key.name, labels, addresses, ports, _valid_pod_name(group[0].nickname))
+    return Pod(key.namespace, key.name, labels, addresses, ports, _truncate_pod_name(group[0].nickname))
 
 
 def _sort_addresses(addresses: Set[IPAddress]) -> tuple[IPAddress, ...]:

@@ -19,10 +19,10 @@ from weave.logs import fields
 from weave.npc.endpoints import (
     EndpointStore,
     is_endpoint_list_complete,
+    parse_cluster_identity,
+    parse_joined_cluster_endpoints,
     parse_mesh_hosts,
-    read_cluster_identity,
-    read_endpoints,
-    read_joined_endpoints,
+    parse_router_endpoints,
 )
 from weave.system.router_command import start_command
 
@@ -38,12 +38,12 @@ CHUNK = 1 << 18
 class RouterEndpointWatcher:
     """Keeps an `EndpointStore` in sync with the router's list of interfaces on the weave network."""
 
-    socket: Path
+    router_socket: Path
     endpoint_store: EndpointStore
     on_changed: Callable[[], None]
     error: str = "the router has not been queried yet"
     """The last error; empty while the router responds."""
-    has_dns: bool = True
+    router_serves_dns: bool = True
     """The router serves DNS, unless it was started with `--no-dns`."""
     _endpoints_generation: int | None = field(default=None)
     _joined_endpoints_generation: int | None = field(default=None)
@@ -54,7 +54,7 @@ class RouterEndpointWatcher:
         """Long-poll the router for changes to its endpoints, retrying after errors; never returns."""
         while True:
             try:
-                self._store_response(await self._poll())
+                self._store_endpoints_response(await self._long_poll_endpoints())
             except WeaveError as exc:
                 self._handle_disconnect(str(exc))
                 await trio.sleep(RETRY_S)
@@ -62,26 +62,26 @@ class RouterEndpointWatcher:
     async def sync_policy_required(self, is_required: bool) -> None:
         """Report whether there are policies, unless the router is down or already has this value."""
         if not self.error and is_required != self._reported_policy_required:
-            await report_policy_required(self.socket, is_required=is_required)
+            await report_policy_required(self.router_socket, is_required=is_required)
             self._reported_policy_required = is_required
 
-    def _store_response(self, response: object) -> None:
+    def _store_endpoints_response(self, response: object) -> None:
         """Store the router's response to `GET /endpoints`; raise `RemoteError` and store nothing if it is invalid."""
-        generation, endpoints = read_endpoints(response)
+        generation, endpoints = parse_router_endpoints(response)
         hosts = parse_mesh_hosts(response)
-        identity = read_cluster_identity(response)
-        joined_generation, joined = read_joined_endpoints(response)
+        identity = parse_cluster_identity(response)
+        joined_generation, joined = parse_joined_cluster_endpoints(response)
         if self.error:
             self.error = ""
             self.endpoint_store.record_router_restart(trio.current_time())
             log.info("connected to the router; watching its container interfaces", extra=fields(count=len(endpoints)))
         if joined_generation != self._joined_endpoints_generation or self._endpoints_generation is None:
             self._joined_endpoints_generation = joined_generation
-            self.endpoint_store.joined_endpoints = joined or ()
+            self.endpoint_store.joined_cluster_endpoints = joined or ()
             self.on_changed()
         if generation != self._endpoints_generation:
             self._endpoints_generation = generation
-            self.endpoint_store.apply(endpoints)
+            self.endpoint_store.replace_endpoints(endpoints)
             self.endpoint_store.hosts = hosts
             self.endpoint_store.cluster_identity = identity
             self.endpoint_store.has_all_remote_endpoints = is_endpoint_list_complete(response)
@@ -98,15 +98,15 @@ class RouterEndpointWatcher:
             )
         self.error = reason
 
-    async def _poll(self) -> object:
+    async def _long_poll_endpoints(self) -> object:
         query = {} if self._endpoints_generation is None else {"after": str(self._endpoints_generation)}
         if query and self._joined_endpoints_generation is not None:  # older routers reject this parameter
             query["joined_after"] = str(self._joined_endpoints_generation)
         with trio.move_on_after(RESPONSE_DEADLINE_S):
             if self.error:  # it may have restarted with other options
-                response = await _request(self.socket, "GET", request_path("dns-address"))
-                self.has_dns = response.status != HTTPStatus.NOT_FOUND
-            response = await _request(self.socket, "GET", request_path("endpoints", query=query))
+                response = await _request(self.router_socket, "GET", request_path("dns-address"))
+                self.router_serves_dns = response.status != HTTPStatus.NOT_FOUND
+            response = await _request(self.router_socket, "GET", request_path("endpoints", query=query))
             if response.status != HTTPStatus.OK:
                 raise RemoteError(
                     f"cannot list the router's endpoints (status {response.status}); run the same "
@@ -116,7 +116,7 @@ class RouterEndpointWatcher:
                 return json.loads(response.body)
             except (ValueError, RecursionError) as exc:
                 raise RemoteError("the router's response is not JSON") from exc
-        raise EnvironmentFailure(f"the router at {self.socket} did not respond within {RESPONSE_DEADLINE_S:g} s")
+        raise EnvironmentFailure(f"the router at {self.router_socket} did not respond within {RESPONSE_DEADLINE_S:g} s")
 
 
 async def report_policy_required(socket: Path, *, is_required: bool) -> None:

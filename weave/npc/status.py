@@ -31,7 +31,7 @@ from weave.nft.hooks import ADMISSION, POLICY
 from weave.nft.runner import read_packet_counters
 from weave.npc.controller import PolicyController
 from weave.npc.denials import KEPT_S
-from weave.npc.explain.unmatched import find_ineffective_rule_peers, find_unmatched_selectors
+from weave.npc.explain.unmatched import find_unmatchable_rule_peers, find_unmatched_selectors
 from weave.npc.policy.matching import PolicyIndex
 from weave.npc.policy.model import (
     SERVICE_ACCOUNT_LABEL,
@@ -117,7 +117,7 @@ async def _serve(app: ASGIApp, listener: trio.SocketListener, started: Callable[
 
 def _build_unix_socket_app(controller: PolicyController) -> Starlette:
     async def denials(request: Request) -> Response:
-        counts = await controller.http.read_request_counts()
+        counts = await controller.http_proxy.read_request_counts()
         return _json_response(partial(_get_denials, controller, counts), request)
 
     return Starlette(
@@ -137,7 +137,9 @@ def _build_metrics_app(controller: PolicyController) -> Starlette:
     async def metrics(_: Request) -> Response:
         from weave.npc.metrics import CONTENT_TYPE, render_metrics  # the library takes 2 MiB
 
-        text = render_metrics(controller, await _read_drop_counters(), await controller.http.read_request_counts())
+        text = render_metrics(
+            controller, await _read_drop_counters(), await controller.http_proxy.read_request_counts()
+        )
         return PlainTextResponse(text, media_type=CONTENT_TYPE)
 
     async def ready(_: Request) -> Response:
@@ -182,30 +184,30 @@ def _get_status(controller: PolicyController, _: Request) -> object:
     placed = controller.compiler_input
     done = controller.enforcer.update_counters
     cluster = ClusterSnapshot() if placed is None else placed.cluster
-    directory = controller.source.directory
+    directory = controller.policy_source.directory
     return {
         "ready": controller.is_ready,
         "trouble": controller.enforcement_error,
         "mode": controller.pod_source.value,
         "node": controller.node_name,
         "source": {
-            "synced": controller.store.is_synced,
-            "well": controller.store.state.is_healthy,
-            "state": controller.store.state.message,
+            "synced": controller.policy_store.is_synced,
+            "well": controller.policy_store.source_health.is_healthy,
+            "state": controller.policy_store.source_health.message,
             "directory": None if directory is None else str(directory.resolve()),
         },
-        "router": {"socket": str(controller.router_socket), "trouble": controller.router_watch.error},
-        "reports": controller.logging_error,
+        "router": {"socket": str(controller.router_socket), "trouble": controller.router_watcher.error},
+        "reports": controller.denial_logging_error,
         "policies": len(cluster.policies),
         "cluster_policies": len(cluster.cluster_policies),
         "pods": len(cluster.pods),
-        "local_pods": 0 if placed is None else len(placed.local_pods.pods),
-        "pending": [] if placed is None else sorted(map(str, placed.unadmitted_pods)),
+        "local_pods": 0 if placed is None else len(placed.local_pods.addresses_by_pod),
+        "pending": [] if placed is None else sorted(map(str, placed.pods_awaiting_metadata)),
         "problems": [
             {"object": str(identity), "problem": problem}
             for identity, problem in (
-                *controller.store.problems(),
-                *find_ineffective_rule_peers(cluster),
+                *controller.policy_store.problems(),
+                *find_unmatchable_rule_peers(cluster),
                 ("host addresses", controller.unknown_host_ips_warning),
             )
             if problem
@@ -218,12 +220,12 @@ def _get_status(controller: PolicyController, _: Request) -> object:
             "full_loads": done.full_loads,
             "structural_changes": done.structural_changes,
             "element_changes": done.element_changes,
-            "repairs": done.repairs,
-            "errors": done.errors,
+            "repairs": done.drift_repairs,
+            "errors": done.failed_updates,
         },
         "names": {
-            "known": len(cluster.domains),
-            "addresses": sum(map(len, cluster.domains.values())),
+            "known": len(cluster.addresses_by_domain),
+            "addresses": sum(map(len, cluster.addresses_by_domain.values())),
             "trouble": controller.domain_rules_error,
         },
         "http": {
@@ -231,25 +233,30 @@ def _get_status(controller: PolicyController, _: Request) -> object:
             if rules is None or rules.proxy_redirects is None
             else len(rules.proxy_redirects.bypass_ranges_by_server),
             "running": rules is not None and rules.proxy_redirects is not None,
-            "trouble": controller.http.error,
-            "limitations": controller.http.limitations,
+            "trouble": controller.http_proxy.error,
+            "limitations": controller.http_proxy.limitation_warnings,
         },
-        "times": {"compile_s": controller.timings.compile_s, "enforce_s": controller.timings.enforce_s},
+        "times": {
+            "compile_s": controller.reconcile_durations.compile_s,
+            "enforce_s": controller.reconcile_durations.enforce_s,
+        },
     }
 
 
 def _get_cluster_snapshot(controller: PolicyController, _: Request) -> object:
-    cluster = controller.store.cluster if controller.compiler_input is None else controller.compiler_input.cluster
+    cluster = (
+        controller.policy_store.snapshot if controller.compiler_input is None else controller.compiler_input.cluster
+    )
     return {
-        "synced": controller.store.is_synced,
-        "manifests": [*_cluster_manifests(cluster), *controller.store.original_manifests.values()],
+        "synced": controller.policy_store.is_synced,
+        "manifests": [*_snapshot_to_manifests(cluster), *controller.policy_store.raw_manifests.values()],
         "services": list(_service_manifests(cluster)),
-        **_joined_clusters(cluster),
-        "domains": {name: sorted(map(str, addresses)) for name, addresses in cluster.domains.items()},
+        **_joined_clusters_json(cluster),
+        "domains": {name: sorted(map(str, addresses)) for name, addresses in cluster.addresses_by_domain.items()},
     }
 
 
-def _joined_clusters(cluster: ClusterSnapshot) -> Mapping[str, object]:
+def _joined_clusters_json(cluster: ClusterSnapshot) -> Mapping[str, object]:
     """Return the local cluster's name and ranges, and other clusters' endpoints, formatted as in `GET /endpoints`."""
     identity = cluster.cluster_identity
     if not identity.name:
@@ -257,23 +264,23 @@ def _joined_clusters(cluster: ClusterSnapshot) -> Mapping[str, object]:
     return {
         "cluster": {
             "name": identity.name,
-            "ranges": list(map(str, identity.ranges)),
-            "network_ranges": list(map(str, identity.network_ranges)),
+            "ranges": list(map(str, identity.local_cluster_ranges)),
+            "network_ranges": list(map(str, identity.clusterset_ranges)),
         },
         "joined_endpoints": [
             {
                 "cluster": endpoint.cluster,
                 "addresses": list(map(str, endpoint.addresses)),
                 "labels": dict(endpoint.labels),
-                "host": endpoint.is_host,
+                "host": endpoint.is_host_interface,
                 "kubernetes_labels": endpoint.kubernetes_labels.to_dict,
             }
-            for endpoint in cluster.joined_endpoints
+            for endpoint in cluster.joined_cluster_endpoints
         ],
     }
 
 
-def _cluster_manifests(cluster: ClusterSnapshot) -> Iterator[object]:
+def _snapshot_to_manifests(cluster: ClusterSnapshot) -> Iterator[object]:
     for namespace in cluster.namespaces.values():
         yield _build_manifest(namespace, {})
     for node in cluster.nodes.values():
@@ -353,7 +360,7 @@ def _get_denials(controller: PolicyController, counts: Mapping[tuple[str, str], 
     """Return the recently denied connections, and the HTTP request counts by policy."""
     since_s = float(request.query_params.get("since", KEPT_S))
     return {
-        "denials": controller.denials.reports(trio.current_time(), since_s),
+        "denials": controller.denial_log.recent_denials(trio.current_time(), since_s),
         "requests": [
             {"policy": policy, **{verdict: counts.get((policy, verdict), 0) for verdict in VERDICTS}}
             for policy in sorted({policy for policy, _ in counts})
@@ -372,7 +379,7 @@ def _get_unmatched_selectors(controller: PolicyController, request: Request) -> 
     namespaces = {pod.namespace for pod in cluster.pods.values() if near & set(pod.addresses)} if near else None
     return {
         "unmatched": [
-            {"policy": unmatched_selector.policy, "selector": unmatched_selector.selector}
+            {"policy": unmatched_selector.policy_name, "selector": unmatched_selector.selector}
             for unmatched_selector in find_unmatched_selectors(cluster, namespaces)
         ]
     }
@@ -412,14 +419,16 @@ def _trace_loaded_rules(controller: PolicyController, request: Request) -> objec
         raise ValueError(f"port must be 0 to {MAX_PORT}")
     protocol = Protocol(query["proto"].upper()) if query.get("proto") else None
     result: dict[str, object] = {"intact": controller.enforcer.are_tables_intact()}
-    result["domain_rules"] = rules is not None and str(source) in rules.domain_rule_addresses.get(source.version, ())
+    result["domain_rules"] = rules is not None and str(source) in rules.pod_ips_with_domain_rules.get(
+        source.version, ()
+    )
     for direction, end in ((Direction.EGRESS, source), (Direction.INGRESS, destination)):
         if rules is None:
             result[direction.value] = None
             continue
         outcome = simulate_packet(rules, NewConnectionPacket(source, destination, protocol, port), direction)
         denial_reasons = [
-            rules.denial_reasons[tag].policy_names for tag in outcome.denial_tags if tag in rules.denial_reasons
+            rules.denial_reasons[tag].policy_names for tag in outcome.denial_nflog_tags if tag in rules.denial_reasons
         ]
         result[direction.value] = {
             "here": str(end) in rules.admitted_addresses[end.version],

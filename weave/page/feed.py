@@ -18,11 +18,11 @@ import trio
 from weave.api.check import FindingReport
 from weave.api.control import Control
 from weave.api.flows import FlowQuery, FlowsReport
-from weave.api.workloads import find_flow_endpoint_workload
-from weave.config.advice import config_hint
+from weave.api.workloads import workload_of_flow_endpoint
+from weave.config.advice import config_command_hint
 from weave.defaults import DEFAULT_SOCKET
 from weave.errors import WeaveError
-from weave.page.overview import Overview
+from weave.page.overview import OverviewRenderer
 
 MAX_FLOWS = 2000
 """The maximum number of flows in a `flows` event. Denied flows are listed first."""
@@ -43,26 +43,26 @@ class PageSection:
     """One section of the web UI, with its cached data."""
 
     read_data: Callable[[], Awaitable[SectionData]]
-    interval_s: float
+    refresh_interval_s: float
     data: SectionData = field(default_factory=lambda: SectionData(""))
-    read_at: float = float("-inf")
+    last_read_at: float = float("-inf")
     lock: trio.Lock = field(default_factory=trio.Lock)
 
     async def latest_data(self) -> SectionData:
         """Return the cached data; refresh the data first if it is older than the refresh interval."""
         async with self.lock:
-            if trio.current_time() >= self.read_at + self.interval_s:
+            if trio.current_time() >= self.last_read_at + self.refresh_interval_s:
                 try:
                     self.data = await self.read_data()
                 except WeaveError as exc:
                     self.data = SectionData(to_json({"Error": str(exc)}))
-                self.read_at = trio.current_time()
+                self.last_read_at = trio.current_time()
             return self.data
 
 
 def build_page_sections(control: Control) -> Mapping[str, PageSection]:
     """Return the sections of a router's web UI."""
-    overview = Overview(to_json)
+    overview = OverviewRenderer(to_json)
 
     async def report() -> SectionData:
         return SectionData(*overview.render(control.report(), control.components.networks.reports(), time.time()))
@@ -81,7 +81,9 @@ def build_page_sections(control: Control) -> Mapping[str, PageSection]:
         )
 
     async def pairs() -> SectionData:
-        return SectionData(to_json(compact_flows(await control.components.flows.report(FlowQuery()), overview)))
+        return SectionData(
+            to_json(to_compact_flows_report(await control.components.flows.report(FlowQuery()), overview))
+        )
 
     async def check() -> SectionData:
         check_report = await control.components.diagnosis.check(None, None, None)
@@ -99,11 +101,11 @@ def build_page_sections(control: Control) -> Mapping[str, PageSection]:
 
 
 def _add_config_hint(finding: FindingReport) -> FindingReport:
-    hint = config_hint(finding["Remedy"], DEFAULT_SOCKET)
+    hint = config_command_hint(finding["Remedy"], DEFAULT_SOCKET)
     return {**finding, "Remedy": f"{finding['Remedy']}. {hint.removesuffix('.')}"} if hint else finding
 
 
-def compact_flows(flows_report: FlowsReport, overview: Overview) -> Mapping[str, object]:
+def to_compact_flows_report(flows_report: FlowsReport, overview: OverviewRenderer) -> Mapping[str, object]:
     """Return the flows in the web UI's compact format: one array per flow, about a sixth of the usual size.
 
     An array identifies its source and destination only by IP. The result's key `Ends` maps each IP to its details, such
@@ -113,7 +115,7 @@ def compact_flows(flows_report: FlowsReport, overview: Overview) -> Mapping[str,
         end["Address"]: end
         for row in flows_report["Flows"]
         for end in (row["From"], row["To"])
-        if end["Address"] not in overview.listed_addresses
+        if end["Address"] not in overview.listed_container_ips
     }
     return {
         "Pairs": [
@@ -132,7 +134,7 @@ def compact_flows(flows_report: FlowsReport, overview: Overview) -> Mapping[str,
             for row in flows_report["Flows"]
         ],
         "Ends": {
-            address: {**end, "Workload": find_flow_endpoint_workload(end, overview.workloads)}
+            address: {**end, "Workload": workload_of_flow_endpoint(end, overview.workload_by_ip)}
             for address, end in ends.items()
         },
         "Requests": flows_report["Requests"],

@@ -10,8 +10,8 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from weave.addresses import IPNetwork, ip_interface, ip_network
 from weave.api.networks import NetworkReport
 from weave.api.report import DnsRecordReport, EndpointReport, Report
-from weave.api.text.hosts import count_containers, host_rows, is_encrypted
-from weave.api.workloads import ContainerWorkload, endpoint_ips, endpoint_workloads
+from weave.api.text.hosts import count_containers_by_peer, host_rows, is_link_encrypted
+from weave.api.workloads import ContainerWorkload, endpoint_ips, endpoints_with_workloads
 
 MAX_ROWS = 5000
 """The maximum number of containers, and of DNS names, in the web UI."""
@@ -19,23 +19,23 @@ ROUNDING_S = 2
 ContainerInterfaces = tuple[list[EndpointReport], ContainerWorkload]
 
 
-class Overview:
+class OverviewRenderer:
     """Converts status reports to JSON for the web UI, and caches the latest result."""
 
     def __init__(self, to_json: Callable[[object], str]) -> None:
-        self.workloads: Mapping[str, str] = {}
+        self.workload_by_ip: Mapping[str, str] = {}
         """The workload of each container IP in the latest report."""
-        self.listed_addresses: Collection[str] = ()
+        self.listed_container_ips: Collection[str] = ()
         """The IPs of the containers in the latest overview."""
         self._to_json = to_json
         self._endpoints: Sequence[EndpointReport] | None = None
-        self._names: Sequence[DnsRecordReport] | None = None
+        self._dns_records: Sequence[DnsRecordReport] | None = None
         self._networks: Sequence[NetworkReport] = ()
         self._container_counts: Counter[str] = Counter()
-        self._container_and_name_lists = ""
-        self._stable_content: object = None
-        self._text = ""
-        self._down_since: dict[str, int] = {}
+        self._containers_and_dns_json = ""
+        self._overview_cache_key: object = None
+        self._overview_json = ""
+        self._down_since_by_host: dict[str, int] = {}
 
     def render(self, report: Report, networks: Sequence[NetworkReport] = (), now: float = 0.0) -> tuple[str, str]:
         """Return two JSON strings for the web UI: the whole overview, and the list of hosts alone.
@@ -45,40 +45,40 @@ class Overview:
         """
         endpoints = report["Endpoints"]
         names = None if report["DNS"] is None else report["DNS"]["Entries"]
-        if endpoints is not self._endpoints or names is not self._names or networks != self._networks:
+        if endpoints is not self._endpoints or names is not self._dns_records or networks != self._networks:
             self._endpoints = endpoints
-            self._names = names
+            self._dns_records = names
             self._networks = networks
-            self._container_counts = count_containers(report)
-            members = list(endpoint_workloads(report))
-            self.workloads = {address: member.workload for row, member in members for address in endpoint_ips(row)}
+            self._container_counts = count_containers_by_peer(report)
+            members = list(endpoints_with_workloads(report))
+            self.workload_by_ip = {address: member.workload for row, member in members for address in endpoint_ips(row)}
             containers = _group_by_container(members)
-            self.listed_addresses = {
+            self.listed_container_ips = {
                 address for rows, _ in containers[:MAX_ROWS] for row in rows for address in endpoint_ips(row)
             }
-            lists = self._to_json(_container_and_name_lists(report, containers, networks))
-            self._container_and_name_lists = (
-                self._container_and_name_lists if lists == self._container_and_name_lists else lists
+            lists = self._to_json(_container_and_dns_rows(report, containers, networks))
+            self._containers_and_dns_json = (
+                self._containers_and_dns_json if lists == self._containers_and_dns_json else lists
             )
         has_password = report["Router"]["Encryption"]
         hosts = [
-            {**row, "Encrypted": is_encrypted(row["Path"], has_password=has_password) if row["Path"] else None}
+            {**row, "Encrypted": is_link_encrypted(row["Path"], has_password=has_password) if row["Path"] else None}
             for row in host_rows(report, self._container_counts)
         ]
-        self._update_down_since(_down_since(report, now))
-        rest = {**_summarise_report(report), "DownSince": self._down_since}
-        steady = self._container_and_name_lists, rest, [(row["Name"], row["State"]) for row in hosts]
+        self._update_down_since(_down_since_by_host(report, now))
+        rest = {**_summarise_report(report), "DownSince": self._down_since_by_host}
+        steady = self._containers_and_dns_json, rest, [(row["Name"], row["State"]) for row in hosts]
         hosts_text = self._to_json(hosts)
-        if steady != self._stable_content:
-            self._stable_content = steady
-            self._text = f'{self._to_json(rest)[:-1]},"Hosts":{hosts_text},{self._container_and_name_lists[1:]}'
-        return self._text, hosts_text
+        if steady != self._overview_cache_key:
+            self._overview_cache_key = steady
+            self._overview_json = f'{self._to_json(rest)[:-1]},"Hosts":{hosts_text},{self._containers_and_dns_json[1:]}'
+        return self._overview_json, hosts_text
 
     def _update_down_since(self, latest: dict[str, int]) -> None:
         """Ignore differences that come from rounding, so that the overview is not sent again."""
-        before = self._down_since
+        before = self._down_since_by_host
         if before.keys() != latest.keys() or any(abs(before[host] - latest[host]) > ROUNDING_S for host in latest):
-            self._down_since = latest
+            self._down_since_by_host = latest
 
 
 def _summarise_report(report: Report) -> Mapping[str, object]:
@@ -137,7 +137,7 @@ def _summarise_report(report: Report) -> Mapping[str, object]:
     }
 
 
-def _down_since(report: Report, now: float) -> dict[str, int]:
+def _down_since_by_host(report: Report, now: float) -> dict[str, int]:
     """Return the Unix time at which each unreachable host was lost, by nickname."""
     nicknames = {
         owner["Peer"]: owner["Nickname"]
@@ -157,7 +157,7 @@ def _group_by_container(members: Sequence[tuple[EndpointReport, ContainerWorkloa
     return list(containers.values())
 
 
-def _container_and_name_lists(
+def _container_and_dns_rows(
     report: Report, containers: Sequence[ContainerInterfaces], networks: Sequence[NetworkReport]
 ) -> Mapping[str, object]:
     """Return the container and DNS name lists, truncated to `MAX_ROWS`, with their total counts."""
@@ -208,10 +208,10 @@ class _NetworkNameResolver:
     """Finds the network of a container interface."""
 
     def __init__(self, networks: Sequence[NetworkReport]) -> None:
-        self._names: Mapping[IPNetwork, str] = {
+        self._names_by_subnet: Mapping[IPNetwork, str] = {
             ip_network(subnet): row["Name"] for row in networks for subnet in row["Subnets"]
         }
-        self._subnets: dict[str, str] = {}
+        self._name_cache: dict[str, str] = {}
         """The result for each prefix seen so far. Parsing every address would block the router."""
 
     def find_name(self, row: EndpointReport) -> str:
@@ -221,7 +221,7 @@ class _NetworkNameResolver:
         address, _, length = row["Addresses"][0].partition("/")
         is_cacheable = "." in address and int(length) <= 24
         key = f"{address.rpartition('.')[0]}/{length}" if is_cacheable else row["Addresses"][0]
-        if key not in self._subnets:
+        if key not in self._name_cache:
             subnet = ip_interface(row["Addresses"][0]).network
-            self._subnets[key] = self._names.get(subnet, str(subnet))
-        return self._subnets[key]
+            self._name_cache[key] = self._names_by_subnet.get(subnet, str(subnet))
+        return self._name_cache[key]

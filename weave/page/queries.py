@@ -34,7 +34,7 @@ MAX_ARGUMENT_CHARACTERS = 64
 """The longest valid argument is an IPv6 address."""
 
 
-def query_routes(control: Control, access: AccessControl) -> Sequence[Route]:
+def details_panel_routes(control: Control, access: AccessControl) -> Sequence[Route]:
     """Return the HTTP routes of the details panel."""
 
     async def check(query: Mapping[str, str]) -> object:
@@ -75,7 +75,7 @@ def _require_container_ip(report: Report, address: str) -> str:
 class _DetailsPanelRoute:
     """One HTTP route of the web UI's details panel, with its access control, rate limit and deadline."""
 
-    action: str
+    action_description: str
     handler: Callable[[Mapping[str, str]], Awaitable[object]]
     access: AccessControl
     max_requests_per_minute: int
@@ -99,17 +99,20 @@ class _DetailsPanelRoute:
             return error_response(
                 403,
                 "refused",
-                f"cannot {self.action}: this route accepts only same-origin requests with the header {HEADER}",
+                f"cannot {self.action_description}: this route accepts only same-origin requests with the "
+                f"header {HEADER}",
             )
         if any(len(value) > MAX_ARGUMENT_CHARACTERS for value in request.query_params.values()):
             return error_response(
-                400, "refused", f"cannot {self.action}: an argument is longer than {MAX_ARGUMENT_CHARACTERS} characters"
+                400,
+                "refused",
+                f"cannot {self.action_description}: an argument is longer than {MAX_ARGUMENT_CHARACTERS} characters",
             )
-        if self.rate_limit.admit(self.action, trio.current_time()) is None:
+        if self.rate_limit.admit_event(self.action_description, trio.current_time()) is None:
             return error_response(
                 429,
                 "busy",
-                f"cannot {self.action}: the web UI allows {self.max_requests_per_minute} such requests per "
+                f"cannot {self.action_description}: the web UI allows {self.max_requests_per_minute} such requests per "
                 "minute; try again in a minute",
             )
         return None
@@ -120,4 +123,4 @@ class _DetailsPanelRoute:
                 async with self.request_lock:
                     return json_response(await self.handler(query))
         except (WeaveError, trio.TooSlowError, ExceptionGroup) as exc:
-            return exception_to_response(exc, DEADLINE_S, self.action)
+            return exception_to_response(exc, DEADLINE_S, self.action_description)

@@ -19,7 +19,7 @@ from weave.api.server.replies import error_response
 from weave.page.access import NOT_HERE, AccessControl
 from weave.page.document import build_html_and_csp
 from weave.page.feed import PageSection, SectionData, build_page_sections
-from weave.page.queries import query_routes
+from weave.page.queries import details_panel_routes
 
 MAX_VIEWERS = 16
 """The number of pages that can be open at the same time."""
@@ -53,7 +53,7 @@ def page_routes(control: Control, access: AccessControl) -> Sequence[Route]:
             },
         )
 
-    return [Route("/", page), Route("/events", _EventStream(control, access)), *query_routes(control, access)]
+    return [Route("/", page), Route("/events", _EventStream(control, access)), *details_panel_routes(control, access)]
 
 
 class _EventStream:

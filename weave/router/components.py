@@ -22,7 +22,7 @@ from weave.features.services import routes as service_routes
 from weave.features.vip import routes as vip_routes
 from weave.mesh.limits import FLOOR_DELAY_S
 from weave.router.features import RouterFeatures
-from weave.router.metrics import kernel_metrics, mesh_metrics
+from weave.router.metrics import datapath_metrics, mesh_metrics
 
 REPUBLISH_TIMEOUT_S = 60.0
 """The longest time for which a starting router keeps the gossip entries of its previous process."""
@@ -34,12 +34,12 @@ def _base_components(router: RouterFeatures, host_lock: Component) -> list[Compo
     """Return the components that start first, such as the mesh and IPAM. The others need them to recover state."""
     components = [
         host_lock,
-        None if router.revocations is None else router.revocations.admission_component,
-        *router.clusters.base_components,
+        None if router.revocation_controller is None else router.revocation_controller.admission_component,
+        *router.clusters.mesh_and_name_components,
         Component(
             name="disk",
-            tasks=(router.persister.reconciler.run,),
-            warnings=codes.STATE_NOT_STORED.make_warnings_callback(lambda: router.disk.warnings),
+            tasks=(router.store_writer.reconciler.run,),
+            warnings=codes.STATE_NOT_STORED.make_warnings_callback(lambda: router.state_store.write_errors),
         ),
         router.encryption_component,
         router.ipam_component,
@@ -58,11 +58,11 @@ def _mesh_dependent_components(router: RouterFeatures) -> list[Component]:
         router.synced.component,
         router.hosts.component,
         router.name_registrar.component,
-        router.service_names.component,
+        router.kube_service_dns.component,
         router.networks.registry.component,
         router.networks.component,
-        router.expose_component,
-        Component(name="kernel", tasks=(router.datapath.run,), metrics=partial(kernel_metrics, router.datapath)),
+        router.host_exposure_component,
+        Component(name="kernel", tasks=(router.datapath.run,), metrics=partial(datapath_metrics, router.datapath)),
         router.containers_component,
         router.networks.isolation.component,
         *router.vips.components,
@@ -71,13 +71,15 @@ def _mesh_dependent_components(router: RouterFeatures) -> list[Component]:
         router.egress.component,
         None if router.bgp is None else router.bgp.component,
         Component(
-            name="weave-ipam leases", recover=router.leases.recover, tasks=(router.leases.garbage_collector.run,)
+            name="weave-ipam leases",
+            restore_state=router.leases.load_stored_leases,
+            tasks=(router.leases.garbage_collector.run,),
         ),
         router.secondary_interfaces.component,
-        router.pods.component,
+        router.pod_interfaces.component,
         router.ports.component,
         router.podman.component,
-        *router.clusters.components,
+        *router.clusters.controller_components,
         router.clusters.name_controller.component,
         router.link_manager.component,
         *router.clusters.cleanup_components,
@@ -85,7 +87,7 @@ def _mesh_dependent_components(router: RouterFeatures) -> list[Component]:
         router.direct_routing_component,
         router.multicast.component,
         router.sleeve_component,
-        None if router.revocations is None else router.revocations.component,
+        None if router.revocation_controller is None else router.revocation_controller.component,
         Component(
             name="routes",
             tasks=(router.range_watch.reconciler.run,),
@@ -106,15 +108,15 @@ async def start_components(router: RouterFeatures, nursery: trio.Nursery, host_l
     base = _base_components(router, host_lock)
     others = _mesh_dependent_components(router)
     for component in (*base, *others):
-        router.registry.add(component)
-    router.mesh.core.add_features(router.registry.capabilities())
+        router.component_registry.add(component)
+    router.mesh.core.add_features(router.component_registry.capabilities())
     started_at = trio.current_time()
-    router.mesh.core.schedule_stale_gossip_sweep(started_at + REPUBLISH_TIMEOUT_S)
+    router.mesh.core.schedule_stale_entry_sweep(started_at + REPUBLISH_TIMEOUT_S)
     await _recover_components(base)
     await _start_tasks(nursery, base)
-    router.start_mesh()
+    router.dial_configured_peers()
     await _recover_components(others)
-    router.peers_changed()
+    router.notify_peers_changed()
     await _start_tasks(nursery, others)
     nursery.start_soon(_schedule_stale_gossip_sweep, router, started_at)
 
@@ -126,14 +128,14 @@ async def _schedule_stale_gossip_sweep(router: RouterFeatures, started_at: float
     """
     with trio.move_on_at(started_at + REPUBLISH_TIMEOUT_S):
         await router.services.wait_until_ready()
-        await router.vips.controller.wait_for_claims()
+        await router.vips.controller.wait_until_claims_published()
         router.mesh.schedule_stale_entry_sweep(max(started_at + FLOOR_DELAY_S, trio.current_time() + SWEEP_MARGIN_S))
 
 
 async def _recover_components(components: Sequence[Component]) -> None:
     for component in components:
-        if component.recover is not None:
-            await component.recover()
+        if component.restore_state is not None:
+            await component.restore_state()
 
 
 async def _start_tasks(nursery: trio.Nursery, components: Sequence[Component]) -> None:
@@ -142,17 +144,19 @@ async def _start_tasks(nursery: trio.Nursery, components: Sequence[Component]) -
             await nursery.start(task)
 
 
-def feature_operations(router: RouterFeatures) -> Sequence[Operation]:
+def feature_api_operations(router: RouterFeatures) -> Sequence[Operation]:
     """Return the API operations of all features."""
     return [
-        *flow_routes.operations(router.flows),
-        *policy_guard_routes.operations(router.policy_guard),
-        *policy_routes.operations(router.policy_changes),
-        *service_routes.operations(router.services),
-        *vip_routes.operations(router.vips.load_balancers, router.vips.drain),
-        *egress_routes.operations(router.egress),
-        *cluster_routes.operations(router.clusters.controller, router.clusters.name_controller),
-        *revocation_routes.operations(router.revocations, router.mesh.invitations, router.clusters.controller),
-        *export_routes.operations(router.clusters.exports),
-        *network_routes.operations(router.networks.reports, router.remove_networks),
+        *flow_routes.api_operations(router.flows),
+        *policy_guard_routes.api_operations(router.policy_guard),
+        *policy_routes.api_operations(router.policy_changes),
+        *service_routes.api_operations(router.services),
+        *vip_routes.api_operations(router.vips.load_balancers, router.vips.drain),
+        *egress_routes.api_operations(router.egress),
+        *cluster_routes.api_operations(router.clusters.controller, router.clusters.name_controller),
+        *revocation_routes.api_operations(
+            router.revocation_controller, router.mesh.invitations, router.clusters.controller
+        ),
+        *export_routes.api_operations(router.clusters.service_exports),
+        *network_routes.api_operations(router.networks.reports, router.remove_docker_networks),
     ]

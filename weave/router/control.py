@@ -11,7 +11,7 @@ from typing import Protocol
 import trio
 
 from weave.addresses import IPAddress, IPInterface, ip_interface
-from weave.api.clusters import JoinedClusterEndpointReport, LocalCluster
+from weave.api.clusters import JoinedClusterEndpointReport, LocalClusterReport
 from weave.api.control import AttachSpec, ContainerAttachment, DetachSpec, HostAddresses, Invitation
 from weave.api.errors import Conflict, NotFound, RouterNotReady
 from weave.api.report import EndpointReport, Report
@@ -20,7 +20,7 @@ from weave.mesh.dialing.dial_address import normalize_address
 from weave.mesh.invitations import TOKEN_BYTES, make_token
 from weave.router.features import RouterFeatures
 from weave.router.invitation import build_invitation
-from weave.router.state import persist_peer_targets
+from weave.router.state import persist_dial_targets
 
 
 class StopCallback(Protocol):
@@ -44,7 +44,7 @@ class RouterControl:
     @property
     def is_ready(self) -> bool:
         """Return whether peers can connect and containers can be attached."""
-        return self.components.ready
+        return self.components.is_ready
 
     def report(self) -> Report:
         """Return the router's status report."""
@@ -52,7 +52,7 @@ class RouterControl:
 
     def metrics(self) -> Sequence[Metric]:
         """Return the metrics that are not derived from the status report."""
-        return self.components.registry.metrics()
+        return self.components.component_registry.metrics()
 
     # -- mesh -----------------------------------------------------------------------------------------------------
 
@@ -60,20 +60,20 @@ class RouterControl:
         """Add or replace the connection targets (peer addresses to dial), and persist the list."""
         self.components.mesh.connect(targets, replace=replace)
         async with self._dial_targets_lock:
-            await persist_peer_targets(
-                self.components.disk, targets, (), port=self.components.settings.port, replace=replace
+            await persist_dial_targets(
+                self.components.state_store, targets, (), port=self.components.settings.port, replace=replace
             )
 
-    async def forget_targets(self, targets: Sequence[str]) -> None:
+    async def forget_peer_targets(self, targets: Sequence[str]) -> None:
         """Stop dialling these peer addresses. Unknown addresses are ignored; an invalid address fails the call."""
         for target in targets:
             normalize_address(target, self.components.settings.port)
-        self.components.mesh.forget(targets)
+        self.components.mesh.remove_dial_targets(targets)
         if self.components.inter_cluster is not None:
-            self.components.inter_cluster.forget(targets)
+            self.components.inter_cluster.remove_dial_targets(targets)
         async with self._dial_targets_lock:
-            await persist_peer_targets(self.components.disk, (), targets, port=self.components.settings.port)
-        await self.components.persister.reconciler.reconcile_now()  # deletes the stored discovered peers
+            await persist_dial_targets(self.components.state_store, (), targets, port=self.components.settings.port)
+        await self.components.store_writer.reconciler.reconcile_now()  # deletes the stored discovered peers
 
     def invite(self) -> Invitation:
         """Create a one-time token with which a new host can join the network.
@@ -82,7 +82,7 @@ class RouterControl:
         """
         mesh = self.components.mesh
         token = make_token(secrets.token_bytes(TOKEN_BYTES))
-        mesh.join_settings.first_result()
+        mesh.join_settings_hook.first_result()
         mesh.invitations.add_token(token, trio.current_time())
         return build_invitation(self.components.settings, mesh.core.peers(), token)
 
@@ -149,7 +149,7 @@ class RouterControl:
         removed = await self.components.containers.detach(spec)
         if self.components.docker is not None:
             await self.components.docker.reattacher.handle_detach(spec.container)
-        if spec.requests:
+        if spec.address_requests:
             return removed
         secondary_interfaces = await self.components.secondary_interfaces.remove(
             spec.container, owner="", interface=spec.interface
@@ -163,15 +163,15 @@ class RouterControl:
         generation = await self.components.endpoint_watch.wait_for_change(after)
         return generation, self.components.all_endpoints()
 
-    def hosts(self) -> tuple[Sequence[HostAddresses], bool]:
+    def host_addresses(self) -> tuple[Sequence[HostAddresses], bool]:
         """Return the addresses of all hosts, and whether the list is complete (read from disk or synced with peers)."""
         return self.components.hosts.report()
 
-    def is_synced(self) -> bool:
+    def are_endpoints_synced(self) -> bool:
         """Return whether the router has finished waiting for its peers' state after start-up."""
-        return self.components.synced.is_set()
+        return self.components.synced.is_finished()
 
-    def local_cluster(self) -> LocalCluster | None:
+    def local_cluster(self) -> LocalClusterReport | None:
         """Return the name and the ranges of the local cluster; None without `--cluster-name`."""
         settings = self.components.settings
         return (
@@ -186,16 +186,16 @@ class RouterControl:
 
     async def wait_for_joined_endpoints_change(self, after: int | None) -> int:
         """Long poll for other clusters' endpoints: return their change counter once it differs from `after`."""
-        return await self.components.clusters.endpoint_watch.wait_for_change(after)
+        return await self.components.clusters.endpoint_change_counter.wait_for_change(after)
 
     def joined_endpoints(self) -> Sequence[JoinedClusterEndpointReport]:
         """Return the endpoints (container interfaces) of the joined clusters."""
         controller = self.components.clusters.controller
-        return [] if controller is None else controller.endpoints()
+        return [] if controller is None else controller.joined_cluster_endpoints()
 
     async def ensure_dns_server_address(self) -> IPAddress:
         """Return the address of the DNS server, which is an address of the bridge."""
-        bridge = await self.components.address_manager.bridge_address()
+        bridge = await self.components.address_manager.ensure_bridge_ip()
         addresses = (address.ip for address in self.components.datapath.bridge_addresses())
         address = next(addresses, None) if bridge is None else bridge.ip
         if address is None:
@@ -205,7 +205,7 @@ class RouterControl:
             )
         return address
 
-    async def remove_name(self, container: str | None, fqdn: str | None, address: IPAddress | None) -> None:
+    async def remove_dns_name(self, container: str | None, fqdn: str | None, address: IPAddress | None) -> None:
         """Remove all DNS records that match every given argument."""
         await self.components.containers.remove_stored_dns_names(container, fqdn, address)
         await self.components.name_registrar.remove(container, fqdn, address)

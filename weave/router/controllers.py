@@ -14,7 +14,7 @@ from weave import __version__
 from weave.addresses import IPInterface, ip_interface
 from weave.api import codes
 from weave.api.report import EndpointReport
-from weave.cni.plan import CniSettings
+from weave.cni.plan import RouterCniSettings
 from weave.config.settings import Settings
 from weave.controllers.change_counter import ChangeCounter
 from weave.controllers.cni import spool
@@ -30,7 +30,7 @@ from weave.controllers.containers.admission import PolicyReadinessGate
 from weave.controllers.containers.endpoint_publisher import EndpointPublisher
 from weave.controllers.containers.exposure import HostExposure
 from weave.controllers.containers.leases import IpamLeases
-from weave.controllers.containers.lifecycle import Containers
+from weave.controllers.containers.lifecycle import AttachmentManager
 from weave.controllers.containers.names import NameRegistrar
 from weave.controllers.containers.range_watch import RouteOverlapMonitor
 from weave.controllers.containers.remote_endpoints import (
@@ -41,7 +41,7 @@ from weave.controllers.containers.remote_endpoints import (
 )
 from weave.controllers.containers.removed_names import DnsNameTombstones
 from weave.controllers.containers.runtime_copies import ChecksummedFileStore
-from weave.controllers.disk import BackgroundWriter, MonitoredStore
+from weave.controllers.disk import BackgroundWriter, WriteErrorTrackingStore
 from weave.controllers.links.link_manager import CAN_SLEEVE, CAN_VXLAN, CARRIES, ENCRYPTED, PROVES, LinkManager
 from weave.controllers.links.linked_peers import MultiClusterMeshView
 from weave.controllers.links.multicast import PUBLISHES_GROUPS, MulticastController
@@ -88,12 +88,12 @@ from weave.nft.admission import has_policy_rules
 from weave.router.gossip_rules import IPAM_CHANNEL, RETENTION, gossip_decoders_by_channel
 from weave.router.metrics import sleeve_metrics
 from weave.router.report_rows import EndpointRowCache
-from weave.router.state import LocalPeerState, incarnation_row
+from weave.router.state import LocalPeerState, incarnation_to_put
 from weave.system.reconciler import Reconciler
 
 if TYPE_CHECKING:
     from weave.controllers.links.direct import DirectRoutingController
-    from weave.features.revocation.gate import RevocationGate
+    from weave.features.revocation.gate import RevocationAdmissionPolicy
     from weave.net import SecureLinks
 
 IPAM_KIND = "ipam"
@@ -124,7 +124,7 @@ def link_capabilities(settings: Settings) -> LinkCapabilities:
     return LinkCapabilities(supports_sleeve=has_tap(), allows_vxlan=not settings.no_vxlan)
 
 
-def mesh_core(
+def build_mesh_core(
     settings: Settings,
     state: LocalPeerState,
     uid: int,
@@ -137,7 +137,7 @@ def mesh_core(
     public = state.identity.public
     config = MeshConfig(
         retention_by_channel=RETENTION,
-        decoders=gossip_decoders_by_channel(public.name),
+        decoders_by_channel=gossip_decoders_by_channel(public.name),
         discovery=not settings.no_discovery,
         conn_limit=settings.conn_limit,
         default_port=settings.port,
@@ -147,7 +147,7 @@ def mesh_core(
             config,
             channels=(REGISTRY_CHANNEL, EXPORTS_CHANNEL, *SHARED_CHANNELS),
             durable_channels=frozenset({REGISTRY_CHANNEL}),
-            full_mesh_peers=INTER_CLUSTER_FULL_MESH_PEERS,
+            max_full_mesh_peers=INTER_CLUSTER_FULL_MESH_PEERS,
         )
     addresses = settings.advertise_address or datapath.underlay_addresses()[:MAX_ADDRESSES]
     return MeshCore(
@@ -182,16 +182,18 @@ def mesh_core(
     )
 
 
-def _build_revocation_gate(me: PeerName, passwords: Sequence[str], psks: tuple[bytes, ...]) -> "RevocationGate | None":
+def _build_revocation_gate(
+    me: PeerName, passwords: Sequence[str], psks: tuple[bytes, ...]
+) -> "RevocationAdmissionPolicy | None":
     """Return the keys of a network whose password `weave revoke` can replace; None without a password."""
     if not passwords:
         return None
-    from weave.features.revocation.gate import RevocationGate
+    from weave.features.revocation.gate import RevocationAdmissionPolicy
 
-    return RevocationGate(me, passwords, psks)
+    return RevocationAdmissionPolicy(me, passwords, psks)
 
 
-class Controllers:
+class RouterControllers:
     """Owns the mesh, IPAM, DNS, the datapath, and the controllers that connect them."""
 
     def __init__(
@@ -208,22 +210,22 @@ class Controllers:
         self.local_peer = state.identity.public.name
         self.uid = secrets.randbits(UID_BITS)
         self.dial_targets = [*settings.peers, *state.dial_targets]
-        self.disk = MonitoredStore(store)
+        self.state_store = WriteErrorTrackingStore(store)
         self.datapath = datapath
         self.secure_links = secure
         self.vxlan_prober = prober
-        self.persister = BackgroundWriter(self.disk)
-        self.registry = ComponentRegistry()
+        self.store_writer = BackgroundWriter(self.state_store)
+        self.component_registry = ComponentRegistry()
         self._build_mesh(state, psks)
         self._build_ipam(state)
-        self._build_links(state, psks)
+        self._build_link_controllers(state, psks)
         self._build_dns(state)
-        self._build_containers(state)
+        self._build_container_controllers(state)
         self._subscribe_controllers()
 
     def _build_mesh(self, state: LocalPeerState, psks: tuple[bytes, ...]) -> None:
         settings = self.settings
-        build_core = partial(mesh_core, settings, state, self.uid, self.datapath, self.secure_links)
+        build_core = partial(build_mesh_core, settings, state, self.uid, self.datapath, self.secure_links)
         self.revocation_gate = _build_revocation_gate(self.local_peer, settings.passwords, psks)
         self.mesh = MeshService(
             state.identity,
@@ -261,7 +263,7 @@ class Controllers:
                 dict(zip(ranges, settings.ipalloc_default_subnet, strict=True)),
                 me=self.local_peer,
                 init=settings.ipalloc_init,
-                store=self.disk,
+                store=self.state_store,
                 publish=partial(self.mesh.publish, IPAM_CHANNEL),
                 send=self._send_ipam_message,
                 is_copied=state.is_restored_or_copied,
@@ -269,7 +271,7 @@ class Controllers:
             )
         )
 
-    def _build_links(self, state: LocalPeerState, psks: tuple[bytes, ...]) -> None:
+    def _build_link_controllers(self, state: LocalPeerState, psks: tuple[bytes, ...]) -> None:
         settings = self.settings
         datapath = self.datapath
         self.sleeve = SleeveClient(sleeve_config(settings, state, datapath, psks))
@@ -283,7 +285,7 @@ class Controllers:
             self.multicast,
             self.vxlan_prober,
             self.secure_links,
-            self._build_direct_paths(),
+            self._build_direct_routing(),
         )
 
     def _build_dns(self, state: LocalPeerState) -> None:
@@ -304,14 +306,14 @@ class Controllers:
             )
         )
         self.name_registrar = NameRegistrar(
-            store=self.disk,
+            store=self.state_store,
             mesh=self.mesh,
             record_store=self.record_store,
             local_peer=self.local_peer,
             removed=DnsNameTombstones(settings.socket),
             is_restored=state.is_restored_or_copied,
         )
-        self.service_names = KubernetesDnsController(self.disk, self.record_store, cluster_zone)
+        self.kube_service_dns = KubernetesDnsController(self.state_store, self.record_store, cluster_zone)
         self.name_servers = (
             None
             if self.record_store is None
@@ -325,31 +327,31 @@ class Controllers:
             )
         )
         if self.record_store is not None:
-            self.record_store.is_syncing.subscribe(lambda: not self.synced.is_set())
+            self.record_store.is_syncing.subscribe(lambda: not self.synced.is_finished())
             # Without its state, a host of a joined cluster would resolve local names to other clusters.
             is_outdated = state.is_restored_or_copied or (state.is_first_start and settings.cluster is not None)
-            self.record_store.is_outdated.subscribe(lambda: is_outdated and not self.synced.is_set())
+            self.record_store.is_outdated.subscribe(lambda: is_outdated and not self.synced.is_finished())
 
-    def _build_containers(self, state: LocalPeerState) -> None:
+    def _build_container_controllers(self, state: LocalPeerState) -> None:
         settings = self.settings
         datapath = self.datapath
         remote_endpoints = RemoteConflictChecker(self.link_manager.reachable_endpoints, self.mesh.core.nicknames)
-        self.announced = GossipedAddressTracker(self.remote_addresses_changed)
+        self.announced = GossipedAddressTracker(self.on_remote_addresses_changed)
         self.address_manager = AddressManager(
             self.ipam, datapath, settings.ipalloc_default_subnet, remote_endpoints, settings.network_range
         )
         self.endpoint_publisher = EndpointPublisher(self.mesh, self.local_peer)
         self.endpoint_watch = ChangeCounter(secrets.randbits(GENERATION_BITS))
         self.exposure = HostExposure(
-            store=self.disk,
+            store=self.state_store,
             datapath=datapath,
             address_manager=self.address_manager,
             name_registrar=self.name_registrar,
             endpoint_publisher=self.endpoint_publisher,
             remote_endpoints=remote_endpoints,
         )
-        self.containers = Containers(
-            store=self.disk,
+        self.containers = AttachmentManager(
+            store=self.state_store,
             datapath=datapath,
             address_manager=self.address_manager,
             name_registrar=self.name_registrar,
@@ -359,7 +361,7 @@ class Controllers:
             copies=ChecksummedFileStore(settings.socket),
             is_restored=state.is_restored_or_copied,
         )
-        self.leases = IpamLeases(self.disk, self.address_manager)
+        self.leases = IpamLeases(self.state_store, self.address_manager)
         self.range_watch = RouteOverlapMonitor(
             datapath, settings.ipalloc_range, self.address_manager.allocated_addresses
         )
@@ -378,7 +380,7 @@ class Controllers:
             self.endpoint_publisher.local_endpoints(), self.link_manager.endpoints(), self.mesh.core.nicknames()
         )
 
-    def _build_direct_paths(self) -> "DirectRoutingController | None":
+    def _build_direct_routing(self) -> "DirectRoutingController | None":
         settings = self.settings
         if not settings.direct_subnets:
             return None
@@ -388,25 +390,25 @@ class Controllers:
             settings.direct_subnets, settings.ipalloc_range, self.datapath.create_direct_links(settings.ipalloc_range)
         )
 
-    def _cni_settings(self) -> CniSettings:
+    def _cni_settings(self) -> RouterCniSettings:
         settings = self.settings
-        return CniSettings(
+        return RouterCniSettings(
             bridge=settings.bridge,
-            ranges=settings.ipalloc_range,
+            ipam_ranges=settings.ipalloc_range,
             default_subnets=settings.ipalloc_default_subnet,
-            domain="" if settings.no_dns else settings.dns_domain,
+            dns_domain="" if settings.no_dns else settings.dns_domain,
         )
 
-    def _build_cni_readiness(self) -> CniAddPreconditions:
+    def _build_cni_add_preconditions(self) -> CniAddPreconditions:
         return CniAddPreconditions(
             self.address_manager,
-            lambda: self.link_manager.failure,
+            lambda: self.link_manager.datapath_error,
             lambda: not self.settings.expect_npc or has_policy_rules(),
         )
 
     def _build_cni_plugins(self) -> Mapping[str, CniPlugin]:
         settings, host = self.settings, self._cni_settings()
-        readiness = self._build_cni_readiness()
+        readiness = self._build_cni_add_preconditions()
         return {
             "weave-net": WeaveNetPlugin(
                 host=host,
@@ -422,13 +424,13 @@ class Controllers:
             ),
         }
 
-    def _used_addresses(self) -> frozenset[IPInterface]:
+    def _local_and_remote_used_ips(self) -> frozenset[IPInterface]:
         """Return the addresses in use on this host and on reachable hosts."""
         held = {ip_interface(address) for address in self.address_manager.allocated_addresses()}
         endpoints = (*self.endpoint_publisher.local_endpoints(), *self.link_manager.reachable_endpoints())
         return frozenset(held.union(*(endpoint.addresses for endpoint in endpoints)))
 
-    def start_mesh(self) -> None:
+    def dial_configured_peers(self) -> None:
         """Dial the configured peers. The components for the mesh and IPAM must be running."""
         self.mesh.connect(self.dial_targets)
         if self.ipam is not None and not self.expects_peers:
@@ -443,9 +445,9 @@ class Controllers:
             name="addresses",
             tasks=(self.ipam.run,),
             message_handlers={IPAM_KIND: self.ipam.handle_unicast},
-            channel_handlers={IPAM_CHANNEL: self._ipam_ring_changed},
-            peers_changed=self._update_ipam_peers,
-            refusal_counts=self.ipam.refused,
+            gossip_handlers={IPAM_CHANNEL: self._on_ipam_ring_changed},
+            on_peers_changed=self._update_ipam_peers,
+            rejected_message_counts=self.ipam.refused,
         )
 
     @property
@@ -460,11 +462,11 @@ class Controllers:
         )
 
     @property
-    def expose_component(self) -> Component:
+    def host_exposure_component(self) -> Component:
         """Return the recovery and the tasks of `weave expose`."""
         return Component(
             name="host on the network",
-            recover=self.exposure.recover,
+            restore_state=self.exposure.restore_addresses,
             tasks=(self.exposure.claim_orphaned_addresses, self._masquerade_exemptions.run),
         )
 
@@ -473,9 +475,9 @@ class Controllers:
         """Return the recovery and the garbage collection of attachments, and the handler of remote endpoints."""
         return Component(
             name="containers",
-            recover=self.containers.recovery.recover,
+            restore_state=self.containers.recovery.reconcile_after_restart,
             tasks=(self.containers.garbage_collector.run, self.containers.recovery.claim_orphaned_addresses),
-            channel_handlers={endpoints.CHANNEL: self._endpoints_changed},
+            gossip_handlers={endpoints.CHANNEL: self._on_endpoints_changed},
             warnings=self.containers.recovery.warnings,
             findings=self.containers.findings,
         )
@@ -502,42 +504,44 @@ class Controllers:
 
     def _subscribe_controllers(self) -> None:
         """Subscribe to the hooks of the mesh, the tunnels and the controllers."""
-        self.endpoint_publisher.on_changed.subscribe(self._local_endpoints_changed, self.registry.containers_changed)
-        self.containers.on_attaching.subscribe(self.registry.before_attach)
-        self.containers.on_attached.subscribe(self.registry.prepare_container)
-        self.mesh.admit_peer.subscribe(self.registry.admit_peer.first_result)
-        self.mesh.on_changed.subscribe(self.registry.entries_changed)
-        self.mesh.on_deliver.subscribe(self.registry.dispatch_message)
-        self.mesh.on_peers_changed.subscribe(self.peers_changed)
-        self.mesh.on_persist.subscribe(self.persister.enqueue)
+        self.endpoint_publisher.on_local_endpoints_changed.subscribe(
+            self._on_local_endpoints_changed, self.component_registry.on_containers_changed
+        )
+        self.containers.before_attach.subscribe(self.component_registry.before_attach)
+        self.containers.after_attach.subscribe(self.component_registry.prepare_container)
+        self.mesh.peer_refusal_hook.subscribe(self.component_registry.peer_refusal_reason.first_result)
+        self.mesh.on_channel_changed.subscribe(self.component_registry.dispatch_gossip_changes)
+        self.mesh.on_unicast.subscribe(self.component_registry.dispatch_message)
+        self.mesh.on_peers_changed.subscribe(self.notify_peers_changed)
+        self.mesh.on_commit_to_store.subscribe(self.store_writer.enqueue)
         self.mesh.on_local_event.subscribe(self._on_local_mesh_event)
         if self.inter_cluster is not None:
             self.inter_cluster.core.add_features({PROVES: True, PUBLISHES_GROUPS: True})
-            self.inter_cluster.on_deliver.subscribe(self._deliver_inter_cluster_message)
+            self.inter_cluster.on_unicast.subscribe(self._deliver_inter_cluster_message)
         if self.secure_links is not None:
             self.secure_links.on_send.subscribe(self._send_key_exchange)
-            self.secure_links.on_changed.subscribe(self.link_manager.peers_changed)
+            self.secure_links.on_changed.subscribe(self.link_manager.schedule_reconcile)
         if self.name_servers is not None:
-            self.exposure.on_addresses.subscribe(self.name_servers.set_bridge_addresses)
-        self.link_manager.on_links.subscribe(self.peers_changed)
-        self.multicast.on_changed.subscribe(self.link_manager.peers_changed)
-        self.vxlan_prober.on_changed.subscribe(self.link_manager.peers_changed)
-        self.sleeve.on_change.subscribe(self.link_manager.peers_changed)
+            self.exposure.on_bridge_addresses_published.subscribe(self.name_servers.set_bridge_addresses)
+        self.link_manager.on_links_updated.subscribe(self.notify_peers_changed)
+        self.multicast.on_changed.subscribe(self.link_manager.schedule_reconcile)
+        self.vxlan_prober.on_changed.subscribe(self.link_manager.schedule_reconcile)
+        self.sleeve.on_change.subscribe(self.link_manager.schedule_reconcile)
         if self.link_manager.direct_routing is not None:
-            self.link_manager.direct_routing.links.on_changed.subscribe(self.endpoint_watch.advance)
+            self.link_manager.direct_routing.direct_links.on_changed.subscribe(self.endpoint_watch.increment)
 
-    def _local_endpoints_changed(self) -> None:
-        self.endpoint_watch.advance()
+    def _on_local_endpoints_changed(self) -> None:
+        self.endpoint_watch.increment()
         if self.settings.no_masq_local:
             self._masquerade_exemptions.trigger()
         if self.link_manager.direct_routing is not None:
-            self.link_manager.direct_routing.links.check()
+            self.link_manager.direct_routing.direct_links.check()
 
-    def _endpoints_changed(self, changes: Sequence[ChannelChange]) -> None:
-        self.announced.entries_changed(changes)
-        self.endpoint_watch.advance()
+    def _on_endpoints_changed(self, changes: Sequence[ChannelChange]) -> None:
+        self.announced.apply_endpoint_gossip(changes)
+        self.endpoint_watch.increment()
 
-    def _ipam_ring_changed(self, changes: Sequence[ChannelChange]) -> None:
+    def _on_ipam_ring_changed(self, changes: Sequence[ChannelChange]) -> None:
         if self.ipam is not None:
             self.ipam.gossip_entries_changed([(change.owner, change.key, change.value) for change in changes])
 
@@ -546,21 +550,21 @@ class Controllers:
             self.ipam.configured_peers_changed(
                 frozenset(
                     target.peer
-                    for target in self.mesh.core.targets()
+                    for target in self.mesh.core.dial_targets()
                     if target.is_user_configured and target.peer is not None
                 )
             )
             self.ipam.peers_changed(reachable, self.mesh.core.nicknames())
 
-    def peers_changed(self) -> None:
+    def notify_peers_changed(self) -> None:
         """Notify all components of the reachable peers."""
-        self.registry.peers_changed(self.mesh.core.reachable_peers())
-        self.endpoint_watch.advance()
+        self.component_registry.on_peers_changed(self.mesh.core.reachable_peers())
+        self.endpoint_watch.increment()
 
     def _on_local_mesh_event(self, event: LocalEvent) -> None:
         """Suspend IP allocation when a clone of this peer is detected, or when the local IPAM ring may be stale."""
         if isinstance(event, IncarnationBumped):
-            self.persister.enqueue([incarnation_row(event.incarnation)])
+            self.store_writer.enqueue([incarnation_to_put(event.incarnation)])
         if self.ipam is None:
             return
         match event:
@@ -571,7 +575,7 @@ class Controllers:
             case CloneStateChanged(is_alive):
                 self.ipam.set_clone_running(is_alive)
 
-    def remote_addresses_changed(self, announced: Announced) -> None:
+    def on_remote_addresses_changed(self, announced: Announced) -> None:
         """Notify the allocator of the addresses that other hosts use."""
         if self.ipam is not None:
             self.ipam.set_remotely_used_addresses(announced)
@@ -581,8 +585,8 @@ class Controllers:
 
     def _deliver_inter_cluster_message(self, kind: str, source: PeerName, payload: bytes) -> None:
         """Deliver another cluster's message only if it exchanges keys, requests a standby relay or counts probes."""
-        if kind in (KEYS_KIND, STANDBY_KIND, CAPTURE) and source in self.linked.joined_peers:
-            self.registry.dispatch_message(kind, source, payload)
+        if kind in (KEYS_KIND, STANDBY_KIND, CAPTURE) and source in self.linked.joined_cluster_peers:
+            self.component_registry.dispatch_message(kind, source, payload)
 
     def _send_ipam_message(self, peer: PeerName, payload: bytes) -> None:
         self.mesh.send(peer, IPAM_KIND, payload)

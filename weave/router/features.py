@@ -16,14 +16,14 @@ from weave.api.report import MODE_SLEEVE, Report
 from weave.config.settings import Settings
 from weave.controllers.cni.server import CniServer
 from weave.controllers.mirrored_store import MirroredStore
-from weave.controllers.networks.controller import Networks
-from weave.controllers.networks.dns_standby import DnsStandby
+from weave.controllers.networks.controller import NetworkController
+from weave.controllers.networks.dns_standby import StandbyDnsProcess
 from weave.controllers.networks.isolation import NetworkIsolation
 from weave.controllers.networks.registry import NetworkRegistry
 from weave.defaults import NPC_SOCKET_NAME
 from weave.dns.labels import reverse_name_of
-from weave.features.diagnosis.controller import LazyDiagnosis
-from weave.features.egress.controller import EGRESS_CONTAINER, Egress
+from weave.features.diagnosis.controller import LazyDiagnosisService
+from weave.features.egress.controller import EGRESS_CONTAINER, EgressController
 from weave.features.flow_cache.controller import FlowCache
 from weave.features.flows.collector import FlowCollector, flow_snapshot_path
 from weave.features.flows.controller import FlowController
@@ -32,20 +32,20 @@ from weave.features.flows.history_file import HistoryFile, history_path
 from weave.features.hosts.controller import HostAddressController
 from weave.features.networks.controller import SecondaryInterfaceController
 from weave.features.networks.pod_plugin import PodCniPlugin
-from weave.features.networks.pods import PodInterfaces
+from weave.features.networks.pods import PodNetworkSelectionStore
 from weave.features.podman.controller import PodmanController
 from weave.features.podman.plugin import NetavarkPlugin
-from weave.features.podman.ports import PublishedPorts
+from weave.features.podman.ports import PublishedPortController
 from weave.features.policy_guard.controller import PolicyFailClosedGuard
-from weave.features.policy_rollback.controller import PolicyRollbackController, journal_file
+from weave.features.policy_rollback.controller import PolicyRollbackController, journal_path_for
 from weave.features.services.controller import ServiceController
 from weave.features.vip.feature import VipFeature
 from weave.mesh.invitations import JOIN_PREVIEW
 from weave.names import PeerName
 from weave.net import Datapath, VxlanProber, use_gateways
-from weave.net.containers.secondary_links import SecondaryLinks
-from weave.router.clusters import JoinedClusters, remote_cluster_container_ips
-from weave.router.controllers import Controllers
+from weave.net.containers.secondary_links import SecondaryInterfaceManager
+from weave.router.clusters import MultiClusterComponents, remote_cluster_container_ips
+from weave.router.controllers import RouterControllers
 from weave.router.invitation import build_join_settings, public_join_settings
 from weave.router.report_rows import DnsRecordRowCache
 from weave.router.state import LocalPeerState
@@ -59,7 +59,7 @@ if TYPE_CHECKING:
     from weave.net import SecureLinks
 
 
-class RouterFeatures(Controllers):
+class RouterFeatures(RouterControllers):
     """Owns the features of a running router, in addition to its controllers."""
 
     def __init__(
@@ -76,17 +76,17 @@ class RouterFeatures(Controllers):
         self._build_networks(state)
         self._build_services(state)
         self._build_clusters(state)
-        self._build_runtime_integrations()
+        self._build_container_runtime_plugins()
         self._build_monitoring()
         self._build_policy_features()
-        self.revocations = self._build_revocations()
+        self.revocation_controller = self._build_revocation_controller()
         self._dns_record_rows = DnsRecordRowCache()
-        self.ready = False
-        self._subscribe_features()
+        self.is_ready = False
+        self._subscribe_feature_hooks()
 
     def _build_networks(self, state: LocalPeerState) -> None:
         settings = self.settings
-        self.mirrored_disk = MirroredStore(self.disk, settings.socket, is_outdated=state.may_be_outdated)
+        self.mirrored_disk = MirroredStore(self.state_store, settings.socket, is_outdated=state.may_be_outdated)
         registry = NetworkRegistry(self.mirrored_disk, self.mesh, self.local_peer)
         isolation = NetworkIsolation(
             registry,
@@ -96,16 +96,16 @@ class RouterFeatures(Controllers):
             self.exposure,
             settings.container_ranges,
         )
-        self.networks = Networks(
+        self.networks = NetworkController(
             registry=registry,
             isolation=isolation,
-            store=self.disk,
+            store=self.state_store,
             address_manager=self.address_manager,
             name_registrar=self.name_registrar,
             endpoint_publisher=self.endpoint_publisher,
             ranges=settings.ipalloc_range,
-            used_addresses=self._used_addresses,
-            dns_standby=DnsStandby(settings.socket),
+            used_addresses=self._local_and_remote_used_ips,
+            dns_standby=StandbyDnsProcess(settings.socket),
             synced=self.synced,
         )
 
@@ -116,24 +116,26 @@ class RouterFeatures(Controllers):
             settings,
             self.mesh,
             self.local_peer,
-            self.disk,
+            self.state_store,
             self.exposure,
             self.synced,
             lambda: [*self.endpoint_publisher.local_endpoints(), *self.link_manager.endpoints()],
             drain_store=self.mirrored_disk,
             attachments=self.containers.attachments,
         )
-        datapath.restore_table_before_snat(self.vips.dnat.return_tables)  # or the replies of backends are masqueraded
+        datapath.restore_table_before_snat(
+            self.vips.dnat.return_path_nft_tables
+        )  # or the replies of backends are masqueraded
         self.services = ServiceController(
             settings,
             mesh=self.mesh,
             me=self.local_peer,
-            store=self.disk,
+            store=self.state_store,
             synced=self.synced,
             datapath=datapath,
             ipam=self.ipam,
             address_manager=self.address_manager,
-            reserve=self.remote_addresses_changed,
+            reserve=self.on_remote_addresses_changed,
             name_registrar=self.name_registrar,
             exposure=self.exposure,
             containers=self.containers,
@@ -141,11 +143,11 @@ class RouterFeatures(Controllers):
             endpoints=lambda: [*self.endpoint_publisher.local_endpoints(), *self.link_manager.reachable_endpoints()],
             joined_addresses=partial(remote_cluster_container_ips, self),
         )
-        self.egress = Egress(
+        self.egress = EgressController(
             settings,
             mesh=self.mesh,
             me=self.local_peer,
-            store=self.disk,
+            store=self.state_store,
             synced=self.synced,
             datapath=datapath,
             endpoint_publisher=self.endpoint_publisher,
@@ -159,18 +161,25 @@ class RouterFeatures(Controllers):
 
     def _build_clusters(self, state: LocalPeerState) -> None:
         settings = self.settings
-        self.pods = PodInterfaces(self.disk, settings.nickname, expects_agent=settings.expect_agent)
-        self.clusters = JoinedClusters(self, state, self.networks.registry, self.services, self.pods)
+        self.pod_interfaces = PodNetworkSelectionStore(
+            self.state_store, settings.nickname, expects_agent=settings.expect_agent
+        )
+        self.clusters = MultiClusterComponents(self, state, self.networks.registry, self.services, self.pod_interfaces)
         self.bgp = self._build_bgp_speaker() if settings.bgp_peers else None
 
-    def _build_runtime_integrations(self) -> None:
+    def _build_container_runtime_plugins(self) -> None:
         settings = self.settings
         plugins = self._build_cni_plugins()
         self.secondary_interfaces = SecondaryInterfaceController(
-            self.disk, plugins, use_gateways, settings.socket, SecondaryLinks(), settings.plugin_mount_namespace
+            self.state_store,
+            plugins,
+            use_gateways,
+            settings.socket,
+            SecondaryInterfaceManager(),
+            settings.plugin_mount_namespace,
         )
-        pod_plugin = PodCniPlugin(plugins["weave-net"], self.secondary_interfaces, self.pods)
-        self.ports = PublishedPorts(self.disk, self.endpoint_publisher, self.datapath, settings)
+        pod_plugin = PodCniPlugin(plugins["weave-net"], self.secondary_interfaces, self.pod_interfaces)
+        self.ports = PublishedPortController(self.state_store, self.endpoint_publisher, self.datapath, settings)
         self.podman = PodmanController(self.networks, self.containers, self.exposure)
         netavark = NetavarkPlugin(
             networks=self.networks,
@@ -179,16 +188,16 @@ class RouterFeatures(Controllers):
             address_manager=self.address_manager,
             exposure=self.exposure,
             ports=self.ports,
-            readiness=self._build_cni_readiness(),
-            dns_domain=self._cni_settings().domain,
+            readiness=self._build_cni_add_preconditions(),
+            dns_domain=self._cni_settings().dns_domain,
             upstream_servers=lambda: () if self.name_servers is None else self.name_servers.server.upstreams,
         )
-        self.cni = CniServer({**plugins, "weave-net": pod_plugin}, self.spool.drop_request, netavark.handle_request)
+        self.cni = CniServer({**plugins, "weave-net": pod_plugin}, self.spool.drop_spooled_del, netavark.handle_request)
         self.docker = None if settings.docker_socket is None else self._build_docker_service(settings.docker_socket)
 
     def _build_monitoring(self) -> None:
         settings = self.settings
-        self.lazy_diagnosis = LazyDiagnosis(self._build_diagnosis_service)
+        self.lazy_diagnosis = LazyDiagnosisService(self._build_diagnosis_service)
         self.flow_cache = FlowCache(self.datapath.ports, settings.vxlan_port, enabled=settings.flow_cache)
         self.flows = FlowController(
             self.mesh,
@@ -200,38 +209,38 @@ class RouterFeatures(Controllers):
 
     def _build_policy_features(self) -> None:
         settings = self.settings
-        self.policy_guard = PolicyFailClosedGuard(settings.database)
-        self.policy_changes = PolicyRollbackController(journal_file(settings.database))
+        self.policy_guard = PolicyFailClosedGuard(settings.database_path)
+        self.policy_changes = PolicyRollbackController(journal_path_for(settings.database_path))
         self.hosts = HostAddressController(
             self.mesh,
             self.local_peer,
             settings.bridge,
             targets=self.dial_targets,
-            store=self.disk,
-            persister=self.persister,
+            store=self.state_store,
+            persister=self.store_writer,
             synced=self.synced,
             ring_owners=self._ipam_range_owners,
-            on_changed=self.endpoint_watch.advance,
+            on_changed=self.endpoint_watch.increment,
         )
 
-    def _subscribe_features(self) -> None:
+    def _subscribe_feature_hooks(self) -> None:
         """Subscribe to the hooks that connect features with the controllers and with other features."""
-        self.mesh.join_settings.subscribe(self._encode_join_settings)
-        self.mesh.hello_features.subscribe(self._encode_join_preview)
+        self.mesh.join_settings_hook.subscribe(self._encode_join_settings)
+        self.mesh.hello_features_hook.subscribe(self._encode_public_join_settings)
         if self.bgp is not None:
-            self.vips.drain.on_changed.subscribe(self.bgp.set_drained)
-            self.vips.drain.update_routes.subscribe(self.bgp.update_routes)
+            self.vips.drain.on_drain_changed.subscribe(self.bgp.set_drained)
+            self.vips.drain.update_bgp_routes.subscribe(self.bgp.reconcile_routes_now)
 
     def set_ready(self, is_ready: bool) -> None:
         """Set whether the router reports that it is ready for requests."""
-        self.ready = is_ready
+        self.is_ready = is_ready
 
-    def _encode_join_preview(self) -> dict[str, bytes] | None:
+    def _encode_public_join_settings(self) -> dict[str, bytes] | None:
         is_inviting = self.mesh.invitations.valid_psks(trio.current_time())
         return {JOIN_PREVIEW: public_join_settings(self.settings).encode()} if is_inviting else None
 
     def _encode_join_settings(self) -> bytes:
-        passwords = () if self.revocations is None else self.revocations.passwords
+        passwords = () if self.revocation_controller is None else self.revocation_controller.passwords
         return build_join_settings(replace(self.settings, passwords=passwords), self.mesh.core.peers()).encode()
 
     def choose_vips_and_routes_to_keep(self, *, is_restart: bool) -> None:
@@ -240,7 +249,7 @@ class RouterFeatures(Controllers):
         Keep no VIP or route if a link uses a sleeve (the userspace tunnel) that stops with the router's pod, because
         the backends on that peer would be unreachable.
         """
-        if is_restart and self.name_servers is not None and self.networks.dns_views.prepare_restart():
+        if is_restart and self.name_servers is not None and self.networks.dns_interceptor.enable_standby_handover():
             self.name_servers.announce_restart()
         loses_sleeve = "KUBERNETES_SERVICE_HOST" in os.environ and not self.settings.standalone_sleeve
         if loses_sleeve and any(link.mode == MODE_SLEEVE for link in self.link_manager.links):
@@ -268,11 +277,11 @@ class RouterFeatures(Controllers):
             ),
         )
 
-    def _build_revocations(self) -> "RevocationController | None":
+    def _build_revocation_controller(self) -> "RevocationController | None":
         if self.revocation_gate is None:
             return None
         from weave.features.revocation.controller import (  # needs a password
-            KnownHosts,
+            KnownHostLookups,
             RevocationController,
             TunnelOperations,
         )
@@ -282,13 +291,15 @@ class RouterFeatures(Controllers):
             self.revocation_gate,
             [self.mesh, *filter(None, [self.inter_cluster])],
             self.mirrored_disk,
-            TunnelOperations(self.link_manager.set_psks, self.link_manager.remove_unknown_peers),
-            hosts=KnownHosts(self._known_hosts, self.clusters.identity_of, self.clusters.is_joining),
+            TunnelOperations(self.link_manager.set_psks, self.link_manager.remove_links_to_unknown_peers),
+            hosts=KnownHostLookups(
+                self._host_nicknames, self.clusters.public_keys_of, self.clusters.is_awaiting_first_join
+            ),
             previous_passwords=self.settings.previous_passwords,
         )
 
-    def _known_hosts(self) -> dict[PeerName, str]:
-        return {**self.hosts.nicknames(), **self.clusters.nicknames()}
+    def _host_nicknames(self) -> dict[PeerName, str]:
+        return {**self.hosts.nicknames(), **self.clusters.remote_host_nicknames()}
 
     def _ipam_range_owners(self) -> set[PeerName]:
         return {owner.peer for view in ([] if self.ipam is None else self.ipam.views()) for owner in view.owners}
@@ -300,18 +311,18 @@ class RouterFeatures(Controllers):
             api_socket,
             self.settings,
             local_peer=self.local_peer,
-            store=self.disk,
+            store=self.state_store,
             datapath=self.datapath,
             address_manager=self.address_manager,
             containers=self.containers,
             name_registrar=self.name_registrar,
             networks=self.networks,
             secondary_interfaces=self.secondary_interfaces,
-            gateways=lambda: self.exposure.gateways,
+            gateways=lambda: self.exposure.masquerading_addresses,
             define_service=partial(self.services.add, from_label=True),
         )
 
-    async def remove_networks(self, force: bool) -> list[str]:
+    async def remove_docker_networks(self, force: bool) -> list[str]:
         """Remove this host's weave networks from Docker; return a message for the user about each network."""
         return [] if self.docker is None else await self.docker.remove_networks(force=force)
 
@@ -330,16 +341,16 @@ class RouterFeatures(Controllers):
             self.datapath,
             self.containers,
             self.report,
-            lambda: self.exposure.is_gateway,
+            lambda: self.exposure.is_masquerading,
             self._current_flows,
             self.secondary_interfaces.attachments,
-            self.registry,
+            self.component_registry,
         )
 
     async def _current_flows(self, query: FlowQuery) -> Sequence[FlowReport]:
         return (await self.flows.report(query))["Flows"]
 
-    def _build_endpoint_names(self) -> EndpointNameResolver:
+    def _build_endpoint_name_resolver(self) -> EndpointNameResolver:
         ranges, domain = self.settings.ipalloc_range, self.settings.dns_domain
         if (records := self.record_store) is None:
             return EndpointNameResolver(ranges, domain, None)
@@ -352,12 +363,12 @@ class RouterFeatures(Controllers):
     def _build_flow_collector(self) -> FlowCollector:
         settings = self.settings
         return FlowCollector(
-            endpoint_names=self._build_endpoint_names(),
+            endpoint_names=self._build_endpoint_name_resolver(),
             endpoints=self.all_endpoints,
             changes=self.endpoint_watch,
             nickname=settings.nickname,
             file=flow_snapshot_path(settings.socket),
-            history_file=HistoryFile(history_path(settings.database), settings.nickname),
+            history_file=HistoryFile(history_path(settings.database_path), settings.nickname),
             policy_socket=settings.socket.with_name(NPC_SOCKET_NAME),
             take_cached_bytes=self.flow_cache.take_byte_counts,
         )

@@ -17,7 +17,7 @@ import trio
 from store import Store
 from weave.addresses import IPAddress, IPNetwork, ip_address
 from weave.config.settings import Settings
-from weave.controllers.containers.range_watch import is_inside_range
+from weave.controllers.containers.range_watch import is_route_inside_range
 from weave.errors import LocalError
 from weave.ipam import ConsensusMode
 from weave.ipam.bootstrap.modes import RejoinMode
@@ -54,7 +54,7 @@ async def prepare_first_start(
         check_no_route_overlap(settings.ipalloc_range, routes_into)
     resolved = await _resolve_targets(settings.peers, settings.port)
     check_no_host_ip_in_range(settings.ipalloc_range, local_addresses, resolved)
-    settings = set_consensus_host_count(settings, local_addresses, resolved)
+    settings = with_default_consensus_size(settings, local_addresses, resolved)
     if lost_state_evidence and settings.is_default_ipalloc_init and settings.ipalloc_init == ConsensusMode(1):
         return replace(settings, ipalloc_init=RejoinMode(lost_state_evidence))
     return settings
@@ -68,7 +68,7 @@ def check_no_route_overlap(
     A less specific route is harmless, because the bridge route for the range takes precedence.
     """
     for range_ in ranges:
-        routes = ", ".join(str(route) for route in routes_into(range_) if is_inside_range(route, range_))
+        routes = ", ".join(str(route) for route in routes_into(range_) if is_route_inside_range(route, range_))
         if routes:
             raise LocalError(
                 f"the default range {range_} overlaps routes of this host ({routes}); "
@@ -96,7 +96,9 @@ def check_no_host_ip_in_range(
                 )
 
 
-def set_consensus_host_count(settings: Settings, local_addresses: Mapping[IPAddress, str], resolved: Found) -> Settings:
+def with_default_consensus_size(
+    settings: Settings, local_addresses: Mapping[IPAddress, str], resolved: Found
+) -> Settings:
     """Set the host count of the initial IPAM consensus, unless the user set it: configured peers plus this host."""
     if not settings.is_default_ipalloc_init:
         return settings

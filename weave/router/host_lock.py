@@ -38,12 +38,14 @@ class HostLock:
 
     def __init__(self, listener: trio.socket.SocketType | None) -> None:
         self._listener = listener
-        self._refused_at = -inf
+        self._second_router_seen_at = -inf
 
     @property
     def component(self) -> Component:
         """Return the lock as a router component, with its background task and its warnings."""
-        return Component(name="host lock", tasks=(self._watch_for_second_router,), warnings=self._warnings)
+        return Component(
+            name="host lock", tasks=(self._watch_for_second_router,), warnings=self._second_router_findings
+        )
 
     async def _watch_for_second_router(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         task_status.started()
@@ -54,12 +56,12 @@ class HostLock:
                 await trio.sleep(WAIT_S)
                 continue
             with connection:
-                if _pid_of_peer(connection) is not None:
-                    self._refused_at = trio.current_time()
+                if _pid_of_socket_peer(connection) is not None:
+                    self._second_router_seen_at = trio.current_time()
             await trio.sleep(POLL_S)  # any local user can connect
 
-    def _warnings(self) -> list[Finding]:
-        return [] if trio.current_time() - self._refused_at > WARN_S else [codes.SECOND_ROUTER.finding()]
+    def _second_router_findings(self) -> list[Finding]:
+        return [] if trio.current_time() - self._second_router_seen_at > WARN_S else [codes.SECOND_ROUTER.finding()]
 
 
 @asynccontextmanager
@@ -70,7 +72,7 @@ async def host_lock(name: bytes = NAME) -> AsyncIterator[HostLock]:
             listener.listen(socket.SOMAXCONN)
             yield HostLock(listener)
             return
-    pid = await _pid_of_owner(name)
+    pid = await _pid_of_lock_owner(name)
     if pid is not None:
         process = f"pid {pid}" if pid else "in another PID namespace"
         raise LocalError(
@@ -99,16 +101,16 @@ async def _bind(listener: trio.socket.SocketType, name: bytes) -> bool:
     return False
 
 
-async def _pid_of_owner(name: bytes) -> int | None:
+async def _pid_of_lock_owner(name: bytes) -> int | None:
     with trio.socket.socket(socket.AF_UNIX) as connection:
         try:
             await connection.connect(name)
         except OSError:
             return None
-        return _pid_of_peer(connection)
+        return _pid_of_socket_peer(connection)
 
 
-def _pid_of_peer(connection: trio.socket.SocketType) -> int | None:
+def _pid_of_socket_peer(connection: trio.socket.SocketType) -> int | None:
     """Return the PID of a socket's peer: 0 if the peer is in another PID namespace, None if it runs as another user."""
     pid, uid, _ = _CREDENTIALS.unpack(connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size))
     return pid if uid == os.geteuid() else None

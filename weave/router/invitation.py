@@ -6,7 +6,7 @@ from weave.addresses import join_host_port
 from weave.api.control import Invitation
 from weave.config.options import DEFAULT_CONTROL_PORT, DEFAULT_DNS_DOMAIN, DEFAULT_VXLAN_PORT
 from weave.config.settings import Settings
-from weave.mesh.invitations import VALID_S, JoinSettings, key_id, token_psk
+from weave.mesh.invitations import VALID_S, JoinSettings, invitation_id_of, token_psk
 from weave.mesh.views import PeerView
 
 _PREVIEWED_OPTIONS = ("--ipalloc-range", "--cluster-name", "--network-range", "--vxlan-port")
@@ -20,7 +20,7 @@ def build_invitation(settings: Settings, peers: Iterable[PeerView], token: str) 
         host=own,
         valid_s=round(VALID_S),
         has_password=bool(settings.passwords),
-        id=key_id(token_psk(token)),
+        id=invitation_id_of(token_psk(token)),
     )
 
 
@@ -29,7 +29,7 @@ def build_join_settings(settings: Settings, peers: Iterable[PeerView]) -> JoinSe
     addresses = [_peer_address(peer) for peer in peers if peer.reachable and not peer.is_self and peer.addresses]
     return JoinSettings(
         password=settings.passwords[0] if settings.passwords else "",
-        peers=tuple(addresses),
+        peer_addresses=tuple(addresses),
         options=network_wide_options(settings),
     )
 

@@ -18,7 +18,7 @@ import trio
 
 from weave import logs
 from weave.clock import WallAlignedClock
-from weave.config.advice import config_hint
+from weave.config.advice import config_command_hint
 from weave.config.settings import Settings, parse_settings, strip_password_argument
 from weave.defaults import DEFAULT_SOCKET
 from weave.errors import WeaveError
@@ -47,7 +47,7 @@ def main(argv: Sequence[str] | None = None) -> None:
 
 def _describe_failure(error: WeaveError) -> str:
     """Return the message of a fatal error. In the service's journal, add how to change an option that it advises."""
-    hint = config_hint(str(error), DEFAULT_SOCKET) if "JOURNAL_STREAM" in os.environ else ""
+    hint = config_command_hint(str(error), DEFAULT_SOCKET) if "JOURNAL_STREAM" in os.environ else ""
     return f"{error}. {hint}" if hint else str(error)
 
 
@@ -86,7 +86,7 @@ async def _run(settings: Settings, check_options: Callable[[], object]) -> bool:
         await router.wipe()
         return False
     async with trio.open_nursery() as nursery:
-        await nursery.start(process.stop_at_signal, partial(_stop_on_signal, router))
+        await nursery.start(process.handle_stop_signals, partial(_stop_on_signal, router))
         nursery.start_soon(ping_watchdog)
         await router.run()
         nursery.cancel_scope.cancel()

@@ -121,7 +121,7 @@ def sleeve_metrics(sleeve: SleeveClient) -> Iterator[Sample]:
     )
 
 
-def kernel_metrics(datapath: Datapath) -> Iterator[Sample]:
+def datapath_metrics(datapath: Datapath) -> Iterator[Sample]:
     """Return the metrics of the datapath."""
     counters = datapath.counters()
     for name, text in KERNEL.items():

@@ -21,14 +21,14 @@ from weave.api.report import (
     DnsRecordReport,
     DnsReport,
     IpamReport,
-    LinkCode,
+    LinkCondition,
     LinkQualityReport,
     LinkReport,
     PeerConnectionReport,
     PeerReport,
     RouterReport,
 )
-from weave.api.text.hosts import is_encrypted
+from weave.api.text.hosts import is_link_encrypted
 from weave.clusters import CLUSTER
 from weave.config.settings import Settings
 from weave.connection_failures import ConnectionFailure
@@ -75,13 +75,13 @@ def router_report(
         "Port": settings.port,
         "Encryption": bool(settings.passwords),
         "PeerDiscovery": not settings.no_discovery,
-        "Targets": sorted(target.address for target in core.targets() if target.is_user_configured),
+        "Targets": sorted(target.address for target in core.dial_targets() if target.is_user_configured),
         "TrustedSubnets": [str(subnet) for subnet in settings.trusted_subnets],
-        "TerminationCount": mesh.terminations,
+        "TerminationCount": mesh.closed_connection_count,
         "ConnLimit": settings.conn_limit,
         "MetricsAddress": "" if settings.metrics_addr is None else join_host_port(*settings.metrics_addr),
         "Connections": _connection_rows(settings, mesh, link_manager, mtu, now),
-        "ClusterConnections": inter_cluster_connection_rows(settings, mesh, link_manager.reported_links(), mtu, now),
+        "ClusterConnections": inter_cluster_connection_rows(settings, mesh, link_manager.links_for_status(), mtu, now),
         "Peers": _peer_rows(mesh),
         "SecondsUnreachable": {
             peer: round(now - unreachable_since) for peer, unreachable_since in core.unreachable_since().items()
@@ -91,7 +91,10 @@ def router_report(
         "Refused": dict(
             sorted(
                 (
-                    core.rejection_counts + link_manager.rejection_counts + mesh.handshake_failures + Counter(refused)
+                    core.rejection_counts
+                    + link_manager.rejected_endpoint_counts
+                    + mesh.handshake_failures
+                    + Counter(refused)
                 ).items()
             )
         ),
@@ -104,10 +107,10 @@ def _connection_rows(
     settings: Settings, mesh: MeshService, link_manager: LinkManager, mtu: int, now: float
 ) -> list[ConnectionReport]:
     """Return the rows for open connections, unconnected targets and refused inbound connections, in that order."""
-    links = {link.peer: link for link in link_manager.reported_links()}
+    links = {link.peer: link for link in link_manager.links_for_status()}
     live = mesh.core.connections()
-    rows = [_open_connection_row(settings, view, links.get(view.peer), mtu) for view in live]
-    rows += [_dial_target_row(target, now) for target in mesh.core.targets() if target.state != "connected"]
+    rows = [_active_connection_row(settings, view, links.get(view.peer), mtu) for view in live]
+    rows += [_dial_target_row(target, now) for target in mesh.core.dial_targets() if target.state != "connected"]
     shown: set[str] = set()
     for refusal in reversed(mesh.inbound_refusals):
         host = refusal.address.rpartition(":")[0]
@@ -132,28 +135,28 @@ def inter_cluster_connection_rows(
     settings: Settings, mesh: MeshService, links: Iterable[LinkDecision], mtu: int, now: float
 ) -> list[ConnectionReport]:
     """Return the rows for open connections to other clusters, and for unconnected `--cluster-peer` addresses."""
-    if mesh.inter_cluster is None:
+    if mesh.inter_cluster_mesh is None:
         return []
-    core = mesh.inter_cluster.core
+    core = mesh.inter_cluster_mesh.core
     by_peer = {link.peer: link for link in links}
     rows: list[ConnectionReport] = []
     for view in core.connections():
         if (cluster := view.features.get(CLUSTER)) != str(settings.cluster):
-            row = _open_connection_row(settings, view, by_peer.get(view.peer), mtu)
+            row = _active_connection_row(settings, view, by_peer.get(view.peer), mtu)
             rows.append({**row, "Attrs": {**row["Attrs"], "cluster": str(cluster).partition(" ")[0]}})
     return rows + [
         _dial_target_row(target, now)
-        for target in core.targets()
+        for target in core.dial_targets()
         if target.state != "connected" and target.address in settings.cluster_peer
     ]
 
 
-def _open_connection_row(
+def _active_connection_row(
     settings: Settings, view: ConnectionView, link: LinkDecision | None, mtu: int
 ) -> ConnectionReport:
     mode = link.mode if link is not None else MODE_NONE
     attributes: dict[str, object] = {"mode": mode, "mtu": mtu}
-    is_sealed = is_encrypted(mode, has_password=bool(settings.passwords))
+    is_sealed = is_link_encrypted(mode, has_password=bool(settings.passwords))
     if is_sealed is not None:
         attributes["encrypted"] = is_sealed
     if view.rtt_s is not None:
@@ -254,11 +257,11 @@ def _link_row(
         address = join_host_port(*status.address)
     reason = link.reason
     conditions = (
-        [*link.reason_codes, LinkCode.RELAYED] if status is not None and status.helper else [*link.reason_codes]
+        [*link.reason_codes, LinkCondition.RELAYED] if status is not None and status.helper else [*link.reason_codes]
     )
     if link.mode == MODE_SLEEVE and is_starting and (status is None or status.rtt_s is None):
         reason = f"{SLEEVE_STARTS}; {reason}"
-        conditions.append(LinkCode.SLEEVE_STARTING)
+        conditions.append(LinkCondition.SLEEVE_STARTING)
     elif link.mode == MODE_SLEEVE and (status is None or not status.established):
         reason = f"no answer to the sleeve yet, is UDP let through? {reason}"
     elif status is not None and status.idle:
@@ -310,7 +313,7 @@ def bridge_report(datapath: Datapath, why_mtu: str) -> BridgeReport:
     }
 
 
-def components_without_c_library(server: DnsServer | None, *, has_fast_sleeve: bool) -> list[str]:
+def components_on_python_fallback(server: DnsServer | None, *, has_fast_sleeve: bool) -> list[str]:
     """Return the components that run in Python because their C library is unavailable."""
     is_fast = {"DNS": server is None or server.has_fast_path, "sleeve": has_fast_sleeve}
     return [name for name in is_fast if not is_fast[name]]

@@ -7,7 +7,7 @@ not modify the lists or their rows.
 from collections.abc import Mapping, Sequence
 
 from weave.api.report import DnsRecordReport, EndpointReport
-from weave.controllers.containers.endpoints import endpoint_report
+from weave.controllers.containers.endpoints import endpoint_to_report
 from weave.dns import RecordStore
 from weave.names import PeerName
 from weave.net import Endpoint
@@ -47,20 +47,20 @@ class EndpointRowCache:
 
     def _row(self, endpoint: Endpoint) -> EndpointReport:
         peer = endpoint.peer or self._local_peer
-        return endpoint_report(endpoint, peer, self._nicknames.get(peer, ""), is_local=peer == self._local_peer)
+        return endpoint_to_report(endpoint, peer, self._nicknames.get(peer, ""), is_local=peer == self._local_peer)
 
 
 class DnsRecordRowCache:
     """Caches the status report's rows for DNS records."""
 
     def __init__(self) -> None:
-        self._generation = 0
+        self._record_store_generation = 0
         self._rows: list[DnsRecordReport] = []
 
     def rows(self, record_store: RecordStore) -> list[DnsRecordReport]:
         """Return the status report's rows for the DNS records of all hosts."""
-        if record_store.generation != self._generation:
-            self._generation = record_store.generation
+        if record_store.generation != self._record_store_generation:
+            self._record_store_generation = record_store.generation
             self._rows = [
                 {
                     "Hostname": entry.fqdn,

@@ -19,9 +19,9 @@ from weave.addresses import ip_address
 from weave.api.control import ContainerAttachment, Control
 from weave.api.server.app import ApiStatistics
 from weave.api.server.operations import Operation
-from weave.api.server.serve import serve, serve_public
+from weave.api.server.serve import serve, serve_metrics_port
 from weave.config.clusters import refuse_host_ip_in_network_range
-from weave.config.open_ports import open_ports
+from weave.config.open_ports import required_inbound_ports
 from weave.config.settings import Settings
 from weave.controllers import mirrored_store
 from weave.controllers.cni import spool
@@ -30,18 +30,18 @@ from weave.controllers.containers.removed_names import DnsNameTombstones
 from weave.controllers.containers.runtime_copies import ChecksummedFileStore
 from weave.controllers.links import proof_store
 from weave.controllers.names import former_addresses
-from weave.controllers.networks.dns_standby import DnsStandby
+from weave.controllers.networks.dns_standby import StandbyDnsProcess
 from weave.defaults import LOG_LINK_NAME, RESET_ERROR_NAME
 from weave.errors import EnvironmentFailure, FirewallNotCleaned, LocalError, WeaveError
 from weave.features.clusters.assignment import apply_assignment
 from weave.features.clusters.name_controller import read_assignment
 from weave.features.egress.source_routing import sync_source_routing_rules
 from weave.features.flows.collector import flow_snapshot_path
-from weave.features.policy_rollback.controller import journal_file, roll_back_journalled_change
+from weave.features.policy_rollback.controller import journal_path_for, roll_back_journalled_change
 from weave.features.services.cleanup import remove_container_tables
 from weave.features.vip.lan import remove_leftover_vips
 from weave.features.vip.reply_routes import remove_reply_routes
-from weave.features.vip.reverse_path import remove_reverse_path_route
+from weave.features.vip.reverse_path import remove_rp_filter_rules
 from weave.logs import fields
 from weave.mesh.handshake.password import OPEN_PSK, password_to_psk
 from weave.names import PeerName
@@ -50,7 +50,7 @@ from weave.nft.hooks import TableOwner, tables_owned_by
 from weave.nft.runner import remove
 from weave.page import AccessControl, page_routes
 from weave.router import earlier_network, first_start, reserve
-from weave.router.components import feature_operations, start_components
+from weave.router.components import feature_api_operations, start_components
 from weave.router.control import RouterControl
 from weave.router.features import RouterFeatures
 from weave.router.host_lock import HostLock, host_lock
@@ -82,14 +82,16 @@ async def wipe(
     try:
         await _remove_kernel_state(settings, config, datapath, containers)
         _remove_runtime_files(settings)
-        await roll_back_journalled_change(journal_file(settings.database))
+        await roll_back_journalled_change(journal_path_for(settings.database_path))
     except Exception as exc:
         reason = str(exc) if isinstance(exc, WeaveError) else "internal error; see the router's log"
-        _write_reset_error(settings, f"the reset is incomplete: {reason}. To complete it, run `weave reset --force`")
+        _write_reset_error_file(
+            settings, f"the reset is incomplete: {reason}. To complete it, run `weave reset --force`"
+        )
         raise
 
 
-def _write_reset_error(settings: Settings, message: str) -> None:
+def _write_reset_error_file(settings: Settings, message: str) -> None:
     settings.socket.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
     settings.socket.with_name(RESET_ERROR_NAME).write_text(message, encoding="utf-8")
 
@@ -103,12 +105,12 @@ async def _remove_kernel_state(
         await datapath.wipe()
     except FirewallNotCleaned as exc:  # not raised: systemd would restart a router that has left its network
         log.error("cannot remove all firewall rules", extra=fields(reason=exc))  # noqa: TRY400 - not a bug
-        _write_reset_error(settings, str(exc))
+        _write_reset_error_file(settings, str(exc))
     await wipe_links(config)
     await remove(tables_owned_by(TableOwner.ROUTER))
     remove_reply_routes(settings.bridge)
     sync_source_routing_rules((), settings.bridge)
-    remove_reverse_path_route()
+    remove_rp_filter_rules()
     remove_leftover_vips()
 
 
@@ -116,22 +118,22 @@ def _remove_runtime_files(settings: Settings) -> None:
     flow_snapshot_path(settings.socket).unlink(missing_ok=True)
     ChecksummedFileStore(settings.socket).wipe()
     DnsNameTombstones(settings.socket).wipe()
-    DnsStandby(settings.socket).release_all()
+    StandbyDnsProcess(settings.socket).stop_serving_all()
     for directory in (mirrored_store.DIRECTORY, former_addresses.DIRECTORY, proof_store.DIRECTORY):
         ChecksummedFileStore(settings.socket, directory).wipe()
     spool.remove_spool(settings.socket.parent)
 
 
-def remove_state(settings: Settings) -> None:
+def remove_state_files(settings: Settings) -> None:
     """Remove the state file and any stale socket of a killed router. The state file must not be open in any process."""
     settings.socket.unlink(missing_ok=True)
     settings.socket.with_name(LOG_LINK_NAME).unlink(missing_ok=True)
-    for leftover in settings.state_dir.glob(settings.database.name + "*"):
+    for leftover in settings.state_dir.glob(settings.database_path.name + "*"):
         leftover.unlink()
-    earlier_network.remove_host_marker(settings)
+    earlier_network.remove_router_started_marker(settings)
 
 
-async def serve_clients(
+async def start_http_servers(
     nursery: trio.Nursery, control: Control, features: Sequence[Operation], settings: Settings
 ) -> None:
     """Start the control API, web UI and metrics servers; return once they are listening."""
@@ -142,7 +144,7 @@ async def serve_clients(
         host, port = settings.metrics_addr
         access = AccessControl(is_local_only=ip_address(host).is_loopback, token=settings.ui_token)
         await nursery.start(
-            partial(serve_public, control, host, port, page_routes(control, access), statistics=statistics)
+            partial(serve_metrics_port, control, host, port, page_routes(control, access), statistics=statistics)
         )
     if settings.prometheus_addr is not None:
         await nursery.start(_serve_metrics, control, *settings.prometheus_addr, statistics)
@@ -157,7 +159,9 @@ async def _serve_metrics(
 ) -> None:
     """Serve `/metrics` on its own port. If that port cannot be opened, log an error and run without the listener."""
     try:
-        await serve_public(control, host, port, only_path="/metrics", statistics=statistics, task_status=task_status)
+        await serve_metrics_port(
+            control, host, port, only_path="/metrics", statistics=statistics, task_status=task_status
+        )
     except EnvironmentFailure as exc:
         log.error("cannot start the metrics listener", extra=fields(reason=exc))  # noqa: TRY400 - not a bug
         task_status.started(0)
@@ -171,10 +175,10 @@ class Router:
         self.needs_restart = False
         """Whether the router has stopped in order to start again with another cluster name."""
         self._settings = settings
-        self._check_options = check_options
+        self._validate_restart_options = check_options
         self._stop_requested = trio.Event()
-        self._wipes_on_stop = False
-        self._may_restart = False
+        self._should_wipe_on_stop = False
+        self._stop_may_be_restart = False
 
     def stop(self, *, wipe: bool = False, may_restart: bool = False) -> None:
         """Start the shutdown. With `wipe`, also remove the router's kernel state and files.
@@ -182,36 +186,36 @@ class Router:
         With `may_restart`, this host keeps its VIPs and BGP routes, unless systemd is stopping the service for good.
         """
         self.needs_restart = False
-        self._may_restart = may_restart
-        self._wipes_on_stop = self._wipes_on_stop or wipe
+        self._stop_may_be_restart = may_restart
+        self._should_wipe_on_stop = self._should_wipe_on_stop or wipe
         self._stop_requested.set()
 
     def _restart(self) -> None:
         if self._stop_requested.is_set():
             return
-        self._check_options()
+        self._validate_restart_options()
         log.info("restarting to apply the options of `weave cluster name`")
         self.stop(may_restart=True)
         self.needs_restart = True
 
     async def run(self) -> None:
         """Run until stopped; raise `WeaveError` if the router cannot start."""
-        psks = await _stretch_passwords(self._settings.passwords)
-        reserve.release_disk_reserve(self._settings.database)
+        psks = await _derive_psks(self._settings.passwords)
+        reserve.release_disk_reserve(self._settings.database_path)
         try:
-            async with open_store(self._settings.database, contents=CONTENTS) as store, host_lock() as lock:
+            async with open_store(self._settings.database_path, contents=CONTENTS) as store, host_lock() as lock:
                 await self._run_with_store(store, psks, lock)
         except StoreError as exc:
             raise EnvironmentFailure(str(exc)) from exc
-        if self._wipes_on_stop:
-            remove_state(self._settings)
+        if self._should_wipe_on_stop:
+            remove_state_files(self._settings)
 
     async def wipe(self) -> None:
         """Remove the state of a previous router process from this host; refuse while a router runs."""
         me = PLACEHOLDER_PEER
         containers = list[ContainerAttachment]()
         try:
-            async with open_store(self._settings.database, contents=CONTENTS) as store:
+            async with open_store(self._settings.database_path, contents=CONTENTS) as store:
                 me = (await load_local_peer_state(store)).identity.public.name
                 containers = await read_attachments(store)
         except StoreLocked as exc:
@@ -221,7 +225,7 @@ class Router:
         config = self._datapath_config(me)
         async with host_lock(), Datapath.open(config) as datapath:
             await wipe(self._settings, config, datapath, containers)
-        remove_state(self._settings)
+        remove_state_files(self._settings)
 
     def _datapath_config(
         self, local_peer: PeerName, capabilities: "KernelCapabilities | None" = None
@@ -241,7 +245,7 @@ class Router:
             advertise=self._settings.advertise_address,
             ipv6=any(range_.version == 6 for range_ in self._settings.ipalloc_range),
             host_firewall=not self._settings.no_host_firewall,
-            services=open_ports(self._settings),
+            services=required_inbound_ports(self._settings),
             sealing=0 if capabilities is None else capabilities.max_encryption_overhead_bytes,
         )
 
@@ -255,7 +259,7 @@ class Router:
 
     async def _run_with_store(self, store: Store, psks: tuple[bytes, ...], lock: HostLock) -> None:
         state = await load_local_peer_state(
-            store, self._settings.database, earlier_network.find_previous_router_evidence(self._settings)
+            store, self._settings.database_path, earlier_network.find_previous_router_evidence(self._settings)
         )
         self._settings = apply_assignment(self._settings, await read_assignment(store))
         me = state.identity.public.name
@@ -281,32 +285,32 @@ class Router:
             components.clusters.name_controller.on_restart_due.subscribe(self._restart)
             async with trio.open_nursery() as nursery:
                 await start_components(components, nursery, lock.component)
-                await serve_clients(
-                    nursery, RouterControl(components, self.stop), feature_operations(components), settings
+                await start_http_servers(
+                    nursery, RouterControl(components, self.stop), feature_api_operations(components), settings
                 )
                 components.set_ready(True)
                 log.info("ready", extra=fields(version=__version__, peer=me, nickname=self._settings.nickname))
                 notify(READY)
-                earlier_network.write_host_marker(self._settings)
-                reserve.allocate_disk_reserve(self._settings.database)
+                earlier_network.write_router_started_marker(self._settings)
+                reserve.allocate_disk_reserve(self._settings.database_path)
                 await self._stop_requested.wait()
                 if not self.needs_restart:  # systemd would wait for the process to exit
                     notify(STOPPING)
                 components.set_ready(False)
-                if not self._wipes_on_stop:
+                if not self._should_wipe_on_stop:
                     components.choose_vips_and_routes_to_keep(
-                        is_restart=self._may_restart and not await is_being_stopped()
+                        is_restart=self._stop_may_be_restart and not await is_being_stopped()
                     )
                 with trio.move_on_after(LEAVE_S):
-                    await components.registry.leave()
-                if self._wipes_on_stop and components.bgp is not None:
+                    await components.component_registry.shut_down_gracefully()
+                if self._should_wipe_on_stop and components.bgp is not None:
                     await components.bgp.withdraw_all_routes()
                 if (
-                    self._wipes_on_stop and not components.mesh.core.has_clone()
+                    self._should_wipe_on_stop and not components.mesh.core.has_clone()
                 ):  # the clone still needs this peer's entries
                     await components.mesh.withdraw_entries()
                 nursery.cancel_scope.cancel()
-            if self._wipes_on_stop:
+            if self._should_wipe_on_stop:
                 await wipe(self._settings, config, datapath, await read_attachments(store))
 
 
@@ -333,7 +337,7 @@ def _open_secure_links(
     )
 
 
-async def _stretch_passwords(passwords: Sequence[str]) -> tuple[bytes, ...]:
+async def _derive_psks(passwords: Sequence[str]) -> tuple[bytes, ...]:
     """Derive keys from passwords in a worker thread, because key stretching takes about 0.1 s per password."""
     keys = [await trio.to_thread.run_sync(password_to_psk, password) for password in passwords]
     return tuple(keys) or (OPEN_PSK,)

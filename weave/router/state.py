@@ -44,7 +44,7 @@ class LastStartMarker:
     If the marker was copied too, other peers detect the clone.
     """
 
-    peer: str
+    peer_name: str
     incarnation: int
 
 
@@ -78,7 +78,7 @@ def is_state_restored_or_copied(marker: LastStartMarker | None, peer: PeerName, 
     That is the case if `marker`, the marker file of the latest router start, is missing, names another peer, or has a
     higher incarnation number than the state file.
     """
-    return marker is None or marker.peer != peer or marker.incarnation > incarnation
+    return marker is None or marker.peer_name != peer or marker.incarnation > incarnation
 
 
 def _start_marker_path(database: Path) -> Path:
@@ -135,10 +135,10 @@ async def load_local_peer_state(store: Store, database: Path | None = None, evid
         and NOTED_KEY in rows
         and is_state_restored_or_copied(note, identity.public.name, incarnation)
     )
-    if note is not None and note.peer == identity.public.name:
+    if note is not None and note.peer_name == identity.public.name:
         incarnation = max(incarnation, note.incarnation)
     incarnation += 1
-    changes = [Put(SELF_TABLE, SEED_KEY, seed), incarnation_row(incarnation)]
+    changes = [Put(SELF_TABLE, SEED_KEY, seed), incarnation_to_put(incarnation)]
     if SEED_KEY in rows:
         evidence = rows.get(EVIDENCE_KEY, b"").decode(errors="replace")
     elif evidence:
@@ -156,12 +156,12 @@ async def load_local_peer_state(store: Store, database: Path | None = None, evid
     return LocalPeerState(identity, incarnation, targets, mesh_tables, was_copied, inter_cluster_mesh_tables, evidence)
 
 
-def incarnation_row(incarnation: int) -> Put:
+def incarnation_to_put(incarnation: int) -> Put:
     """Return the state file write that stores the incarnation number (the count of router starts)."""
     return Put(SELF_TABLE, INCARNATION_KEY, incarnation.to_bytes(INCARNATION_BYTES))
 
 
-async def persist_peer_targets(
+async def persist_dial_targets(
     store: Store, added: Iterable[str], dropped: Iterable[str], *, port: int, replace: bool = False
 ) -> None:
     """Persist the peer addresses that a user added or removed. Only one call may run at a time.

@@ -21,7 +21,7 @@ def status_report(router: "RouterFeatures", name_rows: DnsRecordRowCache) -> Rep
     tunnels = {} if router.secure_links is None else router.secure_links.tunnel_qualities()
     rings = [] if router.ipam is None else [report.ipam_report(view) for view in router.ipam.views()]
     return {
-        "Ready": router.ready,
+        "Ready": router.is_ready,
         "Version": __version__,
         "Router": report.router_report(
             router.settings,
@@ -30,8 +30,8 @@ def status_report(router: "RouterFeatures", name_rows: DnsRecordRowCache) -> Rep
             name=router.local_peer,
             uid=router.uid,
             mtu=mtu,
-            refused=router.registry.rejected_message_counts(),
-            warnings=router.registry.warnings(),
+            refused=router.component_registry.rejected_message_counts(),
+            warnings=router.component_registry.warnings(),
             now=now,
         ),
         "IPAM": rings[0] if rings else None,
@@ -43,24 +43,24 @@ def status_report(router: "RouterFeatures", name_rows: DnsRecordRowCache) -> Rep
         ),
         "Endpoints": router.all_endpoints(),
         "Links": report.link_reports(
-            router.link_manager.reported_links(),
+            router.link_manager.links_for_status(),
             router.sleeve.statuses,
             tunnels,
             mtu,
-            router.link_manager.mtu,
+            router.link_manager.segment_mtu,
             router.link_manager.peers_with_recent_mode_change(),
         ),
-        "Bridge": report.bridge_report(router.datapath, router.link_manager.mtu.explain(nicknames, now)),
+        "Bridge": report.bridge_report(router.datapath, router.link_manager.segment_mtu.explain(nicknames, now)),
         "FlowCache": router.flow_cache.report(),
-        "SlowPaths": report.components_without_c_library(
+        "SlowPaths": report.components_on_python_fallback(
             None if router.name_servers is None else router.name_servers.server,
             has_fast_sleeve=router.sleeve.has_fast_path,
         ),
-        "BGP": [] if router.bgp is None else router.bgp.reports(),
+        "BGP": [] if router.bgp is None else router.bgp.session_reports(),
         "Services": router.services.reports(),
-        "Outside": router.vips.controller.reports(),
+        "Outside": router.vips.controller.vip_reports(),
         "Egress": router.egress.reports(),
         "Drained": router.vips.controller.drained_hosts(),
-        "Revoked": [] if router.revocations is None else router.revocations.revoked_peer_names,
+        "Revoked": [] if router.revocation_controller is None else router.revocation_controller.revoked_peer_names,
         "Clusters": router.clusters.reports(),
     }

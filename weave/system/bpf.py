@@ -69,15 +69,15 @@ def _bpf_syscall(command: int, attributes: bytes) -> int:
     return result
 
 
-class Map:
+class BpfMap:
     """Owns the descriptor of a map."""
 
     def __init__(self, name: str, kind: MapType, key_bytes: int, value_bytes: int, size: int) -> None:
         self.descriptor = _bpf_syscall(
             _MAP_CREATE, pack("=IIII12x15sx", kind, key_bytes, value_bytes, size, name.encode())
         )
-        self._key = ctypes.create_string_buffer(key_bytes)
-        self._value = ctypes.create_string_buffer(value_bytes)
+        self._key_buffer = ctypes.create_string_buffer(key_bytes)
+        self._value_buffer = ctypes.create_string_buffer(value_bytes)
 
     def close(self) -> None:
         """Close the descriptor."""
@@ -85,27 +85,27 @@ class Map:
 
     def get(self, key: bytes) -> bytes:
         """Return the value of an existing element."""
-        self._element_syscall(_MAP_LOOKUP, key, ctypes.addressof(self._value))
-        return self._value.raw
+        self._element_syscall(_MAP_LOOKUP, key, ctypes.addressof(self._value_buffer))
+        return self._value_buffer.raw
 
     def put(self, key: bytes, value: bytes) -> None:
         """Add or replace a map element. A value shorter than the map's value size is padded with zeros."""
-        self._value.raw = value.ljust(len(self._value), b"\0")
-        self._element_syscall(_MAP_UPDATE, key, ctypes.addressof(self._value))
+        self._value_buffer.raw = value.ljust(len(self._value_buffer), b"\0")
+        self._element_syscall(_MAP_UPDATE, key, ctypes.addressof(self._value_buffer))
 
     def delete(self, key: bytes) -> None:
         """Delete an existing element."""
         self._element_syscall(_MAP_DELETE, key, 0)
 
     def _element_syscall(self, command: int, key: bytes, value_address: int) -> None:
-        self._key.raw = key
-        _bpf_syscall(command, pack("=I4xQQ", self.descriptor, ctypes.addressof(self._key), value_address))
+        self._key_buffer.raw = key
+        _bpf_syscall(command, pack("=I4xQQ", self.descriptor, ctypes.addressof(self._key_buffer), value_address))
 
 
-class RingReader:
+class RingBufferReader:
     """Reads the records that programs write to a ring buffer with `bpf_ringbuf_output`."""
 
-    def __init__(self, ring: Map, size: int) -> None:
+    def __init__(self, ring: BpfMap, size: int) -> None:
         self._size = size
         self._consumer_page = mmap.mmap(ring.descriptor, mmap.PAGESIZE)
         # The kernel maps the data twice in a row, so no record wraps around.
@@ -138,7 +138,7 @@ class RingReader:
         return records
 
 
-def load_program(name: str, kind: ProgramType, code: bytes, maps: Iterable[tuple[int, Map]]) -> int:
+def load_program(name: str, kind: ProgramType, code: bytes, maps: Iterable[tuple[int, BpfMap]]) -> int:
     """Load an eBPF program and return its descriptor.
 
     `maps` pairs each map with the byte offset of an instruction that refers to the map.

@@ -20,7 +20,7 @@ def exit_on_write_error(program: str) -> Iterator[None]:
     except OSError as exc:
         if exc.errno not in _FULL or exc.filename is not None:
             raise
-        _exit_with_error(program, exc)
+        _exit_on_stdout_error(program, exc)
     finally:
         flush_stdout(program)
 
@@ -31,10 +31,10 @@ def flush_stdout(program: str) -> None:
         if sys.stdout is not None:
             sys.stdout.flush()
     except OSError as exc:
-        _exit_with_error(program, exc)
+        _exit_on_stdout_error(program, exc)
 
 
-def _exit_with_error(program: str, exc: OSError) -> None:
+def _exit_on_stdout_error(program: str, exc: OSError) -> None:
     """Discard further output, so that Python does not print a traceback when it flushes standard output at exit."""
     os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
     sys.exit(f"{program}: cannot write to standard output: {exc.strerror}")

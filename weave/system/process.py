@@ -63,7 +63,7 @@ def defer_gc() -> Iterator[None]:
     gc.freeze()
 
 
-async def stop_at_signal(
+async def handle_stop_signals(
     stop: Callable[[signal.Signals], None], task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
 ) -> None:
     """Call `stop` at the first SIGTERM or SIGINT; a second signal ends the process at once."""

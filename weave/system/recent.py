@@ -13,15 +13,15 @@ class CachedResult(Generic[T]):
     """Reuses the result of a function for `MAX_AGE_S`."""
 
     def __init__(self, build: Callable[[], T]) -> None:
-        self._build = build
-        self._cached_result: tuple[float, T] | None = None
+        self._compute_result = build
+        self._timestamp_and_result: tuple[float, T] | None = None
 
     def __call__(self) -> T:
         """Return a recent result, which the caller must not change."""
-        if self._cached_result is None or trio.current_time() - self._cached_result[0] > MAX_AGE_S:
-            self._cached_result = trio.current_time(), self._build()
-        return self._cached_result[1]
+        if self._timestamp_and_result is None or trio.current_time() - self._timestamp_and_result[0] > MAX_AGE_S:
+            self._timestamp_and_result = trio.current_time(), self._compute_result()
+        return self._timestamp_and_result[1]
 
     def invalidate(self) -> None:
         """Discard the cached result, so that the next call builds a new one that includes the latest changes."""
-        self._cached_result = None
+        self._timestamp_and_result = None

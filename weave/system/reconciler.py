@@ -62,19 +62,19 @@ class Reconciler:
         self.name = name
         self.error: str | None = None
         """The impact and the cause of the last failure; None after a successful pass."""
-        self.passes = 0
-        self.failures = 0
+        self.reconcile_count = 0
+        self.failure_count = 0
         self._reconcile = reconcile
-        self._failure_impact = impact
+        self._error_prefix = impact
         self._on_resync = on_resync
         self._debounce_s = debounce_s
-        self._resync_s = resync_s
+        self._resync_interval_s = resync_s
         self._max_backoff_s = max_backoff_s
-        self._watch = watch
+        self._wait_for_change = watch
         self._backoff_s = 0.0
-        self._next_pass_at = inf
-        self._resync_due = inf
-        self._timer = trio.CancelScope()
+        self._next_reconcile_at = inf
+        self._next_resync_at = inf
+        self._wakeup_scope = trio.CancelScope()
         self._lock = trio.Lock()
 
     def trigger(self) -> None:
@@ -86,16 +86,16 @@ class Reconciler:
 
         Each call of `reconcile` clears the request. So if `reconcile` needs a timer, it must set the timer every time.
         """
-        if deadline < self._next_pass_at:
-            self._next_pass_at = deadline
-            self._timer.deadline = min(deadline, self._resync_due)
+        if deadline < self._next_reconcile_at:
+            self._next_reconcile_at = deadline
+            self._wakeup_scope.deadline = min(deadline, self._next_resync_at)
 
     async def reconcile_now(self) -> None:
         """Reconcile in the caller's task and propagate any error, for requests that must wait for the result."""
         async with self._lock:
-            self._next_pass_at = inf
-            self._timer.deadline = self._resync_due
-            self.passes += 1
+            self._next_reconcile_at = inf
+            self._wakeup_scope.deadline = self._next_resync_at
+            self.reconcile_count += 1
             try:
                 await self._reconcile()
             except (WeaveError, trio.TooSlowError) as exc:
@@ -114,26 +114,26 @@ class Reconciler:
             await self._reconcile_once()
             task_status.started()
             while True:
-                await self._wait()
+                await self._wait_until_due()
                 await self._reconcile_once()
         finally:
             _running.set(tuple(other for other in _running.get() if other is not self))
 
-    async def _wait(self) -> None:
-        with trio.CancelScope(deadline=min(self._next_pass_at, self._resync_due)) as self._timer:
-            if self._watch is not None:
-                await self._watch()
+    async def _wait_until_due(self) -> None:
+        with trio.CancelScope(deadline=min(self._next_reconcile_at, self._next_resync_at)) as self._wakeup_scope:
+            if self._wait_for_change is not None:
+                await self._wait_for_change()
                 self.trigger()
             await trio.sleep_forever()
-        if trio.current_time() >= self._resync_due:
+        if trio.current_time() >= self._next_resync_at:
             self._schedule_resync()
             if self._on_resync is not None:
                 self._on_resync()
 
     def _schedule_resync(self) -> None:
         """Schedule the next resync on a whole second, so that all periodic tasks share one CPU wake-up."""
-        due = trio.current_time() + self._resync_s
-        self._resync_due = ceil(due) if 1 < self._resync_s < inf else due
+        due = trio.current_time() + self._resync_interval_s
+        self._next_resync_at = ceil(due) if 1 < self._resync_interval_s < inf else due
 
     async def _reconcile_once(self) -> None:
         try:
@@ -142,12 +142,12 @@ class Reconciler:
             return  # `_record_failure` has recorded the error and scheduled the retry
 
     def _record_failure(self, reason: str) -> None:
-        self.failures += 1
+        self.failure_count += 1
         self._backoff_s = min(max(2 * self._backoff_s, FIRST_BACKOFF_S), self._max_backoff_s)
         self.trigger_at(trio.current_time() + self._backoff_s)
-        error = f"{self._failure_impact}: {reason}"
+        error = f"{self._error_prefix}: {reason}"
         if error != self.error:
-            log.warning("%s; retrying", self._failure_impact, extra=fields(reconciler=self.name, reason=reason))
+            log.warning("%s; retrying", self._error_prefix, extra=fields(reconciler=self.name, reason=reason))
         self.error = error
 
     def _record_success(self) -> None:

@@ -62,7 +62,7 @@ def max_concurrent_operations(component: Budget, wanted: int, *, descriptors_eac
     return max(1, min(wanted, budget // descriptors_each))
 
 
-def raise_if_exhausted(error: BaseException) -> None:
+def raise_if_out_of_resources(error: BaseException) -> None:
     """Raise `OutOfResources` if `is_exhaustion(error)`."""
     if is_out_of_resources(error):
         raise OutOfResources(str(error)) from error

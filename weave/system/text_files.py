@@ -24,7 +24,7 @@ _MARKS = (
 )
 
 
-class FileRefused(OSError):  # noqa: N818 - named after what happened to the file
+class FileReadLimitError(OSError):
     """A file is too large, or reading it would block. `strerror` has the reason."""
 
 
@@ -35,7 +35,7 @@ def read_file(path: Path, max_bytes: int, *, allow_pipe: bool = False) -> bytes:
     """
     with FileIO(path, opener=lambda name, flags: os.open(name, flags | os.O_NONBLOCK | os.O_NOCTTY)) as file:
         if not allow_pipe and stat.S_ISFIFO(os.fstat(file.fileno()).st_mode):
-            raise FileRefused(errno.ESPIPE, "it is a pipe; use a regular file")
+            raise FileReadLimitError(errno.ESPIPE, "it is a pipe; use a regular file")
         return _read_to_end(file, max_bytes, PIPE_DEADLINE_S if allow_pipe else 0)
 
 
@@ -49,12 +49,12 @@ def _read_to_end(file: FileIO, max_bytes: int, timeout_s: float) -> bytes:
         chunk = file.read(_CHUNK_BYTES)
         if chunk == b"":
             if not is_readable and not data:
-                raise FileRefused(errno.ENXIO, "it is a pipe, and no process writes to it")
+                raise FileReadLimitError(errno.ENXIO, "it is a pipe, and no process writes to it")
             return bytes(data)
         data += chunk or b""
         if (timeout_s or not chunk) and time.monotonic() >= deadline:
-            raise FileRefused(errno.ETIMEDOUT, f"its contents did not arrive within {timeout_s:g} s")
-    raise FileRefused(errno.EFBIG, f"it is larger than {max_bytes} bytes, which is the limit")
+            raise FileReadLimitError(errno.ETIMEDOUT, f"its contents did not arrive within {timeout_s:g} s")
+    raise FileReadLimitError(errno.EFBIG, f"it is larger than {max_bytes} bytes, which is the limit")
 
 
 def decode_text(data: bytes) -> str:

@@ -12,13 +12,13 @@ import trio
 from weave.npc.kernel.enforcer import Enforcer, EnforcerOptions, enable_bridge_netfilter
 from weave.npc.kernel.netlink import PolicyNetlink
 from weave.npc.policy.model import NamespacedName
-from weave.npc.ruleset.compiler import Compiler, LocalPods
+from weave.npc.ruleset.compiler import LocalPods, RulesetCompiler
 from weave.npc.source.store import ObjectRemoved, PolicyStore, parse_changed_object, read_object_key
 
 
 async def main() -> None:
     enable_bridge_netfilter()
-    store, compiler = PolicyStore(), Compiler()
+    store, compiler = PolicyStore(), RulesetCompiler()
     with PolicyNetlink() as kernel:
         enforcer = Enforcer(EnforcerOptions(), kernel)
         async for line in trio.wrap_file(sys.stdin):
@@ -34,9 +34,11 @@ async def main() -> None:
                 {NamespacedName(*key.split("/")): (ip_address(address),) for key, address in asked["pods"].items()},
                 frozenset(map(ip_address, asked["others"])),
             )
-            await enforcer.enforce(compiler.compile(store.cluster, local))
+            await enforcer.enforce(compiler.compile(store.snapshot, local))
             print(
-                json.dumps({"errors": enforcer.update_counters.errors, "full": enforcer.update_counters.full_loads}),
+                json.dumps(
+                    {"errors": enforcer.update_counters.failed_updates, "full": enforcer.update_counters.full_loads}
+                ),
                 flush=True,
             )
 

@@ -8,9 +8,9 @@ from tests.conformance.policy.naive import allows
 from weave.addresses import IPAddress
 from weave.npc.policy.evaluator import evaluate
 from weave.npc.policy.manifests import build_snapshot, parse_manifest
-from weave.npc.policy.matching import PodConnection, PolicyIndex, endpoint_of
+from weave.npc.policy.matching import PodConnection, PolicyIndex, pod_to_endpoint
 from weave.npc.policy.model import ClusterSnapshot, Direction, NamespacedName, Pod, Protocol
-from weave.npc.ruleset.compiler import Compiler, LocalPods
+from weave.npc.ruleset.compiler import LocalPods, RulesetCompiler
 from weave.npc.ruleset.interpreter import NewConnectionPacket, simulate_packet
 from weave.npc.ruleset.model import PolicyRuleset
 
@@ -43,7 +43,7 @@ def by_naive_matcher(world: World, probes: Iterable[Probe]) -> Mapping[Probe, bo
 def by_compiler(world: World, probes: Iterable[Probe]) -> Mapping[Probe, bool]:
     """Evaluate the ruleset without a kernel. An endpoint without an address of its own uses its node's."""
     known = cluster(world)
-    rules = Compiler().compile(known, LocalPods({key: pod.addresses for key, pod in known.pods.items()}))
+    rules = RulesetCompiler().compile(known, LocalPods({key: pod.addresses for key, pod in known.pods.items()}))
 
     def address(end: str) -> IPAddress:
         return known.pods[NamespacedName(*end.split("/"))].addresses[0]
@@ -118,7 +118,7 @@ def connect(source: Pod, destination: Pod, protocol: Protocol | None = None, por
     """Return the connection between two pods, over a family that both have, IPv4 first."""
     shared = {one.version for one in source.addresses} & {one.version for one in destination.addresses}
     family = min(shared, default=4)
-    return PodConnection(endpoint_of(source, family), endpoint_of(destination, family), protocol, port)
+    return PodConnection(pod_to_endpoint(source, family), pod_to_endpoint(destination, family), protocol, port)
 
 
 def passes(rules: PolicyRuleset, packet: NewConnectionPacket) -> bool:

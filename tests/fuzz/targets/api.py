@@ -9,11 +9,11 @@ from tests.unit.api.fake import OPERATIONS
 from weave.api.address_request import format_address_request, parse_address_request
 from weave.api.http1 import ResponseReader
 from weave.api.server.arguments import FORM, JSON, decode_path_parameters, read_arguments
-from weave.api.server.operations import FieldType
+from weave.api.server.operations import ArgumentType
 from weave.errors import LocalError, RemoteError
 
 KINDS = (JSON, FORM, "", "text/plain")
-TYPES = {FieldType.TEXT: str, FieldType.FLAG: bool, FieldType.NUMBER: int, FieldType.TEXTS: tuple}
+TYPES = {ArgumentType.TEXT: str, ArgumentType.FLAG: bool, ArgumentType.NUMBER: int, ArgumentType.TEXTS: tuple}
 MODES = 3
 
 
@@ -25,7 +25,7 @@ def target(data: bytes) -> None:
 
 def _arguments(control: int, data: bytes) -> None:
     operation = OPERATIONS[control % len(OPERATIONS)]
-    fields = {field.name: field for field in operation.all_fields}
+    fields = {field.name: field for field in operation.all_argument_specs}
     query, _, rest = data.partition(b"\0")
     kind, _, body = rest.partition(b"\0")
     try:

@@ -5,7 +5,7 @@ from contextlib import suppress
 from weave.clusters import Cluster
 from weave.controllers.lww import VersionedValue
 from weave.features.clusters.assignment import ClusterNameAssignment
-from weave.features.clusters.gossip import ClusterRegistration, decode_cluster, decode_entry, encode_entry
+from weave.features.clusters.gossip import ClusterRegistration, decode_cluster, decode_registration, encode_registration
 from weave.wire import WireError
 
 EAST = Cluster("east")
@@ -16,8 +16,8 @@ def target(data: bytes) -> None:
     with suppress(WireError):
         assert str(decode_cluster(text)) == text
     with suppress(WireError):
-        entry = decode_entry(EAST, data)
-        assert decode_entry(EAST, encode_entry(entry)) == entry
+        entry = decode_registration(EAST, data)
+        assert decode_registration(EAST, encode_registration(entry)) == entry
     with suppress(WireError):
         assignment = ClusterNameAssignment.decode(data)
         assert ClusterNameAssignment.decode(assignment.encode()) == assignment
@@ -26,6 +26,6 @@ def target(data: bytes) -> None:
 SEEDS: list[bytes] = [
     b"hub",
     b"east 10.40.0.0/13 fd00:40::/64",
-    encode_entry(VersionedValue(2, ClusterRegistration(False, "id", 1))),
+    encode_registration(VersionedValue(2, ClusterRegistration(False, "id", 1))),
     ClusterNameAssignment(1, "west", "10.32.0.0/11").encode(),
 ]

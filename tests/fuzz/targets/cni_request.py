@@ -9,7 +9,7 @@ import json
 from tests.cni_requests import encode_request
 from weave.cni.errors import CniError
 from weave.cni.plan import (
-    CniSettings,
+    RouterCniSettings,
     build_address_requests,
     container_labels,
     container_routes,
@@ -21,7 +21,7 @@ from weave.cni.request import MAX_VARIABLES, decode_request, is_interface_name, 
 from weave.cni.result import read_result, result_to_json
 from weave.errors import LocalError
 
-HOST = CniSettings("weave", (), (), "weave.local.")
+HOST = RouterCniSettings("weave", (), (), "weave.local.")
 
 
 def target(data: bytes) -> None:

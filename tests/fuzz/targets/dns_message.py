@@ -13,7 +13,7 @@ import dns.message
 from weave.dns import RecordStore
 from weave.dns.limits import EDNS_UDP_BYTES, MAX_TCP_BYTES
 from weave.dns.message import RCODE, TC, parse_query
-from weave.dns.relay import BadReply, build_client_reply, build_upstream_query, is_reply_to, read_reply
+from weave.dns.relay import BadReply, build_client_reply, build_upstream_query, is_reply_to, parse_reply
 from weave.dns.responder import ForwardedQuery, Responder
 from weave.dns.rtypes import SERVFAIL
 from weave.names import PeerName
@@ -87,10 +87,10 @@ def hand_on(data: bytes) -> None:
     if not is_reply_to(data, outgoing, 0x1234):
         return
     try:
-        reply = read_reply(data, outgoing)
+        reply = parse_reply(data, outgoing)
     except BadReply:
         return
-    assert 0 <= reply.lifetime_s <= 3600
+    assert 0 <= reply.cache_ttl_s <= 3600
     for limit in (60, 512, 1232, MAX_TCP_BYTES):
         for age in (0, 5):
             handed = build_client_reply(query, reply, limit, age)

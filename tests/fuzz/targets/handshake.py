@@ -51,7 +51,7 @@ def target(data: bytes) -> None:
             messages += len(refusal.reply)
             expect_readable(refusal)
             break
-        if handshake.established is not None:
+        if handshake.result is not None:
             assert stream.startswith(recorded), "a spoilt handshake connected"
             break
     assert messages <= MAX_REPLY_BYTES

@@ -15,15 +15,15 @@ from weave.ipam.core import IpamCore
 from weave.ipam.encoding import entries, messages
 from weave.ipam.encoding.codec import encode_initial_allocation, encode_vote
 from weave.ipam.encoding.messages import (
-    DenySpace,
-    GrantSpace,
     HandoverMessage,
-    RequestSpace,
     RingViewRequest,
     RingViewResponse,
+    SpaceDenial,
     SpaceDenialReason,
+    SpaceGrant,
+    SpaceRequest,
 )
-from weave.ipam.ring import Range
+from weave.ipam.ring import OwnedRange
 from weave.names import PeerName
 
 RANGE = ip_network("10.32.0.0/24")
@@ -54,7 +54,7 @@ def check(core: IpamCore) -> None:
     view = core.view()
     if core.ownership is not None:
         assert sum(range_.size for range_ in view.ranges) == RANGE.num_addresses
-        assert core.space.free_space.total <= core.space.owned_space.total
+        assert core.space.free_space.size <= core.space.owned_space.size
 
 
 def founded() -> IpamCore:
@@ -82,23 +82,26 @@ def _seeds() -> list[bytes]:
     core = founded()
     address_range, keys = core.address_range, entries.GossipKeyCodec(core.address_range)
     base = address_range.start
-    remote, local = Range(AddressBlock(base + 128, 64), OTHER, 4, OTHER), Range(AddressBlock(base, 32), OTHER, 1, ME)
+    remote, local = (
+        OwnedRange(AddressBlock(base + 128, 64), OTHER, 4, OTHER),
+        OwnedRange(AddressBlock(base, 32), OTHER, 1, ME),
+    )
     vote = Vote(3, True, Ballot(5, OTHER), Ballot(4, OTHER), (ME, OTHER))
     sent = [
-        RequestSpace(7, base + 1, base + 9),
-        GrantSpace(8, (local,)),
-        DenySpace(9, SpaceDenialReason.IN_USE, "c1", (remote,)),
+        SpaceRequest(7, base + 1, base + 9),
+        SpaceGrant(8, (local,)),
+        SpaceDenial(9, SpaceDenialReason.IN_USE, "c1", (remote,)),
         RingViewRequest(10, OTHER),
         RingViewResponse(11, (local, remote)),
         HandoverMessage(12, (local,)),
-        RequestSpace(13, base + 3, base + 5, is_used_by_sender=True),
+        SpaceRequest(13, base + 3, base + 5, is_reclaim=True),
         RingViewResponse(14, (remote,), ((base, base + 2),)),
     ]
     published = [(keys.range_key(each.block), entries.encode_range(RING, each)) for each in (remote, local)]
     published += [
         (keys.initial, encode_initial_allocation(DIVISION)),
         (keys.vote, encode_vote(RANGE, vote)),
-        (keys.observer, entries.encode_observer(RANGE)),
+        (keys.observer, entries.encode_observer_request(RANGE)),
         (keys.hint, entries.encode_free_space(RING, 5)),
     ]
     return [

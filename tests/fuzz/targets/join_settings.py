@@ -18,8 +18,8 @@ def target(data: bytes) -> None:
         return
     assert JoinSettings.decode(settings.encode()) == settings
     assert f"{settings.password}\n".splitlines() == [settings.password]
-    text = apply_join_settings(add_peers("", settings.peers), settings)
-    assert read_variable(text, PEERS) == list(dict.fromkeys(settings.peers))
+    text = apply_join_settings(add_peers("", settings.peer_addresses), settings)
+    assert read_variable(text, PEERS) == list(dict.fromkeys(settings.peer_addresses))
     assert len(text.splitlines()) <= 2
     for word in read_variable(text, OPTIONS):
         assert word.partition("=")[0] in {"--password-file", *SHARED_OPTIONS}

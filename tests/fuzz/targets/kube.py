@@ -14,7 +14,7 @@ from weave.kube.client import LineSplitter
 from weave.kube.config import parse_kubeconfig
 from weave.kube.node.membership import (
     add_member,
-    claim_leaving_member,
+    claim_member_takeover,
     create_record,
     decode_record,
     encode_record,
@@ -34,7 +34,7 @@ NODE_OBJECT = {
         "conditions": [{"type": "NetworkUnavailable", "status": "False", "reason": "WeaveIsUp"}],
     },
 }
-SOUND = claim_leaving_member(
+SOUND = claim_member_takeover(
     finalize_ipam_seed(
         add_member(add_member(create_record("b", "10.32.0.0/12"), "p1", "n1"), "p2", "n2"), {"n1", "n2"}
     ),
@@ -98,7 +98,7 @@ def list_and_watch(body: bytes) -> None:
     except RemoteError:
         return
     for line in lines:
-        machine.handle_line(line, 1.0)
+        machine.handle_watch_line(line, 1.0)
     assert machine.next_action is not None
 
 

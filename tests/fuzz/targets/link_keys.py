@@ -57,7 +57,7 @@ def _conversation() -> tuple[dict[PeerName, KeyExchange], list[tuple[PeerName, b
 
 
 ENDS, SENT = _conversation()
-_FLOOR = key_messages.pack_min_sequence((9, 120))
+_FLOOR = key_messages.pack_min_offer_sequence((9, 120))
 
 
 def target(data: bytes) -> None:

@@ -40,7 +40,7 @@ def target(data: bytes) -> None:
         elif mode == len(READERS) + 1:
             codec.read_error(KernelReply(nl.NLMSG_ERROR, int.from_bytes(body[:2]), 1, body[2:]))
         else:
-            codec.read_done(KernelReply(nl.NLMSG_DONE, int.from_bytes(body[:2]), 1, body[2:]))
+            codec.read_dump_status(KernelReply(nl.NLMSG_DONE, int.from_bytes(body[:2]), 1, body[2:]))
     except MalformedNetlink:
         return
 

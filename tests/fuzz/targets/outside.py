@@ -5,8 +5,15 @@ from ipaddress import ip_address
 
 from weave.features.vip.arp_ndp import decode_packet, encode_query, encode_reply
 from weave.features.vip.election import VipClaim
-from weave.features.vip.gossip import VipHostEntry, decode_claim, decode_host, decode_vip, encode_claim, encode_host
-from weave.features.vip.reasons import Reason, ReasonCode
+from weave.features.vip.gossip import (
+    HostGossipEntry,
+    decode_claim,
+    decode_host_entry,
+    decode_vip,
+    encode_claim,
+    encode_host_entry,
+)
+from weave.features.vip.reasons import IneligibilityCode, IneligibilityReason
 from weave.wire import WireError
 
 KEY = ip_address("192.168.1.50").packed
@@ -20,16 +27,16 @@ def target(data: bytes) -> None:
         claim = decode_claim(data)
         assert decode_claim(encode_claim(claim)) == claim
     with suppress(WireError):
-        host = decode_host(data)
-        assert decode_host(encode_host(host)) == host
+        host = decode_host_entry(data)
+        assert decode_host_entry(encode_host_entry(host)) == host
     if (packet := decode_packet(data)) is not None:
-        assert decode_packet(encode_reply(packet, MAC, packet.source)) is not None
+        assert decode_packet(encode_reply(packet, MAC, packet.sender_ip)) is not None
 
 
 SEEDS: list[bytes] = [
     encode_claim(VipClaim(3, is_owner=True)),
-    encode_claim(VipClaim(ineligibility=Reason(ReasonCode.ADDRESS_CONFLICT, (MAC,)))),
-    encode_host(VipHostEntry(frozenset({MAC}))),
+    encode_claim(VipClaim(ineligibility_reason=IneligibilityReason(IneligibilityCode.ADDRESS_CONFLICT, (MAC,)))),
+    encode_host_entry(HostGossipEntry(frozenset({MAC}))),
     KEY,
     encode_query(MAC, ip_address(KEY), None),
     encode_query(MAC, ip_address("fd00::50"), ip_address("fd00::1")),

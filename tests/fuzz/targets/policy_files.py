@@ -25,8 +25,8 @@ def target(data: bytes) -> None:
     for reason in (*found.faults.values(), *found.warnings):
         refused(reason)
     for one in found.objects.values():
-        json.dumps(one.original, allow_nan=False, ensure_ascii=False).encode()
-        assert parse_manifest(one.original) == one.value
+        json.dumps(one.raw_manifest, allow_nan=False, ensure_ascii=False).encode()
+        assert parse_manifest(one.raw_manifest) == one.value
 
 
 def refused(reason: str) -> None:

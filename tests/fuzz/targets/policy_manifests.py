@@ -47,7 +47,7 @@ def target(data: bytes) -> None:
         if isinstance(policy, NetworkPolicy | ClusterPolicy):
             assert all(problem.isprintable() and problem.endswith(".") for problem in policy.problems)
             assert policy.name.isprintable()
-            format_selector(policy.pods)
+            format_selector(policy.pod_selector)
 
 
 def expect_right_to_refuse(manifest: object, reason: str) -> None:

@@ -8,8 +8,14 @@ import json
 
 from weave.errors import RemoteError
 from weave.netlink.codec import MalformedNetlink, Message, attribute, encode_message, split_datagram
-from weave.netlink.nftables import NFPROTO_BRIDGE, Element, changed_table, read_table, transaction
-from weave.npc.endpoints import read_endpoints
+from weave.netlink.nftables import (
+    NFPROTO_BRIDGE,
+    Element,
+    changed_table_name,
+    element_transaction,
+    read_table_fingerprint,
+)
+from weave.npc.endpoints import parse_router_endpoints
 from weave.npc.kernel.reports import PAYLOAD, PREFIX, ULOG_PACKET, parse_denied_packets
 
 NOTICES, REPORTS, ENDPOINTS = range(3)
@@ -27,8 +33,8 @@ def target(data: bytes) -> None:
             assert len(parse_denied_packets(body)) <= len(body) // 16
             return
         for notice in split_datagram(body):
-            changed_table(notice)
-            read_table(notice.body)
+            changed_table_name(notice)
+            read_table_fingerprint(notice.body)
     except MalformedNetlink:
         return
 
@@ -39,17 +45,17 @@ def read_json(body: bytes) -> None:
     except (ValueError, RecursionError):
         return
     try:
-        _, endpoints = read_endpoints(value)
+        _, endpoints = parse_router_endpoints(value)
     except RemoteError:
         return
     for endpoint in endpoints:
-        assert endpoint.key.name == endpoint.container or endpoint.pod
+        assert endpoint.namespaced_name.name == endpoint.container or endpoint.pod
 
 
 _BATCH = b"".join(
     encode_message(message, number)
     for number, message in enumerate(
-        transaction([], [Element(NFPROTO_BRIDGE, "weave-npc", "admitted4", bytes([10, 32, 0, 1]))])
+        element_transaction([], [Element(NFPROTO_BRIDGE, "weave-npc", "admitted4", bytes([10, 32, 0, 1]))])
     )
 )
 _PACKET = bytes.fromhex("4500003c00004000400600000a2000010a200002c3500050")

@@ -2,7 +2,7 @@
 
 from contextlib import suppress
 
-from weave.addresses import parse_address, parse_interface
+from weave.addresses import parse_address, parse_ip_interface
 from weave.api.services import parse_service_label
 from weave.controllers.lww import VersionedValue
 from weave.features.services.gossip import (
@@ -37,7 +37,7 @@ SEEDS: list[bytes] = [
             2,
             Service(
                 parse_service_label("shop 80:8080 53/udp http:/health near"),
-                (parse_interface("10.32.0.9/12"), parse_interface("fd00::9/64")),
+                (parse_ip_interface("10.32.0.9/12"), parse_ip_interface("fd00::9/64")),
             ),
         )
     ),
@@ -46,7 +46,7 @@ SEEDS: list[bytes] = [
             2,
             Service(
                 parse_service_label("rtp 443 10000-20000/udp https:/ check-host=a.example"),
-                (parse_interface("10.32.0.9/12"),),
+                (parse_ip_interface("10.32.0.9/12"),),
             ),
         )
     ),

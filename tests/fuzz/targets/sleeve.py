@@ -24,7 +24,7 @@ from weave.net.sleeve.limits import MAX_PARTIAL, MAX_PARTIAL_BYTES
 from weave.net.sleeve.model import PeerConfig, PeerStatus
 from weave.net.sleeve.path_quality import PathQuality
 from weave.net.sleeve.protocol.handshake import initiate
-from weave.net.sleeve.protocol.keys import compute_auth_tag, tag_key
+from weave.net.sleeve.protocol.keys import compute_auth_tag, derive_auth_tag_key
 from weave.net.sleeve.protocol.reassembly import BatchReassembler
 from weave.net.sleeve.protocol.replay import ReplayWindow
 from weave.net.sleeve.protocol.wire import (
@@ -62,7 +62,7 @@ def _datagram(data: bytes) -> None:
     core.set_peers([PeerConfig("02:00:00:00:00:02", Key(OTHER.public), (ADDRESS,))], 1.0)
     if data[:1] == bytes([DatagramType.INITIATION]) and len(data) == INITIATION_BYTES:
         body = data[: -2 * TAG_BYTES]
-        data = body + compute_auth_tag(tag_key(PSK, Key(OWN.public)), body) + data[-TAG_BYTES:]
+        data = body + compute_auth_tag(derive_auth_tag_key(PSK, Key(OWN.public)), body) + data[-TAG_BYTES:]
     core.handle_datagram(data, ADDRESS, 1.0)
     assert core.relay_router.handle_relayed(data, ADDRESS) is None, "no peer is authenticated yet"
     answers = [effect.datagram for effect in core.effects if isinstance(effect, SendDatagram)]

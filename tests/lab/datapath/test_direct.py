@@ -93,7 +93,7 @@ def use_direct(net: World) -> None:
 
 def test_only_ip_packets_are_routed_without_encapsulation(net: World) -> None:
     use_direct(net)
-    with probes.capture(net.lab, "h1", "eth0", "udp port 6784 or icmp or icmp6") as seen:
+    with probes.capture_packets(net.lab, "h1", "eth0", "udp port 6784 or icmp or icmp6") as seen:
         for address in addresses(net, "h2"):
             output = net.inside("c1", "ping", "-c3", "-i0.2", "-s1400", address)
             assert "3 received" in output

@@ -108,8 +108,8 @@ def test_partitioned_hosts_relay_through_a_third_host_until_the_link_recovers(ne
 def broadcast_arrives_once(net: World) -> None:
     """A third host that stands by gets no broadcast twice."""
     with (
-        probes.capture(net.lab, "c2", "ethwe", "udp port 5555") as two,
-        probes.capture(net.lab, "c3", "ethwe", "udp port 5555") as three,
+        probes.capture_packets(net.lab, "c2", "ethwe", "udp port 5555") as two,
+        probes.capture_packets(net.lab, "c3", "ethwe", "udp port 5555") as three,
     ):
         net.python("c1", SHOUT)
         net.until(lambda: net.reaches("c1", names_of(net.report("h2"))["c3"]), bool, "c3 is not reached")

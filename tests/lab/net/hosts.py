@@ -21,7 +21,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from weave.addresses import IPAddress, parse_interface
+from weave.addresses import IPAddress, parse_ip_interface
 from weave.lab.probes import wait_for
 from weave.lab.userns import UNPRIVILEGED, is_privileged
 from weave.names import PeerName
@@ -176,4 +176,4 @@ def underlay() -> Iterator[Underlay]:
 
 def request(place: Place, container: str, *addresses: str, **more: object) -> AttachRequest:
     """Return an attach request for a container with these addresses."""
-    return AttachRequest(container, place.path, tuple(map(parse_interface, addresses)), **more)  # type: ignore[arg-type]
+    return AttachRequest(container, place.path, tuple(map(parse_ip_interface, addresses)), **more)  # type: ignore[arg-type]

@@ -30,8 +30,8 @@ def test_qdiscs_and_filters_are_read_by_device(switch: str) -> None:
     with namespace(kernel.NETNS_DIR / switch) as descriptor:
         controls = run_in_netns(descriptor, lambda: iproute.read_traffic_control(["br0", "lo", "missing"]))
     assert controls == {
-        "br0": iproute.TrafficControl(("tbf", "clsact"), ("egress",)),
-        "lo": iproute.TrafficControl(("noqueue",), ()),
+        "br0": iproute.DeviceTcConfig(("tbf", "clsact"), ("egress",)),
+        "lo": iproute.DeviceTcConfig(("noqueue",), ()),
     }
 
 

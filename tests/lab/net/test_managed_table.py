@@ -10,7 +10,7 @@ import trio
 from tests.lab.net.hosts import LAB, Place, eventually, underlay
 from weave.errors import EnvironmentFailure
 from weave.net.host.namespace import run_in_netns
-from weave.netlink.nftables import NFPROTO_INET, Element, transaction
+from weave.netlink.nftables import NFPROTO_INET, Element, element_transaction
 from weave.nft.hooks import TableName
 from weave.nft.kernel import Nftables
 from weave.nft.managed import ManagedTable
@@ -75,7 +75,7 @@ async def test_foreign_change_is_repaired_once(owner: Owner, nursery: trio.Nurse
 
     await eventually(is_restored)
     await trio.sleep(0.5)
-    assert (owner.managed.transaction_count, owner.managed.reconciler.passes) == (2, 2)
+    assert (owner.managed.transaction_count, owner.managed.reconciler.reconcile_count) == (2, 2)
 
 
 async def test_own_changes_start_no_repair_even_if_they_overflow_the_socket(
@@ -85,10 +85,12 @@ async def test_own_changes_start_no_repair_even_if_they_overflow_the_socket(
     owner.peers = {f"{ip_address('10.0.0.1') + number} : 10.1.0.2" for number in range(20_000)}
     await owner.managed.apply()
     owner.ports.add("10.2.0.1")
-    owner.managed.update_elements(transaction([], [Element(NFPROTO_INET, "test", "ports", bytes([10, 2, 0, 1]))]))
+    owner.managed.update_elements(
+        element_transaction([], [Element(NFPROTO_INET, "test", "ports", bytes([10, 2, 0, 1]))])
+    )
     await trio.sleep(0.5)
     await owner.managed.apply(verify=True)
-    assert (owner.managed.transaction_count, owner.managed.reconciler.passes) == (3, 3)
+    assert (owner.managed.transaction_count, owner.managed.reconciler.reconcile_count) == (3, 3)
 
 
 async def test_upgrade_and_restart_keep_dynamic_elements(owner: Owner) -> None:

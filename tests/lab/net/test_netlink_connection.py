@@ -23,7 +23,7 @@ from .hosts import LAB, Place
 
 pytestmark = LAB
 MAC = "02:00:00:00:00:01"
-GOOD, BAD = messages.set_up(1), messages.set_up(99)
+GOOD, BAD = messages.set_link_up(1), messages.set_link_up(99)
 
 
 @pytest.fixture
@@ -46,9 +46,9 @@ def option(netlink: Netlink, name: int, value: int | bytes) -> None:
 def test_each_netlink_error_names_its_message(netlink: Netlink) -> None:
     batch = [GOOD, BAD] * 300
     refusals = netlink.run_collecting_errors([*batch, GOOD])
-    assert [refusal.index for refusal in refusals] == list(range(1, 600, 2))
+    assert [refusal.message_index for refusal in refusals] == list(range(1, 600, 2))
     assert {refusal.code for refusal in refusals} == {errno.ENODEV}
-    assert (netlink.sent, netlink.refused) == (601, 300)
+    assert (netlink.sent_message_count, netlink.error_count) == (601, 300)
 
 
 def test_extended_ack_is_in_the_error(netlink: Netlink) -> None:

@@ -19,10 +19,10 @@ from weave.features.balancing.ruleset import build_table
 from weave.features.balancing.slots import assign_slots
 from weave.features.egress.ruleset import EgressBridge, EgressTableContents, egress_tables
 from weave.features.egress.state import SourceRoute
-from weave.features.flows.ruleset import flow_table
+from weave.features.flows.ruleset import build_flow_counter_table
 from weave.features.podman.ruleset import published_ports_table
 from weave.features.vip.eligibility import Nic
-from weave.features.vip.relay import FrontendRelay, relay_tables
+from weave.features.vip.relay import IngressRelayConfig, ingress_relay_tables
 from weave.features.vip.ruleset import ReturnPathConfig, return_path_tables
 from weave.features.vip.uplinks import Uplink, uplink_fwmark_table
 from weave.net.bridge.dns_address import dns_forwarding_table
@@ -37,7 +37,7 @@ from weave.net.model import RequiredInboundPort
 from weave.nft import hooks
 from weave.nft.hooks import TableName
 from weave.nft.runner import strip_warnings
-from weave.nft.table import replace_commands
+from weave.nft.table import table_replacement_script
 from weave.npc.policy.manifests import build_snapshot
 from weave.npc.policy.model import (
     HostPeer,
@@ -49,14 +49,14 @@ from weave.npc.policy.model import (
     Selector,
     ServicePeer,
 )
-from weave.npc.ruleset.compiler import Compiler, LocalPods
+from weave.npc.ruleset.compiler import LocalPods, RulesetCompiler
 from weave.npc.ruleset.nft_text import render_ruleset
 
 pytestmark = LAB
 V4, V6 = ip_network("10.32.0.0/12"), ip_network("fd00:32::/64")
 FIRST, SECOND, SIX = (ip_address(text) for text in ("10.32.0.1", "10.32.0.2", "fd00:32::1"))
 SERVICES = (
-    RequiredInboundPort("udp", 53, is_used_by_containers=True),
+    RequiredInboundPort("udp", 53, is_inbound_from_containers=True),
     RequiredInboundPort("tcp", 6783),
     RequiredInboundPort("esp"),
 )
@@ -84,7 +84,7 @@ TABLES = [
     dns_forwarding_table([FIRST, SECOND], [FIRST, SECOND]),
     port_rewrite_table([FIRST, SIX]),
     anti_spoofing_table([], match_nd_target=can_match_nd_target("nftables v0.9.8")),
-    flow_table(),
+    build_flow_counter_table(),
     published_ports_table(
         [(address, PortMapping("tcp", host_ip, 8080, 80)) for address in (FIRST, SIX) for host_ip in (None, address)],
         [V4, V6],
@@ -95,9 +95,9 @@ TABLES = [
         for name in (hooks.SERVICES, hooks.INBOUND, hooks.VIP_DNAT)
     ),
     *return_path_tables(ReturnPathConfig(MEMBERS, [FIRST, SIX], [V4, V6], "weave", MAC, frozenset({MAC}))),
-    *relay_tables(
+    *ingress_relay_tables(
         [
-            FrontendRelay(frontend, targets, [target.address + 9 for target in targets], min(targets).address + 5)
+            IngressRelayConfig(frontend, targets, [target.address + 9 for target in targets], min(targets).address + 5)
             for frontend, targets in MEMBERS.items()
         ],
         [V4, V6],
@@ -116,12 +116,12 @@ TABLES = [
 ]
 POD = Pod("x", "web", {}, (FIRST, SIX))
 EGRESS = (PolicyRule((HostPeer(is_local=False), ServicePeer(None, "db")), (IcmpType(8), IcmpType(128))),)
-POLICY = Compiler().compile(
+POLICY = RulesetCompiler().compile(
     build_snapshot([POD, NetworkPolicy("x", "web", Selector(), None, EGRESS)]),
     LocalPods({NamespacedName("x", "web"): POD.addresses}),
 )
 TEXTS = {
-    **{str(table.name): replace_commands(table) for table in TABLES if table is not None},
+    **{str(table.name): table_replacement_script(table) for table in TABLES if table is not None},
     "policy": render_ruleset(POLICY, bridge="weave", port_prefix="vethwe", multicast=True),
 }
 

@@ -10,16 +10,16 @@ from pathlib import Path
 import pytest
 import trio
 
-from weave.controllers.networks.dns_intercept import bind_standby_queues, open_queue, serve_queries
+from weave.controllers.networks.dns_intercept import bind_standby_nfqueues, open_dns_nfqueue, serve_queries
 from weave.controllers.networks.dns_snapshot import take_snapshot
-from weave.controllers.networks.dns_standby import DnsStandby, StandbyClient
+from weave.controllers.networks.dns_standby import InterceptedContainer, StandbyDnsProcess
 from weave.dns.record_store import RecordStore
 from weave.dns.rtypes import SERVFAIL
 from weave.features.docker.names import RESOLVER
 from weave.names import PeerName
 from weave.net.host.namespace import new_namespace, run_in_netns
 from weave.netlink.connection import Netlink
-from weave.netlink.messages import set_up
+from weave.netlink.messages import set_link_up
 
 from .hosts import DEADLINE_S, LAB
 
@@ -39,7 +39,7 @@ def container() -> Iterator[int]:
 def open_sockets() -> tuple[socket.socket, socket.socket]:
     """Return Docker's resolver and a client, in a network namespace that has only its loopback device."""
     with Netlink() as netlink:
-        netlink.run([set_up(LOOPBACK)], "bring the loopback device up")
+        netlink.run([set_link_up(LOOPBACK)], "bring the loopback device up")
     resolver, client = (socket.socket(socket.AF_INET, socket.SOCK_DGRAM) for _ in range(2))
     resolver.bind(PLACE)
     client.connect(PLACE)
@@ -69,7 +69,7 @@ def test_unanswered_queries_reach_docker_from_the_same_port(container: int) -> N
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(serve_docker)
                 for _ in range(2):  # a second router finds the rules of the first
-                    with await open_queue(container, RESOLVER) as queue:
+                    with await open_dns_nfqueue(container, RESOLVER) as queue:
                         async with trio.open_nursery() as router:
                             router.start_soon(serve_queries, queue, {b"ours": b"weave"}.get)
                             assert await conversation() == [b"weave", b"docker: other"] * 2
@@ -83,21 +83,21 @@ def test_unanswered_queries_reach_docker_from_the_same_port(container: int) -> N
 def test_the_standby_answers_until_it_is_released(container: int, tmp_path: Path) -> None:
     store = RecordStore(me=PeerName("02:00:00:00:00:07"))
     store.set_service_ips("web", [IPv4Address("10.32.0.9")])
-    standby = DnsStandby(tmp_path / "weave.sock")
+    standby = StandbyDnsProcess(tmp_path / "weave.sock")
     external_query = QUERY.replace(b"web", b"org")
 
     async def main() -> None:
         resolver, client = map(trio.socket.from_stdlib_socket, run_in_netns(container, open_sockets))
         with resolver, client, trio.fail_after(DEADLINE_S):
-            with await open_queue(container, RESOLVER):
-                await standby.start([StandbyClient(container, RESOLVER, frozenset({""}))], take_snapshot(store))
+            with await open_dns_nfqueue(container, RESOLVER):
+                await standby.start([InterceptedContainer(container, RESOLVER, frozenset({""}))], take_snapshot(store))
             await client.send(QUERY)
             assert (await client.recv(512)).endswith(bytes([10, 32, 0, 9]))
             await client.send(external_query)
             assert await resolver.recv(512) == external_query
-            standby.release_all()
+            standby.stop_serving_all()
             with ExitStack() as stack:
-                await bind_standby_queues([container], stack)  # waits until the standby has closed its queue
+                await bind_standby_nfqueues([container], stack)  # waits until the standby has closed its queue
             await client.send(QUERY)
             assert await resolver.recv(512) == QUERY
 
@@ -108,7 +108,7 @@ def test_the_standby_answers_until_it_is_released(container: int, tmp_path: Path
 @pytest.mark.parametrize(("family", "server"), [(socket.AF_INET, "192.0.2.53"), (socket.AF_INET6, "2001:db8::53")])
 def test_a_query_to_an_unroutable_server_is_answered_or_refused(container: int, family: int, server: str) -> None:
     async def main() -> None:
-        with await open_queue(container, None) as queue, trio.fail_after(DEADLINE_S):
+        with await open_dns_nfqueue(container, None) as queue, trio.fail_after(DEADLINE_S):
             opened = run_in_netns(container, lambda: socket.socket(family, socket.SOCK_DGRAM))
             async with trio.open_nursery() as router:
                 router.start_soon(serve_queries, queue, {b"ours": b"weave"}.get)

@@ -14,12 +14,12 @@ import trio
 from tests.lab.net.hosts import LAB, Place
 from weave.addresses import parse_address, parse_network
 from weave.features.balancing.frontend_table import FrontendTable
-from weave.features.balancing.host_table import read_table
+from weave.features.balancing.host_table import read_frontends
 from weave.features.balancing.pools import BackendAddress, Frontend, Pool
 from weave.features.balancing.ruleset import Assignments
 from weave.features.balancing.slots import SlotAssignment, assign_slots
 from weave.features.services.namespaces import ServiceClient
-from weave.features.services.tables import ClientBalancerTables, load_services_table
+from weave.features.services.tables import ContainerServiceTables, load_services_table
 from weave.net.host.namespace import new_namespace, run_in_netns
 from weave.nft.hooks import SERVICES
 from weave.nft.kernel import Nftables
@@ -47,7 +47,7 @@ class Namespace(Place):
     """A namespace that has the addresses of all backends, and a route to the service IP."""
 
     def read(self) -> Assignments | None:
-        return read_table(Nftables(self.descriptor, partial(run_in_netns, self.descriptor)), SERVICES)
+        return read_frontends(Nftables(self.descriptor, partial(run_in_netns, self.descriptor)), SERVICES)
 
     def send(self, transactions: Iterator[list]) -> None:
         kernel = Nftables(self.descriptor, partial(run_in_netns, self.descriptor))
@@ -92,7 +92,7 @@ def test_a_service_without_backends_is_read_by_its_address_and_can_be_removed(pl
     trio.run(load_services_table, place.descriptor, {Frontend(V4, "tcp", 80): SlotAssignment()})
     content = FrontendTable(SERVICES, place.read())
     assert content.frontends == {Frontend(V4, "tcp", 0): SlotAssignment()}
-    place.send(content.apply(content.replacement_changes({})))
+    place.send(content.apply(content.changes_to_replace_all({})))
     assert place.read() == {}
 
 
@@ -154,11 +154,11 @@ def test_refused_connections_are_retried_at_the_backend_that_listens(place: Name
 
 
 async def test_a_table_that_a_container_has_flushed_is_restored(place: Namespace) -> None:
-    client, tables = ServiceClient("", "", "", (), place.path), ClientBalancerTables()
+    client, tables = ServiceClient("", "", "", (), place.path), ContainerServiceTables()
     content = {Frontend(V4, "tcp", 80): slots(2)}
     await tables.track_clients([client], is_complete=True)
     await tables.apply({client: content})
-    await tables.repair()
+    await tables.reload_damaged_tables()
     place.run("nft", "flush", "ruleset")
-    await tables.repair()
+    await tables.reload_damaged_tables()
     assert place.read() == content

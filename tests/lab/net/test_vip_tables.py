@@ -11,11 +11,11 @@ import pytest
 from tests.lab.world import LAB
 from weave.features.balancing.pools import BackendAddress, Frontend, Pool
 from weave.features.egress.ruleset import EgressBridge, EgressTableContents, egress_tables
-from weave.features.vip.ruleset import ReturnPathConfig, missing_backend_elements, return_path_tables
+from weave.features.vip.ruleset import ReturnPathConfig, missing_backend_set_elements, return_path_tables
 from weave.net.host.namespace import new_namespace, run_in_netns
 from weave.nft import runner as nft
 from weave.nft.kernel import Nftables
-from weave.nft.table import Table, diff_commands, replace_commands, replace_elements_commands
+from weave.nft.table import Table, element_diff_script, element_replacement_script, table_replacement_script
 
 pytestmark = LAB
 MAC = "02:00:00:00:00:01"
@@ -57,10 +57,10 @@ async def test_elements_change_without_replacing_the_table(tables) -> None:
     namespace = new_namespace()
     try:
         for text in (
-            "".join(map(replace_commands, tables(1))),
-            "".join(map(diff_commands, tables(1), tables(2))),
-            "".join(map(diff_commands, tables(2), tables(3))),
-            "".join(map(replace_elements_commands, tables(1))),
+            "".join(map(table_replacement_script, tables(1))),
+            "".join(map(element_diff_script, tables(1), tables(2))),
+            "".join(map(element_diff_script, tables(2), tables(3))),
+            "".join(map(element_replacement_script, tables(1))),
         ):
             await nft.load(text, namespace, "load the tables", text)
     finally:
@@ -79,9 +79,9 @@ async def test_new_backends_are_added_by_netlink_as_nft_would_add_them() -> None
     )
     namespace = new_namespace()
     try:
-        await nft.load(replace_commands(filled), namespace, "load the table", "")
+        await nft.load(table_replacement_script(filled), namespace, "load the table", "")
         kernel = Nftables(namespace, partial(run_in_netns, namespace))
-        added = missing_backend_elements(empty, pools)
+        added = missing_backend_set_elements(empty, pools)
         assert len(added) == len(pools)
         assert all(kernel.element_keys(filled.name, element.set_name) == [element.key] for element in added)
     finally:

@@ -60,9 +60,7 @@ def test_every_weave_chain_in_the_kernel_is_in_the_hook_list(shared: World) -> N
         if "hook" in chain and "weave" in chain["table"]
     }
     places = {
-        (hook, place.table.name, place.chain, place.priority)
-        for hook, places in BASE_CHAINS.items()
-        for place in places
+        (hook, place.table.name, place.name, place.priority) for hook, places in BASE_CHAINS.items() for place in places
     }
     assert {"weave", "weave_flows", "weave_links"} <= {table for _, table, _, _ in found}
     assert found <= places

@@ -23,7 +23,7 @@ from tests.system.properties.configuration import (
 )
 from weave.api.client import Client
 from weave.lab import kernel, probes
-from weave.lab.controllers import log_file
+from weave.lab.controllers import npc_log_file
 from weave.lab.lab import Lab
 from weave.lab.names import SWITCH, namespace, underlay_mac
 from weave.lab.state import LabState, lab_directory
@@ -86,7 +86,7 @@ class Hosts(Lab):
     def start_npc(self, host: str) -> None:
         """Start `weave-npc`, without waiting for it."""
         command, environment = self.command(host, [*_NPC, "--policy-dir", str(self.policy_dir)])
-        with log_file(self, host).open("ab") as log:
+        with npc_log_file(self, host).open("ab") as log:
             self._controllers[host] = subprocess.Popen(
                 command, env=environment, stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True
             )

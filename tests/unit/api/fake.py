@@ -13,9 +13,9 @@ import trio
 
 from tests.unit.features.diagnosis.builders import check_report, finding, step
 from weave.addresses import IPAddress, IPInterface, IPNetwork
-from weave.api.address_request import AddressRequest, AnyInSubnet, SpecificAddress
+from weave.api.address_request import AddressRequest, DynamicIpRequest, StaticIpRequest
 from weave.api.check import CheckReport, PathCheckReport, ProbeResultReport
-from weave.api.clusters import JoinedClusterEndpointReport, LocalCluster
+from weave.api.clusters import JoinedClusterEndpointReport, LocalClusterReport
 from weave.api.control import (
     AttachSpec,
     ContainerAttachment,
@@ -36,12 +36,12 @@ from weave.api.routes import all_operations
 from weave.api.samples import Metric, Sample, SampleKind
 from weave.api.services import ServiceReport, ServiceSpec
 from weave.api.trace import TraceReport, step_to_json
-from weave.api.vip import DrainReport, OpenConnections
+from weave.api.vip import DrainReport, OpenConnectionCount
 from weave.cni.extra import read_secondary_interface
-from weave.cni.reading import decode_config
+from weave.cni.reading import decode_cni_config
 from weave.errors import EnvironmentFailure, LocalError
-from weave.mesh.invitations import Invitations
-from weave.router.components import feature_operations
+from weave.mesh.invitations import InvitationStore
+from weave.router.components import feature_api_operations
 
 ME = "7a:9f:eb:b6:0c:6e"
 YOU = "7e:01:02:03:04:05"
@@ -131,7 +131,7 @@ class FakeServices:
         self.made: dict[str, ServiceReport] = {}
 
     async def add(self, spec: ServiceSpec, requests: Sequence[AddressRequest]) -> ServiceReport:
-        address = next((str(each.interface.ip) for each in requests if isinstance(each, SpecificAddress)), "10.32.0.77")
+        address = next((str(each.cidr.ip) for each in requests if isinstance(each, StaticIpRequest)), "10.32.0.77")
         self.made[spec.name] = {
             "Name": spec.name,
             "Addresses": [address],
@@ -139,7 +139,7 @@ class FakeServices:
             "Of": spec.selector,
             "Check": str(spec.health_check),
             "Sticky": spec.is_sticky,
-            "Near": spec.prefers_local,
+            "Near": spec.prefers_local_backends,
             "Backends": [],
             "Conflicts": [],
             "Outside": [],
@@ -151,7 +151,7 @@ class FakeServices:
         if self.made.pop(name, None) is None:
             raise NotFound(f"there is no service {name}")
 
-    async def drain(self, name: str, container: str, *, is_drained: bool) -> ServiceReport:
+    async def set_backend_drained(self, name: str, container: str, *, is_drained: bool) -> ServiceReport:
         if name not in self.made:
             raise NotFound(f"there is no service {name}")
         self.made[name]["Backends"] = [
@@ -177,14 +177,14 @@ class FakeEgress:
         self.made: dict[IPAddress, EgressReport] = {}
 
     async def add(self, rule: EgressRule) -> EgressReport:
-        self.made[rule.address] = {
-            "Address": str(rule.address),
+        self.made[rule.egress_ip] = {
+            "Address": str(rule.egress_ip),
             "From": [member.text for member in rule.selectors],
             "Holder": "h1",
             "Clients": [],
             "Problems": [],
         }
-        return self.made[rule.address]
+        return self.made[rule.egress_ip]
 
     async def remove(self, address: IPAddress) -> None:
         if self.made.pop(address, None) is None:
@@ -198,10 +198,10 @@ class FakeClusterName:
     def is_restart_pending(self) -> bool:
         return False
 
-    async def assign(self, _name: str, _network_range: str | None) -> list[str]:
+    async def assign_name(self, _name: str, _network_range: str | None) -> list[str]:
         return ["h2"]
 
-    async def unassign(self) -> list[str]:
+    async def unassign_name(self) -> list[str]:
         return ["h2"]
 
 
@@ -216,7 +216,7 @@ class FakeDrain:
         self.connections -= 1
         return {"Drained": True, "Outside": [], "Warnings": [], "Connections": self._rows()}
 
-    def _rows(self) -> list[OpenConnections]:
+    def _rows(self) -> list[OpenConnectionCount]:
         return [{"For": "service shop", "Count": self.connections}] if self.connections else []
 
     async def set_drained(self, *, is_drained: bool) -> DrainReport:
@@ -236,8 +236,8 @@ class FakeExtras:
         self.made: list[SecondaryInterfaceAttachment] = []
 
     async def attach(self, container: str, netns: Path, description: bytes) -> SecondaryInterfaceAttachment:
-        extra = read_secondary_interface(decode_config(description))
-        asked = extra.capabilities.get("ips", ["192.168.7.5/24"])
+        extra = read_secondary_interface(decode_cni_config(description))
+        asked = extra.capability_args.get("ips", ["192.168.7.5/24"])
         assert isinstance(asked, list)
         self.made.append(
             SecondaryInterfaceAttachment(
@@ -265,7 +265,7 @@ class FakePolicyChanges:
         self.ended = trio.Event()
         self.last: PolicyChangeReport = {"State": "watched", "Reason": ""}
 
-    async def begin(self, change: PolicyChange) -> str:
+    async def begin_change(self, change: PolicyChange) -> str:
         self.begun.append(change)
         return "5f2c"
 
@@ -291,7 +291,7 @@ class FakeLoadBalancers:
         self.held: list[str] = []
         self.vacant: dict[str, str] = {}
 
-    async def update(self, data: bytes) -> Mapping[str, object]:
+    async def update_services(self, data: bytes) -> Mapping[str, object]:
         message = json.loads(data)
         if message.get("begins"):
             self.told.clear()
@@ -380,14 +380,16 @@ class FakeControl:
     policy_changes: FakePolicyChanges = field(default_factory=FakePolicyChanges)
     services: FakeServices = field(default_factory=FakeServices)
     egress: FakeEgress = field(default_factory=FakeEgress)
-    revocations: FakeRevocations = field(default_factory=FakeRevocations)
-    invitations: Invitations = field(default_factory=Invitations)
+    revocation_controller: FakeRevocations = field(default_factory=FakeRevocations)
+    invitations: InvitationStore = field(default_factory=InvitationStore)
     clusters: SimpleNamespace = field(
-        default_factory=lambda: SimpleNamespace(controller=None, exports=None, name_controller=FakeClusterName())
+        default_factory=lambda: SimpleNamespace(
+            controller=None, service_exports=None, name_controller=FakeClusterName()
+        )
     )
     drain: FakeDrain = field(default_factory=FakeDrain)
     secondary_interfaces: FakeExtras = field(default_factory=FakeExtras)
-    pods: FakePods = field(default_factory=FakePods)
+    pod_interfaces: FakePods = field(default_factory=FakePods)
     networks: FakeNetworks = field(default_factory=FakeNetworks)
     load_balancers: FakeLoadBalancers = field(default_factory=FakeLoadBalancers)
 
@@ -398,9 +400,9 @@ class FakeControl:
 
     @property
     def features(self):
-        return feature_operations(self)
+        return feature_api_operations(self)
 
-    address_manager = ipam = containers = exposure = cni = name_registrar = service_names = diagnosis = (
+    address_manager = ipam = containers = exposure = cni = name_registrar = kube_service_dns = diagnosis = (
         support_bundles
     ) = vips = components
     mesh = components
@@ -408,7 +410,7 @@ class FakeControl:
     def report(self) -> Report:
         return self.the_report
 
-    async def remove_networks(self, force: bool) -> list[str]:
+    async def remove_docker_networks(self, force: bool) -> list[str]:
         return ["removed the Docker network shop_default"] if force else []
 
     def metrics(self) -> Sequence[Metric]:
@@ -461,7 +463,7 @@ class FakeControl:
             raise LocalError("'bad' is no host; write name or address, optionally :port")
         self.targets = [*([] if replace else self.targets), *targets]
 
-    async def forget_targets(self, targets: Sequence[str]) -> None:
+    async def forget_peer_targets(self, targets: Sequence[str]) -> None:
         self.targets = [target for target in self.targets if target not in targets]
         known = self.the_report["Router"]["Targets"]
         self.the_report["Router"]["Targets"] = [target for target in known if target not in targets]
@@ -557,13 +559,13 @@ class FakeControl:
             await trio.sleep_forever()
         return self.generation, self.the_report["Endpoints"]
 
-    def hosts(self) -> tuple[Sequence[HostAddresses], bool]:
+    def host_addresses(self) -> tuple[Sequence[HostAddresses], bool]:
         return [], True
 
-    def is_synced(self) -> bool:
+    def are_endpoints_synced(self) -> bool:
         return True
 
-    def local_cluster(self) -> LocalCluster | None:
+    def local_cluster(self) -> LocalClusterReport | None:
         return None
 
     async def wait_for_joined_endpoints_change(self, after: int | None) -> int:
@@ -588,10 +590,10 @@ class FakeControl:
 
     async def _fulfil(self, ident: str, request: AddressRequest) -> IPInterface:
         match request:
-            case SpecificAddress(interface):
+            case StaticIpRequest(interface):
                 await self.claim(ident, interface)
                 return interface
-            case AnyInSubnet(subnet):
+            case DynamicIpRequest(subnet):
                 return await self.allocate(ident, subnet)
 
     async def ensure_dns_server_address(self) -> IPAddress:
@@ -600,7 +602,7 @@ class FakeControl:
     async def add(self, container: str, fqdn: str, address: IPAddress) -> None:
         self.names.append((container, fqdn, address))
 
-    async def remove_name(self, container: str | None, fqdn: str | None, address: IPAddress | None) -> None:
+    async def remove_dns_name(self, container: str | None, fqdn: str | None, address: IPAddress | None) -> None:
         wanted = (container, fqdn, address)
         self.names = [
             row

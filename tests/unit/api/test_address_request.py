@@ -8,8 +8,8 @@ from hypothesis import strategies as st
 
 from weave.api.address_request import (
     AddressRequest,
-    AnyInSubnet,
-    SpecificAddress,
+    DynamicIpRequest,
+    StaticIpRequest,
     format_address_request,
     parse_address_request,
     parse_address_requests,
@@ -20,13 +20,13 @@ from weave.errors import LocalError
 @pytest.mark.parametrize(
     ("text", "wanted"),
     [
-        ("10.32.0.5/12", SpecificAddress(ip_interface("10.32.0.5/12"))),
-        ("ip:10.32.0.5/12", SpecificAddress(ip_interface("10.32.0.5/12"))),
-        ("fd00::5/64", SpecificAddress(ip_interface("fd00::5/64"))),
-        ("ip:fd00::5/64", SpecificAddress(ip_interface("fd00::5/64"))),
-        ("net:10.2.0.0/16", AnyInSubnet(ip_network("10.2.0.0/16"))),
-        ("net:fd00::/64", AnyInSubnet(ip_network("fd00::/64"))),
-        ("net:default", AnyInSubnet(None)),
+        ("10.32.0.5/12", StaticIpRequest(ip_interface("10.32.0.5/12"))),
+        ("ip:10.32.0.5/12", StaticIpRequest(ip_interface("10.32.0.5/12"))),
+        ("fd00::5/64", StaticIpRequest(ip_interface("fd00::5/64"))),
+        ("ip:fd00::5/64", StaticIpRequest(ip_interface("fd00::5/64"))),
+        ("net:10.2.0.0/16", DynamicIpRequest(ip_network("10.2.0.0/16"))),
+        ("net:fd00::/64", DynamicIpRequest(ip_network("fd00::/64"))),
+        ("net:default", DynamicIpRequest(None)),
     ],
 )
 def test_parse_address_request(text: str, wanted: AddressRequest) -> None:
@@ -44,16 +44,16 @@ def test_invalid_address_request_is_refused(text: str) -> None:
 
 def test_address_requests_keep_their_order_and_are_deduplicated() -> None:
     assert parse_address_requests(["net:default", "10.0.0.1/8", "net:default"]) == (
-        AnyInSubnet(None),
-        SpecificAddress(ip_interface("10.0.0.1/8")),
+        DynamicIpRequest(None),
+        StaticIpRequest(ip_interface("10.0.0.1/8")),
     )
 
 
 @pytest.mark.slow
 @given(
     st.one_of(
-        st.builds(AnyInSubnet, st.none() | st.ip_addresses().map(ip_network)),
-        st.builds(SpecificAddress, st.ip_addresses().map(ip_interface)),
+        st.builds(DynamicIpRequest, st.none() | st.ip_addresses().map(ip_network)),
+        st.builds(StaticIpRequest, st.ip_addresses().map(ip_interface)),
     )
 )
 def test_format_and_parse_are_inverse(wanted: AddressRequest) -> None:

@@ -5,7 +5,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from weave.api.server.arguments import FORM, JSON, MAX_TEXT, read_arguments
-from weave.api.server.operations import ArgumentSpec, FieldType, Operation
+from weave.api.server.operations import ArgumentSpec, ArgumentType, Operation
 from weave.errors import LocalError
 
 
@@ -20,10 +20,10 @@ OPERATION = Operation(
     _nothing,
     "",
     (  # type: ignore[arg-type]
-        ArgumentSpec("name", FieldType.TEXT, "", "a"),
-        ArgumentSpec("on", FieldType.FLAG, "", example=True),
-        ArgumentSpec("size", FieldType.NUMBER, "", 1, minimum=2, maximum=100),
-        ArgumentSpec("items", FieldType.TEXTS, "", ("a",)),
+        ArgumentSpec("name", ArgumentType.TEXT, "", "a"),
+        ArgumentSpec("on", ArgumentType.FLAG, "", example=True),
+        ArgumentSpec("size", ArgumentType.NUMBER, "", 1, minimum=2, maximum=100),
+        ArgumentSpec("items", ArgumentType.TEXTS, "", ("a",)),
     ),
 )
 

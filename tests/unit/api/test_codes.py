@@ -10,7 +10,7 @@ import pytest
 from tests.lab.observability import remedies
 from weave.api import codes
 from weave.api.findings import FindingType
-from weave.api.legacy_text import parse_finding_text
+from weave.api.legacy_text import parse_legacy_finding
 
 ROOT = Path(__file__).parents[3]
 TYPES = {name: value for name, value in vars(codes).items() if isinstance(value, FindingType)}
@@ -61,7 +61,7 @@ def test_no_finding_advises_running_the_check() -> None:
     ids=lambda finding_type: finding_type.code,
 )
 def test_older_routers_still_get_the_text_that_they_compare(finding_type: FindingType) -> None:
-    assert parse_finding_text("broken", finding_type.subject, finding_type.cause).code == finding_type.code
+    assert parse_legacy_finding("broken", finding_type.subject, finding_type.cause).code == finding_type.code
 
 
 def test_each_command_is_run_in_a_lab_or_has_a_reason_why_not() -> None:

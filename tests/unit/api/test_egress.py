@@ -5,12 +5,12 @@ import pytest
 from weave.addresses import parse_address
 from weave.api.egress import (
     LABEL,
-    annotation_to_label_value,
     check_egress_ip,
+    encode_egress_label,
     parse_egress_label,
     parse_egress_rule,
     parse_selector,
-    render_egress,
+    render_egress_rules,
 )
 from weave.errors import LocalError
 from weave.labels import check_labels
@@ -37,17 +37,17 @@ def test_special_purpose_addresses_are_rejected(text: str) -> None:
 
 
 def test_an_annotation_becomes_a_valid_label_and_back() -> None:
-    labels = check_labels({LABEL: annotation_to_label_value("192.168.1.60, 2001:db8::60")})
+    labels = check_labels({LABEL: encode_egress_label("192.168.1.60, 2001:db8::60")})
     assert parse_egress_label(labels) == (parse_address("192.168.1.60"), parse_address("2001:db8::60"))
     assert parse_egress_label({}) is None
     assert parse_egress_label({LABEL: "here"}) == ()
     with pytest.raises(LocalError, match="one IPv4 and one IPv6"):
-        annotation_to_label_value("192.168.1.60,192.168.1.61")
+        encode_egress_label("192.168.1.60,192.168.1.61")
 
 
 def test_the_table_shows_problems() -> None:
-    assert "weave egress add --help" in render_egress([])
-    text = render_egress(
+    assert "weave egress add --help" in render_egress_rules([])
+    text = render_egress_rules(
         [
             {
                 "Address": "192.168.1.60",

@@ -61,7 +61,7 @@ def test_process_metrics_are_there() -> None:
 
 
 def test_latencies_are_cumulative() -> None:
-    latencies = LatencyHistogram(bounds=(0.1, 1.0))
+    latencies = LatencyHistogram(bucket_bounds_s=(0.1, 1.0))
     for seconds in (0.05, 0.1, 0.5, 7.0):
         latencies.observe(seconds)
     own = HistogramMetric("weave_x_seconds", "X.", latencies, (("path", "/x"),))

@@ -9,7 +9,7 @@ def diagnosis(word: str, **changes: object) -> tuple[bool, str]:
     assert seen["DNS"] is not None
     seen["DNS"].update(changes)  # type: ignore[typeddict-item]
     found = diagnose_name(seen, word)
-    return found.resolves, "\n".join(found.messages)
+    return found.is_resolvable, "\n".join(found.messages)
 
 
 @pytest.mark.parametrize("word", ["c1", "C1.weave.local", "c1.weave.local."])
@@ -56,7 +56,7 @@ def test_a_name_of_the_cluster(addresses: list[str], services: int, resolves: bo
     assert seen["DNS"] is not None
     seen["DNS"].update(ClusterDomain="cluster.local.", Services=services)
     found = diagnose_name(seen, "web.shop.svc.cluster.local", addresses)
-    assert found.resolves is resolves
+    assert found.is_resolvable is resolves
     assert text in found.messages[0]
 
 
@@ -84,4 +84,4 @@ def test_a_name_of_a_joined_cluster_resolves_although_the_report_omits_it() -> N
     for word in ("db.east", "db.east.weave.local"):
         found = diagnose_name(seen, word, ["10.48.0.1"])
         assert found.messages[0] == "db.east.weave.local. has the address 10.48.0.1."
-    assert not diagnose_name(seen, "db.east.weave.local").resolves
+    assert not diagnose_name(seen, "db.east.weave.local").is_resolvable

@@ -9,10 +9,15 @@ import pytest
 
 from tests.unit.api.fake import OPERATIONS
 from weave.api.server.openapi import build_openapi_document
-from weave.api.server.operations import FieldType, Operation
+from weave.api.server.operations import ArgumentType, Operation
 
 DOCUMENT: Any = json.loads(json.dumps(build_openapi_document(OPERATIONS)))
-TYPES = {FieldType.TEXT: "string", FieldType.FLAG: "boolean", FieldType.NUMBER: "integer", FieldType.TEXTS: "array"}
+TYPES = {
+    ArgumentType.TEXT: "string",
+    ArgumentType.FLAG: "boolean",
+    ArgumentType.NUMBER: "integer",
+    ArgumentType.TEXTS: "array",
+}
 
 
 def described(operation: Operation) -> Any:
@@ -55,10 +60,12 @@ def test_fields_are_described(operation: Operation) -> None:
     contents = item.get("requestBody", {}).get("content", {}).values()
     schemas = [content["schema"] for content in contents]
     for schema in schemas:
-        assert set(schema.get("required", [])) == {field.name for field in operation.all_fields if field.required}
+        assert set(schema.get("required", [])) == {
+            field.name for field in operation.all_argument_specs if field.required
+        }
     for given in [schema["properties"] for schema in schemas if "properties" in schema] or [in_query]:
         assert {name: schema["type"] for name, schema in given.items()} == {
-            field.name: TYPES[field.type] for field in operation.all_fields
+            field.name: TYPES[field.type] for field in operation.all_argument_specs
         }
 
 

@@ -8,9 +8,9 @@ import trio.testing
 
 from tests.unit.api.fake import C1, OPERATIONS, FakeControl, report
 from tests.unit.api.harness import ask, ask_app
-from weave.addresses import parse_interface
+from weave.addresses import parse_ip_interface
 
-C1_12 = parse_interface("10.32.0.9/12")
+C1_12 = parse_ip_interface("10.32.0.9/12")
 
 
 def holding() -> FakeControl:
@@ -250,8 +250,8 @@ def test_waiting_ends_when_the_client_hangs_up() -> None:
 def test_public_port_has_only_what_reads(operation: Any) -> None:
     path = operation.path.replace("{part}", "peers").replace("{", "").replace("}", "")
     response = ask(operation.method, path, only_public=True)
-    assert (response.status == 200) is operation.is_public
-    assert not operation.is_public or operation.method == "GET"
+    assert (response.status == 200) is operation.is_on_metrics_port
+    assert not operation.is_on_metrics_port or operation.method == "GET"
 
 
 def test_stop_and_wipe_reach_the_router() -> None:
@@ -310,7 +310,7 @@ async def test_a_router_without_a_password_cannot_revoke_or_print_one(
     method: str, target: str, body: object, status: int
 ) -> None:
     control = FakeControl()
-    control.revocations = None  # type: ignore[assignment]
+    control.revocation_controller = None  # type: ignore[assignment]
     response = await ask_app(control, method, target, body)
     assert response is not None
     assert (response.status, "this network has no password" in response.text) == (status, True)

@@ -16,7 +16,7 @@ from weave.api.server import body_limit, cni_fast_path, connection
 from weave.api.server import serve as server
 from weave.api.server.app import ApiStatistics
 from weave.api.server.body_limit import MAX_BODY
-from weave.api.server.serve import serve, serve_public
+from weave.api.server.serve import serve, serve_metrics_port
 from weave.errors import EnvironmentFailure
 
 STATUS = request("GET", "/status/targets")
@@ -194,7 +194,7 @@ async def test_too_many_connections_are_turned_away(path: Path, monkeypatch: pyt
     async with running_server(path, statistics):
         held = [await trio.open_unix_socket(path) for _ in range(2)]
         assert b'"busy"' in await converse(path, STATUS)  # accepted after the two, in the order of the backlog
-        assert statistics.refused_connections == 1
+        assert statistics.refused_connection_count == 1
         for stream in held:
             await stream.aclose()
         while b" 200 " not in await converse(path, STATUS):  # noqa: ASYNC110 - the server shows no event
@@ -264,7 +264,7 @@ def test_public_port_shows_status_and_nothing_else() -> None:
     async def main() -> None:
         control = FakeControl()
         async with trio.open_nursery() as nursery:
-            port = await nursery.start(serve_public, control, "127.0.0.1", 0)
+            port = await nursery.start(serve_metrics_port, control, "127.0.0.1", 0)
             for octets, code in (
                 (STATUS, b" 200 "),
                 (request("POST", "/stop"), b" 404 "),
@@ -283,7 +283,7 @@ def test_public_port_shows_status_and_nothing_else() -> None:
 def test_a_loopback_port_answers_no_web_site_of_others() -> None:
     async def main() -> None:
         async with trio.open_nursery() as nursery:
-            port = await nursery.start(serve_public, FakeControl(), "127.0.0.1", 0)
+            port = await nursery.start(serve_metrics_port, FakeControl(), "127.0.0.1", 0)
             for host, code in (
                 ("127.0.0.1:6782", b" 200 "),
                 ("localhost", b" 200 "),
@@ -304,7 +304,7 @@ def test_a_loopback_port_answers_no_web_site_of_others() -> None:
 def test_port_for_prometheus_has_metrics_alone() -> None:
     async def main() -> None:
         async with trio.open_nursery() as nursery:
-            port = await nursery.start(partial(serve_public, only_path="/metrics"), FakeControl(), "127.0.0.1", 0)
+            port = await nursery.start(partial(serve_metrics_port, only_path="/metrics"), FakeControl(), "127.0.0.1", 0)
             for path, code in (("/metrics", b" 200 "), ("/status", b" 404 "), ("/report", b" 404 "), ("/", b" 404 ")):
                 async with await trio.open_tcp_stream("127.0.0.1", port) as stream:
                     await stream.send_all(request("GET", path))
@@ -322,6 +322,6 @@ def test_leaves_no_socket_open_where_starting_fails(tmp_path: Path) -> None:
 
         async def main() -> None:
             with pytest.raises(EnvironmentFailure, match=f"port {port}"):
-                await serve_public(FakeControl(), "127.0.0.1", port)
+                await serve_metrics_port(FakeControl(), "127.0.0.1", port)
 
         trio.run(main)

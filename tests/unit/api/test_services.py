@@ -109,7 +109,7 @@ def test_a_label_specifies_a_whole_service() -> None:
         (ServicePort(80, 8080), ServicePort(53, 53, "udp")),
         "label:weave.service=shop",
         HealthCheck("http", 8080, "/health"),
-        prefers_local=True,
+        prefers_local_backends=True,
     )
 
 

@@ -4,7 +4,7 @@ import pytest
 
 from tests.unit.api.fake import a_trace
 from weave.api.findings import Severity
-from weave.api.trace import list_broken_steps, render_trace
+from weave.api.trace import list_failed_steps, render_trace
 
 TEXT = """\
 c1 (10.32.0.9, ethwe on h1) -> 10.40.0.1, eth0 on h2
@@ -34,8 +34,8 @@ def test_a_trace_ends_with_the_worst_that_was_found(state: Severity, symbol: str
 
 
 def test_only_broken_steps_are_listed() -> None:
-    assert list_broken_steps(a_trace("c1", "c2", "doubt")) == []
-    assert list_broken_steps(a_trace("c1", "c2", "broken")) == ["h2, container"]
+    assert list_failed_steps(a_trace("c1", "c2", "doubt")) == []
+    assert list_failed_steps(a_trace("c1", "c2", "broken")) == ["h2, container"]
 
 
 def test_an_unused_address_is_rendered_without_a_host() -> None:

@@ -45,7 +45,7 @@ def test_hosts_are_one_group():
     net = Network(2)
     hosts = [
         {"Name": name, "Address": f"10.40.0.{name[1]}", "NickName": name, "ContainerID": "weave:expose"}
-        for name in net.hosts
+        for name in net.host_addresses
     ]
     net.connect(net.add("web", 2), hosts, 53)
     [flow] = group_flows_by_workload(net.flows.found, workloads_by_address(net.the_report))["Flows"]

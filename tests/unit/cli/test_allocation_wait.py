@@ -33,7 +33,7 @@ def waits(status: str, known: int | None) -> Report:
     ],
 )
 def test_the_reason_follows_from_the_report(status: str, known: int | None, reason: str) -> None:
-    assert allocation_wait.explain_blocked_allocation(waits(status, known)) == reason
+    assert allocation_wait.ipam_not_ready_reason(waits(status, known)) == reason
 
 
 def test_a_full_subnet_is_named() -> None:
@@ -41,7 +41,7 @@ def test_a_full_subnet_is_named() -> None:
     assert full["IPAM"] is not None
     full["IPAM"]["PendingAllocates"] = ["c9"]
     full["IPAM"]["Owners"] = [owner for owner in full["IPAM"]["Owners"] if owner["Reachable"]]
-    assert allocation_wait.explain_blocked_allocation(full).startswith(
+    assert allocation_wait.ipam_not_ready_reason(full).startswith(
         "10.32.0.0/12 is full: 1 container is waiting for an address;"
     )
 
@@ -85,6 +85,4 @@ def test_a_subnet_is_not_called_full_while_a_space_request_is_unanswered() -> No
     assert waiting["IPAM"] is not None
     waiting["IPAM"]["PendingAllocates"], waiting["IPAM"]["AwaitedPeers"] = ["c9"], ["h2"]
     waiting["IPAM"]["Owners"] = [owner for owner in waiting["IPAM"]["Owners"] if owner["Reachable"]]
-    assert allocation_wait.explain_blocked_allocation(waiting).startswith(
-        "this host has requested address space from h2"
-    )
+    assert allocation_wait.ipam_not_ready_reason(waiting).startswith("this host has requested address space from h2")

@@ -2,7 +2,7 @@
 
 import pytest
 
-from weave.cli.common import strip_arguments
+from weave.cli.common import trim_argument_whitespace
 from weave.config.settings import parse_settings
 from weave.errors import LocalError
 from weave.mesh.dialing.dial_address import normalize_address
@@ -18,7 +18,7 @@ from weave.mesh.dialing.dial_address import normalize_address
     ],
 )
 def test_whitespace_is_removed_except_where_it_has_a_meaning(typed: list[str], meant: list[str] | None) -> None:
-    assert strip_arguments(typed) == (meant or typed)
+    assert trim_argument_whitespace(typed) == (meant or typed)
 
 
 def test_a_final_dot_names_the_same_host() -> None:

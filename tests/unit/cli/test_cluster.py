@@ -148,7 +148,7 @@ def test_a_new_site_asks_again_if_another_site_has_just_taken_its_range(monkeypa
     monkeypatch.setattr(joining, "fetch_hello", lambda *_: SimpleNamespace(features={"free_ranges": next(offers)}))
     monkeypatch.setattr(joining, "fetch_settings", fetch)
     request, _ = clusters.redeem_invitation(clusters.join_request(["hub"], "east", None, None), TOKEN, lambda *_: None)
-    assert str(request.cluster) == "east 10.49.0.0/16"
+    assert str(request.local_cluster) == "east 10.49.0.0/16"
 
 
 @pytest.mark.parametrize("arguments", [(), ("west", "--undo"), ("--undo", "--network-range=10.32.0.0/11")])

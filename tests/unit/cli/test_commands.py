@@ -11,7 +11,7 @@ from tests.unit.api.fake import C1, ME, FakeControl
 from tests.unit.api.test_render import GOLDEN, OVERVIEW
 from tests.unit.cli.conftest import Run, json_keys
 from weave import __version__
-from weave.addresses import parse_interface
+from weave.addresses import parse_ip_interface
 from weave.api.control import ContainerAttachment
 from weave.cli.app import COMMANDS, LazyGroup, weave
 from weave.cli.tables import Screen
@@ -55,7 +55,7 @@ WITHOUT_EFFECT = [
 def busy(router: FakeControl) -> FakeControl:
     """Return the router with two containers on its bridge."""
     for mac, (container, address) in enumerate([("blue", "10.32.0.9/12"), ("c0ffee" * 8, "10.32.0.10/12")], 1):
-        interface = parse_interface(address)
+        interface = parse_ip_interface(address)
         router.held[container] = [interface]
         router.attached[container] = ContainerAttachment(
             container, "ethwe", f"02:00:00:00:00:0{mac}", (interface,), 1450
@@ -358,7 +358,7 @@ def test_dns_add_of_a_container_takes_its_addresses(busy: FakeControl, run: Run)
 
 def test_dns_add_finds_the_addresses_of_every_interface(router: FakeControl, run: Run) -> None:
     """A runtime's interfaces are held under `container/interface`."""
-    interface = parse_interface("10.32.0.9/12")
+    interface = parse_ip_interface("10.32.0.9/12")
     router.held["c1/eth0"] = [interface]
     router.attached["c1"] = ContainerAttachment("c1", "eth0", "02:00:00:00:00:01", (interface,), 1450)
     assert run("dns-add", "c1", "-h", "hello").stderr == ""
@@ -366,7 +366,7 @@ def test_dns_add_finds_the_addresses_of_every_interface(router: FakeControl, run
 
 
 def test_dns_add_takes_addresses_that_are_held_for_no_interface(router: FakeControl, run: Run) -> None:
-    router.held["c1"] = [parse_interface("10.32.0.9/12")]
+    router.held["c1"] = [parse_ip_interface("10.32.0.9/12")]
     assert run("dns-add", "c1", "-h", "hello").exit_code == 0
     assert router.names == [("c1", "hello.weave.local.", C1)]
     assert run("dns-add", "c2", "-h", "hello").stderr == "weave: c2 holds no address\n"

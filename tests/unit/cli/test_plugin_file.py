@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from weave.cli.containers.plugin_file import read_plugin_file
+from weave.cli.containers.plugin_file import read_cni_config_file
 from weave.errors import LocalError
 
 CONFIG = json.dumps({"type": "macvlan"})
@@ -26,7 +26,7 @@ YAML = f"kind: NetworkAttachmentDefinition\nmetadata: {{name: lan}}\nspec:\n  co
 )
 def test_the_network_gets_a_name(tmp_path: Path, content: str, name: str) -> None:
     (tmp_path / "my net.conf").write_text(content)
-    assert read_plugin_file(tmp_path / "my net.conf") == {"type": "macvlan", "name": name}
+    assert read_cni_config_file(tmp_path / "my net.conf") == {"type": "macvlan", "name": name}
 
 
 @pytest.mark.parametrize(
@@ -42,4 +42,4 @@ def test_the_network_gets_a_name(tmp_path: Path, content: str, name: str) -> Non
 def test_an_invalid_file_is_refused_with_the_cause(tmp_path: Path, content: str, reason: str) -> None:
     (tmp_path / "lan.conf").write_text(content)
     with pytest.raises(LocalError, match=reason):
-        read_plugin_file(tmp_path / "lan.conf")
+        read_cni_config_file(tmp_path / "lan.conf")

@@ -8,7 +8,7 @@ from tests.unit.api.fake import FakeControl
 from tests.unit.cli.conftest import Run
 from weave.api.services import parse_port
 from weave.cli.app import COMMANDS, OLDER_SPELLINGS
-from weave.cli.containers.resolve import identify_container
+from weave.cli.containers.resolve import resolve_container_or_raw_id
 from weave.cli.lab import _parse_host_count
 from weave.features.diagnosis.status import parse_status
 from weave.features.diagnosis.trace.endpoints import find_endpoints
@@ -85,7 +85,7 @@ def test_a_workload_is_an_endpoint_of_a_trace(shop: FakeControl) -> None:
 def test_a_workload_names_its_only_local_container(shop: FakeControl, run: Run) -> None:
     assert run("dns", "add", "10.32.1.4", "shop/db", "-h", "sql").exit_code == 0
     assert [name[:2] for name in shop.names] == [("ccc", "sql.weave.local.")]
-    assert identify_container("/proc/1/ns/net").owner_id == "pid:1"
+    assert resolve_container_or_raw_id("/proc/1/ns/net").owner_id == "pid:1"
 
 
 def test_a_workload_with_replicas_is_not_one_container(shop: FakeControl, run: Run) -> None:

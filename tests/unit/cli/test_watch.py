@@ -10,7 +10,7 @@ from rich.console import Console
 from tests.unit.api.fake import FakeControl
 from tests.unit.cli.conftest import Run
 from weave.cli import watch as watching
-from weave.cli.watch import watch
+from weave.cli.watch import watch_page
 from weave.errors import EnvironmentFailure
 
 
@@ -43,14 +43,14 @@ def pages(*texts: str) -> Callable[[], str]:
 @pytest.mark.usefixtures("_pressed_after_two")
 def test_pages_follow_each_other_where_there_is_no_screen() -> None:
     console = Console(file=StringIO(), force_terminal=False)
-    watch("weave status", pages("one\n", "two\n"), console)
+    watch_page("weave status", pages("one\n", "two\n"), console)
     assert console.file.getvalue() == "one\n\ntwo\n\n"  # type: ignore[attr-defined]
 
 
 @pytest.mark.usefixtures("_pressed_after_two")
 def test_a_router_that_does_not_answer_is_shown() -> None:
     console = Console(file=StringIO(), force_terminal=False)
-    watch("weave status", pages("", "two\n"), console)
+    watch_page("weave status", pages("", "two\n"), console)
     assert console.file.getvalue() == "weave: no router answers\n\ntwo\n\n"  # type: ignore[attr-defined]
 
 
@@ -59,7 +59,7 @@ def test_a_page_takes_the_screen_and_gives_it_back() -> None:
     console = Console(
         file=StringIO(), force_terminal=True, width=80, height=10, color_system=None, _environ={"TERM": "xterm"}
     )
-    watch("weave status", pages("one [bold]\n", "two\n"), console)
+    watch_page("weave status", pages("one [bold]\n", "two\n"), console)
     shown = console.file.getvalue()  # type: ignore[attr-defined]
     assert shown.startswith("\x1b[?1049h")
     assert "\x1b[?1049l" in shown

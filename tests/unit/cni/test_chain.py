@@ -5,10 +5,10 @@ from collections.abc import Mapping
 
 import pytest
 
-from weave.cni.chain import MAX_CONFIGURATION_BYTES, build_plugin_stdin, read_chain
+from weave.cni.chain import MAX_CONFIGURATION_BYTES, build_plugin_stdin, read_plugin_chain
 from weave.cni.errors import CniError
 from weave.cni.extra import read_secondary_interface
-from weave.cni.reading import JsonFields, decode_config
+from weave.cni.reading import JsonFields, decode_cni_config
 
 MACVLAN = {"type": "macvlan", "master": "eth0", "capabilities": {"ips": True}}
 TUNING = {"type": "tuning", "capabilities": {"mac": True, "ips": False}}
@@ -17,7 +17,7 @@ TUNING = {"type": "tuning", "capabilities": {"mac": True, "ips": False}}
 def inputs(
     configuration: Mapping[str, object], capabilities: Mapping[str, object], args: Mapping[str, object]
 ) -> list[dict[str, object]]:
-    chain = read_chain(JsonFields(configuration), "fallback")
+    chain = read_plugin_chain(JsonFields(configuration), "fallback")
     return [json.loads(build_plugin_stdin(chain, plugin, capabilities, args, None)) for plugin in chain.plugins]
 
 
@@ -42,7 +42,7 @@ def test_what_no_plugin_declares_is_passed_as_an_argument() -> None:
 
 
 def test_the_result_of_the_plugin_before_is_passed_on() -> None:
-    chain = read_chain(JsonFields({"name": "lan", **TUNING}))
+    chain = read_plugin_chain(JsonFields({"name": "lan", **TUNING}))
     given = json.loads(build_plugin_stdin(chain, TUNING, {}, {}, {"ips": []}))
     assert given["prevResult"] == {"ips": []}
 
@@ -63,7 +63,7 @@ def test_the_result_of_the_plugin_before_is_passed_on() -> None:
 )
 def test_an_invalid_configuration_is_refused_by_its_key(configuration: Mapping[str, object], word: str) -> None:
     with pytest.raises(CniError, match=word):
-        read_chain(JsonFields(configuration), "lan")
+        read_plugin_chain(JsonFields(configuration), "lan")
 
 
 def test_an_extra_interface_survives_its_description() -> None:
@@ -79,10 +79,10 @@ def test_an_extra_interface_survives_its_description() -> None:
             }
         )
     )
-    again = read_secondary_interface(decode_config(json.dumps(extra.to_json).encode()))
+    again = read_secondary_interface(decode_cni_config(json.dumps(extra.to_json).encode()))
     assert again == extra
     assert again.to_json == extra.to_json
-    assert not again.plugin_chain.allows_check
+    assert not again.plugin_chain.allows_cni_check
 
 
 @pytest.mark.parametrize(

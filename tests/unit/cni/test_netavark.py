@@ -74,7 +74,7 @@ def test_empty_unknown_fields_and_unicast_routes_are_accepted() -> None:
     [(["192.0.2.53"], True), (["127.0.0.53"], True), (["127.0.0.1", "::1"], False), ([], False)],
 )
 def test_podman_cannot_use_a_name_server_on_the_hosts_loopback(servers: list[str], is_usable: bool) -> None:
-    assert netavark.has_usable_name_server(servers) == is_usable
+    assert netavark.can_use_host_name_servers(servers) == is_usable
 
 
 def test_port_ranges_and_host_ips_become_map_elements() -> None:

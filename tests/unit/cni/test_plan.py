@@ -6,16 +6,16 @@ from typing import Any
 import pytest
 
 from tests.unit.cni.test_request import call
-from weave.api.address_request import AnyInSubnet, SpecificAddress
+from weave.api.address_request import DynamicIpRequest, StaticIpRequest
 from weave.cni import plan
 from weave.cni.errors import CniError
-from weave.cni.plan import CniSettings
+from weave.cni.plan import RouterCniSettings
 from weave.cni.result import CniResult, ResultRoute
 
 RANGE, RANGE6 = ip_network("10.32.0.0/12"), ip_network("fd00:1::/64")
-HOST = CniSettings("weave", (RANGE,), (RANGE,), "weave.local.")
-DUAL = CniSettings("weave", (RANGE, RANGE6), (RANGE, RANGE6), "weave.local.")
-NONE = CniSettings("weave", (), (), "")
+HOST = RouterCniSettings("weave", (RANGE,), (RANGE,), "weave.local.")
+DUAL = RouterCniSettings("weave", (RANGE, RANGE6), (RANGE, RANGE6), "weave.local.")
+NONE = RouterCniSettings("weave", (), (), "")
 GATEWAYS = {4: ip_address("10.32.0.1"), 6: ip_address("fd00:1::1")}
 DEFAULT = ip_network("0.0.0.0/0")
 
@@ -23,39 +23,39 @@ DEFAULT = ip_network("0.0.0.0/0")
 @pytest.mark.parametrize(
     ("conf", "args", "host", "requests"),
     [
-        ({}, "", HOST, [AnyInSubnet(RANGE)]),
-        ({}, "", DUAL, [AnyInSubnet(RANGE), AnyInSubnet(RANGE6)]),
-        ({"ipam": {"subnet": "10.33.0.0/16"}}, "", DUAL, [AnyInSubnet(ip_network("10.33.0.0/16"))]),
+        ({}, "", HOST, [DynamicIpRequest(RANGE)]),
+        ({}, "", DUAL, [DynamicIpRequest(RANGE), DynamicIpRequest(RANGE6)]),
+        ({"ipam": {"subnet": "10.33.0.0/16"}}, "", DUAL, [DynamicIpRequest(ip_network("10.33.0.0/16"))]),
         (
             {"runtimeConfig": {"ips": ["10.33.0.5/16"]}},
             "IP=10.40.0.1",
             HOST,
-            [SpecificAddress(ip_interface("10.33.0.5/16"))],
+            [StaticIpRequest(ip_interface("10.33.0.5/16"))],
         ),
-        ({"args": {"cni": {"ips": ["10.33.0.5"]}}}, "", HOST, [SpecificAddress(ip_interface("10.33.0.5/12"))]),
-        ({"ipam": {"ips": ["10.33.0.5"]}}, "", HOST, [SpecificAddress(ip_interface("10.33.0.5/12"))]),
+        ({"args": {"cni": {"ips": ["10.33.0.5"]}}}, "", HOST, [StaticIpRequest(ip_interface("10.33.0.5/12"))]),
+        ({"ipam": {"ips": ["10.33.0.5"]}}, "", HOST, [StaticIpRequest(ip_interface("10.33.0.5/12"))]),
         (
             {"ipam": {"ips": ["10.33.0.5"]}, "runtimeConfig": {"ips": ["10.33.0.6/16"]}},
             "",
             HOST,
-            [SpecificAddress(ip_interface("10.33.0.6/16"))],
+            [StaticIpRequest(ip_interface("10.33.0.6/16"))],
         ),
-        ({"ipam": {"subnet": "10.33.0.0/16"}}, "IP=10.33.0.5", HOST, [SpecificAddress(ip_interface("10.33.0.5/16"))]),
+        ({"ipam": {"subnet": "10.33.0.0/16"}}, "IP=10.33.0.5", HOST, [StaticIpRequest(ip_interface("10.33.0.5/16"))]),
         (
             {},
             "IP=10.33.0.5, fd00:1::5",
             DUAL,
-            [SpecificAddress(ip_interface("10.33.0.5/12")), SpecificAddress(ip_interface("fd00:1::5/64"))],
+            [StaticIpRequest(ip_interface("10.33.0.5/12")), StaticIpRequest(ip_interface("fd00:1::5/64"))],
         ),
-        ({"runtimeConfig": {"ips": ["192.0.2.1/24"]}}, "", NONE, [SpecificAddress(ip_interface("192.0.2.1/24"))]),
+        ({"runtimeConfig": {"ips": ["192.0.2.1/24"]}}, "", NONE, [StaticIpRequest(ip_interface("192.0.2.1/24"))]),
     ],
 )
-def test_addresses_wished_for(conf: dict[str, Any], args: str, host: CniSettings, requests: list[Any]) -> None:
+def test_addresses_wished_for(conf: dict[str, Any], args: str, host: RouterCniSettings, requests: list[Any]) -> None:
     assert list(plan.build_address_requests(call(conf, CNI_ARGS=args), host)) == requests
 
 
 @pytest.mark.parametrize(("conf", "host"), [({}, NONE), ({"runtimeConfig": {"ips": ["192.0.2.1"]}}, HOST)])
-def test_addresses_that_cannot_be(conf: dict[str, Any], host: CniSettings) -> None:
+def test_addresses_that_cannot_be(conf: dict[str, Any], host: RouterCniSettings) -> None:
     with pytest.raises(CniError):
         plan.build_address_requests(call(conf), host)
 
@@ -87,7 +87,7 @@ def test_a_route_to_the_container_s_own_subnet_is_the_kernel_s() -> None:
         ResultRoute(RANGE, GATEWAYS[4]),
         ResultRoute(RANGE, GATEWAYS[4], {"priority": 9}),
     )
-    assert plan.off_link_routes([far, near, slow], [AnyInSubnet(RANGE)]) == (far, slow)
+    assert plan.off_link_routes([far, near, slow], [DynamicIpRequest(RANGE)]) == (far, slow)
 
 
 def test_a_default_route_of_a_previous_plugin_stays_the_only_one() -> None:
@@ -108,12 +108,12 @@ def test_a_default_route_of_a_previous_plugin_stays_the_only_one() -> None:
 )
 def test_where_the_host_must_be_the_gateway(conf: dict[str, Any], subnets: list[Any]) -> None:
     made = call(conf)
-    assert list(plan.subnets_without_gateway(made.conf, plan.build_address_requests(made, HOST), HOST)) == subnets
+    assert list(plan.subnets_needing_host_gateway(made.conf, plan.build_address_requests(made, HOST), HOST)) == subnets
 
 
 def test_an_address_outside_of_our_range_makes_the_host_no_gateway() -> None:
     made = call({"runtimeConfig": {"ips": ["192.0.2.1/24"]}})
-    assert plan.subnets_without_gateway(made.conf, plan.build_address_requests(made, HOST), HOST) == ()
+    assert plan.subnets_needing_host_gateway(made.conf, plan.build_address_requests(made, HOST), HOST) == ()
 
 
 def test_names_are_qualified_once() -> None:

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from tests.cni_requests import encode_request
 from weave.cni.errors import CniError
-from weave.cni.netconf import read_version
+from weave.cni.netconf import read_cni_version
 from weave.cni.request import CniCall, CniCommand, RawCniRequest, decode_request, parse_cni_call
 from weave.errors import LocalError
 
@@ -180,12 +180,12 @@ def test_collecting_takes_thousands_of_attachments() -> None:
     [(b'{"cniVersion": "9.9.9"}', "9.9.9"), (b'{"cniVersion": "1.0.0", "name"', "1.0.0"), (b"{}", "0.1.0")],
 )
 def test_reads_the_requested_version_of_any_configuration(conf: bytes, version: str) -> None:
-    assert read_version(conf) == version
+    assert read_cni_version(conf) == version
 
 
 def test_keys_of_ipam_without_effect_are_named() -> None:
     ipam = {"type": "weave-ipam", "subnet": "10.33.0.0/16", "rangeStart": "10.33.0.9", "ranges": []}
-    assert call({"ipam": ipam}).conf.ipam.unused_keys == ("ipam.rangeStart", "ipam.ranges")
+    assert call({"ipam": ipam}).conf.ipam.ignored_keys == ("ipam.rangeStart", "ipam.ranges")
 
 
 def test_the_keys_of_another_ipam_plugin_are_not_validated() -> None:

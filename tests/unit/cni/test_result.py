@@ -48,8 +48,8 @@ def test_the_newest_version_includes_every_field() -> None:
 @pytest.mark.parametrize("version", VERSIONS)
 def test_addresses_gateways_and_resolvers_are_in_every_version(version: str) -> None:
     read = again(FULL, version)
-    assert [(item.interface, item.gateway) for item in read.addresses] == [
-        (item.interface, item.gateway) for item in FULL.addresses
+    assert [(item.cidr, item.gateway) for item in read.addresses] == [
+        (item.cidr, item.gateway) for item in FULL.addresses
     ]
     assert [route.destination for route in read.routes] == [route.destination for route in FULL.routes]
     assert read.dns == FULL.dns
@@ -73,7 +73,7 @@ def test_an_old_version_reports_the_first_address_of_each_family() -> None:
     two = CniResult(
         addresses=(ResultAddress(ip_interface("10.32.0.5/12")), ResultAddress(ip_interface("10.32.0.6/12")))
     )
-    assert [str(item.interface) for item in again(two, "0.2.0").addresses] == ["10.32.0.5/12"]
+    assert [str(item.cidr) for item in again(two, "0.2.0").addresses] == ["10.32.0.5/12"]
 
 
 def test_chained_results_keep_distinct_interface_indices() -> None:

@@ -23,7 +23,7 @@ from weave.controllers.containers.addresses import AddressManager
 from weave.controllers.containers.admission import PolicyReadinessGate
 from weave.controllers.containers.endpoint_publisher import EndpointPublisher
 from weave.controllers.containers.exposure import HostExposure
-from weave.controllers.containers.lifecycle import Containers
+from weave.controllers.containers.lifecycle import AttachmentManager
 from weave.controllers.containers.names import NameRegistrar
 from weave.controllers.containers.remote_endpoints import RemoteConflictChecker
 from weave.controllers.containers.removed_names import DnsNameTombstones
@@ -217,7 +217,7 @@ class FakeHost:
     record_store: RecordStore
     name_registrar: NameRegistrar
     endpoint_publisher: EndpointPublisher
-    containers: Containers
+    containers: AttachmentManager
     exposure: HostExposure
     remote: list[Endpoint]
     """The endpoints of other hosts."""
@@ -298,7 +298,7 @@ async def fake_router(
             record_store,
             names,
             endpoint_publisher,
-            Containers(
+            AttachmentManager(
                 store=store,
                 datapath=kernel,
                 address_manager=address_manager,  # type: ignore[arg-type]
@@ -320,11 +320,11 @@ async def fake_router(
             remote,
             copies,
         )
-        await names.recover()
-        await made.exposure.recover()
-        await made.containers.recovery.recover()
+        await names.republish_stored_names()
+        await made.exposure.restore_addresses()
+        await made.containers.recovery.reconcile_after_restart()
         if has_bridge:
-            await address_manager.bridge_address()
+            await address_manager.ensure_bridge_ip()
         yield made
         nursery.cancel_scope.cancel()
 

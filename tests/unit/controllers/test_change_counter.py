@@ -19,8 +19,8 @@ def test_a_watch_returns_immediately_for_a_stale_generation_and_otherwise_on_cha
             nursery.start_soon(_watch, generations, 5, seen)
             await trio.testing.wait_all_tasks_blocked()
             assert len(seen) == 2
-            generations.advance()
-            generations.advance()
+            generations.increment()
+            generations.increment()
         return seen
 
     assert trio.run(scenario) == [5, 5, 7]

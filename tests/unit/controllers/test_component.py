@@ -19,21 +19,21 @@ def test_events_reach_the_parts_that_want_them() -> None:
         [
             Component(
                 name="first",
-                channel_handlers={"dns": lambda changes: seen.append(("first", changes))},
+                gossip_handlers={"dns": lambda changes: seen.append(("first", changes))},
                 message_handlers={"ask": lambda peer, octets: seen.append((peer, octets))},
             ),
             Component(
                 name="second",
-                peers_changed=seen.append,
-                channel_handlers={"dns": lambda changes: seen.append(("second", changes))},
+                on_peers_changed=seen.append,
+                gossip_handlers={"dns": lambda changes: seen.append(("second", changes))},
             ),
         ]
     )
-    components.entries_changed("dns", [])
-    components.entries_changed("of a newer version", [])
+    components.dispatch_gossip_changes("dns", [])
+    components.dispatch_gossip_changes("of a newer version", [])
     components.dispatch_message("ask", PEER, b"1")
     components.dispatch_message("of a newer version", PEER, b"2")
-    components.peers_changed(frozenset({PEER}))
+    components.on_peers_changed(frozenset({PEER}))
     assert seen == [("first", []), ("second", []), (PEER, b"1"), frozenset({PEER})]
 
 
@@ -44,7 +44,7 @@ async def test_features_metrics_and_warnings_of_all_parts_are_combined() -> None
                 name=name,
                 warnings=lambda name=name: [codes.STATE_NOT_STORED.finding(message=f"{name} is full")],
                 capabilities={name: True},
-                refusal_counts=lambda: Counter({"malformed": 2}),
+                rejected_message_counts=lambda: Counter({"malformed": 2}),
             )
             for name in ("disk", "queue")
         ]

@@ -10,7 +10,7 @@ from trio.testing import MockClock
 from store import MemoryStore
 from store.advice import DatabaseFile
 from store.changes import Change, Put
-from weave.controllers.disk import MAX_BACKOFF_S, BackgroundWriter, MonitoredStore
+from weave.controllers.disk import MAX_BACKOFF_S, BackgroundWriter, WriteErrorTrackingStore
 from weave.errors import CannotStore, DiskFull
 from weave.router import reserve
 
@@ -28,13 +28,13 @@ class FullStore(MemoryStore):
 
 async def test_a_full_disk_is_reported_until_something_can_be_stored(autojump_clock: MockClock) -> None:
     store = FullStore()
-    disk = MonitoredStore(store)
+    disk = WriteErrorTrackingStore(store)
     with pytest.raises(DiskFull, match="disk is full"):
         await disk.commit([ROW])
-    assert ["disk is full" in warning for warning in disk.warnings] == [True]
+    assert ["disk is full" in warning for warning in disk.write_errors] == [True]
     store.is_full = False
     await disk.commit([ROW])
-    assert disk.warnings == []
+    assert disk.write_errors == []
 
 
 async def test_a_disk_that_fails_is_reported_and_refuses_the_request_alone(autojump_clock: MockClock) -> None:
@@ -42,10 +42,10 @@ async def test_a_disk_that_fails_is_reported_and_refuses_the_request_alone(autoj
         async def commit(self, changes: Sequence[Change]) -> None:
             raise DatabaseFile("weave.db").io_error("attempt to write a readonly database")
 
-    disk = MonitoredStore(FailedStore())
+    disk = WriteErrorTrackingStore(FailedStore())
     with pytest.raises(CannotStore, match="readonly database"):
         await disk.commit([ROW])
-    assert ["is writable" in warning for warning in disk.warnings] == [True]
+    assert ["is writable" in warning for warning in disk.write_errors] == [True]
 
 
 def test_each_start_takes_a_part_of_the_reserve(tmp_path: Path) -> None:
@@ -62,7 +62,7 @@ def test_each_start_takes_a_part_of_the_reserve(tmp_path: Path) -> None:
 
 async def test_background_writes_are_stored_when_disk_space_is_available(autojump_clock: MockClock) -> None:
     store = FullStore()
-    persister = BackgroundWriter(MonitoredStore(store))
+    persister = BackgroundWriter(WriteErrorTrackingStore(store))
     async with trio.open_nursery() as nursery:
         nursery.start_soon(persister.reconciler.run)
         persister.enqueue([ROW])

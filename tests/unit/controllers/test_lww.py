@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from weave.controllers.lww import LwwMap, PerPeerMap, VersionedValue, Write, merge
+from weave.controllers.lww import LwwMap, PerPeerMap, VersionedValue, Write, merge_writes
 from weave.names import PeerName
 
 PEERS = H1, H2, H3 = tuple(PeerName(f"00:00:00:00:00:0{number}") for number in (1, 2, 3))
@@ -23,9 +23,9 @@ def replica(writes: list[Write[str]]) -> LwwMap[str, str]:
 @given(histories, st.data())
 def test_merge_is_commutative_associative_and_idempotent(writes: list[Write[str]], data: st.DataObject) -> None:
     a, b, c = (data.draw(st.sampled_from(writes)) for _ in range(3))
-    assert merge(a, b) == merge(b, a)
-    assert merge(merge(a, b), c) == merge(a, merge(b, c))
-    assert merge(a, a) == a
+    assert merge_writes(a, b) == merge_writes(b, a)
+    assert merge_writes(merge_writes(a, b), c) == merge_writes(a, merge_writes(b, c))
+    assert merge_writes(a, a) == a
 
 
 @pytest.mark.slow
@@ -51,7 +51,7 @@ def test_compaction_keeps_the_value_and_leaves_at_most_one_entry(writes: list[Wr
         if values.is_obsolete("key", peer):
             values.set(peer, "key", None)
         assert values.get("key") == before
-    assert len(values.entries("key")) == (before is not None)
+    assert len(values.entries_by_peer("key")) == (before is not None)
 
 
 def test_in_a_tie_a_value_wins_over_a_tombstone_and_then_the_lowest_name() -> None:

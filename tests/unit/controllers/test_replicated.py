@@ -49,7 +49,7 @@ class Host:
         (self.me,) = self.mesh.core.reachable_peers()
         self.values, self.notified = LwwMap[str, str](), list[Sequence[str]]()
         self.published: list[Change] = []
-        self.mesh.on_persist.subscribe(self.published.extend)
+        self.mesh.on_commit_to_store.subscribe(self.published.extend)
         self.map = ReplicatedMap(self.mesh, self.me, self.store, CODEC, self.values, self.notified.append)
 
     async def restarted(self) -> "Host":
@@ -97,7 +97,7 @@ async def test_writer_and_reader_reject_the_same_value() -> None:
     with pytest.raises(LocalError, match="the value is invalid"):
         await host.map.put("key", "invalid")
     host.map.receive([ChannelChange(OTHER, b"key", b"1 invalid"), ChannelChange(OTHER, b"\xff", b"1 a")])
-    assert (host.map.rejection_counts, host.published, host.notified) == (2, [], [])
+    assert (host.map.invalid_entry_count, host.published, host.notified) == (2, [], [])
     assert not (await host.restarted()).values.all_keys()
 
 
@@ -130,4 +130,4 @@ async def test_a_gossip_table_ignores_entries_of_the_previous_router_process() -
     GossipTable(host.mesh, host.me, CODEC, table, host.notified.append).receive(
         [ChannelChange(host.me, b"key", b"1 old"), ChannelChange(OTHER, b"key", b"1 a")]
     )
-    assert table.entries("key").keys() == {OTHER}
+    assert table.entries_by_peer("key").keys() == {OTHER}

@@ -10,7 +10,7 @@ ME, OTHER = PeerName("02:00:00:00:00:01"), PeerName("02:00:00:00:00:02")
 
 
 async def test_a_router_without_peers_is_synced_at_once() -> None:
-    assert InitialGossipSync(ME, expects_peers=False).is_set()
+    assert InitialGossipSync(ME, expects_peers=False).is_finished()
 
 
 @pytest.mark.parametrize(
@@ -32,8 +32,8 @@ async def test_time_of_the_sync(
     synced = InitialGossipSync(ME, expects_peers=True)
     await nursery.start(synced.run)
     await trio.sleep(connects_at)
-    synced.peers_changed(frozenset(reachable))
-    assert not synced.is_set()
+    synced.set_reachable_peers(frozenset(reachable))
+    assert not synced.is_finished()
     await synced.wait()
     assert trio.current_time() == synced_at
 

@@ -7,9 +7,9 @@ import dns.rrset
 
 from tests.unit.dns.cluster.test_zone import DOCUMENTS
 from tests.unit.dns.support import CLIENT, RANGES, ask, make_query, rcode, read, records, small_catalogue
-from weave.dns.cluster.services import read_service
+from weave.dns.cluster.services import parse_service
 from weave.dns.cluster.zone import ClusterZone
-from weave.dns.relay import servfail
+from weave.dns.relay import build_servfail
 from weave.dns.responder import ForwardedQuery, Responder
 
 INSIDE = {"namespace": "default", "name": "inside", "external_name": "c1.weave.local"}
@@ -19,7 +19,7 @@ def cluster_responder() -> Responder:
     record_store = small_catalogue()
     record_store.cluster = ClusterZone("cluster.local", [ip_network("10.32.0.0/12")])
     for document in (*DOCUMENTS, INSIDE):
-        record_store.cluster.put(str(document["name"]), read_service(document))
+        record_store.cluster.put(str(document["name"]), parse_service(document))
     record_store.kubernetes_services_changed()
     return Responder(record_store, clients=RANGES)
 
@@ -67,7 +67,7 @@ def aliases(responder: Responder, **targets: str) -> Responder:
     assert responder._record_store.cluster is not None
     for name, target in targets.items():
         responder._record_store.cluster.put(
-            name, read_service({"namespace": "default", "name": name, "external_name": target})
+            name, parse_service({"namespace": "default", "name": name, "external_name": target})
         )
     responder._record_store.kubernetes_services_changed()
     return responder
@@ -144,4 +144,4 @@ def test_the_target_of_an_alias_is_asked_upstream_and_joined() -> None:
 
 def test_an_alias_whose_target_cannot_be_asked_is_a_failure() -> None:
     query, forward = forwarded()
-    assert rcode(read(forward.build_client_reply(servfail(forward.query)), query)) == "SERVFAIL"
+    assert rcode(read(forward.build_client_reply(build_servfail(forward.query)), query)) == "SERVFAIL"

@@ -32,7 +32,7 @@ def test_each_client_gets_the_replies_to_what_it_asked(server):
             (one, other)[number % 2].send(b"query %d" % number)
         for place, data, source in bursts.receive():
             assert source == server.getsockname()[0]
-            bursts.reply(place, data.replace(b"query", b"reply"))
+            bursts.queue_reply(place, data.replace(b"query", b"reply"))
         assert bursts.send() == 0
         for number in range(UDP_BURST):
             assert (one, other)[number % 2].recv(100) == b"reply %d" % number
@@ -44,9 +44,9 @@ def test_a_datagram_that_gets_no_reply_now_can_be_answered_later(server):
         for sock in (one, other, third):
             sock.send(b"?")
         places = [place for place, _, _ in bursts.receive()]
-        later = bursts.source(places[1])
-        bursts.reply(places[0], b"first")
-        bursts.reply(places[2], b"third")
+        later = bursts.source_address(places[1])
+        bursts.queue_reply(places[0], b"first")
+        bursts.queue_reply(places[2], b"third")
         assert bursts.send() == 0
         server.sendto(b"second", later)
         assert (one.recv(100), other.recv(100), third.recv(100)) == (b"first", b"second", b"third")
@@ -71,7 +71,7 @@ def test_a_reply_that_cannot_be_sent_does_not_stop_the_others():
         for data in (b"one", b"two", b"three"):
             client.sendto(data, server.getsockname())
         for place, data, _ in bursts.receive():
-            bursts.reply(place, data)
+            bursts.queue_reply(place, data)
         port_at = 32 + 2  # of the second socket address: nothing can be sent to port 0
         bursts._names[port_at : port_at + 2] = bytes(2)
         assert bursts.send() == 1

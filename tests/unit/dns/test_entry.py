@@ -6,7 +6,7 @@ from hypothesis import strategies as st
 
 from weave import wire
 from weave.dns import NameEntry, decode_name_entry, encode_name_entry
-from weave.dns.entry import _key_of, validate_dns_record
+from weave.dns.entry import _derive_entry_key, validate_dns_record
 from weave.errors import LocalError
 from weave.wire import WireError
 
@@ -35,7 +35,7 @@ def test_the_same_registration_has_the_same_key() -> None:
 def _entry(*fields: wire.Plain) -> tuple[bytes, bytes]:
     """Return an entry with any fields, under the key that belongs to it."""
     value = wire.pack(list(fields))
-    return _key_of(value), value
+    return _derive_entry_key(value), value
 
 
 ADDRESS = b"\x0a\x20\0\1"

@@ -17,7 +17,7 @@ def west() -> RecordStore:
     record_store = RecordStore(me=ME, cluster_name="west")
     register(record_store, ME, "web", "10.32.0.1", "a")
     register(record_store, GONE, "down", "10.32.0.2", "b")
-    record_store.joined.reachable = frozenset({OTHER})
+    record_store.joined.reachable_peers = frozenset({OTHER})
     for number, name in enumerate(("web", "db", "down", "a.prod"), 1):
         entry = NameEntry(f"{name}.weave.local.", ip_address(f"10.40.0.{number}"), name)
         record_store.joined.put(OTHER, name.encode(), "east", entry)
@@ -52,7 +52,7 @@ def test_local_names_win_and_qualified_names_select_a_cluster(name: str, expecte
 
 def test_a_name_of_an_unreachable_host_has_no_address_and_a_removed_name_does_not_exist() -> None:
     record_store = west()
-    record_store.joined.reachable = frozenset()
+    record_store.joined.reachable_peers = frozenset()
     assert answer(record_store, "db.east") == "NODATA"
     record_store.joined.remove(OTHER, b"a.prod")
     assert answer(record_store, "a.prod.east") == answer(record_store, "prod.east") == "NXDOMAIN"

@@ -10,7 +10,7 @@ from weave.dns.labels import (
     labels_to_wire,
     qualify_name,
     reverse_name_of,
-    reverse_network,
+    reverse_name_to_subnet,
     reverse_zone_label_count,
 )
 from weave.errors import LocalError
@@ -81,7 +81,7 @@ def test_what_is_accepted_every_peer_accepts(text: str) -> None:
 @given(ADDRESSES)
 def test_reverse_names_stand_for_their_address(address: object) -> None:
     ip = ip_address(str(address).partition("%")[0])
-    assert reverse_network(reverse_name_of(ip)) == ip_network(ip)
+    assert reverse_name_to_subnet(reverse_name_of(ip)) == ip_network(ip)
 
 
 @pytest.mark.parametrize(
@@ -102,7 +102,7 @@ def test_reverse_names_stand_for_their_address(address: object) -> None:
     ],
 )
 def test_reverse_network(name: str, network: str | None) -> None:
-    assert reverse_network(labels_of(name)) == (None if network is None else ip_network(network))
+    assert reverse_name_to_subnet(labels_of(name)) == (None if network is None else ip_network(network))
 
 
 @pytest.mark.parametrize(

@@ -206,8 +206,8 @@ class CatalogueMachine(RuleBasedStateMachine):
     @invariant()
     def nothing_is_left_behind(self) -> None:
         if not self.model:
-            assert not self.record_store._nodes
-            assert not self.record_store._subtree_counts
+            assert not self.record_store._entries_by_name
+            assert not self.record_store._subtree_entry_counts
 
 
 TestCatalogue = pytest.mark.slow(CatalogueMachine.TestCase)

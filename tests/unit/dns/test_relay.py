@@ -17,10 +17,10 @@ from weave.dns.relay import (
     UpstreamQuery,
     UpstreamReply,
     build_client_reply,
+    build_servfail,
     build_upstream_query,
     is_reply_to,
-    read_reply,
-    servfail,
+    parse_reply,
 )
 from weave.dns.upstream_cache import UpstreamCache
 
@@ -48,7 +48,7 @@ def answered(
 def taken(query: dns.message.Message, data: bytes) -> UpstreamReply:
     outgoing = build_upstream_query(parse_query(query.to_wire()))
     assert is_reply_to(data, outgoing, IDENT)
-    return read_reply(data, outgoing)
+    return parse_reply(data, outgoing)
 
 
 def handed(query: dns.message.Message, data: bytes, limit: int = 65535, age: int = 0) -> dns.message.Message:
@@ -131,13 +131,13 @@ def test_lifetime(answers: list[str], authority: str, code: str, lifetime: int) 
         data = answered(query, answers[0].replace("4294967295", "5")).replace(bytes(3) + b"\5", b"\xff" * 4)
     else:
         data = answered(query, *answers, authority=authority, rcode=code)
-    assert taken(query, data).lifetime_s == lifetime
+    assert taken(query, data).cache_ttl_s == lifetime
 
 
 @pytest.mark.parametrize(("qtype", "lifetime"), [("CNAME", 50), ("ANY", 50), ("AAAA", 30), ("DNAME", 30)])
 def test_an_alias_answers_who_asked_for_it(qtype: str, lifetime: int) -> None:
     query = make_query("example.com.", qtype)
-    assert taken(query, answered(query, ALIAS, authority=SOA)).lifetime_s == lifetime
+    assert taken(query, answered(query, ALIAS, authority=SOA)).cache_ttl_s == lifetime
 
 
 @pytest.mark.slow
@@ -159,7 +159,7 @@ def test_truncation_at_every_size_keeps_whole_records() -> None:
 def test_what_the_server_truncated_is_handed_on_as_a_part_or_not_at_all(answers: list[str]) -> None:
     query = make_query("example.com.")
     data = answered(query, *answers, flags=TC)
-    assert not taken(query, data).is_conclusive
+    assert not taken(query, data).is_final_answer
     by_datagram, by_stream = handed(query, data, 512), handed(query, data, MAX_TCP_BYTES)
     assert (rcode(by_datagram), has_flag(by_datagram, TC), len(by_datagram.answer)) == ("NOERROR", True, len(answers))
     assert (rcode(by_stream), has_flag(by_stream, TC), len(by_stream.answer)) == ("SERVFAIL", False, 0)
@@ -201,7 +201,7 @@ def test_an_error_without_a_question_is_a_reply() -> None:
     outgoing = UpstreamQuery(make_query("example.com.", use_edns=-1).to_wire()[12:], RD, False)
     data = IDENT.to_bytes(2) + b"\x81\x81" + bytes(8)
     assert is_reply_to(data, outgoing, IDENT)
-    assert not read_reply(data, outgoing).is_conclusive
+    assert not parse_reply(data, outgoing).is_final_answer
 
 
 def test_replies_cut_off_anywhere_are_refused() -> None:
@@ -210,13 +210,13 @@ def test_replies_cut_off_anywhere_are_refused() -> None:
     data = answered(query, "example.com. 60 CNAME b.example.com.", authority=SOA)
     for end in range(12 + len(outgoing.question), len(data)):
         with pytest.raises(BadReply):
-            read_reply(data[:end], outgoing)
+            parse_reply(data[:end], outgoing)
 
 
 def test_servfail_keeps_question_and_opt() -> None:
     for edns in (-1, 0):
         query = make_query("example.com.", use_edns=edns)
-        reply = read(servfail(parse_query(query.to_wire())), query)
+        reply = read(build_servfail(parse_query(query.to_wire())), query)
         assert (rcode(reply), reply.edns) == ("SERVFAIL", edns)
 
 

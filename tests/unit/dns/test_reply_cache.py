@@ -37,13 +37,13 @@ class Asked:
     def ask(self, query: bytes, now: float = 0) -> bytes | ForwardedQuery | None:
         """Return the reply to one datagram, from the library or from Python."""
         self.client.send(query)
-        self.responder.flush_if_stale()
+        self.responder.flush_cache_if_stale()
         for place, data, source in self.bursts.receive(now):
             assert data == query
             reply = self.responder.handle_datagram(data, source)
             if not isinstance(reply, bytes):
                 return reply
-            self.bursts.reply(place, reply)
+            self.bursts.queue_reply(place, reply)
         assert self.bursts.send() == 0
         return self.client.recv(limits.MAX_QUERY_BYTES)
 

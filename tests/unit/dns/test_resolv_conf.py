@@ -2,7 +2,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from weave.dns.resolv_conf import UpstreamServers, name_servers
+from weave.dns.resolv_conf import UpstreamServers, parse_name_servers
 
 
 @pytest.mark.parametrize(
@@ -18,13 +18,13 @@ from weave.dns.resolv_conf import UpstreamServers, name_servers
     ],
 )
 def test_name_servers(text: str, servers: tuple[str, ...]) -> None:
-    assert name_servers(text) == servers
+    assert parse_name_servers(text) == servers
 
 
 @pytest.mark.slow
 @given(st.text())
 def test_any_text_is_read(text: str) -> None:
-    assert len(name_servers(text)) <= 8
+    assert len(parse_name_servers(text)) <= 8
 
 
 def test_servers_that_failed_are_asked_last_for_a_while() -> None:

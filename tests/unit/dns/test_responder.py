@@ -303,7 +303,7 @@ def test_malformed_queries_get_an_error_and_nothing_else(data: bytes, expected: 
 def test_what_is_no_query_gets_no_reply(data: bytes) -> None:
     responder = small_responder()
     assert responder.handle_datagram(data, CLIENT) is None
-    assert responder.ignored.total() == 1
+    assert responder.ignored_message_counts.total() == 1
 
 
 def test_a_query_signed_with_tsig_is_read_past_it() -> None:
@@ -331,7 +331,7 @@ def large_responder(addresses: int = 120) -> Responder:
     record_store = small_catalogue()
     for number in range(addresses):
         register(record_store, PeerName("7a:00:00:00:00:01"), "big.weave.local.", f"10.40.{number}.1")
-    return Responder(record_store, clients=small_catalogue()._ranges)
+    return Responder(record_store, clients=small_catalogue()._reverse_zone_ranges)
 
 
 @pytest.mark.slow

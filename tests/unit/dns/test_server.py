@@ -149,7 +149,7 @@ async def test_streams_over_the_bound_are_closed_and_counted(tmp_path: Path, mon
                 await receive_framed(refused)
         assert served.server.counters()["dropped_tcp_connections"] == 1
         await streams[0].aclose()
-        await until(lambda: len(served.server._connections) == 1)
+        await until(lambda: len(served.server._tcp_connections) == 1)
         async with await served.connect() as welcome:
             await send_framed(welcome, make_query("c1.weave.local."))
             await receive_framed(welcome)
@@ -168,7 +168,7 @@ async def test_a_stream_that_does_not_take_its_replies_is_cut_off(
         stream = await served.connect()
         with pytest.raises(trio.BrokenResourceError):
             await send_framed(stream, *[make_query("big.weave.local.")] * 20000)
-        await until(lambda: not served.server._connections)
+        await until(lambda: not served.server._tcp_connections)
         await stream.aclose()
 
 

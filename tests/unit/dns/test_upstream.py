@@ -280,7 +280,7 @@ async def test_questions_in_flight_are_bounded(tmp_path: Path, monkeypatch: pyte
         assert answers == ["SERVFAIL"] * 8
         assert served.server.counters()["dropped_forwarded"] == 4
         assert len(served.fakes[0].queries) >= 4
-        assert served.server._pending_forwards == 0
+        assert served.server._pending_forward_count == 0
 
 
 async def test_silent_servers_use_no_more_sockets_than_the_budget(
@@ -305,4 +305,7 @@ async def test_a_lack_of_descriptors_is_not_a_failure_of_the_servers(tmp_path: P
             await upstream._reload_resolv_conf()
             await upstream.resolve(parse_query(make_query("example.com.").to_wire()), 512)
         assert upstream.servers == (UPSTREAMS[0],)
-        assert (upstream.counts["upstream_overload"], upstream.counts["upstream_errors"]) == (2, 0)
+        assert (upstream.upstream_counters["upstream_overload"], upstream.upstream_counters["upstream_errors"]) == (
+            2,
+            0,
+        )

@@ -28,11 +28,11 @@ def fetch_settings(monkeypatch: pytest.MonkeyPatch) -> Mock:
 
 def test_a_join_cannot_rename_the_cluster() -> None:
     with pytest.raises(LocalError, match="this host is in the cluster east, not west"):
-        clusters.join_request(REQUEST.hosts, "west", None, REPORT)
+        clusters.join_request(REQUEST.peer_hosts, "west", None, REPORT)
 
 
 def test_a_join_can_add_a_range_but_cannot_replace_one() -> None:
-    clusters.require_ranges([*REQUEST.cluster.ranges, ip_network("fd00::/64")], REPORT)
+    clusters.require_ranges([*REQUEST.local_cluster.ranges, ip_network("fd00::/64")], REPORT)
     with pytest.raises(LocalError, match=r"this cluster uses the range 10\.40\.0\.0/16"):
         clusters.require_ranges([ip_network("10.41.0.0/16")], REPORT)
 
@@ -55,7 +55,7 @@ def test_a_new_site_keeps_its_token_if_no_range_is_offered(
 ) -> None:
     monkeypatch.setattr(joining, "fetch_hello", lambda *_: SimpleNamespace(features=features))
     with pytest.raises(LocalError, match=message):
-        clusters.redeem_invitation(replace(REQUEST, needs_range=True), "token", Mock())
+        clusters.redeem_invitation(replace(REQUEST, uses_offered_range=True), "token", Mock())
     fetch_settings.assert_not_called()
 
 

@@ -19,7 +19,7 @@ SETTINGS = JoinSettings("secret", ("192.0.2.9:6783",), {"--vxlan-port": "7000"})
 
 def inviting(psk: bytes = b"1" * 32, age_s: float = 0, settings: JoinSettings = SETTINGS) -> MeshService:
     service = make_service("h1", psk=psk)
-    service.join_settings.subscribe(settings.encode)
+    service.join_settings_hook.subscribe(settings.encode)
     service.invitations.add_token(TOKEN, trio.current_time() - age_s)
     return service
 
@@ -35,7 +35,9 @@ async def test_a_token_fetches_the_settings_once_and_makes_no_peer(psk: bytes):
 
 
 async def test_a_host_that_joins_again_is_no_peer_of_its_own():
-    service = inviting(settings=replace(SETTINGS, peers=("127.0.0.1", "127.0.0.1:7000", *SETTINGS.peers)))
+    service = inviting(
+        settings=replace(SETTINGS, peer_addresses=("127.0.0.1", "127.0.0.1:7000", *SETTINGS.peer_addresses))
+    )
     async with running(service):
         assert await _request_settings(address_of(service), TOKEN) == SETTINGS
 
@@ -92,7 +94,7 @@ async def test_options_that_the_new_host_refuses_leave_the_token_valid():
         raise LocalError(f"cannot use {preview.options['--vxlan-port']}")
 
     service = inviting()
-    service.hello_features.subscribe(lambda: {JOIN_PREVIEW: replace(SETTINGS, password="").encode()})
+    service.hello_features_hook.subscribe(lambda: {JOIN_PREVIEW: replace(SETTINGS, password="").encode()})
     async with running(service):
         with pytest.raises(LocalError, match=r"^cannot use 7000$"):
             await _request_settings(address_of(service), TOKEN, check=make_settings_validator(refuse))

@@ -92,7 +92,7 @@ def test_a_host_that_joins_has_the_password_and_the_options_of_the_network(packa
     list(files.install(package, root, []))
     options = root / "etc/weave/weave.env"
     options.write_text(options.read_text().replace("OPTIONS=", "OPTIONS=--ipalloc-range 10.9.0.0/16 --mtu=1400 ", 1))
-    list(files.install(package, root, ["h1", *NETWORK.peers], NETWORK))
+    list(files.install(package, root, ["h1", *NETWORK.peer_addresses], NETWORK))
     assert (root / "etc/weave/password").read_text().splitlines()[0] == "remote"
     assert (root / "etc/weave/password").stat().st_mode & 0o777 == 0o600
     assert files.router_arguments(root) == [

@@ -58,7 +58,7 @@ def test_largest_block_is_largest_then_highest(bounds: tuple[int, int], most: in
 )
 def test_hosts_of_a_subnet(subnet: str, first: str, last: str) -> None:
     network = ip_network(subnet)
-    low, high = AllocationRange(network).host_interval(network)
+    low, high = AllocationRange(network).usable_address_interval(network)
     assert (low, high - 1) == (int(ip_address(first)), int(ip_address(last)))
 
 

@@ -13,7 +13,7 @@ from weave.ipam.bootstrap.startup_sync import StartupRingSync
 from weave.ipam.effects import Effect, Persist
 from weave.ipam.outbox import PendingEffects
 from weave.ipam.requests.space_grants import SpaceGranter
-from weave.ipam.ring import Range, Ring
+from weave.ipam.ring import OwnedRange, Ring
 
 LIVES = 12
 SEEDS_TO_FIND = 40
@@ -31,18 +31,18 @@ def test_cluster_of_any_size_survives(hosts: int, lateness: int) -> None:
     live(1, hosts=hosts, lateness=lateness, steps=30)
 
 
-def lower_version_wins(self: Ring, new: Range) -> bool:
+def lower_version_wins(self: Ring, new: OwnedRange) -> bool:
     old = self.get(new.block)
     if old is not None and (old.precedence == new.precedence or (old.version > 0 and old.precedence < new.precedence)):
         return False
-    self.written += old is None or old.version == 0
+    self.changed_block_count += old is None or old.version == 0
     self._put(new)
     return True
 
 
 def answer_before_commit(self: PendingEffects) -> list[Effect]:
-    effects: list[Effect] = [*self._effects, *([Persist(tuple(self._rows))] if self._rows else [])]
-    self._rows, self._effects = [], []
+    effects: list[Effect] = [*self._effects, *([Persist(tuple(self._store_changes))] if self._store_changes else [])]
+    self._store_changes, self._effects = [], []
     return effects
 
 
@@ -60,11 +60,11 @@ def trust_memory(self: StartupRingSync, now: float, *waits: float) -> None:
     self.is_done = True
 
 
-GIVE = SpaceGranter.answer
+GIVE = SpaceGranter.grant_or_deny
 PLANTED: dict[str, tuple[object, str, Callable[..., object]]] = {
     "merge takes the lower version": (Ring, "merge", lower_version_wins),
     "acknowledge before commit": (PendingEffects, "drain", answer_before_commit),
-    "donor keeps what it gave": (SpaceGranter, "answer", give_without_giving),
+    "donor keeps what it gave": (SpaceGranter, "grant_or_deny", give_without_giving),
     "a restarted peer trusts its memory": (StartupRingSync, "start", trust_memory),
 }
 

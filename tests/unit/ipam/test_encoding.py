@@ -16,17 +16,17 @@ from weave.ipam.bootstrap.initial_allocation import InitialAllocation
 from weave.ipam.bootstrap.paxos import NO_BALLOT, Ballot, Vote
 from weave.ipam.encoding import codec, entries, messages
 from weave.ipam.encoding.messages import (
-    DenySpace,
-    GrantSpace,
     HandoverMessage,
     Message,
-    RequestSpace,
     RingViewRequest,
     RingViewResponse,
+    SpaceDenial,
     SpaceDenialReason,
+    SpaceGrant,
+    SpaceRequest,
 )
 from weave.ipam.encoding.rows import RowCodec
-from weave.ipam.ring import Range
+from weave.ipam.ring import OwnedRange
 from weave.ipam.space import Allocation
 
 V4, V6 = AllocationRange(ip_network("10.32.0.0/12")), AllocationRange(ip_network("fd00:32::/48"))
@@ -34,8 +34,8 @@ BOTH = pytest.mark.parametrize("address_range", [V4, V6], ids=["IPv4", "IPv6"])
 RING = b"ringring"
 
 
-def a_range(address_range: AllocationRange, size: int = 16, version: int = 3) -> Range:
-    return Range(AddressBlock(address_range.start + 4 * size, size), peer(2), version, peer(1))
+def a_range(address_range: AllocationRange, size: int = 16, version: int = 3) -> OwnedRange:
+    return OwnedRange(AddressBlock(address_range.start + 4 * size, size), peer(2), version, peer(1))
 
 
 # --- gossip ---------------------------------------------------------------------------------------------------------
@@ -55,7 +55,7 @@ def test_entries_round_trip(address_range: AllocationRange) -> None:
         address_range.network, vote
     )
     assert keys.decode(
-        keys.observer, entries.encode_observer(address_range.network)
+        keys.observer, entries.encode_observer_request(address_range.network)
     ) == entries.ObserverRingRequestEntry(address_range.network)
     assert keys.decode(keys.hint, entries.encode_free_space(RING, 20)) == entries.FreeSpaceEntry(RING, 20)
 
@@ -125,10 +125,10 @@ def all_messages(address_range: AllocationRange) -> list[Message]:
     ranges = (a_range(address_range), a_range(address_range, size=1))
     used = ((address_range.start, address_range.start + 3), (address_range.end - 1, address_range.end))
     return [
-        RequestSpace(7, address_range.start + 1, address_range.end),
-        RequestSpace(7, address_range.start, address_range.start + 2, is_used_by_sender=True),
-        GrantSpace(8, ranges),
-        DenySpace(9, SpaceDenialReason.IN_USE, "c1", ranges),
+        SpaceRequest(7, address_range.start + 1, address_range.end),
+        SpaceRequest(7, address_range.start, address_range.start + 2, is_reclaim=True),
+        SpaceGrant(8, ranges),
+        SpaceDenial(9, SpaceDenialReason.IN_USE, "c1", ranges),
         RingViewRequest(10, peer(5)),
         RingViewResponse(11, ()),
         RingViewResponse(11, ranges, used),
@@ -145,7 +145,7 @@ def test_messages_round_trip(address_range: AllocationRange) -> None:
 def test_messages_of_other_rings_are_ignored() -> None:
     for message in all_messages(V6):
         assert messages.decode(V4, RING, messages.encode(V6, RING, message)) is None
-    assert messages.decode(V4, b"otherone", messages.encode(V4, RING, RequestSpace(1, V4.start, V4.end))) is None
+    assert messages.decode(V4, b"otherone", messages.encode(V4, RING, SpaceRequest(1, V4.start, V4.end))) is None
     assert messages.decode(V4, RING, wire.pack([99, 4, RING, 1, "later"])) is None
 
 

@@ -22,7 +22,7 @@ def build(changes: list[tuple[bool, tuple[int, int]]]) -> tuple[IntervalSet, set
 def test_intervals_hold_what_a_set_would_hold(changes: list[tuple[bool, tuple[int, int]]]) -> None:
     intervals, model = build(changes)
     assert {number for start, end in intervals for number in range(start, end)} == model
-    assert intervals.total == len(model)
+    assert intervals.size == len(model)
     assert all((number in intervals) == (number in model) for number in range(-1, SIZE + 1))
 
 
@@ -41,8 +41,8 @@ def test_first_count_and_between_respect_their_bounds(
     intervals, model = build(changes)
     part = sorted(model & set(range(*bounds)))
     assert intervals.lowest_between(*bounds) == (part[0] if part else None)
-    assert intervals.highest_in_range(*bounds) == (part[-1] if part else None)
-    assert intervals.count(*bounds) == len(part)
+    assert intervals.highest_between(*bounds) == (part[-1] if part else None)
+    assert intervals.count_between(*bounds) == len(part)
     assert [number for start, end in intervals.intervals_between(*bounds) for number in range(start, end)] == part
 
 

@@ -49,7 +49,7 @@ class Electors:
         paxos.step(self.now)
         self.stored[name] = paxos.vote
         self.known[name][name] = paxos.vote
-        decision = paxos.decision()
+        decision = paxos.chosen_peers()
         if decision is not None:
             self.decisions.add(decision)
             self.knowing.add(name)
@@ -125,7 +125,7 @@ def test_minority_never_decides() -> None:
     for now in range(100):
         paxos.reschedule_ballot(float(now))
         paxos.step(float(now))
-    assert paxos.decision() is None
+    assert paxos.chosen_peers() is None
     assert (paxos.quorum, paxos.voters()) == (2, [peer(1)])
 
 

@@ -11,7 +11,7 @@ from weave.ipam.bootstrap.paxos import Vote
 from weave.ipam.encoding.codec import encode_initial_allocation, encode_vote
 from weave.ipam.encoding.entries import GossipKeyCodec, encode_free_space, encode_range
 from weave.ipam.retention import peers_to_retain
-from weave.ipam.ring import Range
+from weave.ipam.ring import OwnedRange
 from weave.names import PeerName
 
 NETWORK = ip_network("10.32.0.0/24")
@@ -26,7 +26,7 @@ def seed(publisher: int) -> Entry:
 
 
 def record(publisher: int, *, owner: int, version: int, writer: int) -> Entry:
-    range_ = Range(SHARE_OF_2, peer(owner), version, peer(writer))
+    range_ = OwnedRange(SHARE_OF_2, peer(owner), version, peer(writer))
     return peer(publisher), KEYS.range_key(SHARE_OF_2), encode_range(INITIAL.ring_id, range_)
 
 

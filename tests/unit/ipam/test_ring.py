@@ -11,7 +11,7 @@ from tests.unit.ipam.cluster import RANGE, peer
 from weave.ipam.blocks import AddressBlock, AllocationRange, blocks_between
 from weave.ipam.bootstrap.initial_allocation import InitialAllocation
 from weave.ipam.limits import TAKEOVER_BUMP
-from weave.ipam.ring import Range, Ring
+from weave.ipam.ring import OwnedRange, Ring
 from weave.names import PeerName
 
 PEERS = [peer(number) for number in range(1, 5)]
@@ -23,8 +23,8 @@ def make_ring() -> Ring:
     return Ring(UNIVERSE, InitialAllocation.divide_among(RANGE, PEERS))
 
 
-def written(start: int, size: int, owner: int, version: int = 1, writer: int = 1) -> Range:
-    return Range(AddressBlock(BASE + start, size), peer(owner), version, peer(writer))
+def written(start: int, size: int, owner: int, version: int = 1, writer: int = 1) -> OwnedRange:
+    return OwnedRange(AddressBlock(BASE + start, size), peer(owner), version, peer(writer))
 
 
 def owners(ring: Ring) -> str:
@@ -62,7 +62,7 @@ def test_smaller_blocks_come_before_larger_ones() -> None:
         (written(0, 16, 1, version=1), "2"),
     ],
 )
-def test_of_one_block_the_higher_version_wins_then_the_higher_name(new: Range, expected: str) -> None:
+def test_of_one_block_the_higher_version_wins_then_the_higher_name(new: OwnedRange, expected: str) -> None:
     ring = make_ring()
     ring.merge(written(0, 16, 2))
     ring.merge(new)
@@ -71,7 +71,7 @@ def test_of_one_block_the_higher_version_wins_then_the_higher_name(new: Range, e
 
 @pytest.mark.slow
 @given(st.lists(RANGES, max_size=12), st.randoms(use_true_random=False))
-def test_merge_is_a_join(ranges: list[Range], rng: Random) -> None:
+def test_merge_is_a_join(ranges: list[OwnedRange], rng: Random) -> None:
     one, other = make_ring(), make_ring()
     for range_ in ranges:
         one.merge(range_)
@@ -86,18 +86,18 @@ def test_merge_is_a_join(ranges: list[Range], rng: Random) -> None:
 
 @pytest.mark.slow
 @given(st.lists(RANGES, max_size=12))
-def test_segments_agree_with_address_lookups(ranges: list[Range]) -> None:
+def test_segments_agree_with_address_lookups(ranges: list[OwnedRange]) -> None:
     ring = make_ring()
     for range_ in ranges:
         ring.merge(range_)
     seen = [(address, segment.range) for segment in ring.segments() for address in range(segment.start, segment.end)]
     assert seen == [(address, ring.range_at(address)) for address in range(BASE, BASE + 256)]
-    assert ring.written_block_count == len(ring.ranges())
+    assert ring.changed_block_count == len(ring.ranges())
 
 
 @pytest.mark.slow
 @given(st.lists(RANGES, max_size=12), st.integers(0, 255), st.integers(1, 256))
-def test_between_yields_the_segments_that_overlap(ranges: list[Range], low: int, size: int) -> None:
+def test_between_yields_the_segments_that_overlap(ranges: list[OwnedRange], low: int, size: int) -> None:
     ring = make_ring()
     for range_ in ranges:
         ring.merge(range_)
@@ -129,7 +129,7 @@ class History:
     def __init__(self, rng: Random) -> None:
         self.rng = rng
         self.views = {name: make_ring() for name in PEERS}
-        self.records: list[Range] = []
+        self.records: list[OwnedRange] = []
 
     def transfer(self) -> None:
         giver, successor = self.rng.sample(PEERS, 2)

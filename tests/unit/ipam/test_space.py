@@ -7,7 +7,7 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, ru
 
 from tests.unit.ipam.cluster import RANGE, peer
 from weave.ipam.blocks import AddressBlock, AllocationRange, blocks_between
-from weave.ipam.ring import Range, RingSegment
+from weave.ipam.ring import OwnedRange, RingSegment
 from weave.ipam.space import AddressPool, Allocation
 from weave.names import PeerName
 
@@ -20,7 +20,7 @@ HOLD_S = 30.0
 
 def segments(bounds: list[tuple[int, int]]) -> list[RingSegment]:
     blocks = [block for start, end in bounds for block in blocks_between(start, end)]
-    return [RingSegment(block.start, block.end, Range(block, peer(1), 1, peer(2))) for block in blocks]
+    return [RingSegment(block.start, block.end, OwnedRange(block, peer(1), 1, peer(2))) for block in blocks]
 
 
 class SpaceMachine(RuleBasedStateMachine):
@@ -55,7 +55,7 @@ class SpaceMachine(RuleBasedStateMachine):
 
     @rule(low=ADDRESSES, ident=st.sampled_from("abc"))
     def take_lowest(self, low: int, ident: str) -> None:
-        found = self.space.next_free(low, BASE + SIZE)
+        found = self.space.next_free_address(low, BASE + SIZE)
         assert found == self.space.free_space.lowest_between(low, BASE + SIZE)
         if found is not None:
             self.take(found, ident)
@@ -81,7 +81,7 @@ class SpaceMachine(RuleBasedStateMachine):
     @rule(address=ADDRESSES, peers=st.frozensets(st.sampled_from((peer(2), peer(3)))))
     def announce(self, address: int, peers: frozenset[PeerName]) -> None:
         self.announced = self.announced | {address} if peers else self.announced - {address}
-        self.space.set_announcing_peers(address, peers)
+        self.space.set_peers_using_address(address, peers)
 
     @rule(address=ADDRESSES)
     def reserve(self, address: int) -> None:
@@ -95,12 +95,12 @@ class SpaceMachine(RuleBasedStateMachine):
             self.reserved.remove(address)
             if address in self.owned:
                 self.held[address] = self.now + HOLD_S
-            self.space.end_reservation(address, self.now + HOLD_S)
+            self.space.release_peer_reservation(address, self.now + HOLD_S)
 
     @rule(seconds=st.sampled_from((1.0, 10.0, 40.0)))
     def wait(self, seconds: float) -> None:
         self.now += seconds
-        self.space.free_expired_exclusions(self.now)
+        self.space.expire_exclusions(self.now)
         self.held = {address: until for address, until in self.held.items() if until > self.now}
         self.quarantined = [each for each in self.quarantined if each[0] > self.now]
         self.suspect = [each for each in self.suspect if each[0] > self.now]
@@ -125,8 +125,8 @@ class SpaceMachine(RuleBasedStateMachine):
 
     @invariant()
     def last_resort_is_what_was_freed_first_then_what_is_reserved(self) -> None:
-        found = self.space.fallback_address(BASE, BASE + SIZE)
-        if self.space.free_space.total:
+        found = self.space.last_resort_ip(BASE, BASE + SIZE)
+        if self.space.free_space.size:
             assert found == self.space.free_space.lowest_between(BASE, BASE + SIZE)
             return
         local = self.owned - self.elsewhere()
@@ -135,18 +135,18 @@ class SpaceMachine(RuleBasedStateMachine):
 
     @invariant()
     def used_addresses_of_other_owners_are_unowned(self) -> None:
-        assert self.space.unowned_addresses == self.used.keys() - self.owned
+        assert self.space.allocated_outside_owned_space == self.used.keys() - self.owned
 
     @invariant()
     def grants_leave_half(self) -> None:
         mine = segments([(start, end) for start, end in self.space.owned_space])
         grant = self.space.largest_grantable_block(mine, BASE, BASE + SIZE)
-        free = self.space.free_space.total
+        free = self.space.free_space.size
         assert (grant is None) == (free == 0)
         if grant is not None:
             block = grant[1]
             assert block.size <= max(1, free // 2)
-            assert self.space.free_space.count(block.start, block.end) == block.size
+            assert self.space.free_space.count_between(block.start, block.end) == block.size
 
 
 TestSpace = pytest.mark.slow(SpaceMachine.TestCase)
@@ -177,7 +177,7 @@ def test_freed_address_is_held_before_it_is_free_again() -> None:
     space.release(BASE, until=30.0)
     assert space.free_space.lowest_between(BASE, BASE + 2) == BASE + 1
     assert space.deadline() == 30.0
-    assert space.free_expired_exclusions(30.0)
+    assert space.expire_exclusions(30.0)
     assert space.free_space.lowest_between(BASE, BASE + 2) == BASE
 
 
@@ -187,10 +187,10 @@ def test_space_that_was_taken_over_comes_last_and_from_its_other_end(
     writer: PeerName, *, from_top: bool, order: list[int]
 ) -> None:
     space = AddressPool()
-    taken = Range(AddressBlock(BASE, 4), peer(1), 101, writer)
+    taken = OwnedRange(AddressBlock(BASE, 4), peer(1), 101, writer)
     space.set_owned_segments([RingSegment(BASE, BASE + 4, taken, takeover_count=1), *segments([(BASE + 4, BASE + 6)])])
     given = []
-    for choose in (space.next_free, space.fallback_address):
+    for choose in (space.next_free_address, space.last_resort_ip):
         while (address := choose(BASE, BASE + SIZE, from_top=from_top)) is not None:
             space.allocate(address, Allocation("c", 24))
             given.append(address - BASE)
@@ -200,10 +200,10 @@ def test_space_that_was_taken_over_comes_last_and_from_its_other_end(
 def test_second_takeover_reverses_the_allocation_direction_again() -> None:
     space = AddressPool()
     space.set_owned_segments(
-        [RingSegment(BASE, BASE + 4, Range(AddressBlock(BASE, 4), peer(1), 201, peer(1)), takeover_count=2)]
+        [RingSegment(BASE, BASE + 4, OwnedRange(AddressBlock(BASE, 4), peer(1), 201, peer(1)), takeover_count=2)]
     )
-    assert space.next_free(BASE, BASE + SIZE) is None
-    assert space.fallback_address(BASE, BASE + SIZE) == BASE
+    assert space.next_free_address(BASE, BASE + SIZE) is None
+    assert space.last_resort_ip(BASE, BASE + SIZE) == BASE
 
 
 def test_skipped_addresses_are_never_allocated() -> None:
@@ -213,21 +213,21 @@ def test_skipped_addresses_are_never_allocated() -> None:
     def skip(address: int) -> tuple[int, int] | None:
         return (BASE - 9, BASE + 2) if address < BASE + 2 else (BASE + 4, BASE + 9) if address >= BASE + 4 else None
 
-    assert space.next_free(BASE, BASE + SIZE, skip) == BASE + 2
-    assert space.next_free(BASE, BASE + SIZE, skip, from_top=True) == BASE + 3
+    assert space.next_free_address(BASE, BASE + SIZE, skip) == BASE + 2
+    assert space.next_free_address(BASE, BASE + SIZE, skip, from_top=True) == BASE + 3
     for address in range(BASE, BASE + 6):
         space.reserve_for_peer(address, peer(2))
-    assert space.fallback_address(BASE, BASE + SIZE, skip) == BASE + 2
+    assert space.last_resort_ip(BASE, BASE + SIZE, skip) == BASE + 2
 
 
 def test_space_in_a_copied_state_file_is_a_last_resort_but_not_what_was_added_since() -> None:
     space = AddressPool()
     space.set_owned_segments(segments([(BASE, BASE + 8)]))
     space.mark_shared_with_clone()
-    assert space.next_free(BASE, BASE + SIZE) is None
-    assert space.fallback_address(BASE, BASE + SIZE) == BASE + 7
+    assert space.next_free_address(BASE, BASE + SIZE) is None
+    assert space.last_resort_ip(BASE, BASE + SIZE) == BASE + 7
     space.set_owned_segments(segments([(BASE, BASE + 8), (BASE + 8, BASE + 16)]))
-    assert space.next_free(BASE, BASE + SIZE) == BASE + 8
+    assert space.next_free_address(BASE, BASE + SIZE) == BASE + 8
     granted = space.largest_grantable_block(segments([(BASE, BASE + 16)]), BASE, BASE + SIZE)
     assert granted is not None
     assert granted[1] == AddressBlock(BASE + 8, 8)

@@ -8,7 +8,7 @@ from tests.unit.ipam.scenes import core_of, seeded, wait
 from tests.unit.ipam.test_status import two
 from weave.ipam.bootstrap.modes import ObserverMode
 from weave.ipam.core import IpamCore
-from weave.ipam.encoding.messages import DenySpace, SpaceDenialReason, encode
+from weave.ipam.encoding.messages import SpaceDenial, SpaceDenialReason, encode
 from weave.ipam.limits import SPACE_BACKOFF_MAX_S
 from weave.ipam.requests.space_requests import SpaceRequester
 from weave.names import PeerName
@@ -26,8 +26,8 @@ def searching() -> SpaceRequester:
 def query(requests: SpaceRequester, owner: PeerName, now: float = 0.0) -> int:
     """Send a request to the only owner that has free space, and return the nonce."""
     [step] = requests.advance_searches(lambda _: {owner: 1.0}, now)
-    assert step.query is not None
-    return step.query.nonce
+    assert step.request is not None
+    return step.request.nonce
 
 
 def test_a_peer_is_awaited_while_a_burst_of_allocations_needs_a_second_grant() -> None:
@@ -70,10 +70,10 @@ def denied(reason: SpaceDenialReason) -> IpamCore:
     core = two()
     core.allocate(1, "c", ip_network("10.32.0.128/25"), 0.0)
     assert core._ring_member is not None
-    [(_, nonce)] = core._ring_member.space_requests._sent_requests
+    [(_, nonce)] = core._ring_member.space_requester._sent_requests
     core.handle_unicast(
         B,
-        encode(core.address_range, core._ring_member.ownership.initial_allocation.ring_id, DenySpace(nonce, reason)),
+        encode(core.address_range, core._ring_member.ownership.initial_allocation.ring_id, SpaceDenial(nonce, reason)),
         0.0,
     )
     return core

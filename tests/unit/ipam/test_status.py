@@ -9,9 +9,9 @@ from weave.ipam.blocks import AddressBlock
 from weave.ipam.bootstrap.modes import ConsensusMode, ObserverMode, SeedMode
 from weave.ipam.core import MALFORMED_ENTRY, IpamCore
 from weave.ipam.encoding import entries
-from weave.ipam.encoding.messages import GrantSpace, encode
+from weave.ipam.encoding.messages import SpaceGrant, encode
 from weave.ipam.member import MALFORMED_MESSAGE, UNSOLICITED
-from weave.ipam.ring import Range
+from weave.ipam.ring import OwnedRange
 from weave.ipam.views import OwnerView, PaxosView, RangeView
 
 RANGE = ip_network("10.32.0.0/24")
@@ -63,7 +63,7 @@ def test_peers_of_another_range_are_named() -> None:
     core.peers_changed(frozenset({peer(2)}), {peer(2): "h2"}, 0.0)
     other = ip_network("10.40.0.0/16")
     keys = entries.GossipKeyCodec(core.address_range)
-    core.entries_changed([(peer(2), keys.observer, entries.encode_observer(other))], 0.0)
+    core.entries_changed([(peer(2), keys.observer, entries.encode_observer_request(other))], 0.0)
     assert core.status() == (
         f"conflict: h2 ({peer(2)}) uses the IP range 10.40.0.0/16, but this peer is configured for 10.32.0.0/24; "
         "start all peers with the same --ipalloc-range"
@@ -78,12 +78,12 @@ def test_records_that_contradict_each_other_are_shown_until_one_follows() -> Non
     )
     block = AddressBlock(core.address_range.start + 128, 128)
     for owner in (2, 3):
-        record = Range(block, peer(owner), 5, peer(owner))
+        record = OwnedRange(block, peer(owner), 5, peer(owner))
         core.entries_changed([(peer(owner), keys.range_key(block), entries.encode_range(ring, record))], 1.0)
     assert core.view().conflicts == (
         f"10.32.0.128/25 was given to {peer(3)} and to h2 ({peer(2)}) concurrently; {peer(3)} owns it now",
     )
-    later = Range(block, peer(2), 6, peer(3))
+    later = OwnedRange(block, peer(2), 6, peer(3))
     core.entries_changed([(peer(3), keys.range_key(block), entries.encode_range(ring, later))], 2.0)
     assert core.view().conflicts == ()
 
@@ -93,7 +93,7 @@ def test_malformed_entries_are_dropped_individually_and_counted() -> None:
     keys = entries.GossipKeyCodec(core.address_range)
     good = AddressBlock(core.address_range.start + 192, 64)
     ring = core.ownership.initial_allocation.ring_id if core.ownership else b""
-    record = Range(good, peer(3), 1, peer(2))
+    record = OwnedRange(good, peer(3), 1, peer(2))
     core.entries_changed(
         [
             (peer(2), keys.initial, b"\xc1"),
@@ -113,9 +113,9 @@ def test_malformed_entries_are_dropped_individually_and_counted() -> None:
 def test_unsolicited_grant_is_ignored() -> None:
     core = two()
     assert core.ownership is not None
-    given = Range(AddressBlock(core.address_range.start + 128, 128), peer(1), 9, peer(2))
+    given = OwnedRange(AddressBlock(core.address_range.start + 128, 128), peer(1), 9, peer(2))
     core.handle_unicast(
-        peer(2), encode(core.address_range, core.ownership.initial_allocation.ring_id, GrantSpace(7, (given,))), 1.0
+        peer(2), encode(core.address_range, core.ownership.initial_allocation.ring_id, SpaceGrant(7, (given,))), 1.0
     )
     assert core.refused == {UNSOLICITED: 1}
     assert core.ownership.address_count_of(peer(1)) == 128

@@ -47,7 +47,7 @@ class Scene:
         }
         self.ready, self.conflist = path / "agent-ready", path / "net.d" / "10-weave.conflist"
         (path / "weave-net").write_bytes(b"\x7fELF")
-        save_membership(path, SavedMembership(ME, self.record.seed, RANGE, "b"))
+        save_membership(path, SavedMembership(ME, self.record.ipam_seed_peers, RANGE, "b"))
         self.configure()
 
     def configure(self, **environ):
@@ -183,7 +183,7 @@ async def test_agent_that_was_removed_ends_its_router(scene):
     async with scene.playing():
         await until(scene.ready.exists)
         scene.cluster.config_map["data"]["cluster"] = encode_record(
-            type(scene.record)("b", RANGE, scene.record.seed, {YOU: scene.record.members[YOU]}, {})
+            type(scene.record)("b", RANGE, scene.record.ipam_seed_peers, {YOU: scene.record.members[YOU]}, {})
         )
         await until(scene.control.stopped.is_set)
         assert not scene.control.wiped
@@ -195,7 +195,7 @@ async def test_record_that_was_deleted_is_restored(scene):
         await until(scene.ready.exists)
         scene.cluster.config_map = None
         await until(lambda: scene.cluster.record is not None)
-        assert tuple(scene.cluster.record["seed"]) == scene.record.seed
+        assert tuple(scene.cluster.record["seed"]) == scene.record.ipam_seed_peers
         assert list(scene.cluster.record["members"]) == [ME]
         assert not scene.control.stopped.is_set()
 

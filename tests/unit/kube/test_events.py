@@ -4,7 +4,7 @@ import trio
 
 from tests.unit.kube.server import Reply, asking, until
 from weave.kube import limits
-from weave.kube.events import EventPoster, KubeEvent, build_event_object
+from weave.kube.events import EventRecorder, KubeEvent, build_event_object
 
 NOW = "2026-01-01T00:00:00Z"
 
@@ -54,20 +54,20 @@ def test_all_nodes_give_one_problem_of_one_generation_one_name():
 
 async def test_events_are_posted_within_a_rate_and_what_another_node_posted_is_no_failure():
     async with asking(lambda request: Reply(409, {})) as (server, client), trio.open_nursery() as nursery:
-        poster = EventPoster(client, "weave-npc", "n1")
+        poster = EventRecorder(client, "weave-npc", "n1")
         nursery.start_soon(poster.run)
         for number in range(limits.EVENT_BURST + 5):
-            poster.report(problem(str(number)))
+            poster.enqueue(problem(str(number)))
         await until(lambda: len(server.requests) == limits.EVENT_BURST)
         assert server.requests[0].path == "/api/v1/namespaces/shop/events"
-        assert poster.dropped == 5
+        assert poster.dropped_event_count == 5
         nursery.cancel_scope.cancel()
 
 
 def test_normal_events_can_repeat():
     first, second = (
         build_event_object(
-            KubeEvent(problem().involved_object, "IPAllocated", "got one", is_type_normal=True, nonce=nonce),
+            KubeEvent(problem().involved_object, "IPAllocated", "got one", is_type_normal=True, dedup_nonce=nonce),
             "weave-kube",
             "n1",
             NOW,

@@ -11,7 +11,7 @@ import trio
 from weave.kube import limits
 from weave.kube.failure import ApiFailure
 from weave.kube.informer import Informer, ObjectUpdate, keep_unparsed
-from weave.kube.reflector import InitialListDone, ObjectDeleted, Upsert, WatchHealth
+from weave.kube.reflector import InitialListDone, ObjectDeleted, ObjectUpserted, WatchHealth
 from weave.kube.resource import PODS
 from weave.kube.watch import list_and_watch, retry_until_done
 from weave.system.reconciler import Reconciler
@@ -27,9 +27,9 @@ def node_of(value):
 
 async def test_snapshot_does_not_change_with_the_cache():
     informer = Informer(node_of)
-    await informer.apply([Upsert("a", pod("a")), Upsert("b", pod("b"))])
+    await informer.apply([ObjectUpserted("a", pod("a")), ObjectUpserted("b", pod("b"))])
     before = informer.snapshot()
-    await informer.apply([ObjectDeleted("a"), Upsert("b", pod("b", node="n2"))])
+    await informer.apply([ObjectDeleted("a"), ObjectUpserted("b", pod("b", node="n2"))])
     assert (before, informer.snapshot()) == ({"a": "n1", "b": "n1"}, {"b": "n2"})
     with pytest.raises(TypeError):
         before["c"] = "n3"
@@ -38,9 +38,9 @@ async def test_snapshot_does_not_change_with_the_cache():
 async def test_subscribers_see_whole_batches_and_only_real_changes():
     informer, calls = Informer(node_of), []
     informer.subscribe(lambda updates: calls.append((list(updates), informer.snapshot())))
-    await informer.apply([Upsert("a", pod("a")), Upsert("b", pod("b"))])
+    await informer.apply([ObjectUpserted("a", pod("a")), ObjectUpserted("b", pod("b"))])
     await informer.apply(
-        [Upsert("a", pod("a", 2)), ObjectDeleted("unknown"), WatchHealth(is_healthy=False, message="down")]
+        [ObjectUpserted("a", pod("a", 2)), ObjectDeleted("unknown"), WatchHealth(is_healthy=False, message="down")]
     )
     assert calls == [([ObjectUpdate("a", None, "n1"), ObjectUpdate("b", None, "n1")], {"a": "n1", "b": "n1"})]
     assert informer.snapshot() is calls[0][1]
@@ -57,17 +57,17 @@ async def test_empty_initial_list_notifies_once():
 
 async def test_object_that_the_parser_skips_counts_as_deleted():
     informer, updates = Informer(node_of), []
-    await informer.apply([Upsert("a", pod("a"))])
+    await informer.apply([ObjectUpserted("a", pod("a"))])
     informer.subscribe(updates.extend)
-    await informer.apply([Upsert("a", pod("a", 2, node=None))])
+    await informer.apply([ObjectUpserted("a", pod("a", 2, node=None))])
     assert (informer.snapshot(), updates) == ({}, [ObjectUpdate("a", "n1", None)])
 
 
 async def test_index_follows_moves_and_deletions():
     informer = Informer(keep_unparsed, index=node_of)
-    await informer.apply([Upsert("b", pod("b")), Upsert("a", pod("a"))])
+    await informer.apply([ObjectUpserted("b", pod("b")), ObjectUpserted("a", pod("a"))])
     assert informer.lookup_by_index("n1") == [pod("a"), pod("b")]
-    await informer.apply([Upsert("a", pod("a", 2, "n2")), ObjectDeleted("b")])
+    await informer.apply([ObjectUpserted("a", pod("a", 2, "n2")), ObjectDeleted("b")])
     assert (informer.lookup_by_index("n1"), informer.lookup_by_index("n2")) == ([], [pod("a", 2, "n2")])
 
 

@@ -16,7 +16,7 @@ from weave.kube.node.join import (
     WriteClusterRecord,
     decide_join_step,
 )
-from weave.kube.node.membership import add_member, claim_leaving_member, create_record, finalize_ipam_seed
+from weave.kube.node.membership import add_member, claim_member_takeover, create_record, finalize_ipam_seed
 
 RANGE = "10.32.0.0/12"
 FRESH = SavedMembership("", (), RANGE, "")
@@ -46,21 +46,23 @@ def situation(**changes):
 
 
 def saved_member(record):
-    return SavedMembership("p", record.seed, RANGE, record.record_id)
+    return SavedMembership("p", record.ipam_seed_peers, RANGE, record.record_id)
 
 
 def test_first_node_creates_and_seals_the_record_then_starts():
     first = decide_join_step(situation())
     assert isinstance(first, WriteClusterRecord)
     assert first.adds_local_peer
-    second = decide_join_step(situation(record=first.record, is_local_peer_registered=True))
+    second = decide_join_step(situation(membership_record=first.record, is_local_peer_registered=True))
     assert second == WriteClusterRecord(finalize_ipam_seed(first.record, {"np"}), adds_local_peer=False)
-    assert decide_join_step(situation(record=second.record, is_local_peer_registered=True)) == StartRouter(("p",))
+    assert decide_join_step(situation(membership_record=second.record, is_local_peer_registered=True)) == StartRouter(
+        ("p",)
+    )
 
 
 def test_nodes_wait_for_each_other_but_not_for_long():
     record = record_of("p", sealed=False)
-    here = situation(record=record, node_names={"np", "nq"}, is_local_peer_registered=True)
+    here = situation(membership_record=record, node_names={"np", "nq"}, is_local_peer_registered=True)
     assert isinstance(decide_join_step(here), RetryJoin)
     assert decide_join_step(replace(here, seconds_since_start=limits.BOOTSTRAP_WAIT_S)) == WriteClusterRecord(
         finalize_ipam_seed(record, {"np"}), adds_local_peer=False
@@ -70,10 +72,10 @@ def test_nodes_wait_for_each_other_but_not_for_long():
 def test_range_that_overlaps_services_is_refused_only_for_a_new_cluster():
     fault = {"ipam_range_error": "no"}
     assert decide_join_step(situation(**fault)) == RefuseJoin("no")
-    assert decide_join_step(situation(record=record_of("q", sealed=False), **fault)) == RefuseJoin("no")
+    assert decide_join_step(situation(membership_record=record_of("q", sealed=False), **fault)) == RefuseJoin("no")
     record = record_of("p", "q")
-    assert decide_join_step(situation(record=record, is_local_peer_registered=True, **fault)) == StartRouter(
-        record.seed
+    assert decide_join_step(situation(membership_record=record, is_local_peer_registered=True, **fault)) == StartRouter(
+        record.ipam_seed_peers
     )
     assert isinstance(
         decide_join_step(situation(saved_membership=saved_member(record), **fault)), WriteClusterRecord
@@ -82,41 +84,47 @@ def test_range_that_overlaps_services_is_refused_only_for_a_new_cluster():
 
 def test_later_node_joins_the_division_of_the_first():
     record = record_of("q")
-    joined = decide_join_step(situation(record=record))
+    joined = decide_join_step(situation(membership_record=record))
     assert joined == WriteClusterRecord(add_member(record, "p", "np"), adds_local_peer=True)
-    assert decide_join_step(situation(record=joined.record, is_local_peer_registered=True)) == StartRouter(("q",))
+    assert decide_join_step(situation(membership_record=joined.record, is_local_peer_registered=True)) == StartRouter(
+        ("q",)
+    )
 
 
 def test_restart_is_entered_before_the_router_starts():
     record = record_of("p", "q")
     assert isinstance(
-        decide_join_step(situation(record=record, saved_membership=saved_member(record))), WriteClusterRecord
+        decide_join_step(situation(membership_record=record, saved_membership=saved_member(record))), WriteClusterRecord
     )
 
 
 def test_node_that_was_removed_steps_back():
     record = record_of("p", "q")
-    for gone in (claim_leaving_member(record, "p", "q"), replace(record, members={})):
+    for gone in (claim_member_takeover(record, "p", "q"), replace(record, members={})):
         assert isinstance(
-            decide_join_step(situation(record=gone, saved_membership=saved_member(record))), ResetRouterState
+            decide_join_step(situation(membership_record=gone, saved_membership=saved_member(record))), ResetRouterState
         )
 
 
 def test_node_that_was_removed_while_it_started_steps_back():
     record = record_of("p", "q")
-    gone = claim_leaving_member(record, "p", "q")
-    assert isinstance(decide_join_step(situation(record=gone, is_local_peer_registered=True)), ResetRouterState)
+    gone = claim_member_takeover(record, "p", "q")
+    assert isinstance(
+        decide_join_step(situation(membership_record=gone, is_local_peer_registered=True)), ResetRouterState
+    )
 
 
 def test_first_divider_that_never_started_and_was_removed_steps_back():
     record = replace(record_of("p", "q"), members={})
-    assert isinstance(decide_join_step(situation(record=record)), ResetRouterState)
+    assert isinstance(decide_join_step(situation(membership_record=record)), ResetRouterState)
 
 
 def test_node_of_another_ring_steps_back():
     record = record_of("q")
     assert isinstance(
-        decide_join_step(situation(record=record, saved_membership=SavedMembership("p", ("p",), RANGE, "other"))),
+        decide_join_step(
+            situation(membership_record=record, saved_membership=SavedMembership("p", ("p",), RANGE, "other"))
+        ),
         ResetRouterState,
     )
 
@@ -124,17 +132,17 @@ def test_node_of_another_ring_steps_back():
 def test_lost_record_is_restored_from_the_note():
     old = record_of("p", "q")
     restored = decide_join_step(situation(saved_membership=saved_member(old), other_ready_nodes={"nq"}))
-    assert restored.record.seed == old.seed
+    assert restored.record.ipam_seed_peers == old.ipam_seed_peers
     assert decide_join_step(
-        situation(record=restored.record, saved_membership=saved_member(old), is_local_peer_registered=True)
-    ) == StartRouter(old.seed)
+        situation(membership_record=restored.record, saved_membership=saved_member(old), is_local_peer_registered=True)
+    ) == StartRouter(old.ipam_seed_peers)
 
 
 def test_member_joins_a_record_that_another_restored():
     old = record_of("p", "q")
     restored = replace(old, record_id="restored", members={"q": old.members["q"]})
     expected = WriteClusterRecord(add_member(restored, "p", "np"), adds_local_peer=True)
-    assert decide_join_step(situation(record=restored, saved_membership=saved_member(old))) == expected
+    assert decide_join_step(situation(membership_record=restored, saved_membership=saved_member(old))) == expected
 
 
 def test_new_node_creates_no_second_ring_while_others_run():
@@ -142,7 +150,9 @@ def test_new_node_creates_no_second_ring_while_others_run():
 
 
 def test_another_range_is_for_a_person_to_decide():
-    assert isinstance(decide_join_step(situation(record=record_of("q"), ipam_range="10.40.0.0/16")), RefuseJoin)
+    assert isinstance(
+        decide_join_step(situation(membership_record=record_of("q"), ipam_range="10.40.0.0/16")), RefuseJoin
+    )
 
 
 @pytest.mark.parametrize("seed", range(100))
@@ -179,10 +189,10 @@ def test_one_ring_however_nodes_start_and_crash(seed):
                 )
             )
             if isinstance(verdict, WriteClusterRecord) and version == shared["version"]:
-                shared.update(record=verdict.record, version=version + 1)
+                shared.update(membership_record=verdict.record, version=version + 1)
                 mine["registered"] |= verdict.adds_local_peer
             elif isinstance(verdict, StartRouter):
-                mine["seed"] = verdict.ipam_seed
+                mine["seed"] = verdict.ipam_seed_peers
             mine["read"] = None
     assert len({mine["seed"] for mine in state.values() if mine["seed"]}) <= 1
 

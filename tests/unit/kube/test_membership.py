@@ -6,7 +6,7 @@ from weave.kube.node.membership import (
     ClusterMember,
     LeavingMember,
     add_member,
-    claim_leaving_member,
+    claim_member_takeover,
     create_record,
     decode_record,
     encode_record,
@@ -25,7 +25,7 @@ def three():
 
 
 def test_record_survives_being_written():
-    record = claim_leaving_member(finalize_ipam_seed(three(), ALL), "p3", "p1")
+    record = claim_member_takeover(finalize_ipam_seed(three(), ALL), "p3", "p1")
     assert decode_record(encode_record(record)) == record
 
 
@@ -37,12 +37,12 @@ def test_every_start_changes_the_record():
 def test_peer_that_ran_on_the_node_before_is_leaving():
     record = add_member(three(), "new", "n2")
     assert "p2" not in record.members
-    assert record.leaving == {"p2": LeavingMember("n2", "", 0)}
+    assert record.leaving_members == {"p2": LeavingMember("n2", "", 0)}
     assert record.members["new"] == ClusterMember("n2", 1)
 
 
 def test_division_is_among_members_whose_nodes_are_there():
-    assert finalize_ipam_seed(three(), {"n1", "n3", "n4"}).seed == ("p1", "p3")
+    assert finalize_ipam_seed(three(), {"n1", "n3", "n4"}).ipam_seed_peers == ("p1", "p3")
 
 
 def test_division_is_bounded():
@@ -50,14 +50,14 @@ def test_division_is_bounded():
     nodes = {f"n{number:03}" for number in range(limits.MAX_SEED + 9)}
     for node in nodes:
         record = add_member(record, f"p{node}", node)
-    assert len(finalize_ipam_seed(record, nodes).seed) == limits.MAX_SEED
+    assert len(finalize_ipam_seed(record, nodes).ipam_seed_peers) == limits.MAX_SEED
 
 
 def test_claimed_peer_is_no_member_and_finished_one_is_forgotten():
-    record = claim_leaving_member(three(), "p3", "p1")
+    record = claim_member_takeover(three(), "p3", "p1")
     assert "p3" not in record.members
-    assert claim_leaving_member(record, "p3", "p2").leaving["p3"] == LeavingMember("n3", "p2", 2)
-    assert remove_leaving_member(record, "p3").leaving == {}
+    assert claim_member_takeover(record, "p3", "p2").leaving_members["p3"] == LeavingMember("n3", "p2", 2)
+    assert remove_leaving_member(record, "p3").leaving_members == {}
 
 
 SOUND = encode_record(three())

@@ -7,15 +7,15 @@ import pytest
 from weave.kube import limits
 from weave.kube.node.membership import (
     add_member,
-    claim_leaving_member,
+    claim_member_takeover,
     create_record,
     finalize_ipam_seed,
     remove_leaving_member,
 )
 from weave.kube.node.reclaim import (
     ClaimPeerRanges,
+    IpRangeReclaimer,
     LocalPeerRemoved,
-    Reclaimer,
     RejoinCluster,
     TakeOverPeerRanges,
     WaitForClusterChange,
@@ -32,18 +32,18 @@ def cluster(*peers):
 
 
 def test_deleted_node_is_claimed_taken_over_and_removed():
-    record, agent = cluster("a", "b"), Reclaimer("a", "b")
+    record, agent = cluster("a", "b"), IpRangeReclaimer("a", "b")
     assert agent.next_step(record, {"na", "nb"}, NO_PEERS, 0.0) == WaitForClusterChange(limits.POLL_RECORD_S)
     assert agent.next_step(record, {"na"}, NO_PEERS, 1.0) == ClaimPeerRanges("b", "nb")
-    record = claim_leaving_member(record, "b", "a")
+    record = claim_member_takeover(record, "b", "a")
     agent.record_claim("b", 1.0)
     assert agent.next_step(record, {"na"}, NO_PEERS, 2.0) == TakeOverPeerRanges("b")
     assert isinstance(agent.next_step(remove_leaving_member(record, "b"), {"na"}, NO_PEERS, 3.0), WaitForClusterChange)
 
 
 def test_deleted_node_keeps_its_addresses_while_it_is_reachable():
-    record, agent, other = cluster("a", "b", "c"), Reclaimer("a", "b"), Reclaimer("b", "b")
-    assert agent.deleted_peers(record, {"na", "nc"}) == {"b": "nb"}
+    record, agent, other = cluster("a", "b", "c"), IpRangeReclaimer("a", "b"), IpRangeReclaimer("b", "b")
+    assert agent.peers_of_deleted_nodes(record, {"na", "nc"}) == {"b": "nb"}
     assert isinstance(agent.next_step(record, {"na", "nc"}, {"b"}, 0.0), WaitForClusterChange)
     assert isinstance(
         other.next_step(record, {"na", "nb", "nc"}, NO_PEERS, 1.0), WaitForClusterChange
@@ -53,35 +53,35 @@ def test_deleted_node_keeps_its_addresses_while_it_is_reachable():
 
 
 def test_claim_of_another_agent_is_respected_until_it_stalls():
-    record, agent = claim_leaving_member(cluster("a", "b", "c"), "c", "b"), Reclaimer("a", "b")
+    record, agent = claim_member_takeover(cluster("a", "b", "c"), "c", "b"), IpRangeReclaimer("a", "b")
     nodes = {"na", "nb"}
     assert isinstance(agent.next_step(record, nodes, NO_PEERS, 0.0), WaitForClusterChange)
     assert isinstance(agent.next_step(record, nodes, NO_PEERS, limits.LEASE_S - 1), WaitForClusterChange)
-    moved = claim_leaving_member(record, "c", "b")
+    moved = claim_member_takeover(record, "c", "b")
     assert isinstance(agent.next_step(moved, nodes, NO_PEERS, limits.LEASE_S), WaitForClusterChange)
     assert agent.next_step(moved, nodes, NO_PEERS, 2 * limits.LEASE_S) == ClaimPeerRanges("c", "")
 
 
 def test_claim_of_a_removed_agent_is_taken_over_immediately():
-    record = claim_leaving_member(claim_leaving_member(cluster("a", "b", "c"), "c", "b"), "b", "a")
-    agent = Reclaimer("a", "b")
+    record = claim_member_takeover(claim_member_takeover(cluster("a", "b", "c"), "c", "b"), "b", "a")
+    agent = IpRangeReclaimer("a", "b")
     agent.record_claim("b", 0.0)
     assert agent.next_step(remove_leaving_member(record, "b"), {"na"}, NO_PEERS, 1.0) == ClaimPeerRanges("c", "")
 
 
 def test_restarted_agent_renews_its_claim_before_acting():
-    record = claim_leaving_member(cluster("a", "b"), "b", "a")
-    assert Reclaimer("a", "b").next_step(record, {"na"}, NO_PEERS, 0.0) == ClaimPeerRanges("b", "")
+    record = claim_member_takeover(cluster("a", "b"), "b", "a")
+    assert IpRangeReclaimer("a", "b").next_step(record, {"na"}, NO_PEERS, 0.0) == ClaimPeerRanges("b", "")
 
 
 def test_claim_is_not_acted_on_late():
-    record, agent = claim_leaving_member(cluster("a", "b"), "b", "a"), Reclaimer("a", "b")
+    record, agent = claim_member_takeover(cluster("a", "b"), "b", "a"), IpRangeReclaimer("a", "b")
     agent.record_claim("b", 0.0)
     assert agent.next_step(record, {"na"}, NO_PEERS, limits.CLAIM_VALID_S) == ClaimPeerRanges("b", "")
 
 
 def test_peer_that_is_reachable_is_tried_again_later():
-    record, agent = claim_leaving_member(cluster("a", "b"), "b", "a"), Reclaimer("a", "b")
+    record, agent = claim_member_takeover(cluster("a", "b"), "b", "a"), IpRangeReclaimer("a", "b")
     agent.record_claim("b", 0.0)
     assert agent.next_step(record, {"na"}, NO_PEERS, 1.0) == TakeOverPeerRanges("b")
     agent.postpone_takeover("b", 1.0)
@@ -90,14 +90,14 @@ def test_peer_that_is_reachable_is_tried_again_later():
 
 
 def test_agent_never_reclaims_itself_and_detects_its_removal():
-    record, agent = cluster("a", "b"), Reclaimer("a", "b")
+    record, agent = cluster("a", "b"), IpRangeReclaimer("a", "b")
     assert isinstance(agent.next_step(record, {"nb"}, NO_PEERS, 0.0), WaitForClusterChange)
-    assert agent.next_step(claim_leaving_member(record, "a", "b"), {"nb"}, NO_PEERS, 0.0) == LocalPeerRemoved()
+    assert agent.next_step(claim_member_takeover(record, "a", "b"), {"nb"}, NO_PEERS, 0.0) == LocalPeerRemoved()
 
 
 def test_agent_rejoins_a_restored_record():
     recreated = add_member(create_record("other", "10.32.0.0/12", ("a", "b")), "b", "nb")
-    assert Reclaimer("a", "b").next_step(recreated, {"na", "nb"}, NO_PEERS, 0.0) == RejoinCluster()
+    assert IpRangeReclaimer("a", "b").next_step(recreated, {"na", "nb"}, NO_PEERS, 0.0) == RejoinCluster()
 
 
 class Simulation:
@@ -110,7 +110,7 @@ class Simulation:
         self.nodes = {f"n{peer}" for peer in self.peers}
         self.owner = {peer: peer for peer in self.peers}
         self.alive = set(self.peers)
-        self.agents = {peer: Reclaimer(peer, "b") for peer in self.peers}
+        self.agents = {peer: IpRangeReclaimer(peer, "b") for peer in self.peers}
         self.plans = {}
         self.acting = {}
         self.busy = set()
@@ -152,7 +152,7 @@ class Simulation:
         match step:
             case LocalPeerRemoved():
                 raise AssertionError(f"{me} still runs, and was put out")
-            case ClaimPeerRanges(peer, _) if self.write(claim_leaving_member(record, peer, me), version):
+            case ClaimPeerRanges(peer, _) if self.write(claim_member_takeover(record, peer, me), version):
                 agent.record_claim(peer, asked)
             case TakeOverPeerRanges(peer) if me in self.alive:
                 assert peer not in self.alive
@@ -167,7 +167,7 @@ class Simulation:
     def crash(self, me):
         self.plans.pop(me, None)
         self.acting.pop(me, None)
-        self.agents[me] = Reclaimer(me, "b")
+        self.agents[me] = IpRangeReclaimer(me, "b")
         self.stopped_until[me] = self.now + self.rng.choice([1.0, 30.0, 2 * limits.LEASE_S])
 
     def run(self, until, crashes):
@@ -194,6 +194,6 @@ def test_what_deleted_nodes_had_is_somebodys_though_agents_crash_at_any_step(see
         simulation.run(simulation.now + simulation.rng.uniform(0, 200), 0.1)
         simulation.delete(gone)
     simulation.run(simulation.now + 20 * limits.LEASE_S, 0.0)
-    assert simulation.record.leaving == {}
+    assert simulation.record.leaving_members == {}
     assert set(simulation.record.members) == simulation.alive
     assert set(simulation.owner.values()) <= simulation.alive

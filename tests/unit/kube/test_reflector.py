@@ -14,9 +14,9 @@ from weave.kube.reflector import (
     InitialListDone,
     ListRequest,
     ObjectDeleted,
+    ObjectUpserted,
     Reflector,
     ResourceVersionCheck,
-    Upsert,
     WaitUntil,
     WatchHealth,
     WatchRequest,
@@ -61,10 +61,10 @@ def following(*items, **options):
 def test_list_is_asked_for_in_pages_and_then_watched_from_its_version():
     made = machine()
     assert made.next_action == ListRequest(limits.PAGE_OBJECTS, "", CACHED)
-    assert deltas(made.handle_page(page(thing("a", 1), more="next"), 0.0)) == [Upsert("x/a", thing("a", 1))]
+    assert deltas(made.handle_page(page(thing("a", 1), more="next"), 0.0)) == [ObjectUpserted("x/a", thing("a", 1))]
     assert made.next_action == ListRequest(limits.PAGE_OBJECTS, "next")
     assert deltas(made.handle_page(page(thing("b", 2), version="7"), 0.0)) == [
-        Upsert("x/b", thing("b", 2)),
+        ObjectUpserted("x/b", thing("b", 2)),
         InitialListDone(),
     ]
     assert isinstance(made.next_action, WatchRequest)
@@ -74,31 +74,31 @@ def test_list_is_asked_for_in_pages_and_then_watched_from_its_version():
 def test_watch_outlives_what_it_asked_for_by_a_grace():
     action = following().next_action
     low, high = limits.WATCH_S
-    assert low <= action.timeout_s <= high
-    assert action.deadline_s > action.timeout_s
+    assert low <= action.server_timeout_s <= high
+    assert action.client_timeout_s > action.server_timeout_s
 
 
 def test_events_change_what_is_there_and_move_the_version():
     made = following(thing("a", 1))
-    assert made.handle_line(event("ADDED", thing("b", 10)), 1.0) == [Upsert("x/b", thing("b", 10))]
-    assert made.handle_line(event("MODIFIED", thing("a", 11)), 1.0) == [Upsert("x/a", thing("a", 11))]
-    assert made.handle_line(event("DELETED", thing("a", 12)), 1.0) == [ObjectDeleted("x/a")]
-    assert made.handle_line(event("BOOKMARK", {"metadata": {"resourceVersion": "20"}}), 1.0) == []
+    assert made.handle_watch_line(event("ADDED", thing("b", 10)), 1.0) == [ObjectUpserted("x/b", thing("b", 10))]
+    assert made.handle_watch_line(event("MODIFIED", thing("a", 11)), 1.0) == [ObjectUpserted("x/a", thing("a", 11))]
+    assert made.handle_watch_line(event("DELETED", thing("a", 12)), 1.0) == [ObjectDeleted("x/a")]
+    assert made.handle_watch_line(event("BOOKMARK", {"metadata": {"resourceVersion": "20"}}), 1.0) == []
     made.handle_watch_closed(400.0)
     assert made.next_action.resource_version == "20"
 
 
 def test_duplicates_are_delivered_once():
     made = following(thing("a", 1))
-    assert made.handle_line(event("ADDED", thing("a", 1)), 1.0) == []
-    made.handle_line(event("DELETED", thing("a", 2)), 1.0)
-    assert made.handle_line(event("DELETED", thing("a", 2)), 1.0) == []
+    assert made.handle_watch_line(event("ADDED", thing("a", 1)), 1.0) == []
+    made.handle_watch_line(event("DELETED", thing("a", 2)), 1.0)
+    assert made.handle_watch_line(event("DELETED", thing("a", 2)), 1.0) == []
 
 
 @pytest.mark.parametrize("line", [b"{", b"[" * 5000, b"\xff\xfe", b'{"type":"ADDED","object":{"metadata":{"na'])
 def test_line_that_cannot_be_read_may_have_been_a_change_so_all_is_listed_again(line):
     made = following(thing("a", 1))
-    assert made.handle_line(line, 1.0) == []
+    assert made.handle_watch_line(line, 1.0) == []
     assert made.skipped_object_count == 1
     made.end_backoff()
     assert isinstance(made.next_action, ListRequest)
@@ -119,15 +119,15 @@ def test_line_that_cannot_be_read_may_have_been_a_change_so_all_is_listed_again(
 )
 def test_garbage_is_skipped_and_counted(line):
     made = following(thing("a", 1))
-    assert made.handle_line(line, 1.0) == []
+    assert made.handle_watch_line(line, 1.0) == []
     assert made.skipped_object_count == 1
     assert isinstance(made.next_action, WatchRequest)
 
 
 def test_watch_that_ends_at_its_time_is_followed_by_the_next_at_once():
     made = following()
-    made.handle_line(event("BOOKMARK", {"metadata": {"resourceVersion": "20"}}), 1.0)
-    made.handle_watch_closed(made.next_action.timeout_s)
+    made.handle_watch_line(event("BOOKMARK", {"metadata": {"resourceVersion": "20"}}), 1.0)
+    made.handle_watch_closed(made.next_action.server_timeout_s)
     assert made.next_action.resource_version == "20"
 
 
@@ -135,8 +135,8 @@ def test_watch_that_ends_at_its_time_is_followed_by_the_next_at_once():
 def test_watch_without_events_or_cut_short_is_followed_by_a_comparison(has_event):
     made = following()
     if has_event:
-        made.handle_line(event("ADDED", thing("a", 10)), 1.0)
-    made.handle_watch_closed(50.0 if has_event else made.next_action.timeout_s)
+        made.handle_watch_line(event("ADDED", thing("a", 10)), 1.0)
+    made.handle_watch_closed(50.0 if has_event else made.next_action.server_timeout_s)
     assert made.next_action == ResourceVersionCheck()
     made.handle_version_check(page(version="30"), 400.0)
     assert made.next_action.resource_version == ("10" if has_event else "9")
@@ -177,11 +177,11 @@ def test_watches_that_end_at_once_are_paused_longer_each_time():
 
 def test_what_was_deleted_while_away_is_found_by_the_next_list():
     made = following(thing("a", 1), thing("b", 2))
-    made.handle_line(event("BOOKMARK", {"metadata": {"resourceVersion": "20"}}), 1.0)
+    made.handle_watch_line(event("BOOKMARK", {"metadata": {"resourceVersion": "20"}}), 1.0)
     made.handle_failure(failure(410), 1.0)
     assert made.next_action == ListRequest(limits.PAGE_OBJECTS, "")
     assert deltas(made.handle_page(page(thing("b", 2), thing("c", 3)), 2.0)) == [
-        Upsert("x/c", thing("c", 3)),
+        ObjectUpserted("x/c", thing("c", 3)),
         ObjectDeleted("x/a"),
         InitialListDone(),
     ]
@@ -189,8 +189,8 @@ def test_what_was_deleted_while_away_is_found_by_the_next_list():
 
 def test_outdated_as_an_event_lists_again():
     made = following(thing("a", 1))
-    made.handle_line(event("MODIFIED", thing("a", 3)), 1.0)
-    made.handle_line(event("ERROR", {"kind": "Status", "code": 410, "message": "too old"}), 1.0)
+    made.handle_watch_line(event("MODIFIED", thing("a", 3)), 1.0)
+    made.handle_watch_line(event("ERROR", {"kind": "Status", "code": 410, "message": "too old"}), 1.0)
     assert isinstance(made.next_action, ListRequest)
 
 
@@ -219,7 +219,7 @@ def test_expired_continue_token_restarts_the_list_then_disables_pagination():
         made.end_backoff()
     assert made.next_action == ListRequest(0, "")
     assert deltas(made.handle_page(page(thing("b", 2)), now)) == [
-        Upsert("x/b", thing("b", 2)),
+        ObjectUpserted("x/b", thing("b", 2)),
         ObjectDeleted("x/a"),
         InitialListDone(),
     ]
@@ -247,7 +247,7 @@ def test_rejected_or_failing_page_restarts_the_list(status, times):
         made.end_backoff()
     assert made.next_action == ListRequest(limits.PAGE_OBJECTS, "")
     assert deltas(made.handle_page(page(thing("b", 2)), 1.0)) == [
-        Upsert("x/b", thing("b", 2)),
+        ObjectUpserted("x/b", thing("b", 2)),
         ObjectDeleted("x/a"),
         InitialListDone(),
     ]
@@ -302,7 +302,7 @@ def test_denial_of_the_first_request_is_retried_soon(status):
 def test_denial_is_reported_once_and_retried_slowly(status):
     made = following()
     made.handle_watch_opened(0.0)
-    made.handle_line(event("ADDED", thing("a", 20)), 0.0)
+    made.handle_watch_line(event("ADDED", thing("a", 20)), 0.0)
     assert states(made.handle_failure(failure(status), 0.0)) == [False]
     assert made.next_action.until >= limits.DENIED_RETRY_S
     made.end_backoff()
@@ -318,7 +318,10 @@ def test_kind_that_is_not_installed_counts_as_empty_and_is_polled():
     made.end_backoff()
     assert deltas(made.handle_failure(failure(404), 60.0)) == []
     made.end_backoff()
-    assert deltas(made.handle_page(page(thing("a", 1)), 120.0)) == [Upsert("x/a", thing("a", 1)), InitialListDone()]
+    assert deltas(made.handle_page(page(thing("a", 1)), 120.0)) == [
+        ObjectUpserted("x/a", thing("a", 1)),
+        InitialListDone(),
+    ]
     assert deltas(made.handle_failure(failure(404), 130.0)) == []
     made.end_backoff()
     assert deltas(made.handle_failure(failure(404), 190.0)) == [ObjectDeleted("x/a"), InitialListDone()]
@@ -327,7 +330,7 @@ def test_kind_that_is_not_installed_counts_as_empty_and_is_polled():
 def test_kind_that_is_removed_after_its_objects_is_missed_at_once():
     made = following(thing("a", 1), may_be_absent=True)
     made.handle_watch_opened(1.0)
-    made.handle_line(event("DELETED", thing("a", 2)), 2.0)
+    made.handle_watch_line(event("DELETED", thing("a", 2)), 2.0)
     assert [
         state.is_kind_absent for state in made.handle_failure(failure(404), 3.0) if isinstance(state, WatchHealth)
     ] == [True]
@@ -361,7 +364,7 @@ def after_outage(made, outage_s, starting_s, says):
             made.handle_version_check(page(version="60"), now)
         else:
             made.handle_watch_opened(now)
-            made.handle_line(event("ERROR", {"code": 410}), now)
+            made.handle_watch_line(event("ERROR", {"code": 410}), now)
     raise AssertionError("nothing is listed")
 
 
@@ -399,7 +402,7 @@ def test_server_restored_from_a_backup_is_believed():
     if isinstance(made.next_action, WaitUntil):
         made.end_backoff()
     assert deltas(made.handle_page(page(thing("a", 5), version="6"), 1.0)) == [
-        Upsert("x/a", thing("a", 5)),
+        ObjectUpserted("x/a", thing("a", 5)),
         InitialListDone(),
     ]
     assert made.next_action.resource_version == "6"
@@ -458,7 +461,7 @@ def play(server, made, follower, is_flaky, now):
     def take(changes):
         for change in changes:
             match change:
-                case Upsert(key, value):
+                case ObjectUpserted(key, value):
                     follower[key] = value
                 case ObjectDeleted(key):
                     del follower[key]
@@ -489,9 +492,11 @@ def play(server, made, follower, is_flaky, now):
             for at, line in server.log:
                 if at > int(version) and made.next_action is action:
                     if is_flaky and server.rng.random() < 0.3:
-                        take(made.handle_line(server.rng.choice([b"garbage", event("ERROR", {"code": 410})]), now))
+                        take(
+                            made.handle_watch_line(server.rng.choice([b"garbage", event("ERROR", {"code": 410})]), now)
+                        )
                         continue
-                    take(made.handle_line(line, now))
+                    take(made.handle_watch_line(line, now))
             if made.next_action is action:
                 take(made.handle_watch_closed(now + server.rng.choice([0, 300])))
     return now

@@ -51,7 +51,7 @@ async def test_nodes_that_start_together_and_one_that_comes_later_get_one_divisi
     assert len(set(seeds.values())) == 1
     assert len(seeds["n1"]) == 2
     assert {member["node"] for member in cluster.record["members"].values()} == {"n1", "n2", "n3"}
-    assert load_membership(tmp_path / "n3").seed == seeds["n1"]
+    assert load_membership(tmp_path / "n3").ipam_seed_peers == seeds["n1"]
 
 
 @pytest.mark.slow
@@ -69,7 +69,7 @@ async def test_member_starts_without_the_api_server_and_a_new_node_waits(tmp_pat
             nursery.start_soon(register_node, options_for(tmp_path, "n2"), client)
             await until(lambda: len(cluster.asked) > asked + 3)
             nursery.cancel_scope.cancel()
-        assert load_membership(tmp_path / "n2").seed == ()
+        assert load_membership(tmp_path / "n2").ipam_seed_peers == ()
 
 
 @pytest.mark.slow

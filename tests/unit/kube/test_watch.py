@@ -8,7 +8,7 @@ import trio
 
 from tests.unit.kube.server import Reply, asking, until
 from weave.kube import limits
-from weave.kube.reflector import InitialListDone, ObjectDeleted, Upsert, WatchHealth
+from weave.kube.reflector import InitialListDone, ObjectDeleted, ObjectUpserted, WatchHealth
 from weave.kube.resource import PODS
 from weave.kube.watch import list_and_watch
 
@@ -80,8 +80,8 @@ async def test_bad_watches_are_survived_and_nothing_is_missed(bad_watch):
     seen, _, _ = await arriving(
         Script([page(pod("a", 1))], [bad_watch, bad_watch, good]), lambda seen, _: ObjectDeleted("x/a") in seen
     )
-    assert seen[:2] == [Upsert("x/a", pod("a", 1)), InitialListDone()]
-    assert Upsert("x/b", pod("b", 20)) in seen
+    assert seen[:2] == [ObjectUpserted("x/a", pod("a", 1)), InitialListDone()]
+    assert ObjectUpserted("x/b", pod("b", 20)) in seen
 
 
 @pytest.mark.parametrize(
@@ -98,7 +98,7 @@ async def test_bad_lists_are_reported_and_retried(bad_list):
     seen, states, _ = await arriving(
         Script([bad_list, page(pod("a", 1))], [HANG]), lambda seen, _: InitialListDone() in seen
     )
-    assert seen == [Upsert("x/a", pod("a", 1)), InitialListDone()]
+    assert seen == [ObjectUpserted("x/a", pod("a", 1)), InitialListDone()]
     assert [state.is_healthy for state in states] == [False, True]
 
 
@@ -108,7 +108,7 @@ async def test_hanging_watch_is_closed_at_the_deadline(monkeypatch):
 
     _, _, server = await arriving(
         Script([page()], [HANG, HANG, Reply(pieces=(event("ADDED", pod("b", 20)),), hangs=True)]),
-        lambda seen, _: Upsert("x/b", pod("b", 20)) in seen,
+        lambda seen, _: ObjectUpserted("x/b", pod("b", 20)) in seen,
     )
     assert [request.query.get("resourceVersion") for request in server.requests] == ["0", "9", None, "9", None, "9"]
 
@@ -122,7 +122,7 @@ async def test_server_restored_from_a_backup_is_listed_again():
         ),
         lambda seen, _: ObjectDeleted("x/b") in seen,
     )
-    assert Upsert("x/a", pod("a", 40)) in seen
+    assert ObjectUpserted("x/a", pod("a", 40)) in seen
     assert [request.query.get("limit") for request in server.requests[:4]] == ["500", None, "1", "500"]
 
 
@@ -139,7 +139,7 @@ async def test_server_that_never_answers_is_left_too(monkeypatch):
         return never() if len(answers) < 3 else HANG if "watch" in request.query else page(pod("a", 1))
 
     seen, _, _ = await arriving(script, lambda seen, _: InitialListDone() in seen)
-    assert seen == [Upsert("x/a", pod("a", 1)), InitialListDone()]
+    assert seen == [ObjectUpserted("x/a", pod("a", 1)), InitialListDone()]
 
 
 async def test_slow_consumer_applies_backpressure_and_loses_nothing():
@@ -148,7 +148,7 @@ async def test_slow_consumer_applies_backpressure_and_loses_nothing():
 
     async def take(changes):
         await trio.lowlevel.checkpoint()
-        taken.extend(change for change in changes if isinstance(change, Upsert))
+        taken.extend(change for change in changes if isinstance(change, ObjectUpserted))
 
     async with asking(Script([page()], [Reply(pieces=lines), HANG])) as (_, client), trio.open_nursery() as nursery:
         nursery.start_soon(lambda: list_and_watch(client, PODS, take, rng=Random(1)))

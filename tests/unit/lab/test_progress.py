@@ -2,7 +2,7 @@
 
 import pytest
 
-from weave.lab.progress import progress
+from weave.lab.progress import progress_display
 
 
 @pytest.mark.parametrize(
@@ -15,7 +15,7 @@ def test_a_terminal_updates_one_line_and_a_log_is_rate_limited(
     monkeypatch.setenv("TERM", terminal)
     monkeypatch.setattr("sys.stderr.isatty", lambda: True)
     monkeypatch.setattr("weave.lab.progress.INTERVAL_S", interval_s)
-    with progress() as show:
+    with progress_display() as show:
         show("one")
         show("two")
     assert capsys.readouterr().err == output

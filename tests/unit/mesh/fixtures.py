@@ -138,8 +138,8 @@ class Wiring:
     def disconnect(self, here: Peer, conn: int, reason: str = "reset") -> None:
         there, other = self._wires.pop((id(here), conn))
         self._wires.pop((id(there), other), None)
-        self.do(here, here.core.connection_down(conn, ConnectionFailure(reason), self.now))
-        self.do(there, there.core.connection_down(other, ConnectionFailure(reason), self.now))
+        self.do(here, here.core.on_connection_down(conn, ConnectionFailure(reason), self.now))
+        self.do(there, there.core.on_connection_down(other, ConnectionFailure(reason), self.now))
 
     def silence(self, here: Peer, conn: int) -> None:
         """Silently drop all further traffic."""

@@ -6,13 +6,13 @@ from tests.sim.fakes import FakeSigner, identity_of
 from tests.unit.mesh.fixtures import name
 from weave.errors import LocalError
 from weave.mesh import limits
-from weave.mesh.gossip.author import EntryWriter, EntryWriteResult
+from weave.mesh.gossip.author import EntryWriteResult, LocalEntryWriter
 from weave.mesh.gossip.channel import GossipChannel
 from weave.mesh.gossip.entries import MIN_VERSION_KEY
 
 
-def author_of(channel: GossipChannel, incarnation: int = 1) -> EntryWriter:
-    return EntryWriter(name(1), channel, FakeSigner(identity_of(name(1))), incarnation)
+def author_of(channel: GossipChannel, incarnation: int = 1) -> LocalEntryWriter:
+    return LocalEntryWriter(name(1), channel, FakeSigner(identity_of(name(1))), incarnation)
 
 
 def test_versions_increase_and_start_with_the_incarnation() -> None:

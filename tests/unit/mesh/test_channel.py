@@ -36,7 +36,7 @@ def merged(*parts: list[GossipEntry]) -> GossipChannel:
 def state(channel: GossipChannel) -> dict[object, object]:
     return {
         (owner, key): (held.version, held.value)
-        for owner, owned in channel.owners.items()
+        for owner, owned in channel.entries_by_owner.items()
         for key, held in owned.entries.items()
     }
 
@@ -62,7 +62,7 @@ def test_merge_does_not_depend_on_order_or_grouping(parts: list[GossipEntry], rn
 def test_merge_is_idempotent_and_reports_each_change_once(parts: list[GossipEntry]) -> None:
     channel = merged(parts)
     root = channel.root_hash
-    for each in [held for owned in list(channel.owners.values()) for held in list(owned.entries.values())]:
+    for each in [held for owned in list(channel.entries_by_owner.values()) for held in list(owned.entries.values())]:
         assert not channel.put(each).is_new
     assert channel.root_hash == root
 
@@ -86,16 +86,16 @@ def test_reported_changes_add_up_to_the_state(parts: list[GossipEntry]) -> None:
 def test_hashes_equal_those_computed_from_scratch(parts: list[GossipEntry]) -> None:
     channel = merged(parts)
     digest = 0
-    for owned in channel.owners.values():
+    for owned in channel.entries_by_owner.values():
         assert owned.tombstone_count == sum(held.value is None for held in owned.entries.values())
         for held in owned.entries.values():
             digest ^= held.digest
     assert channel.root_hash == digest
     xor = 0
-    for bucket in channel.buckets:
+    for bucket in channel.bucket_hashes:
         xor ^= bucket
     assert xor == digest
-    assert channel.entry_count == sum(len(owned.entries) for owned in channel.owners.values())
+    assert channel.entry_count == sum(len(owned.entries) for owned in channel.entries_by_owner.values())
 
 
 @pytest.mark.slow

@@ -5,7 +5,7 @@ import pytest
 from tests.unit.mesh.fixtures import entry, name
 from weave.errors import LocalError
 from weave.mesh import limits
-from weave.mesh.gossip.author import EntryWriter
+from weave.mesh.gossip.author import LocalEntryWriter
 from weave.mesh.gossip.channel import GossipChannel
 
 
@@ -39,7 +39,7 @@ def test_what_is_withdrawn_makes_room() -> None:
 
 def test_entry_over_the_size_quota_is_rejected_locally() -> None:
     channel = GossipChannel("dns")
-    author = EntryWriter(name(1), channel, Signed(), 1)
+    author = LocalEntryWriter(name(1), channel, Signed(), 1)
     for number in range(3):
         author.write(b"%d" % number, b"x" * 500)
     with pytest.raises(LocalError):

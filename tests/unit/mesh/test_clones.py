@@ -12,10 +12,10 @@ THERE = ("10.0.0.9:6783",)
 
 def test_a_clone_of_another_peer_is_forgotten_when_it_is_seen_no_more() -> None:
     clones = CloneTracker()
-    clones.add(name(2), "10.0.0.9:6783", 10.0)
-    clones.expire(60.0)
+    clones.record_cloned_peer(name(2), "10.0.0.9:6783", 10.0)
+    clones.expire_cloned_peers(60.0)
     assert list(clones.cloned_peers()) == [(name(2), "10.0.0.9:6783")]
-    clones.expire(limits.CLONE_WARNING_S + 30.0)
+    clones.expire_cloned_peers(limits.CLONE_WARNING_S + 30.0)
     assert list(clones.cloned_peers()) == []
 
 

@@ -299,7 +299,7 @@ def test_entries_of_a_previous_process_stay_until_a_postponed_sweep() -> None:
     wiring.run(1)
     wiring.peers.remove(two)
     reborn = wiring.add(2, incarnation=2, uid=7)
-    reborn.core.schedule_stale_gossip_sweep(wiring.now + 20)
+    reborn.core.schedule_stale_entry_sweep(wiring.now + 20)
     wiring.connect(reborn, one)
     wiring.run(19)
     assert one.delivered("dns")
@@ -359,7 +359,7 @@ def test_forged_entry_is_refused_counted_and_costs_nothing_else() -> None:
     forged = entry(2, b"forged", 99 << 32, b"v", key_id="another key")
     good = write_entry("dns", name(2), b"good", 9 << 32, b"v", FakeSigner(two.me.identity))
     wiring.inject(
-        one, conn, messages.GossipDelta("dns", (messages.OwnerEntryGroup(name(2), two.me.identity, (forged, good)),))
+        one, conn, messages.GossipDelta("dns", (messages.GossipEntryBatch(name(2), two.me.identity, (forged, good)),))
     )
     assert one.delivered("dns") == {(name(2), b"good"): b"v"}
     assert one.core.rejection_counts["bad signature"] == 1
@@ -377,7 +377,7 @@ def test_forged_entry_is_refused_counted_and_costs_nothing_else() -> None:
 def test_second_key_under_a_name_is_refused(identity: bytes, reason: str) -> None:
     wiring, one, _, conn = pair()
     forged = write_entry("dns", name(2), b"k", 99 << 32, b"v", FakeSigner(identity))
-    wiring.inject(one, conn, messages.GossipDelta("dns", (messages.OwnerEntryGroup(name(2), identity, (forged,)),)))
+    wiring.inject(one, conn, messages.GossipDelta("dns", (messages.GossipEntryBatch(name(2), identity, (forged,)),)))
     assert one.core.rejection_counts[reason] == 1
     assert one.delivered("dns") == {}
 
@@ -389,14 +389,14 @@ def test_second_key_under_a_name_is_refused(identity: bytes, reason: str) -> Non
 def test_unknown_owner_must_prove_its_name(identity: bytes, reason: str) -> None:
     wiring, one, _, conn = pair()
     forged = write_entry("dns", name(7), b"k", 1 << 32, b"v", FakeSigner(identity))
-    wiring.inject(one, conn, messages.GossipDelta("dns", (messages.OwnerEntryGroup(name(7), identity, (forged,)),)))
+    wiring.inject(one, conn, messages.GossipDelta("dns", (messages.GossipEntryBatch(name(7), identity, (forged,)),)))
     assert one.core.rejection_counts[reason] == 1
 
 
 def test_identity_that_signed_nothing_is_not_held() -> None:
     wiring, one, _, conn = pair()
     forged = GossipEntry(name(9), b"k", 1 << 32, b"v", b"no signature")
-    delta = messages.GossipDelta("dns", (messages.OwnerEntryGroup(name(9), identity_of(name(9)), (forged,)),))
+    delta = messages.GossipDelta("dns", (messages.GossipEntryBatch(name(9), identity_of(name(9)), (forged,)),))
     wiring.inject(one, conn, delta)
     assert one.core.rejection_counts["bad signature"] == 1
     assert one.core.identity_of(name(9)) is None
@@ -419,7 +419,7 @@ def test_entry_of_one_channel_does_not_pass_in_another() -> None:
     wiring, one, two, conn = pair()
     dns = write_entry("dns", name(2), b"k", 9 << 32, b"v", FakeSigner(two.me.identity))
     wiring.inject(
-        one, conn, messages.GossipDelta("ipam", (messages.OwnerEntryGroup(name(2), two.me.identity, (dns,)),))
+        one, conn, messages.GossipDelta("ipam", (messages.GossipEntryBatch(name(2), two.me.identity, (dns,)),))
     )
     assert one.delivered("ipam") == {}
 
@@ -439,7 +439,7 @@ def test_bad_topology_record_is_refused_and_the_peer_stays() -> None:
     signer = FakeSigner(two.me.identity)
     bad = write_entry("topology", name(2), b"peer", 9 << 32, b"\xc1", signer)
     wiring.inject(
-        one, conn, messages.GossipDelta("topology", (messages.OwnerEntryGroup(name(2), two.me.identity, (bad,)),))
+        one, conn, messages.GossipDelta("topology", (messages.GossipEntryBatch(name(2), two.me.identity, (bad,)),))
     )
     assert one.core.rejection_counts["malformed peer record"] == 1
     wiring.run(12)
@@ -533,7 +533,7 @@ def test_hub_publishes_as_many_links_as_others_take(
         hub.on_connection_up(number, remote, address="198.51.100.99:40000", outbound=False, target=None, now=1.0)
         hub.handle_message(number, messages.Heartbeat(1, 1, 0, ()), 1.01)
     hub.tick(1.1)
-    value = next(each.value for each in hub.entries(topology.CHANNEL) if each.key == topology.LINKS_KEY)
+    value = next(each.value for each in hub.gossip_entries(topology.CHANNEL) if each.key == topology.LINKS_KEY)
     assert value is not None
     record = topology.decode_links(name(1), value)
     assert len(record.established_peers) == min(count, most)

@@ -139,7 +139,7 @@ def test_older_router_cannot_bring_back_peers_beyond_the_limit(monkeypatch: pyte
     wiring.run(5)
     changes, older.sent = len(host.changes), []
     wiring.run(COLLECTED_S)
-    assert any(isinstance(message, GossipDelta) and message.groups for message in older.sent)
+    assert any(isinstance(message, GossipDelta) and message.batches for message in older.sent)
     assert (stored(host), len(host.changes), len(stored(older))) == (set(), changes, 3)
 
 

@@ -9,7 +9,7 @@ from weave.mesh.invitations import (
     MAX_OPEN,
     TOKEN_BYTES,
     VALID_S,
-    Invitations,
+    InvitationStore,
     JoinSettings,
     find_token,
     make_token,
@@ -25,8 +25,8 @@ SETTINGS = JoinSettings(
 )
 
 
-def an_invitation() -> Invitations:
-    invitations = Invitations()
+def an_invitation() -> InvitationStore:
+    invitations = InvitationStore()
     invitations.add_token(TOKEN, 0)
     return invitations
 
@@ -58,7 +58,7 @@ def test_guessing_ends_all_invitations():
 
 
 def test_only_so_many_are_open_at_a_time():
-    invitations = Invitations()
+    invitations = InvitationStore()
     for number in range(MAX_OPEN):
         invitations.add_token(make_token(bytes([number]) * TOKEN_BYTES), 0)
     with pytest.raises(LocalError, match="limit of 64 open invitations reached"):
@@ -120,4 +120,4 @@ def test_what_a_later_version_adds_is_ignored():
 
 
 def test_an_invitation_has_the_id_by_which_it_is_listed() -> None:
-    assert list(an_invitation().remaining_s(0)) == [build_invitation(parse_settings([], {}), (), TOKEN).id]
+    assert list(an_invitation().remaining_s_by_id(0)) == [build_invitation(parse_settings([], {}), (), TOKEN).id]

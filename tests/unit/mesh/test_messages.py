@@ -8,9 +8,9 @@ from weave import wire
 from weave.mesh import limits
 from weave.mesh.messages import (
     GossipDelta,
+    GossipEntryBatch,
     Heartbeat,
     Message,
-    OwnerEntryGroup,
     UnknownMessage,
     decode,
     encode,
@@ -78,21 +78,23 @@ def test_malformed_message_is_refused(fields: wire.Plain) -> None:
 
 def test_bad_entry_does_not_cost_the_good_ones_beside_it() -> None:
     good = entry(1, b"k", 3, b"v")
-    fields = wire.unpack(encode(GossipDelta("dns", (OwnerEntryGroup(name(1), b"identity", (good,)),))))
+    fields = wire.unpack(encode(GossipDelta("dns", (GossipEntryBatch(name(1), b"identity", (good,)),))))
     assert isinstance(fields, list)
     fields[2][0][2] += [[b"k", -1, b"v", b"s"], "nonsense", [b"k"], [b"k" * 1000, 1, b"", b""]]
     fields[2].append([b"short", b"identity", []])
     delta = decode(wire.pack(fields))
     assert isinstance(delta, GossipDelta)
-    assert delta.groups[0].entries == (good,)
+    assert delta.batches[0].entries == (good,)
     assert delta.malformed_count == 5
 
 
 def test_oversized_value_is_refused_alone() -> None:
     big = entry(1, b"k", 3, b"v" * (limits.MAX_VALUE_BYTES + 1))
-    delta = decode(encode(GossipDelta("dns", (OwnerEntryGroup(name(1), b"identity", (big, entry(1, b"l", 4, b"v"))),))))
+    delta = decode(
+        encode(GossipDelta("dns", (GossipEntryBatch(name(1), b"identity", (big, entry(1, b"l", 4, b"v"))),)))
+    )
     assert isinstance(delta, GossipDelta)
-    assert [each.key for each in delta.groups[0].entries] == [b"l"]
+    assert [each.key for each in delta.batches[0].entries] == [b"l"]
 
 
 def test_heartbeat_is_small() -> None:
@@ -103,13 +105,13 @@ def test_heartbeat_is_small() -> None:
 def test_a_large_delta_is_merged_in_pieces_of_bounded_size() -> None:
     """No name is answered while a piece is merged: so much of one does not depend on how much gossip comes."""
     groups = tuple(
-        OwnerEntryGroup(name(owner), b"i", tuple(entry(owner, b"%04d" % n, n + 1, b"v") for n in range(count)))
+        GossipEntryBatch(name(owner), b"i", tuple(entry(owner, b"%04d" % n, n + 1, b"v") for n in range(count)))
         for owner, count in ((1, 100), (2, 1), (3, 1), (4, 40))
     )
     found = list(split_delta(GossipDelta("dns", groups, 42, 3)))
-    sizes = [sum(len(group.entries) for group in piece.groups) for piece in found]
+    sizes = [sum(len(group.entries) for group in piece.batches) for piece in found]
     assert max(sizes) == limits.MERGE_BATCH_SIZE
-    assert [each for piece in found for group in piece.groups for each in group.entries] == [
+    assert [each for piece in found for group in piece.batches for each in group.entries] == [
         each for group in groups for each in group.entries
     ]
     assert [(piece.root_hash, piece.malformed_count) for piece in found] == [(None, 0)] * (len(found) - 1) + [(42, 3)]

@@ -4,7 +4,7 @@ from random import Random
 
 from weave import wire
 from weave.mesh.gossip.entries import ChannelChange
-from weave.mesh.routing.network import MeshNetwork, RouteCache
+from weave.mesh.routing.network import MeshTopologyView, RouteCache
 from weave.mesh.routing.topology import LINKS_KEY, PEER_KEY, LinkRecord, encode_links
 from weave.names import PeerName
 
@@ -20,22 +20,22 @@ def links(peers: list[PeerName]) -> tuple[LinkRecord, ...]:
 
 
 def test_a_change_of_one_peer_rebuilds_only_its_view() -> None:
-    network = MeshNetwork(ME, RouteCache())
-    network.apply([record(name, "host") for name in NAMES])
+    network = MeshTopologyView(ME, RouteCache())
+    network.apply_topology_changes([record(name, "host") for name in NAMES])
     before = network.peers()
-    network.apply([ChannelChange(OTHERS[0], LINKS_KEY, encode_links(links([ME])))])
+    network.apply_topology_changes([ChannelChange(OTHERS[0], LINKS_KEY, encode_links(links([ME])))])
     assert [new.name for old, new in zip(before, network.peers(), strict=True) if new is not old] == [OTHERS[0]]
 
 
 def test_cached_views_equal_new_views_after_any_change() -> None:
-    random, network = Random(1), MeshNetwork(ME, RouteCache())
+    random, network = Random(1), MeshTopologyView(ME, RouteCache())
     for _ in range(300):
         owner, linked = random.choice(OTHERS), links(random.sample(NAMES, random.randrange(4)))
         match random.randrange(4):
             case 0:
-                network.apply([record(owner, random.choice(["a", "b", None]))])
+                network.apply_topology_changes([record(owner, random.choice(["a", "b", None]))])
             case 1:
-                network.apply([ChannelChange(owner, LINKS_KEY, encode_links(linked))])
+                network.apply_topology_changes([ChannelChange(owner, LINKS_KEY, encode_links(linked))])
             case 2:
                 network.set_own_links(linked)
             case _:

@@ -14,7 +14,7 @@ def identity_of(owner: PeerName) -> bytes | None:
 
 def drain(outbox: Outbox, most: int = 100) -> list[tuple[bytes, int]]:
     deltas = outbox.drain(lambda _channel: 42, identity_of, most)
-    return [(each.key, each.version) for delta in deltas for group in delta.groups for each in group.entries]
+    return [(each.key, each.version) for delta in deltas for group in delta.batches for each in group.entries]
 
 
 def test_a_newer_version_takes_the_place_of_an_older_one() -> None:

@@ -22,7 +22,7 @@ def claims_of(edges: Edges) -> dict[PeerName, frozenset[PeerName]]:
 
 def graph_of(edges: Edges) -> Graph:
     claims = claims_of(edges)
-    return EMPTY.with_links(claims, claims)
+    return EMPTY.with_updated_links(claims, claims)
 
 
 def distances(edges: Edges, root: int) -> dict[PeerName, int]:
@@ -69,12 +69,12 @@ def test_next_hop(edges: Edges, here: int, destination: int, hop: int | None) ->
     ],
 )
 def test_children(edges: Edges, root: int, here: int, children: list[int]) -> None:
-    assert sorted(graph_of(edges).children(name(root), name(here))) == [name(child) for child in children]
+    assert sorted(graph_of(edges).broadcast_children(name(root), name(here))) == [name(child) for child in children]
 
 
 def test_link_claimed_by_one_end_does_not_count() -> None:
     claims = {name(1): frozenset({name(2)}), name(2): frozenset({name(3)}), name(3): frozenset({name(2)})}
-    graph = EMPTY.with_links(claims, claims)
+    graph = EMPTY.with_updated_links(claims, claims)
     assert graph.connected_component(name(1)) == {name(1)}
     assert graph.connected_component(name(2)) == {name(2), name(3)}
 
@@ -102,7 +102,7 @@ def test_trees_are_shortest_paths(edges: Edges, root: int) -> None:
 def test_broadcast_reaches_every_peer_once(edges: Edges, root: int) -> None:
     graph = graph_of(edges)
     members = graph.connected_component(name(root))
-    reached = [child for member in members for child in graph.children(name(root), member)]
+    reached = [child for member in members for child in graph.broadcast_children(name(root), member)]
     assert sorted([*reached, name(root)]) == sorted(members)
 
 
@@ -114,7 +114,7 @@ def test_graph_that_followed_changes_equals_one_built_at_once(steps: list[Edges]
     for edges in steps:
         claims = claims_of(edges)
         rewired = [who for who in before.keys() | claims.keys() if before.get(who) != claims.get(who)]
-        graph = graph.with_links(claims, sorted(rewired))
+        graph = graph.with_updated_links(claims, sorted(rewired))
         before = claims
         for root in range(10):
             assert graph.shortest_path_tree(name(root)) == graph_of(edges).shortest_path_tree(name(root))

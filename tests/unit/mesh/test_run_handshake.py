@@ -52,7 +52,7 @@ async def test_client_that_does_not_read_the_verdict_loses_the_connection(
     handshake = End(BOB).handshake(initiator=False)
     with pytest.raises(LinkClosed, match="did not complete within"):
         await answer(Slow(takes=1), handshake)
-    assert handshake.established is not None
+    assert handshake.result is not None
 
 
 async def test_stalled_client_gets_a_timeout(autojump_clock: trio.testing.MockClock) -> None:

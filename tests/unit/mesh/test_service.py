@@ -22,7 +22,9 @@ from weave.mesh.service import OBSERVED_ADDRESS
 async def test_three_peers_find_each_other_from_one_address_and_gossip():
     a, b, c = make_service("a"), make_service("b"), make_service("c")
     received = []
-    c.on_changed.subscribe(lambda channel, changes: received.extend((channel, change.value) for change in changes))
+    c.on_channel_changed.subscribe(
+        lambda channel, changes: received.extend((channel, change.value) for change in changes)
+    )
     async with running(a, b, c):
         b.connect([address_of(a)])
         c.connect([address_of(a)])
@@ -65,16 +67,16 @@ async def test_a_connection_to_a_host_that_no_longer_answers_ends(monkeypatch):
         b.connect([address_of(a)])
         await until(lambda: connected_to(b) == {"a"})
         monkeypatch.setattr(service_module.Link, "seconds_since_received", lambda _: limits.HOST_DEAD_AFTER_S)
-        await until(lambda: b.terminations)
+        await until(lambda: b.closed_connection_count)
 
 
 async def test_wrong_password_shows_the_same_reason_on_both_ends():
     a, b = make_service("a", psk=b"1" * 32), make_service("b", psk=b"2" * 32)
     async with running(a, b):
         b.connect([address_of(a)])
-        await until(lambda: a.inbound_refusals and b.core.targets()[0].state_reason)
+        await until(lambda: a.inbound_refusals and b.core.dial_targets()[0].state_reason)
         assert RefusalReason.WRONG_PASSWORD.cause in a.inbound_refusals[0].failure.cause
-        assert RefusalReason.WRONG_PASSWORD.cause in b.core.targets()[0].state_reason
+        assert RefusalReason.WRONG_PASSWORD.cause in b.core.dial_targets()[0].state_reason
 
 
 async def test_a_copied_disk_is_refused_and_named():
@@ -143,8 +145,8 @@ async def test_our_own_address_is_no_peer():
     a = make_service("a")
     async with running(a):
         a.connect([address_of(a)])
-        await until(lambda: a.core.targets()[0].state == "failed")
-        assert a.core.targets()[0].next_retry is None
+        await until(lambda: a.core.dial_targets()[0].state == "failed")
+        assert a.core.dial_targets()[0].next_retry_at is None
 
 
 @pytest.mark.parametrize(
@@ -192,7 +194,7 @@ async def test_a_peer_that_breaks_the_framing_loses_its_connection_and_nothing_e
         await until(lambda: connected_to(a) == {"b", "c"} and connected_to(b) == {"a", "c"})
         link = next(iter(b._links.values()))
         await link.stream.socket.send(b"\0\x20" + os.urandom(32))  # beside the writer, which may be busy
-        await until(lambda: a.terminations + c.terminations >= 1)
+        await until(lambda: a.closed_connection_count + c.closed_connection_count >= 1)
         await until(lambda: connected_to(a) == {"b", "c"})
 
 
@@ -236,5 +238,5 @@ async def test_malformed_message_is_dropped_and_the_link_stays_up():
         link._wakeup.set()
         await until(lambda: a.core.rejection_counts["malformed message"] == 1)
         b.publish("dns", b"key", b"value")
-        await until(lambda: a.core.entries("dns"))
-        assert a.terminations == 0
+        await until(lambda: a.core.gossip_entries("dns"))
+        assert a.closed_connection_count == 0

@@ -69,14 +69,14 @@ def test_peer_that_was_reset_is_not_dialled() -> None:
 
 def test_revoked_peer_is_not_dialled() -> None:
     wiring, one, _, _ = pair()
-    wiring.do(one, one.core.evict(lambda _peer, _identity: False, "revoked", wiring.now))
+    wiring.do(one, one.core.evict_non_members(lambda _peer, _identity: False, "revoked", wiring.now))
     wiring.run(30)
     assert one.dialled == restart(one).dialled == []
 
 
 def test_peer_that_is_revoked_after_a_restart_is_deleted() -> None:
     restarted = restart(pair()[1])
-    Wiring().do(restarted, restarted.core.evict(lambda _peer, _identity: False, "revoked", 10.0))
+    Wiring().do(restarted, restarted.core.evict_non_members(lambda _peer, _identity: False, "revoked", 10.0))
     assert restarted.rows[TABLE] == {}
 
 

@@ -41,7 +41,7 @@ def is_altered(*notices: KernelReply) -> bool:
     """Say whether anything is altered after these notices."""
     altered = ForwardingDriftTracker(Entries())
     for notice in notices:
-        altered.process(notice, BRIDGE, frozenset({VXLAN}))
+        altered.handle_notification(notice, BRIDGE, frozenset({VXLAN}))
     return bool(altered)
 
 

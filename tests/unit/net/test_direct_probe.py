@@ -127,7 +127,7 @@ def test_removed_peer_must_be_verified_again() -> None:
 def test_probe_is_a_valid_ip_packet_of_the_requested_size(network: object, packet: int) -> None:
     assert network in NETWORKS
     known = next(item for item in NETWORKS if item == network)
-    probe = VxlanProbe(REQUEST, is_path_verified=True, token=b"12345678")
+    probe = VxlanProbe(REQUEST, has_sender_verified_path=True, token=b"12345678")
     frame = encode(probe, B, A, known, packet=packet)
     assert decode(frame) == (A, probe)
     ip, header = frame[ETHERNET_BYTES:], IP_BYTES[known.version]

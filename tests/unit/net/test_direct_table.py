@@ -9,7 +9,7 @@ from weave.net.direct.limits import ELIGIBLE_AFTER_S
 from weave.net.direct.service import DirectLinks
 from weave.net.direct.table import DirectRuleInputs, LanRoute, direct_table
 from weave.net.model import DatapathConfig, Endpoint, Mac, Packed
-from weave.nft.table import replace_commands
+from weave.nft.table import table_replacement_script
 
 PEER = PeerName("02:00:00:00:00:0b")
 LAN = ip_network("192.0.2.0/24")
@@ -27,12 +27,12 @@ def test_announced_containers_get_packets_directly_after_a_while() -> None:
     host = Endpoint(PEER, (ip_interface("10.32.0.9/12"),), "weave:expose", "weave", PEER)
     containers.set_endpoints([endpoint, host], 0.0)
     assert containers.plan_update([PEER], {}, ELIGIBLE_AFTER_S / 2).added == []
-    assert containers.next_eligible_at(1.0) == ELIGIBLE_AFTER_S
+    assert containers.next_endpoint_eligible_at(1.0) == ELIGIBLE_AFTER_S
     found = containers.plan_update([PEER], {}, ELIGIBLE_AFTER_S)
     assert [item.set_name for item in found.added] == ["remote4", "remote6"]  # no external or host address
-    text = replace_commands(direct_table(RULES, {}, containers.remote_nft_map_elements()))
+    text = table_replacement_script(direct_table(RULES, {}, containers.remote_nft_map_elements()))
     assert "remote4 { 02:00:00:00:00:05 . 10.32.0.5 : goto to-02000000000b }" in text
-    assert all(f"chain {item.goto} {{" in text and f"map {item.set_name} {{" in text for item in found.added)
+    assert all(f"chain {item.goto_chain} {{" in text and f"map {item.set_name} {{" in text for item in found.added)
     assert containers.plan_update([PEER], {}, ELIGIBLE_AFTER_S) == NftMapUpdate([], [])
     assert [item.key for item in containers.plan_update([], {}, ELIGIBLE_AFTER_S).removed] == [
         item.key for item in found.added
@@ -45,7 +45,9 @@ def test_addresses_of_this_host_are_never_sent_away() -> None:
     containers.set_endpoints([Endpoint("02:00:00:00:00:05", (address,), "c5", "ethwe", PEER)], 0.0)
     found = containers.plan_update([PEER], {Packed(address.packed): HERE}, ELIGIBLE_AFTER_S)
     assert [(item.set_name, item.value) for item in found.added] == [("local4", HERE)]
-    assert f"local4 {{ 10.32.0.5 : {HERE.hex(':')} }}" in replace_commands(direct_table(RULES, containers.local, []))
+    assert f"local4 {{ 10.32.0.5 : {HERE.hex(':')} }}" in table_replacement_script(
+        direct_table(RULES, containers.local_macs_by_ip, [])
+    )
 
 
 def test_table_has_no_hook_without_peers() -> None:

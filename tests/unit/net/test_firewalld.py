@@ -13,16 +13,16 @@ from weave.net.host_firewall.firewalld import (
     ZONE,
     desired_xml_files,
     is_in_a_zone,
+    parse_podman_subnets,
     parse_settings,
-    plan_files,
+    plan_file_changes,
     runtime_only_settings,
-    subnets_of_podman,
 )
 from weave.net.host_firewall.firewalld_files import Firewalld
 from weave.net.model import RequiredInboundPort
 
 SERVICES = (
-    RequiredInboundPort("udp", 53, is_used_by_containers=True),
+    RequiredInboundPort("udp", 53, is_inbound_from_containers=True),
     RequiredInboundPort("tcp", 6783),
     RequiredInboundPort("esp"),
 )
@@ -65,11 +65,11 @@ def test_a_bridge_stays_in_the_zone_where_an_operator_put_it():
 
 def test_only_differing_files_of_weave_change():
     files = wanted(SUBNET)
-    assert plan_files(files, {}) == files
-    assert plan_files(files, files) == {}
-    assert plan_files(wanted(), files) == {"policies/weave-out.xml": None, "policies/weave-in.xml": None}
-    assert plan_files({}, files) == dict.fromkeys(FILES)
-    assert plan_files({}, {**files, ZONE: "<zone/>"}) == dict.fromkeys(FILES[1:])
+    assert plan_file_changes(files, {}) == files
+    assert plan_file_changes(files, files) == {}
+    assert plan_file_changes(wanted(), files) == {"policies/weave-out.xml": None, "policies/weave-in.xml": None}
+    assert plan_file_changes({}, files) == dict.fromkeys(FILES)
+    assert plan_file_changes({}, {**files, ZONE: "<zone/>"}) == dict.fromkeys(FILES[1:])
 
 
 ZONES = """public{active}
@@ -103,7 +103,7 @@ def test_what_others_set_at_run_time_is_found(changed, lost):
     running, permanent = (
         parse_settings("zone", ZONES.format(**settings)) for settings in ({**PERMANENT, **changed}, PERMANENT)
     )
-    podman = subnets_of_podman('[{"subnets": [{"subnet": "10.88.0.0/16", "gateway": "10.88.0.1"}]}]')
+    podman = parse_podman_subnets('[{"subnets": [{"subnet": "10.88.0.0/16", "gateway": "10.88.0.1"}]}]')
     assert runtime_only_settings(running, permanent, podman) == lost
 
 

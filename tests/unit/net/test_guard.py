@@ -4,7 +4,7 @@ from ipaddress import ip_address, ip_network
 
 from weave.addresses import IPAddress
 from weave.net.firewall.ruleset import masqueraded_subnets, nat_table, vxlan_filter_table
-from weave.nft.table import Table, diff_commands
+from weave.nft.table import Table, element_diff_script
 
 ONE, TWO, SIX = ip_address("192.0.2.1"), ip_address("192.0.2.2"), ip_address("2001:db8::1")
 SUBNET = ip_network("10.32.0.0/12")
@@ -23,14 +23,14 @@ def rules(table: Table | None, *chains: str) -> list[tuple[str, str]]:
 
 
 def test_unchanged_peers_need_no_transaction() -> None:
-    assert diff_commands(guard(ONE, SIX), guard(SIX, ONE)) == ""
+    assert element_diff_script(guard(ONE, SIX), guard(SIX, ONE)) == ""
 
 
 def test_a_change_of_peers_changes_elements_only() -> None:
     assert (
         guard(TWO, SIX).digest == guard(ONE).digest != vxlan_filter_table([ONE], bridge="other", mac=MAC, port=1).digest
     )
-    assert diff_commands(guard(ONE), guard(TWO, SIX)).splitlines() == [
+    assert element_diff_script(guard(ONE), guard(TWO, SIX)).splitlines() == [
         "delete element inet weave vteps4 { 192.0.2.1 }",
         "add element inet weave vteps4 { 192.0.2.2 }",
         "add element inet weave vteps6 { 2001:db8::1 }",
@@ -82,4 +82,4 @@ def test_local_containers_are_exempt_before_masquerading() -> None:
     assert masqueraded_subnets(comments) == {SUBNET}
     assert table is not None
     assert more is not None
-    assert diff_commands(table, more) == "add element inet weave_nat local4 { 192.0.2.2 }\n"
+    assert element_diff_script(table, more) == "add element inet weave_nat local4 { 192.0.2.2 }\n"

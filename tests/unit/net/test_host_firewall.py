@@ -32,7 +32,7 @@ V4, V6 = ip_network("10.32.0.0/12"), ip_network("fd00:32::/64")
 PLAIN = forwarding_rules("weave", [], [])
 EXPOSED = forwarding_rules("weave", [V6, V4], ["docker0"])
 SERVICES = (
-    RequiredInboundPort("udp", 53, is_used_by_containers=True),
+    RequiredInboundPort("udp", 53, is_inbound_from_containers=True),
     RequiredInboundPort("tcp", 6783),
     RequiredInboundPort("esp"),
 )
@@ -211,7 +211,7 @@ def test_tables_of_iptables_and_tables_that_drop_are_found():
         TableName("ip6", "filter"),
     ]
     assert nftables.accepting_base_chains(listing) == [(TableName("inet", "open"), "forward")]
-    assert nftables.is_firewalld(listing)
+    assert nftables.is_managed_by_firewalld(listing)
     assert [
         table_name.family
         for table_name in nftables.tables_that_may_drop(listing)
@@ -271,7 +271,7 @@ def test_edits_are_written_for_iptables():
         AddJump("FORWARD", 0, "WEAVE-FORWARD"),
         AddJump("DOCKER-USER", 3, "WEAVE-FORWARD"),
     ]
-    assert iptables.restore_script(edits).splitlines() == [
+    assert iptables.build_restore_input(edits).splitlines() == [
         "*filter",
         ":WEAVE-FORWARD - [0:0]",
         r'-A WEAVE-FORWARD -o "a\"b" -j RETURN',
@@ -283,7 +283,7 @@ def test_edits_are_written_for_iptables():
         "-I DOCKER-USER 3 -j WEAVE-FORWARD",
         "COMMIT",
     ]
-    assert iptables.restore_script([RemoveChain("WEAVE-INPUT")]).splitlines()[1:3] == [
+    assert iptables.build_restore_input([RemoveChain("WEAVE-INPUT")]).splitlines()[1:3] == [
         "-F WEAVE-INPUT",
         "-X WEAVE-INPUT",
     ]

@@ -51,8 +51,8 @@ def test_a_bad_container_id_is_refused(container: str) -> None:
 @pytest.mark.parametrize("mac", ["", "01:00:5e:00:00:01", "00:00:00:00:00:00", "02:00:00:00:00", "ff:ff:ff:ff:ff:ff"])
 def test_a_mac_no_interface_may_have_is_refused(mac: str) -> None:
     with pytest.raises(LocalError, match="not a valid MAC"):
-        naming.check_mac(mac)
+        naming.normalize_unicast_mac(mac)
 
 
 def test_common_mac_notations_are_accepted() -> None:
-    assert naming.check_mac(" 7A-9F-EB-B6-0C-6E ") == "7a:9f:eb:b6:0c:6e"
+    assert naming.normalize_unicast_mac(" 7A-9F-EB-B6-0C-6E ") == "7a:9f:eb:b6:0c:6e"

@@ -16,7 +16,7 @@ from weave.net.notifications import (
     down_or_detached_port,
     is_firewall_drift,
     is_link_drift,
-    is_membership_change,
+    is_multicast_membership_change,
     removed_ifindex,
 )
 from weave.netlink.codec import KernelReply, attribute, nested, string_attribute, u32
@@ -194,4 +194,4 @@ def group_notice(address: str) -> KernelReply:
     ],
 )
 def test_members_of_flooded_groups_are_ignored(notice: KernelReply, matters: bool) -> None:
-    assert is_membership_change(notice) is matters
+    assert is_multicast_membership_change(notice) is matters

@@ -79,7 +79,7 @@ def test_no_peer_can_claim_what_is_on_this_host() -> None:
     claims = [endpoint(MAC1, A, "10.32.0.7/12"), endpoint(MAC2, A, "10.32.0.1/12", "10.32.0.9/12")]
     after = reached(wanted(claims, local))
     assert after.vtep_by_mac == {MAC2: packed("192.0.2.1")}
-    assert after.neighbours == local.neighbours
+    assert after.neighbours == local.container_macs_by_ip
 
 
 def test_of_two_claims_every_host_prefers_the_same() -> None:
@@ -170,7 +170,7 @@ locals_ = st.builds(
 def at_once(places: dict[PeerName, Packed], endpoints: Sequence[Endpoint], local: LocalMacsAndIps) -> ForwardingEntries:
     """Return what is wanted by the rule, without an index."""
     tunnels: dict[Mac, Packed] = {}
-    neighbours = dict(local.neighbours)
+    neighbours = dict(local.container_macs_by_ip)
     known = (item for item in endpoints if item.peer in places)
     for item in sorted(known, key=lambda item: (str(item.peer), item.mac)):
         mac = Mac(bytes.fromhex(item.mac.replace(":", "")))
@@ -196,7 +196,10 @@ def test_incremental_changes_converge_to_the_desired_state(steps: list[object]) 
             endpoints = list({(item.peer, item.mac): item for item in step}.values())
             set_endpoints(made, endpoints)
         elif isinstance(step, LocalMacsAndIps):
-            macs_, addresses = {*step.macs, *local.macs}, step.neighbours.keys() | local.neighbours.keys()
+            macs_, addresses = (
+                {*step.macs, *local.macs},
+                step.container_macs_by_ip.keys() | local.container_macs_by_ip.keys(),
+            )
             local = step
             made.set_local_entries(local, macs_, addresses)
         state = reached(made, state)

@@ -15,7 +15,7 @@ from weave.net.firewall.port_guard import (
     guarded_port_of,
 )
 from weave.net.model import Attachment, Mac, Packed
-from weave.nft.table import replace_commands
+from weave.nft.table import table_replacement_script
 
 V4, V6 = Packed(bytes([10, 32, 0, 1])), Packed(bytes.fromhex("fd000032000000000000000000000001"))
 PORT = GuardedPort("vethwe1", Mac(bytes.fromhex("020000000001")), frozenset({V4, V6}))
@@ -23,7 +23,7 @@ NAME = b"vethwe1".ljust(16, b"\0")
 
 
 def text_of(*ports: GuardedPort, targets: bool = True) -> str:
-    return replace_commands(anti_spoofing_table(ports, match_nd_target=targets))
+    return table_replacement_script(anti_spoofing_table(ports, match_nd_target=targets))
 
 
 def test_a_port_is_admitted_with_its_mac_and_its_addresses() -> None:

@@ -5,7 +5,7 @@ from ipaddress import ip_address, ip_interface, ip_network
 
 import pytest
 
-from weave.net.host.uplink import foreign_container_bridges, segment_mtu, underlay_addresses, underlay_mtu
+from weave.net.host.uplink import foreign_container_bridges, overlay_mtu, underlay_addresses, underlay_mtu
 from weave.netlink.replies import Address, KernelRoute, NetworkDevice
 
 LO = NetworkDevice(1, "lo", "", True, True, 65536, "", 0, 0, None, "", None, {}, {})
@@ -68,12 +68,12 @@ def test_confirmed_local_address_comes_first() -> None:
     ],
 )
 def test_the_segment_is_as_large_as_the_underlay_less_the_headers(routes: list[KernelRoute], mtu: int) -> None:
-    assert segment_mtu(LINKS, ADDRESSES, routes, OWN) == mtu
+    assert overlay_mtu(LINKS, ADDRESSES, routes, OWN) == mtu
 
 
 def test_an_underlay_of_ipv6_alone_costs_twenty_octets_more() -> None:
     only_v6 = [Address(2, ip_interface("2001:db8::1/64"), 0)]
-    assert segment_mtu([LO, ETH], only_v6, [default(2, 0, "::/0", "2001:db8::ff")], OWN) == 1430
+    assert overlay_mtu([LO, ETH], only_v6, [default(2, 0, "::/0", "2001:db8::ff")], OWN) == 1430
 
 
 @pytest.mark.parametrize(
@@ -84,14 +84,14 @@ def test_a_host_that_peers_may_reach_by_ipv6_leaves_room_for_that(given: list[st
     both = [*ADDRESSES, Address(2, ip_interface("2001:db8::1/64"), 0)]
     for routes in ([], [default(2)]):
         assert (
-            segment_mtu([LO, ETH], both, routes, OWN, advertised=[*map(ip_address, given)], encryption_overhead=sealing)
+            overlay_mtu([LO, ETH], both, routes, OWN, advertised=[*map(ip_address, given)], encryption_overhead=sealing)
             == mtu
         )
     assert underlay_mtu([LO, ETH], both, [], OWN) == 1500
 
 
 def test_a_host_without_any_network_gets_the_default_mtu() -> None:
-    assert segment_mtu([LO], [], [], OWN) == 1450
+    assert overlay_mtu([LO], [], [], OWN) == 1450
 
 
 def test_container_bridges_exclude_uplinks() -> None:

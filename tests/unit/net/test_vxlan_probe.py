@@ -82,7 +82,7 @@ class Hosts:
 
     def broken(self) -> set[PeerName]:
         """Return the hosts that do not use VXLAN."""
-        return {name for name, proof in self.proofs.items() if proof.broken}
+        return {name for name, proof in self.proofs.items() if proof.broken_path_reasons}
 
 
 def test_vxlan_is_used_immediately_and_stays_in_use() -> None:
@@ -97,7 +97,7 @@ def test_local_stall_at_startup_extends_the_grace_period() -> None:
     proof.set_paths({B: VxlanPath(ADDRESS[B], reachable=True)}, 0.0)
     for stalled_until in (20.0, 40.0, 60.0):
         proof.tick(stalled_until)
-    assert not proof.broken
+    assert not proof.broken_path_reasons
 
 
 @pytest.mark.parametrize(
@@ -115,7 +115,7 @@ def test_peers_avoid_a_broken_path_until_it_recovers(passes: Passes, says: str) 
     hosts.passes = passes
     hosts.run(LEFT_S + (15.0 if "large" in says else 0.0))
     assert hosts.broken() == {A, B}
-    assert says in hosts.proofs[A].broken[B]
+    assert says in hosts.proofs[A].broken_path_reasons[B]
     hosts.passes = everything
     hosts.run(RETURNED_S)
     assert hosts.broken() == set()
@@ -211,17 +211,17 @@ def test_unlisted_peer_is_neither_probed_nor_answered() -> None:
     hosts.run(SETTLED_S)
     proof = hosts.proofs[A]
     assert proof.set_paths({}, hosts.now) == []
-    assert (proof.next_tick_at(), proof.broken) == (inf, {})
-    probe = encode(VxlanProbe(REQUEST, is_path_verified=True, token=b"t" * 8), A, B, vni=VNI)
+    assert (proof.next_tick_at(), proof.broken_path_reasons) == (inf, {})
+    probe = encode(VxlanProbe(REQUEST, has_sender_verified_path=True, token=b"t" * 8), A, B, vni=VNI)
     assert proof.handle_frame(probe[VXLAN_BYTES:], hosts.now) == []
-    assert proof.refused == 1
+    assert proof.invalid_frame_count == 1
 
 
 def test_with_many_peers_each_is_probed_less_often() -> None:
     proof = VxlanProbeCore(A, VNI, random.Random(1).randbytes)
     peers = [PeerName(f"02:00:00:00:01:{number:02x}") for number in range(80)]
     proof.set_paths({peer: VxlanPath(ADDRESS[B], reachable=True) for peer in peers}, 0.0)
-    assert {proof._peers[peer].monitor.interval_factor for peer in peers} == {40.0}
+    assert {proof._path_states[peer].monitor.probe_interval_factor for peer in peers} == {40.0}
 
 
 def test_path_is_probed_immediately_when_the_control_connection_breaks() -> None:
@@ -236,7 +236,7 @@ def test_path_is_probed_immediately_when_the_control_connection_breaks() -> None
 
 
 def test_a_probe_travels_as_vxlan_does() -> None:
-    probe = VxlanProbe(ANSWER, is_path_verified=True, token=b"12345678")
+    probe = VxlanProbe(ANSWER, has_sender_verified_path=True, token=b"12345678")
     data = encode(probe, B, A, vni=VNI, packet=MTU)
     assert data[:VXLAN_BYTES].hex() == "08000000001a8000"
     assert len(data) == VXLAN_BYTES + ETHERNET_BYTES + MTU

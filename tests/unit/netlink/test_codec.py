@@ -75,12 +75,12 @@ def test_error_carries_the_extended_ack() -> None:
 
 
 def test_done_message_reports_an_aborted_dump() -> None:
-    assert codec.read_done(KernelReply(NLMSG_DONE, 0, 7, bytes(4))) == (0, "")
-    assert codec.read_done(KernelReply(NLMSG_DONE, 0, 7, struct.pack("=i", -19))) == (19, "")
+    assert codec.read_dump_status(KernelReply(NLMSG_DONE, 0, 7, bytes(4))) == (0, "")
+    assert codec.read_dump_status(KernelReply(NLMSG_DONE, 0, 7, struct.pack("=i", -19))) == (19, "")
     body = struct.pack("=i", -2) + codec.string_attribute(NLMSGERR_ATTR_MSG, "FIB table does not exist")
-    assert codec.read_done(KernelReply(NLMSG_DONE, NLM_F_ACK_TLVS, 7, body)) == (2, "FIB table does not exist")
+    assert codec.read_dump_status(KernelReply(NLMSG_DONE, NLM_F_ACK_TLVS, 7, body)) == (2, "FIB table does not exist")
     with pytest.raises(MalformedNetlink):
-        codec.read_done(KernelReply(NLMSG_DONE, 0, 7, b""))
+        codec.read_dump_status(KernelReply(NLMSG_DONE, 0, 7, b""))
 
 
 def test_text_is_read_whatever_its_octets() -> None:

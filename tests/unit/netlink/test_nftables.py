@@ -11,13 +11,13 @@ from weave.netlink.nftables import (
     NFPROTO_INET,
     Element,
     TableFingerprint,
-    changed_table,
+    changed_table_name,
+    element_transaction,
     get_element,
     get_generation,
     get_table,
     read_generation,
-    read_table,
-    transaction,
+    read_table_fingerprint,
 )
 
 BEGIN, ADD, REMOVE, END, GENERATION = 0x10, 0xA0C, 0xA0E, 0x11, 0xA0F
@@ -32,7 +32,7 @@ def kinds(messages: list[Message]) -> list[int]:
 
 
 def test_a_transaction_removes_before_it_adds() -> None:
-    assert kinds(transaction(elements(1), elements(1))) == [BEGIN, REMOVE, ADD, END]
+    assert kinds(element_transaction(elements(1), elements(1))) == [BEGIN, REMOVE, ADD, END]
 
 
 def test_generation_is_requested_and_decoded() -> None:
@@ -41,15 +41,15 @@ def test_generation_is_requested_and_decoded() -> None:
 
 
 def test_elements_of_one_set_share_a_message() -> None:
-    assert kinds(transaction([], [*elements(2), *elements(1, "admitted6")])) == [BEGIN, ADD, ADD, END]
+    assert kinds(element_transaction([], [*elements(2), *elements(1, "admitted6")])) == [BEGIN, ADD, ADD, END]
 
 
 def test_many_elements_are_several_messages() -> None:
-    assert kinds(transaction([], elements(ELEMENTS_PER_MESSAGE + 1))) == [BEGIN, ADD, ADD, END]
+    assert kinds(element_transaction([], elements(ELEMENTS_PER_MESSAGE + 1))) == [BEGIN, ADD, ADD, END]
 
 
 def test_an_element_of_a_map_names_its_chain() -> None:
-    [_, message, _] = transaction([], [Element(NFPROTO_INET, "weave-npc", "ingress4", bytes(4), "ingress-abc")])
+    [_, message, _] = element_transaction([], [Element(NFPROTO_INET, "weave-npc", "ingress4", bytes(4), "ingress-abc")])
     assert b"ingress-abc\0" in message.body
     assert (-4).to_bytes(4, "big", signed=True) in message.body
     assert message.body[0] == NFPROTO_INET
@@ -57,20 +57,20 @@ def test_an_element_of_a_map_names_its_chain() -> None:
 
 def test_element_request_is_encoded_like_an_addition() -> None:
     [element] = elements(1)
-    [_, added, _] = transaction([], [element])
+    [_, added, _] = element_transaction([], [element])
     assert get_element(element).body == added.body
 
 
 def test_table_is_requested_by_name_and_identified_by_handle() -> None:
     assert get_table(NFPROTO_BRIDGE, "weave-npc").body.endswith(b"weave-npc\0\0\0")
-    assert read_table(bytes(4) + attribute(4, b"h") + attribute(3, b"u")) == TableFingerprint(b"h", b"u")
+    assert read_table_fingerprint(bytes(4) + attribute(4, b"h") + attribute(3, b"u")) == TableFingerprint(b"h", b"u")
 
 
 def test_notification_names_its_table() -> None:
     body = bytes(4) + attribute(1, b"weave-npc\0")
-    assert changed_table(KernelReply(ADD, 0, 0, body)) == "weave-npc"
-    assert changed_table(KernelReply(GENERATION, 0, 0, body)) == ""
-    assert changed_table(KernelReply(ADD & 0xFF, 0, 0, body)) == ""
+    assert changed_table_name(KernelReply(ADD, 0, 0, body)) == "weave-npc"
+    assert changed_table_name(KernelReply(GENERATION, 0, 0, body)) == ""
+    assert changed_table_name(KernelReply(ADD & 0xFF, 0, 0, body)) == ""
 
 
 def test_a_frame_is_split_into_what_it_was() -> None:
@@ -79,7 +79,10 @@ def test_a_frame_is_split_into_what_it_was() -> None:
 
 @given(st.binary(max_size=80))
 def test_garbled_notifications_are_rejected(data: bytes) -> None:
-    for read in (lambda: [changed_table(notice) for notice in split_datagram(data)], lambda: read_table(data)):
+    for read in (
+        lambda: [changed_table_name(notice) for notice in split_datagram(data)],
+        lambda: read_table_fingerprint(data),
+    ):
         try:
             read()
         except MalformedNetlink:
@@ -88,4 +91,4 @@ def test_garbled_notifications_are_rejected(data: bytes) -> None:
 
 def test_an_attribute_that_claims_too_much_is_refused() -> None:
     with pytest.raises(MalformedNetlink):
-        read_table(bytes(4) + b"\xff\xff\x01\x00")
+        read_table_fingerprint(bytes(4) + b"\xff\xff\x01\x00")

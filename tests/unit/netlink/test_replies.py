@@ -45,7 +45,7 @@ def test_a_link_is_read_with_its_port_and_its_far_end() -> None:
     link = replies.read_link(LINK)
     assert (link.index, link.name, link.kind, link.is_up) == (12, "vethwe1", "veth", True)
     assert (link.mtu, link.mac) == (1450, MAC)
-    assert (link.master, link.peer_index, link.peer_namespace, link.alias, link.ipv6_addr_gen_mode) == (
+    assert (link.master, link.peer_index, link.peer_nsid, link.alias, link.ipv6_addr_gen_mode) == (
         3,
         2,
         4,
@@ -72,7 +72,7 @@ def test_an_address_is_read_as_it_was_added(text: str) -> None:
 def test_device_and_bridge_entries_are_distinguished() -> None:
     vtep = ip_address("2001:db8::9")
     own = replies.read_fdb_entry(messages.set_vxlan_fdb(5, mac_bytes(MAC), vtep.packed).body)
-    assert (own.device, own.mac, own.vtep, own.is_bridge_entry) == (5, MAC, vtep, False)
+    assert (own.ifindex, own.mac, own.vtep, own.is_bridge_entry) == (5, MAC, vtep, False)
     bridge = replies.read_fdb_entry(messages.set_bridge_fdb(5, mac_bytes(MAC)).body + codec.u32(nl.NDA_MASTER, 3))
     assert (bridge.vtep, bridge.is_bridge_entry, bridge.flags & nl.NTF_EXT_LEARNED) == (None, True, nl.NTF_EXT_LEARNED)
 
@@ -127,7 +127,7 @@ def test_groups_are_read_by_port_and_routers_too(
     body: bytes, members: tuple[object, ...], routers: tuple[int, ...]
 ) -> None:
     found = replies.read_multicast_groups(body)
-    assert (found.bridge, found.members, found.router_ports) == (3, members, routers)
+    assert (found.bridge_index, found.mdb_entries, found.router_ports) == (3, members, routers)
 
 
 def test_a_member_that_is_cut_is_refused() -> None:

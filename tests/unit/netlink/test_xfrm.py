@@ -8,7 +8,7 @@ import pytest
 
 from weave.netlink import codec, xfrm
 from weave.netlink.codec import MalformedNetlink, read_attributes
-from weave.netlink.xfrm import PolicySelector, PolicyState, SecurityAssociation
+from weave.netlink.xfrm import InstalledPolicy, PolicySelector, SecurityAssociation
 
 ONE, TWO = ip_address("192.0.2.1"), ip_address("192.0.2.2")
 SIX, SEVEN = ip_address("2001:db8::6"), ip_address("2001:db8::7")
@@ -51,7 +51,7 @@ def test_an_association_wears_out_by_octets_and_by_nothing_else() -> None:
 def test_a_policy_is_read_as_it_was_packed(source: object, destination: object, outbound: bool) -> None:
     key = PolicySelector(outbound, source, destination, 6784)  # type: ignore[arg-type]
     message = xfrm.set_policy(key, 77)
-    assert xfrm.read_policy(message.body) == PolicyState(key, xfrm.REQID, 77)
+    assert xfrm.read_policy(message.body) == InstalledPolicy(key, xfrm.REQID, 77)
     assert len(message.body) == xfrm.POLICY_BYTES + 4 + xfrm.TEMPLATE_BYTES
 
 

@@ -12,7 +12,14 @@ from trio.testing import MockClock
 from weave.errors import EnvironmentFailure
 from weave.netlink.codec import KernelReply, Message
 from weave.netlink.connection import NetlinkFailure
-from weave.netlink.nftables import NFPROTO_BRIDGE, NFPROTO_INET, Element, add_elements, delete_table, transaction
+from weave.netlink.nftables import (
+    NFPROTO_BRIDGE,
+    NFPROTO_INET,
+    Element,
+    add_elements,
+    delete_table,
+    element_transaction,
+)
 from weave.nft import conntrack
 from weave.nft.conntrack import ConntrackCleaner, StaleEntryFilter
 from weave.nft.hooks import TableName
@@ -25,14 +32,14 @@ from weave.nft.table import (
     SetUpdateMethod,
     Table,
     TableSchema,
-    delete_commands,
     elements_match,
     parse_elements,
-    replace_commands,
+    table_deletion_script,
+    table_replacement_script,
 )
 
 NAME = TableName("inet", "test")
-UPDATE = transaction([], [Element(NFPROTO_INET, "test", "ports", b"\0P")])
+UPDATE = element_transaction([], [Element(NFPROTO_INET, "test", "ports", b"\0P")])
 
 
 def table(*peers: str, rule: str = "accept") -> Table:
@@ -121,7 +128,7 @@ async def test_elements_are_updated_by_difference(owner: Owner, autojump_clock: 
     await owner.managed.apply()
     await owner.managed.apply()
     assert owner.kernel.log == [
-        replace_commands(table("10.0.0.1")),
+        table_replacement_script(table("10.0.0.1")),
         "delete element inet test peers { 10.0.0.1 }\nadd element inet test peers { 10.0.0.2 }\n",
     ]
 
@@ -137,14 +144,16 @@ async def test_upgrade_copies_renamed_dynamic_sets_in_the_same_transaction(
 ) -> None:
     owner.kernel.actual, owner.kernel.stored = TableSchema(frozenset({"met"}), {"old": 3}), {"met": ["10.9.9.9"]}
     await owner.managed.apply()
-    assert owner.kernel.log == [replace_commands(table("10.0.0.1")) + "add element inet test seen { 10.9.9.9 }\n"]
+    assert owner.kernel.log == [
+        table_replacement_script(table("10.0.0.1")) + "add element inet test seen { 10.9.9.9 }\n"
+    ]
 
 
 async def test_elements_that_do_not_fit_do_not_block_the_table(owner: Owner, autojump_clock: MockClock) -> None:
     owner.kernel.actual, owner.kernel.stored = TableSchema(frozenset({"met"})), {"met": ["fd00::9"]}
     owner.kernel.refuses = "fd00::9"
     await owner.managed.apply()
-    assert owner.kernel.log == [replace_commands(table("10.0.0.1"))]
+    assert owner.kernel.log == [table_replacement_script(table("10.0.0.1"))]
 
 
 async def test_table_stays_while_the_desired_state_is_unknown(owner: Owner, autojump_clock: MockClock) -> None:
@@ -153,7 +162,7 @@ async def test_table_stays_while_the_desired_state_is_unknown(owner: Owner, auto
     assert owner.kernel.log == []
     owner.desired = []
     await owner.managed.apply()
-    assert owner.kernel.log == [delete_commands(NAME)]
+    assert owner.kernel.log == [table_deletion_script(NAME)]
 
 
 async def test_a_table_waits_for_the_table_that_must_be_restored_first(
@@ -165,7 +174,10 @@ async def test_a_table_waits_for_the_table_that_must_be_restored_first(
     owner.kernel.actual = None
     owner.kernel.notify(delete_table(NFPROTO_INET, "test"))
     await trio.sleep(1)
-    assert owner.kernel.log == [replace_commands(table("10.9.9.9")), replace_commands(table("10.0.0.1"))]
+    assert owner.kernel.log == [
+        table_replacement_script(table("10.9.9.9")),
+        table_replacement_script(table("10.0.0.1")),
+    ]
 
 
 async def test_deleted_table_is_restored_within_a_second_without_polling(
@@ -174,10 +186,10 @@ async def test_deleted_table_is_restored_within_a_second_without_polling(
     await owner.start(nursery)
     owner.kernel.actual = None
     await trio.sleep(3600)
-    assert owner.managed.reconciler.passes == 1
+    assert owner.managed.reconciler.reconcile_count == 1
     owner.kernel.notify(delete_table(NFPROTO_INET, "test"))
     await trio.sleep(0.5)
-    assert owner.kernel.log == [replace_commands(table("10.0.0.1"))]
+    assert owner.kernel.log == [table_replacement_script(table("10.0.0.1"))]
 
 
 @pytest.mark.parametrize(
@@ -194,7 +206,7 @@ async def test_other_tables_and_dynamic_elements_are_not_damage(
     await owner.start(nursery)
     owner.kernel.notify(change)
     await trio.sleep(60)
-    assert owner.managed.reconciler.passes == 1
+    assert owner.managed.reconciler.reconcile_count == 1
 
 
 @pytest.mark.parametrize(("peers", "loads"), [(["10.0.0.1"], 0), ([], 1)])
@@ -271,7 +283,7 @@ async def test_netlink_update_during_a_load_is_repeated_after_it(
     await trio.sleep(0.01)
     owner.managed.update_elements(UPDATE)
     await trio.sleep(1)
-    assert owner.kernel.log == ["netlink", replace_commands(table("10.0.0.1")), "netlink"]
+    assert owner.kernel.log == ["netlink", table_replacement_script(table("10.0.0.1")), "netlink"]
 
 
 async def test_netlink_update_of_a_missing_table_loads_the_table(
@@ -281,7 +293,7 @@ async def test_netlink_update_of_a_missing_table_loads_the_table(
     owner.kernel.actual, owner.kernel.refuses = None, "netlink"
     owner.managed.update_elements(UPDATE)
     await trio.sleep(1)
-    assert owner.kernel.log == [replace_commands(table("10.0.0.1"))]
+    assert owner.kernel.log == [table_replacement_script(table("10.0.0.1"))]
 
 
 def test_digest_depends_on_rules_but_not_on_elements() -> None:

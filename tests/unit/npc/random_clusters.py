@@ -12,7 +12,6 @@ from weave.npc.policy.model import (
     AnyPort,
     CidrPeer,
     ClusterIdentity,
-    ClusterPeer,
     ClusterPolicy,
     ClusterSnapshot,
     ContainerPort,
@@ -21,6 +20,7 @@ from weave.npc.policy.model import (
     HostPeer,
     IcmpType,
     InvalidRuleEntry,
+    MultiClusterPeer,
     NamedPort,
     Namespace,
     NamespacedName,
@@ -111,7 +111,7 @@ cluster_selectors = st.lists(
     max_size=1,
 ).map(make_selector)
 joined_peers = st.builds(ExternalPeer, blocks, st.booleans(), st.booleans()) | st.builds(
-    ClusterPeer, cluster_selectors, st.builds(PodPeer, st.just(Selector()) | selectors, selectors), st.booleans()
+    MultiClusterPeer, cluster_selectors, st.builds(PodPeer, st.just(Selector()) | selectors, selectors), st.booleans()
 )
 joined_endpoints = st.lists(
     st.builds(
@@ -205,5 +205,5 @@ def joined_clusters(draw: st.DrawFn) -> ClusterSnapshot:
         cluster,
         cluster_policies={**cluster.cluster_policies, policy.name: policy},
         cluster_identity=draw(st.sampled_from((WEST, WEST, ClusterIdentity()))),
-        joined_endpoints=draw(joined_endpoints),
+        joined_cluster_endpoints=draw(joined_endpoints),
     )

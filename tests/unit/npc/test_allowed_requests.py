@@ -5,10 +5,10 @@ from typing import Any
 from tests.unit.npc.test_cilium import CLIENT, PODS, SPACES, manifest, ports
 from weave.npc.explain.allowed_requests import (
     allowed_requests,
+    allowed_requests_json,
+    diff_allowed_requests,
     format_allowed_requests,
-    request_changes,
-    request_changes_text,
-    requests_json,
+    http_access_changes_text,
 )
 from weave.npc.policy.manifests import build_snapshot, parse_manifest
 from weave.npc.policy.model import ClusterSnapshot, Protocol
@@ -31,7 +31,7 @@ def test_the_table_names_requests() -> None:
     assert format_allowed_requests(found) == "    from x/client to x/server tcp/80: GET any path, or any method /a"
     assert format_allowed_requests(found, (Protocol.TCP, 80)) == format_allowed_requests(found)
     assert not format_allowed_requests(found, (Protocol.TCP, 81))
-    assert requests_json(found) == [
+    assert allowed_requests_json(found) == [
         {"from": "x/client", "to": "x/server", "port": 80, "requests": ["GET any path", "any method /a"]}
     ]
     assert not allowed_requests(cluster(), 4)
@@ -46,8 +46,8 @@ def test_the_difference_names_requests() -> None:
         ((read,), (write,), "opens   {}PUT any path\ncloses  {}GET any path"),
         ((), (read,), "limits  {}GET any path"),
     ):
-        changes = request_changes(cluster(*before), cluster(*after), 4)
-        assert request_changes_text(changes) == words.replace("{}", "x/client → x/server  tcp/80 "), (before, after)
+        changes = diff_allowed_requests(cluster(*before), cluster(*after), 4)
+        assert http_access_changes_text(changes) == words.replace("{}", "x/client → x/server  tcp/80 "), (before, after)
 
 
 def test_requests_outside_are_those_to_names() -> None:

@@ -11,11 +11,11 @@ from weave.cli.policy.deny_check import verify_deny_assertions
 from weave.cli.policy.flow_history import CollectedFlows
 from weave.errors import LocalError
 from weave.npc.explain.change_effects import newly_allowed_traffic
-from weave.npc.explain.connection import trace_text
+from weave.npc.explain.connection import connection_verdict_text
 from weave.npc.explain.suggestion import suggest_policies
 from weave.npc.explain.terminal_wording import reword_for_terminal
-from weave.npc.policy.manifests import add_implied_namespaces, build_snapshot, parse_manifest
-from weave.npc.policy.matching import PodConnection, PolicyIndex, endpoint_of
+from weave.npc.policy.manifests import add_undeclared_namespaces, build_snapshot, parse_manifest
+from weave.npc.policy.matching import PodConnection, PolicyIndex, pod_to_endpoint
 from weave.npc.policy.model import ClusterSnapshot, Pod, Protocol
 
 PODS = {
@@ -45,7 +45,7 @@ def policy(name: str, client: str, port: str = "80", rules: Any = None) -> Any:
 
 
 def cluster(*policies: Any) -> ClusterSnapshot:
-    return add_implied_namespaces(build_snapshot([*PODS.values(), *policies]))
+    return add_undeclared_namespaces(build_snapshot([*PODS.values(), *policies]))
 
 
 WEB, CLIENT, JOB = (end_at(cluster(), pod.addresses[0]) for pod in PODS.values())
@@ -65,7 +65,7 @@ def test_allowing_one_client_keeps_the_http_rule_of_another() -> None:
     found = suggest_policies(
         cluster(policy("old", "client", rules=GET_ONLY)), flows, HISTORY.container_by_ip, "default/web"
     )
-    assert ([rule.peer_names for rule in found.policies[0].ingress], found.skipped_restricted_flows) == (
+    assert ([rule.peer_names for rule in found.policies[0].ingress], found.flows_that_would_widen_access) == (
         [("default/job",)],
         flows[:1],
     )
@@ -106,5 +106,7 @@ def test_deny_must_take_effect(word: str, others: Any, reason: str, monkeypatch:
     ],
 )
 def test_a_trace_on_a_terminal_names_the_connection(client: str, words: str) -> None:
-    connection = PodConnection(endpoint_of(PODS[client], 4), endpoint_of(PODS["web"], 4), Protocol.TCP, 80)
-    assert words in reword_for_terminal(trace_text(PolicyIndex(cluster(policy("old", "client"))), connection))
+    connection = PodConnection(pod_to_endpoint(PODS[client], 4), pod_to_endpoint(PODS["web"], 4), Protocol.TCP, 80)
+    assert words in reword_for_terminal(
+        connection_verdict_text(PolicyIndex(cluster(policy("old", "client"))), connection)
+    )

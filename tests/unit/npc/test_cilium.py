@@ -8,10 +8,10 @@ from typing import Any
 import pytest
 
 from tests.conformance.policy.runner import connect
-from weave.npc.explain.connection import trace_text
+from weave.npc.explain.connection import connection_verdict_text
 from weave.npc.policy.evaluator import evaluate
 from weave.npc.policy.manifests import build_snapshot, parse_manifest
-from weave.npc.policy.matching import ConnectionEndpoint, PodConnection, PolicyIndex, endpoint_of
+from weave.npc.policy.matching import ConnectionEndpoint, PodConnection, PolicyIndex, pod_to_endpoint
 from weave.npc.policy.model import ClusterPolicy, Namespace, NetworkPolicy, Node, Pod, Protocol, TranslatedCiliumPolicy
 from weave.npc.policy.requests import HttpRequest, TlsConnection
 from weave.npc.source.store import ObjectKey, ObjectRemoved, PolicyStore, parse_changed_object
@@ -45,9 +45,9 @@ def allowed(
 ) -> bool:
     value = parse_manifest(policy)
     known = PolicyIndex(build_snapshot([*PODS.values(), *SPACES, value]))
-    end = OUTSIDE if source == "outside" else endpoint_of(PODS[source], family)
+    end = OUTSIDE if source == "outside" else pod_to_endpoint(PODS[source], family)
     return evaluate(
-        known, PodConnection(end, endpoint_of(PODS["server"], family), Protocol.TCP, port, request)
+        known, PodConnection(end, pod_to_endpoint(PODS["server"], family), Protocol.TCP, port, request)
     ).is_allowed
 
 
@@ -172,14 +172,14 @@ def open_ends(*policies: Mapping[str, Any]) -> set[str]:
     node = Node("n1", {"node-role.kubernetes.io/control-plane": ""}, (ip_address("198.51.100.9"),))
     known = PolicyIndex(build_snapshot([*PODS.values(), *SPACES, node, *map(parse_manifest, policies)]))
     ends = {
-        **{name: endpoint_of(PODS[name], 4) for name in ("client", "other", "far")},
+        **{name: pod_to_endpoint(PODS[name], 4) for name in ("client", "other", "far")},
         "outside": OUTSIDE,
         "node": ConnectionEndpoint(node.addresses[0]),
     }
     return {
         name
         for name, end in ends.items()
-        if evaluate(known, PodConnection(end, endpoint_of(PODS["server"], 4), Protocol.TCP, 80)).is_allowed
+        if evaluate(known, PodConnection(end, pod_to_endpoint(PODS["server"], 4), Protocol.TCP, 80)).is_allowed
     }
 
 
@@ -222,7 +222,9 @@ def test_a_trace_names_the_entry_of_the_manifest() -> None:
         )
     )
     for source, place in (("client", "spec.ingress[1]"), ("other", "spec.ingressDeny[1]")):
-        assert f"it, {place}\n" in trace_text(known, connect(PODS[source], PODS["server"], Protocol.TCP, 80))
+        assert f"it, {place}\n" in connection_verdict_text(
+            known, connect(PODS[source], PODS["server"], Protocol.TCP, 80)
+        )
 
 
 def test_pods_in_files_need_no_address_to_be_isolated() -> None:
@@ -283,12 +285,12 @@ def test_l7_rule_without_peers_applies_to_all_servers() -> None:
     assert isinstance(value, NetworkPolicy)
     assert not value.problems
     known = PolicyIndex(build_snapshot([*PODS.values(), *SPACES, value]))
-    client = endpoint_of(PODS["client"], 4)
+    client = pod_to_endpoint(PODS["client"], 4)
     for server, host, is_allowed in (
         (OUTSIDE, "a.example", True),
         (OUTSIDE, "b.example", False),
-        (endpoint_of(PODS["server"], 4), "a.example", True),
-        (endpoint_of(PODS["server"], 4), "b.example", False),
+        (pod_to_endpoint(PODS["server"], 4), "a.example", True),
+        (pod_to_endpoint(PODS["server"], 4), "b.example", False),
     ):
         request = HttpRequest("GET", "/", host)
         assert evaluate(known, PodConnection(client, server, Protocol.TCP, 80, request)).is_allowed is is_allowed
@@ -365,14 +367,14 @@ def test_domain_names_open_their_addresses_but_never_pods() -> None:
     )
     pod = PODS["client"].addresses[0]
     assert OUTSIDE.address is not None
-    policies = PolicyIndex(replace(known, domains={"api.example": frozenset([OUTSIDE.address, pod])}))
-    server = endpoint_of(PODS["server"], 4)
+    policies = PolicyIndex(replace(known, addresses_by_domain={"api.example": frozenset([OUTSIDE.address, pod])}))
+    server = pod_to_endpoint(PODS["server"], 4)
     for end, port, is_allowed in (
         (OUTSIDE, 80, True),
         (policies.endpoint_at(pod), 80, False),
         (policies.endpoint_at(pod), 53, True),
         *(
-            (ConnectionEndpoint(None, domain=name), 80, is_open)
+            (ConnectionEndpoint(None, domain_name=name), 80, is_open)
             for name, is_open in {
                 "api.example": True,
                 "x.one.example": True,
@@ -455,7 +457,7 @@ def test_a_policy_may_change_its_kind_and_leaves_nothing_behind() -> None:
         ({"ingress": [{}]}, (1, 0)),
     ):
         store.apply([parse_changed_object(key, manifest(**spec))])
-        assert (len(store.cluster.policies), len(store.cluster.cluster_policies)) == counts
-        assert store.cluster == build_snapshot([parse_manifest(manifest(**spec))])
+        assert (len(store.snapshot.policies), len(store.snapshot.cluster_policies)) == counts
+        assert store.snapshot == build_snapshot([parse_manifest(manifest(**spec))])
     store.apply([ObjectRemoved(key)])
-    assert not store.cluster.policies
+    assert not store.snapshot.policies

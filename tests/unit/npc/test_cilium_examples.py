@@ -9,7 +9,7 @@ import pytest
 from tests.unit.npc.test_cilium import CLIENT, PODS, SERVER, SPACES, manifest, ports
 from weave.npc.policy.evaluator import evaluate
 from weave.npc.policy.manifests import build_snapshot, parse_manifest
-from weave.npc.policy.matching import ConnectionEndpoint, PodConnection, PolicyIndex, endpoint_of
+from weave.npc.policy.matching import ConnectionEndpoint, PodConnection, PolicyIndex, pod_to_endpoint
 from weave.npc.policy.model import Protocol
 from weave.npc.policy.requests import HttpRequest, TlsConnection
 
@@ -84,7 +84,7 @@ def test_example_matches_its_documentation(example: str) -> None:
     policies = PolicyIndex(
         replace(
             build_snapshot([*PODS.values(), *SPACES, value]),
-            domains={
+            addresses_by_domain={
                 "api.hub.example": frozenset([ip_address(ADDRESSES["api.hub.example"])]),
                 "?.hub.example": frozenset(
                     ip_address(ADDRESSES[name]) for name in ("api.hub.example", "help.hub.example")
@@ -94,6 +94,6 @@ def test_example_matches_its_documentation(example: str) -> None:
     )
     for source, destination, port, asked, is_allowed in cases:
         address = ADDRESSES.get(destination)
-        end = endpoint_of(PODS[destination], 4) if address is None else ConnectionEndpoint(ip_address(address))
-        verdict = evaluate(policies, PodConnection(endpoint_of(PODS[source], 4), end, Protocol.TCP, port, asked))
+        end = pod_to_endpoint(PODS[destination], 4) if address is None else ConnectionEndpoint(ip_address(address))
+        verdict = evaluate(policies, PodConnection(pod_to_endpoint(PODS[source], 4), end, Protocol.TCP, port, asked))
         assert verdict.is_allowed is is_allowed, (source, destination, port, asked)

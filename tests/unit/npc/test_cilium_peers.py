@@ -7,12 +7,12 @@ import pytest
 
 from weave.addresses import ip_address, ip_network
 from weave.npc.endpoints import HOST, MeshHost, RouterEndpoint
-from weave.npc.explain.unmatched import find_ineffective_rule_peers
+from weave.npc.explain.unmatched import find_unmatchable_rule_peers
 from weave.npc.placement import CompilerInputBuilder, PodSource
-from weave.npc.policy.domains import matches_domain, parse_name_pattern
+from weave.npc.policy.domains import matches_domain, parse_fqdn_match_pattern
 from weave.npc.policy.evaluator import evaluate
 from weave.npc.policy.fail_closed import FailClosedRewriter
-from weave.npc.policy.manifests import add_implied_namespaces, build_snapshot, parse_manifest
+from weave.npc.policy.manifests import add_undeclared_namespaces, build_snapshot, parse_manifest
 from weave.npc.policy.matching import PodConnection, PolicyIndex
 from weave.npc.policy.model import SERVICE_ACCOUNT_LABEL, ClusterSnapshot, Protocol
 
@@ -67,7 +67,7 @@ def cluster(**spec: Any) -> ClusterSnapshot:
         MeshHost("p2", "h2", frozenset(ip_address(ENDS[name]) for name in ("remote", "docker0"))),
     ]
     bridge = RouterEndpoint("mac", HOST, (ip_address(ENDS["remote bridge"]),), False, "h2", peer="p2")
-    known = add_implied_namespaces(build_snapshot([parse_manifest(one) for one in objects]))
+    known = add_undeclared_namespaces(build_snapshot([parse_manifest(one) for one in objects]))
     return CompilerInputBuilder(PodSource.KUBERNETES).build(known, [bridge], hosts).cluster
 
 
@@ -192,7 +192,7 @@ def test_a_rule_that_matches_nothing_is_reported(spec: Any, words: str) -> None:
     known = cluster(**spec)
     [warning] = [
         *(text for policy in known.policies.values() for text in policy.problems),
-        *(text for _, text in find_ineffective_rule_peers(known)),
+        *(text for _, text in find_unmatchable_rule_peers(known)),
     ]
     assert words in warning
 
@@ -213,4 +213,4 @@ def test_a_rule_that_matches_nothing_is_reported(spec: Any, words: str) -> None:
     ],
 )
 def test_name_patterns(pattern: str, name: str, matches: bool) -> None:
-    assert matches_domain(parse_name_pattern(pattern, "matchPattern"), name) is matches
+    assert matches_domain(parse_fqdn_match_pattern(pattern, "matchPattern"), name) is matches

@@ -69,10 +69,10 @@ def start(nursery, kernel, path, mode=PodSource.KUBERNETES):
         mode,
         cast(PolicyNetlink, kernel),
         EnforcerOptions(),
-        http_directory=path,
-        domains_file=path / "domains",
+        http_proxy_directory=path,
+        learned_addresses_file=path / "domains",
     )
-    made.endpoint_store.apply([])
+    made.endpoint_store.replace_endpoints([])
     nursery.start_soon(made.run)
     return made
 
@@ -89,7 +89,7 @@ async def test_previous_rules_stay_until_the_router_has_synced(kernel, nursery, 
     controller.endpoint_store.has_all_remote_endpoints = False
     await trio.sleep(1)
     assert (controller.is_ready, kernel.loads) == (False, 0)
-    controller.router_watch._store_response({"generation": 1, "endpoints": [], "endpoints_complete": True})
+    controller.router_watcher._store_endpoints_response({"generation": 1, "endpoints": [], "endpoints_complete": True})
     await controller.initial_policy_enforced.wait()
     assert kernel.loads == 1
 

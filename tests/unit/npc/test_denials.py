@@ -16,7 +16,7 @@ def test_a_repeated_packet_is_no_further_connection() -> None:
     denials = DenialLog()
     for source_port, now in ((4000, 1), (4000, 2), (4001, 3)):
         denials.add(attempt(), source_port, now)
-    assert denials.reports(5, 60) == [
+    assert denials.recent_denials(5, 60) == [
         {
             "source": "10.32.0.1",
             "destination": "10.32.0.2",
@@ -28,32 +28,32 @@ def test_a_repeated_packet_is_no_further_connection() -> None:
             "seconds_ago": 2,
         }
     ]
-    assert denials.reports(500, 60) == []
-    assert len(denials.reports(500, 600)) == 1
+    assert denials.recent_denials(500, 60) == []
+    assert len(denials.recent_denials(500, 600)) == 1
 
 
 def test_every_request_of_a_connection_counts() -> None:
     denials = DenialLog()
     for _ in range(3):
         denials.add(attempt()._replace(http_method_and_path="POST /a"), 4000, 1)
-    assert [row["connections"] for row in denials.reports(1, 60)] == [3]
+    assert [row["connections"] for row in denials.recent_denials(1, 60)] == [3]
 
 
 def test_the_latest_are_kept_for_an_hour() -> None:
     denials = DenialLog()
     for port in range(MAX_DENIALS + 5):
         denials.add(attempt(port), 4000, port)
-    found = [row["port"] for row in denials.reports(MAX_DENIALS, KEPT_S)]
+    found = [row["port"] for row in denials.recent_denials(MAX_DENIALS, KEPT_S)]
     assert found == list(range(5, MAX_DENIALS + 5))
-    assert denials.reports(KEPT_S + MAX_DENIALS + 5, 2 * KEPT_S) == []
+    assert denials.recent_denials(KEPT_S + MAX_DENIALS + 5, 2 * KEPT_S) == []
 
 
 def test_distinct_requests_are_bounded() -> None:
     denials = DenialLog()
     for number in range(MAX_REQUESTS + 5):
         denials.add(attempt()._replace(http_method_and_path=f"GET /{number}"), number, 1)
-    rows = denials.reports(1, 60)
+    rows = denials.recent_denials(1, 60)
     assert [row["request"] for row in rows] == [*(f"GET /{number}" for number in range(MAX_REQUESTS)), "other requests"]
     assert rows[-1]["connections"] == 5
     denials.add(attempt()._replace(http_method_and_path="GET /later"), 1, KEPT_S + 2)
-    assert [row["request"] for row in denials.reports(KEPT_S + 2, 60)] == ["GET /later"]
+    assert [row["request"] for row in denials.recent_denials(KEPT_S + 2, 60)] == ["GET /later"]

@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from weave.npc.domains.message import ResolvedName, parse_dns_reply
-from weave.npc.domains.packets import TCP, UDP, prepare_for_reinjection, read_packet
+from weave.npc.domains.packets import TCP, UDP, parse_packet, prepare_for_reinjection
 from weave.npc.domains.streams import TcpReassembler
 from weave.npc.policy.domains import matching_patterns
 
@@ -56,7 +56,7 @@ def test_what_has_no_addresses():
 def test_garbled_replies_have_no_addresses_and_do_no_harm(junk, length):
     whole = reply("a.org", ("a.org", A("192.0.2.1"), 60))
     assert parse_dns_reply(whole[:length] + junk) is None or length >= 12
-    read_packet(junk)
+    parse_packet(junk)
 
 
 def test_names_that_a_policy_may_write():
@@ -77,14 +77,14 @@ def packet(protocol, payload, version=4, sequence=7, flags=0x18):
         head = pack(">BBHHHBBH4s4s", 0x45, 0, 20 + len(transport), 1, 0, 64, protocol, 0, ONE.packed, ONE.packed)
     else:
         head = pack(">IHBB16s16s", 6 << 28, len(transport), protocol, 64, TWO.packed, TWO.packed)
-    return read_packet(head + transport)
+    return parse_packet(head + transport)
 
 
 def checksum_is_right(data):
     """Sum up as a receiver does."""
-    found = read_packet(data)
+    found = parse_packet(data)
     body = data[found.transport_offset :]
-    covered = found.packed_addresses + pack(">II", found.protocol, len(body)) + body + bytes(len(body) % 2)
+    covered = found.packed_src_and_dst_ips + pack(">II", found.protocol, len(body)) + body + bytes(len(body) % 2)
     total = sum(unpack(f">{len(covered) // 2}H", covered))
     while total >> 16:
         total = (total & 0xFFFF) + (total >> 16)
@@ -97,22 +97,24 @@ def checksum_is_right(data):
 def test_a_packet_is_sent_as_it_was_with_its_checksum(version, protocol, size):
     [sent] = prepare_for_reinjection(packet(protocol, bytes(range(31)) * (size // 31), version), 1280)
     assert checksum_is_right(sent)
-    assert read_packet(sent).payload == bytes(range(31)) * (size // 31)
+    assert parse_packet(sent).payload == bytes(range(31)) * (size // 31)
 
 
 @pytest.mark.parametrize("version", [4, 6])
 def test_a_long_segment_is_cut(version):
     whole = bytes(range(250)) * 20
-    sent = [read_packet(data) for data in prepare_for_reinjection(packet(TCP, whole, version), 1280)]
+    sent = [parse_packet(data) for data in prepare_for_reinjection(packet(TCP, whole, version), 1280)]
     assert all(len(one.data) <= 1280 and checksum_is_right(one.data) for one in sent)
     assert b"".join(one.payload for one in sent) == whole
-    assert [one.sequence - 7 for one in sent] == [sum(len(one.payload) for one in sent[:at]) for at in range(len(sent))]
+    assert [one.tcp_sequence_number - 7 for one in sent] == [
+        sum(len(one.payload) for one in sent[:at]) for at in range(len(sent))
+    ]
 
 
 def test_a_long_datagram_sends_its_receiver_to_tcp():
     message = reply("a.org", *(("a.org", A(f"192.0.2.{number}"), 60) for number in range(200)))
     [sent] = prepare_for_reinjection(packet(UDP, message), 1280)
-    answer = DNSRecord.parse(read_packet(sent).payload)
+    answer = DNSRecord.parse(parse_packet(sent).payload)
     assert (answer.header.tc, len(answer.rr), str(answer.q.qname)) == (1, 0, "a.org.")
     assert checksum_is_right(sent)
 

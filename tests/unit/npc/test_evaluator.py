@@ -9,7 +9,7 @@ from tests.conformance.policy.runner import by_evaluator, by_naive_matcher, conn
 from tests.unit.npc.worlds import all_probes, worlds
 from weave.npc.policy.evaluator import EvaluationStage, StageVerdict, evaluate
 from weave.npc.policy.manifests import build_snapshot
-from weave.npc.policy.matching import ConnectionEndpoint, PodConnection, PolicyIndex, endpoint_of
+from weave.npc.policy.matching import ConnectionEndpoint, PodConnection, PolicyIndex, pod_to_endpoint
 from weave.npc.policy.model import (
     AnyPort,
     CidrPeer,
@@ -44,7 +44,7 @@ OUTSIDE = ConnectionEndpoint(ip_address("198.51.100.1"))
 
 def verdict(*policies, source=A, destination=B, protocol=Protocol.TCP, port=80):
     known = PolicyIndex(build_snapshot([A, B, HOST, SPACE, *NODES, *policies]))
-    ends = [end if isinstance(end, ConnectionEndpoint) else endpoint_of(end, 4) for end in (source, destination)]
+    ends = [end if isinstance(end, ConnectionEndpoint) else pod_to_endpoint(end, 4) for end in (source, destination)]
     return evaluate(known, PodConnection(*ends, protocol, port))
 
 
@@ -128,12 +128,12 @@ def test_invalid_tier_rule_accepts_nothing_and_denies_everything(action, allowed
 def test_deciding_rule_is_named():
     rules = (PolicyRule((InvalidRuleEntry("?"),), None), PolicyRule(None, None))
     decided = verdict(opens(*rules)).ingress.stage_results[-1]
-    assert (decided.stage, decided.policies, decided.rule_index) == (EvaluationStage.POLICY, ("x/opens",), 1)
+    assert (decided.stage, decided.policy_names, decided.rule_index) == (EvaluationStage.POLICY, ("x/opens",), 1)
 
 
 def test_policies_that_isolate_are_all_named():
     decided = verdict(CLOSED, NetworkPolicy("x", "also", EVERY, (), None)).ingress.stage_results[-1]
-    assert decided.policies == ("x/also", "x/closed")
+    assert decided.policy_names == ("x/also", "x/closed")
 
 
 def test_pod_may_be_in_a_namespace_that_is_not_known():

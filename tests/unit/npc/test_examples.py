@@ -7,12 +7,12 @@ from pathlib import Path
 import pytest
 
 from tests.conformance.policy.runner import passes
-from weave.npc.explain.endpoints import find_connections, parse_port
+from weave.npc.explain.endpoints import parse_port, resolve_connection_query
 from weave.npc.policy.evaluator import evaluate
 from weave.npc.policy.manifests import build_snapshot
 from weave.npc.policy.matching import PolicyIndex
 from weave.npc.policy.requests import HttpRequest, TlsConnection
-from weave.npc.ruleset.compiler import Compiler, LocalPods
+from weave.npc.ruleset.compiler import LocalPods, RulesetCompiler
 from weave.npc.ruleset.interpreter import NewConnectionPacket
 from weave.npc.source.files import FileContents, merge_file_contents, read_objects
 
@@ -30,11 +30,11 @@ def test_example_has_the_verdicts_it_describes(path: Path) -> None:
     found = merge_file_contents({name: contents(FOLDER / name) for name in ("world.yaml", path.name)})
     cluster = build_snapshot([one.value for one in found.objects.values()])
     assert not any(policy.problems for policy in (*cluster.policies.values(), *cluster.cluster_policies.values()))
-    rules = Compiler().compile(cluster, LocalPods({key: pod.addresses for key, pod in cluster.pods.items()}))
+    rules = RulesetCompiler().compile(cluster, LocalPods({key: pod.addresses for key, pod in cluster.pods.items()}))
     policies, claims = PolicyIndex(cluster), CLAIM.findall(path.read_text(encoding="utf-8"))
     assert {claim[0] for claim in claims} == {"allowed", "denied"}
     for verdict, source, destination, port, method, asked in claims:
-        [connection] = find_connections(policies, source, destination, parse_port(port))
+        [connection] = resolve_connection_query(policies, source, destination, parse_port(port))
         reported = f"{path.name}: {source} to {destination} {port} {method} {asked}"
         if method:  # the kernel does not see requests
             request = TlsConnection(asked) if method == "TLS" else HttpRequest(method, asked)

@@ -5,8 +5,13 @@ from ipaddress import ip_address
 import pytest
 
 from weave.errors import LocalError
-from weave.npc.explain.connection import explain_verdicts_json, explain_verdicts_text, trace_json, trace_text
-from weave.npc.explain.endpoints import find_connections, parse_port
+from weave.npc.explain.connection import (
+    connection_verdict_json,
+    connection_verdict_text,
+    explain_verdicts_json,
+    explain_verdicts_text,
+)
+from weave.npc.explain.endpoints import parse_port, resolve_connection_query
 from weave.npc.policy.evaluator import evaluate
 from weave.npc.policy.manifests import build_snapshot, parse_manifest
 from weave.npc.policy.matching import PolicyIndex
@@ -42,11 +47,11 @@ def tier(name, tier="Admin", **rules):
 
 def ask(*policies, source="x/a", destination="b", port="tcp/80"):
     known = PolicyIndex(build_snapshot([A, B, SIX, *SPACES, *policies]))
-    return known, find_connections(known, source, destination, parse_port(port))[0]
+    return known, resolve_connection_query(known, source, destination, parse_port(port))[0]
 
 
 def text(*policies, **asked):
-    return trace_text(*ask(*policies, **asked))
+    return connection_verdict_text(*ask(*policies, **asked))
 
 
 def test_nothing_decides():
@@ -114,7 +119,7 @@ def test_trace_explains_an_exemption():
 
 
 def test_json_trace_matches_the_text():
-    found = trace_json(*ask(policy("shut"), port="icmp"))
+    found = connection_verdict_json(*ask(policy("shut"), port="icmp"))
     assert found["source"] == {"pod": "x/a", "address": "10.0.0.1"}
     assert (found["protocol"], found["allowed"], found["egress"]["allowed"]) == (None, False, True)
     assert found["ingress"]["findings"][-1] == {
@@ -149,9 +154,9 @@ def test_what_is_no_port_is_refused_with_an_example(words):
 
 def test_source_and_destination_syntax():
     known, _ = ask()
-    [found] = find_connections(known, "x/a", "fd00::9")
+    [found] = resolve_connection_query(known, "x/a", "fd00::9")
     assert (found.source.address, found.destination.address) == (ip_address("fd00::1"), ip_address("fd00::9"))
-    assert find_connections(known, "10.0.0.2", "x/a")[0].source.pod is B
+    assert resolve_connection_query(known, "10.0.0.2", "x/a")[0].source.pod is B
 
 
 def test_ambiguous_name_lists_the_candidates():
@@ -159,8 +164,8 @@ def test_ambiguous_name_lists_the_candidates():
     known = PolicyIndex(build_snapshot([blue, other]))
     for word in ("blue", "default/blue"):
         with pytest.raises(LocalError, match=f"no pod {word}, but there are default/blue@h1, default/blue@h2"):
-            find_connections(known, word, "10.0.0.9")
-    assert find_connections(known, "blue@h2", "10.0.0.9")[0].source.pod is other
+            resolve_connection_query(known, word, "10.0.0.9")
+    assert resolve_connection_query(known, "blue@h2", "10.0.0.9")[0].source.pod is other
 
 
 @pytest.mark.parametrize(
@@ -187,18 +192,18 @@ SERVICE = parse_manifest(
 @pytest.mark.parametrize("word", ["x/db", "db.x.svc.cluster.local", "db.x.svc", "10.96.0.5"])
 def test_service_is_evaluated_by_its_backends(word):
     known = PolicyIndex(build_snapshot([A, B, SERVICE]))
-    [found] = find_connections(known, "b", word)
+    [found] = resolve_connection_query(known, "b", word)
     assert (found.destination.pod, found.port) == (A, 8080)
     with pytest.raises(LocalError, match="has tcp/80; specify one of its ports"):
-        find_connections(known, "b", word, (Protocol.TCP, 443))
+        resolve_connection_query(known, "b", word, (Protocol.TCP, 443))
 
 
 def test_a_service_without_pods_and_a_service_as_source_are_refused():
     known = PolicyIndex(build_snapshot([B, SERVICE]))
     with pytest.raises(LocalError, match="service x/db has no backend pods"):
-        find_connections(known, "b", "x/db")
+        resolve_connection_query(known, "b", "x/db")
     with pytest.raises(LocalError, match="is a service, which cannot be a source"):
-        find_connections(known, "x/db", "b")
+        resolve_connection_query(known, "x/db", "b")
 
 
 def test_dual_stack_pods_are_evaluated_for_both_families():
@@ -206,7 +211,7 @@ def test_dual_stack_pods_are_evaluated_for_both_families():
     block = policy("four", "x", podSelector={}, ingress=[{"from": [{"ipBlock": {"cidr": "10.0.0.0/8"}}]}])
     for policies, allowed, heads in (((), [True, True], 1), ((block,), [True, False], 2)):
         known = PolicyIndex(build_snapshot([A, other, *policies]))
-        found = find_connections(known, "x/a", "x/both")
+        found = resolve_connection_query(known, "x/a", "x/both")
         assert [evaluate(known, one).is_allowed for one in found] == allowed
         assert explain_verdicts_text(known, found).count("egress of") == heads
         assert explain_verdicts_json(known, found)["allowed"] is all(allowed)
@@ -224,7 +229,7 @@ def test_a_domain_name_is_a_destination():
         destination="api.example.org",
         port="tcp/443",
     )
-    words = trace_text(known, found)
+    words = connection_verdict_text(known, found)
     assert "→ api.example.org, tcp/443: allowed" in words
     assert "ClusterNetworkPolicy names accepts it, egress[0]\n    to *.example.org; every port" in words
-    assert not evaluate(known, find_connections(known, "x/a", "example.org")[0]).is_allowed
+    assert not evaluate(known, resolve_connection_query(known, "x/a", "example.org")[0]).is_allowed

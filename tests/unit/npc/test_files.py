@@ -252,7 +252,7 @@ def test_references_that_mean_a_million_values_are_refused():
 @pytest.mark.parametrize("date", ["2024-05-01", "2024-05-01T10:00:00Z", "!!timestamp 2024-05-01"])
 def test_dates_are_texts_as_they_are_written(date):
     [found] = read(ODD % date).objects.values()
-    assert found.original["metadata"]["annotations"] == {"a": date.removeprefix("!!timestamp ")}
+    assert found.raw_manifest["metadata"]["annotations"] == {"a": date.removeprefix("!!timestamp ")}
 
 
 @pytest.mark.parametrize(

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from tests.unit.npc.test_cilium import CLIENT, PODS, SPACES, manifest, ports
-from weave.npc.http.maps import HaproxyMaps, Rows, compile_haproxy_maps, maps_to_dict, plan_map_updates
+from weave.npc.http.maps import HaproxyMaps, Rows, compile_haproxy_maps, plan_map_updates, rows_by_map_name
 from weave.npc.policy.evaluator import evaluate_direction
 from weave.npc.policy.manifests import build_snapshot, parse_manifest
 from weave.npc.policy.matching import ConnectionEndpoint, PodConnection, PolicyIndex
@@ -100,7 +100,7 @@ def wanted(policies: PolicyIndex, source: Any, request: HttpRequest | TlsConnect
 
 
 def loaded_by(maps: HaproxyMaps) -> dict[str, Rows]:
-    return dict(maps_to_dict(maps))
+    return dict(rows_by_map_name(maps))
 
 
 @pytest.mark.slow
@@ -159,16 +159,16 @@ def test_egress_requests_are_filtered_by_server_address(seed: int) -> None:
     rules = [{**rng.choice(RECEIVERS), "toPorts": ports("80", **content(rng))} for _ in range(3)]
     known = replace(
         build_snapshot([*PODS.values(), *SPACES, parse_manifest(manifest(egress=rules))]),
-        domains={name: frozenset([ip_address(address)]) for name, address in OUTSIDE.items()},
+        addresses_by_domain={name: frozenset([ip_address(address)]) for name, address in OUTSIDE.items()},
     )
     plan, policies = compile_http_rules(known, LOCAL), PolicyIndex(known)
-    loaded = dict(maps_to_dict(compile_haproxy_maps(plan, 1)))
+    loaded = dict(rows_by_map_name(compile_haproxy_maps(plan, 1)))
     assert not plan.ingress_rules
     client = ConnectionEndpoint(SERVER, PODS["server"])
     for server in (*map(ip_address, OUTSIDE.values()), ip_address("198.51.100.3"), ip_address("192.0.2.1")):
         connection = PodConnection(client, policies.endpoint_at(server), Protocol.TCP, 80)
         is_reached = evaluate_direction(policies, connection, Direction.EGRESS).is_allowed
-        evaluated = plan.egress_rules[SERVER, 80].proxied_ranges if (SERVER, 80) in plan.egress_rules else ()
+        evaluated = plan.egress_rules[SERVER, 80].proxied_server_ranges if (SERVER, 80) in plan.egress_rules else ()
         is_judged = any(first <= server <= last for first, last in map(ends, evaluated))
         for request in REQUESTS:
             is_wanted = evaluate_direction(policies, replace(connection, request=request), Direction.EGRESS).is_allowed
@@ -191,11 +191,11 @@ def test_egress_requests_to_pods_are_steered_and_filtered_like_the_policy(seed: 
     rules = [{**rng.choice(receivers), "toPorts": ports("80", **content(rng))} for _ in range(3)]
     known = build_snapshot([*PODS.values(), *SPACES, parse_manifest(manifest(egress=rules))])
     plan, policies = compile_http_rules(known, LOCAL), PolicyIndex(known)
-    loaded, sender = dict(maps_to_dict(compile_haproxy_maps(plan, 1))), plan.egress_rules.get((SERVER, 80))
+    loaded, sender = dict(rows_by_map_name(compile_haproxy_maps(plan, 1))), plan.egress_rules.get((SERVER, 80))
     for server in (pod.addresses[0] for name, pod in PODS.items() if name != "server"):
         connection = PodConnection(policies.endpoint_at(SERVER), policies.endpoint_at(server), Protocol.TCP, 80)
         is_steered = sender is not None and any(
-            first <= server <= last for first, last in map(ends, sender.proxied_ranges)
+            first <= server <= last for first, last in map(ends, sender.proxied_server_ranges)
         )
         for request in rng.sample(REQUESTS, 30):
             is_wanted = evaluate_direction(policies, replace(connection, request=request), Direction.EGRESS).is_allowed
@@ -304,7 +304,7 @@ def test_the_address_of_the_host_may_send_no_more_than_others_outside() -> None:
             ),
         ]
     )
-    plan = compile_http_rules(known, LocalPods(LOCAL.pods, frozenset([host])))
+    plan = compile_http_rules(known, LocalPods(LOCAL.addresses_by_pod, frozenset([host])))
     free = plan.ingress_rules[SERVER, 80].unfiltered_client_ranges
     assert free == ("10.0.0.0-10.0.0.98", "10.0.0.100-10.0.0.255")
-    assert plan.client_groups[ip_network(host)] == plan.client_groups[ip_network("0.0.0.0/0")]
+    assert plan.client_group_by_cidr[ip_network(host)] == plan.client_group_by_cidr[ip_network("0.0.0.0/0")]

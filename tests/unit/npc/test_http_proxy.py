@@ -12,10 +12,15 @@ from weave.net.naming import veth_alias
 from weave.netlink.sock_diag import TcpSocket, TcpState
 from weave.npc.endpoints import HOST, RouterEndpoint
 from weave.npc.http.config import HTTP1_MARK, HTTP2_MARK, render_configuration
-from weave.npc.http.denial_log import DeniedRequest, RefusedClient, parse_log_line
+from weave.npc.http.denial_log import DeniedRequest, UpstreamConnectFailure, parse_log_line
 from weave.npc.http.host import describe_haproxy_known_bugs, require_version
 from weave.npc.http.orphans import find_orphaned_connections, find_refused_connections
-from weave.npc.http.proxy import HttpProxy, compute_host_ips, compute_static_routes, map_servers_to_bridge_ports
+from weave.npc.http.proxy import (
+    HttpProxy,
+    compute_static_routes,
+    map_container_ips_to_host_ips,
+    map_servers_to_bridge_ports,
+)
 from weave.npc.policy.model import RemoteClusterEndpoint
 from weave.npc.ruleset.requests import HttpRuleset, PortHttpRules
 
@@ -82,7 +87,7 @@ def test_masqueraded_clients_get_the_host_address_in_the_subnet_of_the_server() 
     web = RouterEndpoint(
         "02:00:00:00:00:02", "web", (ip_address("10.3.0.9"), ip_address("fd00::9")), is_local=True, nickname="h1"
     )
-    assert compute_host_ips([host, web]) == {"10.3.0.9": "10.3.0.1"}
+    assert map_container_ips_to_host_ips([host, web]) == {"10.3.0.9": "10.3.0.1"}
 
 
 def test_a_server_has_a_bridge_port_only_if_that_port_exists() -> None:
@@ -145,7 +150,7 @@ def test_the_denial_log_names_the_direction_and_ignores_other_lines() -> None:
     assert parse_log_line(b"Proxy http4 started.") is None
 
 
-REFUSED = RefusedClient(ip_address("10.32.0.1"), 40000, ip_address("10.32.0.2"), 80)
+REFUSED = UpstreamConnectFailure(ip_address("10.32.0.1"), 40000, ip_address("10.32.0.2"), 80)
 
 
 @pytest.mark.parametrize(
@@ -160,7 +165,7 @@ REFUSED = RefusedClient(ip_address("10.32.0.1"), 40000, ip_address("10.32.0.2"),
     ],
 )
 def test_an_allowed_request_is_reported_only_if_the_server_refused_the_connection(
-    termination: bytes, event: RefusedClient | None
+    termination: bytes, event: UpstreamConnectFailure | None
 ) -> None:
     assert parse_log_line(termination + b" 10.32.0.1 40000 10.32.0.2 80 Allowed - -") == event
 

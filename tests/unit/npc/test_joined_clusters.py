@@ -14,18 +14,18 @@ from tests.unit.npc.test_cilium_peers import ALL, manifest
 from weave.addresses import ip_address, ip_network
 from weave.errors import RemoteError
 from weave.labels import NAMESPACE, POD_NAME, POD_NAMESPACE, PodLabels
-from weave.npc.endpoints import read_cluster_identity, read_joined_endpoints
-from weave.npc.explain.unmatched import find_ineffective_rule_peers
+from weave.npc.endpoints import parse_cluster_identity, parse_joined_cluster_endpoints
+from weave.npc.explain.unmatched import find_unmatchable_rule_peers
 from weave.npc.policy.evaluator import evaluate
-from weave.npc.policy.groups import GroupKind, PortEquivalenceClass, collect_references, group_endpoints
-from weave.npc.policy.manifests import add_implied_namespaces, build_snapshot, parse_manifest
+from weave.npc.policy.groups import EndpointGroupKind, PortEquivalenceClass, collect_references, group_endpoints
+from weave.npc.policy.manifests import add_undeclared_namespaces, build_snapshot, parse_manifest
 from weave.npc.policy.matching import ConnectionEndpoint, PodConnection, PolicyIndex, matches_peer
 from weave.npc.policy.matrix import ReachabilityMatrix
 from weave.npc.policy.model import (
     CLUSTER_LABEL,
     SERVICE_ACCOUNT_LABEL,
-    ClusterPeer,
     ClusterSnapshot,
+    MultiClusterPeer,
     Namespace,
     NamespacedName,
     Pod,
@@ -34,7 +34,7 @@ from weave.npc.policy.model import (
     RemoteClusterEndpoint,
     Selector,
 )
-from weave.npc.ruleset.compiler import Compiler, LocalPods
+from weave.npc.ruleset.compiler import LocalPods, RulesetCompiler
 from weave.npc.ruleset.interpreter import NewConnectionPacket
 
 WEB = ip_address("10.32.0.2")
@@ -74,10 +74,10 @@ def cluster(policy: Any, response: Any = NAMED) -> ClusterSnapshot:
         policy,
     ]
     return replace(
-        add_implied_namespaces(build_snapshot([parse_manifest(one) for one in objects])),
-        cluster_identity=read_cluster_identity(response),
-        joined_endpoints=read_joined_endpoints(response)[1] or (),
-        domains={"db.example": frozenset(map(ip_address, ENDS.values()))},
+        add_undeclared_namespaces(build_snapshot([parse_manifest(one) for one in objects])),
+        cluster_identity=parse_cluster_identity(response),
+        joined_cluster_endpoints=parse_joined_cluster_endpoints(response)[1] or (),
+        addresses_by_domain={"db.example": frozenset(map(ip_address, ENDS.values()))},
     )
 
 
@@ -91,7 +91,7 @@ def allowed(known: ClusterSnapshot, *, is_ingress: bool = False) -> set[str]:
     """Return the ends that web reaches, or that reach web, on the DNS port."""
     policies, rules = (
         PolicyIndex(known),
-        Compiler().compile(known, LocalPods({NamespacedName("default", "web"): (WEB,)})),
+        RulesetCompiler().compile(known, LocalPods({NamespacedName("default", "web"): (WEB,)})),
     )
     found = set()
     for name, address in ENDS.items():
@@ -112,10 +112,10 @@ def in_matrix(policies: PolicyIndex, address: str, *, is_ingress: bool) -> bool:
     blocks = {
         ip_network(str(group).replace("other addresses", "0.0.0.0/0")): index
         for index, group in enumerate(groups)
-        if group.kind is GroupKind.ADDRESSES
+        if group.kind is EndpointGroupKind.ADDRESSES
     }
     peer = blocks[max((block for block in blocks if ip_address(address) in block), key=lambda one: one.prefixlen)]
-    web = next(index for index, group in enumerate(groups) if "default/web" in group.members)
+    web = next(index for index, group in enumerate(groups) if "default/web" in group.member_names)
     [reachable] = ReachabilityMatrix(
         policies, groups, [PortEquivalenceClass(Protocol.UDP, ((53, 53),))]
     ).reachable_groups
@@ -169,7 +169,7 @@ def test_without_a_cluster_name_every_other_address_is_world() -> None:
 @pytest.mark.parametrize("value", ["west", {}, {**NAMED["cluster"], "ranges": ["x"]}])
 def test_an_invalid_cluster_is_an_error(value: Any) -> None:
     with pytest.raises(RemoteError, match="invalid cluster"):
-        read_cluster_identity({"cluster": value})
+        parse_cluster_identity({"cluster": value})
 
 
 def selector(name: str, **labels: str) -> Any:
@@ -209,7 +209,7 @@ def test_selectors_with_a_cluster(peer: Any, matched: set[str], warning: str) ->
     known = cluster(cilium(egress=[{"toEndpoints": [peer]}]))
     assert allowed(known) == matched
     assert allowed(cluster(cilium(ingress=[{"fromEndpoints": [peer]}])), is_ingress=True) == matched
-    assert [warning in text for _, text in find_ineffective_rule_peers(known)] == ([True] if warning else [])
+    assert [warning in text for _, text in find_unmatchable_rule_peers(known)] == ([True] if warning else [])
 
 
 @pytest.mark.parametrize(
@@ -234,7 +234,7 @@ def test_without_a_cluster_name_a_selector_for_a_cluster_fails_closed() -> None:
     rule = {"toEndpoints": [selector("east")]}
     known = cluster(cilium(egress=[rule]), {})
     assert allowed(known) == allowed(cluster(cilium(egress=[ALL], egressDeny=[rule]), {})) == set()
-    assert ["no --cluster-name" in text for _, text in find_ineffective_rule_peers(known)] == [True]
+    assert ["no --cluster-name" in text for _, text in find_unmatchable_rule_peers(known)] == [True]
     assert allowed(cluster(cilium(egress=[{"toEndpoints": [EVERY_CLUSTER]}]), {})) == {"db"}
 
 
@@ -281,7 +281,7 @@ def test_pods_of_other_clusters_are_selected_by_their_shared_labels(
     known = cluster(cilium(egress=[rule]), response)
     assert allowed(known) == ({"south pod"} if is_allowed else set())
     assert ("south pod" not in allowed(cluster(cilium(egress=[ALL], egressDeny=[rule]), response))) is is_denied
-    assert [warning in text for _, text in find_ineffective_rule_peers(known)] == ([True] if warning else [])
+    assert [warning in text for _, text in find_unmatchable_rule_peers(known)] == ([True] if warning else [])
 
 
 def test_shared_labels_do_not_select_the_cluster() -> None:
@@ -300,8 +300,8 @@ def test_a_remote_pod_matches_like_a_local_pod_or_fails_closed(
     policies = PolicyIndex(
         ClusterSnapshot(
             namespaces={"default": Namespace("default", of_namespace)},
-            cluster_identity=read_cluster_identity(NAMED),
-            joined_endpoints=(
+            cluster_identity=parse_cluster_identity(NAMED),
+            joined_cluster_endpoints=(
                 RemoteClusterEndpoint(
                     "south",
                     (address,),
@@ -314,8 +314,12 @@ def test_a_remote_pod_matches_like_a_local_pod_or_fails_closed(
         )
     )
     local, remote = (
-        matches_peer(policies, ClusterPeer(Selector(), peer, is_denied), end, own_namespace=None)
+        matches_peer(policies, MultiClusterPeer(Selector(), peer, is_denied), end, own_namespace=None)
         for end in (ConnectionEndpoint(WEB, Pod("default", "db", of_pod, (WEB,))), ConnectionEndpoint(address))
     )
-    is_known = knows_pod and knows_namespace and all(one.key != SERVICE_ACCOUNT_LABEL for one in peer.pods.requirements)
+    is_known = (
+        knows_pod
+        and knows_namespace
+        and all(one.key != SERVICE_ACCOUNT_LABEL for one in peer.pod_selector.requirements)
+    )
     assert remote in ({local} if is_known else {local, is_denied})

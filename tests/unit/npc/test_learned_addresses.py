@@ -5,7 +5,7 @@ from ipaddress import ip_address
 import pytest
 
 from weave.npc.domains import addresses as addresses_module
-from weave.npc.domains.addresses import GRACE_S, RECHECK_S, ResolvedAddresses
+from weave.npc.domains.addresses import GRACE_S, RECHECK_S, LearnedAddressCache
 from weave.npc.domains.journal import SPARE_LINES, LearnedAddressJournal
 from weave.npc.domains.message import ResolvedName
 
@@ -17,8 +17,8 @@ def peers(*rules):
 
 
 def cache_for(*rules, min_lifetime_s=0.0):
-    cache = ResolvedAddresses(min_lifetime_s)
-    cache.set_peer_patterns(peers(*rules))
+    cache = LearnedAddressCache(min_lifetime_s)
+    cache.set_domain_pattern_groups(peers(*rules))
     return cache
 
 
@@ -62,7 +62,7 @@ def test_edited_rules_get_the_addresses_of_the_names_that_they_match():
         ([], {}),
         (["*.org", "b?.x.org c.x.org"], {"*.org": {A, B}, "b?.x.org": {B}}),
     ]:
-        cache.set_peer_patterns(peers(*rules))
+        cache.set_domain_pattern_groups(peers(*rules))
         assert cache.addresses_by_pattern == known
 
 
@@ -79,32 +79,32 @@ def test_many_names_neither_grow_the_cache_nor_block_new_addresses(monkeypatch):
     for number in range(50):
         learn(cache, f"n{number}.x.org", A)
     learn(cache, "deep.b.x.org", B)
-    cache.set_peer_patterns(peers("*.x.org", "?.x.org"))
+    cache.set_domain_pattern_groups(peers("*.x.org", "?.x.org"))
     assert (cache.addresses_by_pattern, len(cache)) == ({"*.x.org": {A, B}, "?.x.org": {A}}, 7)
 
 
 def test_kernel_sets_never_give_a_rule_the_address_of_another_rule():
     cache = cache_for("a.org b.org", "a.org")
-    cache.adopt_kernel_sets({("a.org", "b.org"): {A, B}, ("a.org",): {A}}, 0.0)
+    cache.import_nft_set_addresses({("a.org", "b.org"): {A, B}, ("a.org",): {A}}, 0.0)
     assert cache.addresses_by_pattern["a.org"] == {A}
     assert B in cache.addresses_by_pattern["b.org"]
-    cache.set_peer_patterns(peers("b.org"))
+    cache.set_domain_pattern_groups(peers("b.org"))
     assert cache.addresses_by_pattern == {"b.org": {B}}
 
 
 def test_an_address_of_unknown_name_stays_only_in_rules_with_all_possible_names():
     cache = cache_for("a.org b.org")
-    cache.adopt_kernel_sets({("a.org", "b.org"): {A}}, 0.0)
-    cache.set_peer_patterns(peers("a.org b.org c.org"))
+    cache.import_nft_set_addresses({("a.org", "b.org"): {A}}, 0.0)
+    cache.set_domain_pattern_groups(peers("a.org b.org c.org"))
     assert cache.addresses_by_pattern == {"a.org": {A}, "b.org": {A}}
-    cache.set_peer_patterns(peers("a.org", "b.org"))
+    cache.set_domain_pattern_groups(peers("a.org", "b.org"))
     assert cache.addresses_by_pattern == {}
 
 
 def test_kernel_sets_add_nothing_to_a_complete_cache():
     cache = cache_for("a.org b.org")
     learn(cache, "a.org", A)
-    cache.adopt_kernel_sets({("a.org", "b.org"): {A}}, 0.0)
+    cache.import_nft_set_addresses({("a.org", "b.org"): {A}}, 0.0)
     assert (cache.addresses_by_pattern, len(cache)) == ({"a.org": {A}}, 1)
 
 
@@ -125,7 +125,7 @@ def restarted(path, boot_id=b"boot"):
 def test_a_restart_keeps_name_address_and_expiry(tmp_path):
     cache, journal = journalled(tmp_path / "file")
     assert list(restarted(tmp_path / "file").records()) == list(cache.records())
-    cache.adopt_kernel_sets({("a.org", "b.org"): {A + 9}}, 0.0)
+    cache.import_nft_set_addresses({("a.org", "b.org"): {A + 9}}, 0.0)
     journal.rewrite()
     assert list(restarted(tmp_path / "file").records()) == list(cache.records())
 

@@ -280,19 +280,19 @@ def test_invalid_rule_allows_nothing(rule):
 @pytest.mark.parametrize("spec", [[], "x", 5, [[[]] * 600] * 600])
 def test_policy_that_is_nonsense_isolates_its_namespace(spec):
     found = policy(spec)
-    assert (found.pods, found.ingress, found.egress) == (EVERY, (), ())
+    assert (found.pod_selector, found.ingress, found.egress) == (EVERY, (), ())
     assert len(found.problems) == 1
 
 
 def test_policy_with_an_invalid_selector_isolates_its_namespace():
     found = policy({"podSelector": {"matchExpressions": [{"key": "a", "operator": "?"}]}, "ingress": [{}]})
-    assert (found.pods, found.ingress, found.egress) == (EVERY, (), None)
+    assert (found.pod_selector, found.ingress, found.egress) == (EVERY, (), None)
     assert len(found.problems) == 1
 
 
 def test_null_label_does_not_widen_a_peer():
     found = policy({"podSelector": {"matchLabels": {"a": None}}, "ingress": [{}]})
-    assert (found.pods, found.ingress, found.egress) == (EVERY, (), None)
+    assert (found.pod_selector, found.ingress, found.egress) == (EVERY, (), None)
     assert found.problems[0].startswith("spec.podSelector.matchLabels['a'] is null")
 
 
@@ -315,7 +315,7 @@ def test_null_peers_and_ports_are_all_as_for_kubernetes(field):
 def test_unknown_field_of_a_policy_makes_it_open_nothing():
     found = policy({"podSelector": {"matchLabels": {"a": "b"}}, "ingress": [{}], "when": "monday"})
     assert (found.ingress, len(found.problems)) == ((), 1)
-    assert found.pods != EVERY
+    assert found.pod_selector != EVERY
 
 
 def test_unknown_policy_type_governs_both_directions():
@@ -383,8 +383,8 @@ def test_cluster_policy():
             }
         ],
     )
-    assert (found.tier, found.priority, found.namespaces) == (Tier.ADMIN, 5, EVERY)
-    assert found.pods == parse_selector({"matchLabels": {"a": "b"}}, "")
+    assert (found.tier, found.priority, found.namespace_selector) == (Tier.ADMIN, 5, EVERY)
+    assert found.pod_selector == parse_selector({"matchLabels": {"a": "b"}}, "")
     assert (found.ingress[0].name, found.ingress[0].action) == ("one", TierAction.PASS)
     assert found.ingress[0].peers == (PodPeer(EVERY, EVERY), PodPeer(EVERY, EVERY))
     assert found.egress[0].peers == (CidrPeer(ip_network("10.0.0.0/8")), CidrPeer(ip_network("::/0")), NodePeer(EVERY))
@@ -490,7 +490,7 @@ def test_nodes_are_no_peers_of_ingress():
 def test_cluster_policy_with_an_invalid_tier_or_priority_only_denies(part):
     peers = [{"namespaces": {}}]
     found = cluster_policy(egress=[{"action": action, "to": peers} for action in ("Accept", "Deny", "Pass")], **part)
-    assert (found.tier, found.priority, found.namespaces, found.pods) == (Tier.ADMIN, 0, EVERY, EVERY)
+    assert (found.tier, found.priority, found.namespace_selector, found.pod_selector) == (Tier.ADMIN, 0, EVERY, EVERY)
     assert [rule.action for rule in found.egress] == [TierAction.ACCEPT, TierAction.DENY, TierAction.DENY]
     assert isinstance(found.egress[0].peers[0], InvalidRuleEntry)
     assert len(found.problems) == 1

@@ -15,17 +15,23 @@ from weave.npc.explain.reachability import (
     contains_port,
     diff_reachability,
     pod_ip_families,
-    port_grid_text,
     reachability_diff_json,
     reachability_diff_text,
+    reachability_grid_text,
     reachability_table,
     reachability_table_json,
     reachability_table_text,
 )
 from weave.npc.policy.evaluator import evaluate
-from weave.npc.policy.groups import GroupKind, PortEquivalenceClass, collect_references, group_endpoints, group_ports
+from weave.npc.policy.groups import (
+    EndpointGroupKind,
+    PortEquivalenceClass,
+    collect_references,
+    group_endpoints,
+    port_equivalence_classes,
+)
 from weave.npc.policy.manifests import build_snapshot, parse_manifest
-from weave.npc.policy.matching import PodConnection, PolicyIndex, endpoint_of
+from weave.npc.policy.matching import PodConnection, PolicyIndex, pod_to_endpoint
 from weave.npc.policy.matrix import ReachabilityMatrix
 from weave.npc.policy.model import (
     CidrPeer,
@@ -52,9 +58,9 @@ PORTS = [ICMP, *((one, port) for one in Protocol for port in (1, 9, 53, 80, 81, 
 
 def end(cluster, group, index, family):
     """One member of a group as an end."""
-    if group.kind is not GroupKind.PODS:
-        return group.endpoint
-    return endpoint_of(cluster.pods[NamespacedName(*group.members[index].split("/"))], family)
+    if group.kind is not EndpointGroupKind.PODS:
+        return group.representative
+    return pod_to_endpoint(cluster.pods[NamespacedName(*group.member_names[index].split("/"))], family)
 
 
 @pytest.mark.slow
@@ -82,12 +88,12 @@ def test_every_pod_is_in_one_group_of_pods_that_policy_treats_alike(world):
     groups = [
         group
         for group in group_endpoints(cluster, collect_references([cluster]), family)
-        if group.kind is GroupKind.PODS
+        if group.kind is EndpointGroupKind.PODS
     ]
-    assert sorted(name for group in groups for name in group.members) == sorted(map(str, cluster.pods))
+    assert sorted(name for group in groups for name in group.member_names) == sorted(map(str, cluster.pods))
     policies = PolicyIndex(cluster)
     for group in groups:
-        first, *others = (cluster.pods[NamespacedName(*name.split("/"))] for name in group.members)
+        first, *others = (cluster.pods[NamespacedName(*name.split("/"))] for name in group.member_names)
         for other in others:
             for direction in Direction:
                 assert policies.selecting_policies(first, direction) == policies.selecting_policies(other, direction)
@@ -139,7 +145,7 @@ def test_table_text():
 
 
 def test_grid_text():
-    assert port_grid_text(reachability_table(small(SHUT, names=["a"]), 4), Protocol.TCP, 80).splitlines() == [
+    assert reachability_grid_text(reachability_table(small(SHUT, names=["a"]), 4), Protocol.TCP, 80).splitlines() == [
         "from / to             1  2",
         "  1  x/a              ·  +",
         "  2  other addresses  -  ·",
@@ -150,7 +156,7 @@ def test_rows_and_columns_of_a_grid_are_in_one_order():
     only_b = Selector((Requirement("app", Operator.IN, frozenset({"b"})),))
     b = Pod("x", "b", {"app": "b"}, (ip_address("10.0.0.2"),))
     cluster = build_snapshot([Namespace("x", {}), *pods("a"), b, NetworkPolicy("x", "shut", only_b, (), None)])
-    assert port_grid_text(reachability_table(cluster, 4), Protocol.TCP, 80).splitlines() == [
+    assert reachability_grid_text(reachability_table(cluster, 4), Protocol.TCP, 80).splitlines() == [
         "from / to             1  2  3",
         "  1  x/a              ·  -  +",
         "  2  x/b              +  ·  +",
@@ -189,7 +195,7 @@ def test_blocks_cut_the_address_space():
         collect_references([small(NetworkPolicy("x", "p", EVERY, (rule,), None))]),
         4,
     )
-    assert [str(group) for group in groups if group.kind is GroupKind.ADDRESSES] == [
+    assert [str(group) for group in groups if group.kind is EndpointGroupKind.ADDRESSES] == [
         "other addresses",
         "10.1.0.0/17",
         "10.1.128.0/17",
@@ -198,7 +204,7 @@ def test_blocks_cut_the_address_space():
 
 
 def test_equivalent_ports_form_one_group():
-    assert [str(ports) for ports in group_ports(small(WEB), collect_references([small(WEB)]))] == [
+    assert [str(ports) for ports in port_equivalence_classes(small(WEB), collect_references([small(WEB)]))] == [
         "tcp/1-79,91-65535",
         "tcp/80-90",
         "udp",
@@ -228,8 +234,10 @@ def test_named_port_is_resolved_for_each_pod():
 @given(clusters())
 def test_matrix_agrees_with_the_evaluator_on_hosts_services_and_icmp(cluster):
     policies, mentions = PolicyIndex(cluster), collect_references([cluster])
-    matrix = ReachabilityMatrix(policies, group_endpoints(cluster, mentions, 4), group_ports(cluster, mentions))
-    for ports, reachable in zip(matrix.ports, matrix.reachable_groups, strict=True):
+    matrix = ReachabilityMatrix(
+        policies, group_endpoints(cluster, mentions, 4), port_equivalence_classes(cluster, mentions)
+    )
+    for ports, reachable in zip(matrix.port_classes, matrix.reachable_groups, strict=True):
         port = ports.ranges[0][0] if ports.ranges else 0
         for (row, source), (column, destination) in product(enumerate(matrix.groups), repeat=2):
             one, other = (end(cluster, group, -1, 4) for group in (source, destination))
@@ -240,7 +248,7 @@ def test_matrix_agrees_with_the_evaluator_on_hosts_services_and_icmp(cluster):
                 and row != column
                 and not (
                     policies.endpoint_at(other.address).pod != other.pod
-                    or (destination.kind is GroupKind.ADDRESSES and policies.nodes_with_address(other.address))
+                    or (destination.kind is EndpointGroupKind.ADDRESSES and policies.nodes_with_address(other.address))
                 )
             ):
                 is_allowed = evaluate(policies, PodConnection(one, other, ports.protocol, port)).is_allowed

@@ -29,7 +29,7 @@ from weave.npc.policy.model import (
 )
 from weave.npc.policy.selectors import make_selector
 from weave.npc.ruleset.changes import diff_rulesets
-from weave.npc.ruleset.compiler import Compiler, LocalPods
+from weave.npc.ruleset.compiler import LocalPods, RulesetCompiler
 from weave.npc.ruleset.interpreter import NewConnectionPacket, simulate_packet
 from weave.npc.ruleset.model import PolicyRuleset
 from weave.npc.ruleset.nft_text import render_ruleset
@@ -40,7 +40,7 @@ def everything_local(cluster: ClusterSnapshot) -> LocalPods:
 
 
 def compiled(cluster: ClusterSnapshot) -> PolicyRuleset:
-    return Compiler().compile(cluster, everything_local(cluster))
+    return RulesetCompiler().compile(cluster, everything_local(cluster))
 
 
 def ends(cluster: ClusterSnapshot) -> list[IPAddress]:
@@ -67,8 +67,9 @@ def packets(cluster: ClusterSnapshot) -> Iterator[NewConnectionPacket]:
 def test_rules_decide_as_the_evaluator_does(cluster: ClusterSnapshot) -> None:
     policies = PolicyIndex(cluster)
     hosts = {
-        node: Compiler().compile(
-            cluster, LocalPods({key: pod.addresses for key, pod in cluster.pods.items() if pod.node == node}, node=node)
+        node: RulesetCompiler().compile(
+            cluster,
+            LocalPods({key: pod.addresses for key, pod in cluster.pods.items() if pod.node == node}, node_name=node),
         )
         for node in cluster.nodes
     }
@@ -89,7 +90,7 @@ def test_rules_decide_as_the_evaluator_does(cluster: ClusterSnapshot) -> None:
 def test_a_compiler_that_knew_other_clusters_makes_the_same_rules(
     one: ClusterSnapshot, two: ClusterSnapshot, three: ClusterSnapshot
 ) -> None:
-    compiler = Compiler()
+    compiler = RulesetCompiler()
     for cluster in (
         one,
         replace(one, pods=two.pods),
@@ -100,7 +101,7 @@ def test_a_compiler_that_knew_other_clusters_makes_the_same_rules(
         replace(three, services=one.services),
         replace(three, endpoint_slices={}),
         three,
-        replace(three, joined_endpoints=()),
+        replace(three, joined_cluster_endpoints=()),
         replace(three, cluster_identity=one.cluster_identity),
     ):
         assert compiler.compile(cluster, everything_local(cluster)) == compiled(cluster)
@@ -117,8 +118,8 @@ def test_applying_a_diff_yields_the_new_ruleset(old: ClusterSnapshot, new: Clust
     assert {**kept, **change.added_chains} == dict(after.chains)
     held = {(name, key) for name, found in before.sets.items() for key in found.elements}
     held |= {(name, key) for name, found in change.added_sets.items() for key in found.elements}
-    held -= {(element.name, element.key) for element in change.removed_elements}
-    held |= {(element.name, element.key) for element in change.added_elements}
+    held -= {(element.set_name, element.key) for element in change.removed_elements}
+    held |= {(element.set_name, element.key) for element in change.added_elements}
     wanted = {(name, key) for name, found in after.sets.items() for key in found.elements}
     assert wanted <= held
     assert {
@@ -147,7 +148,7 @@ def test_what_selects_no_pod_of_this_host_costs_nothing() -> None:
         policies={NamespacedName("default", "deny"): NetworkPolicy("default", "deny", Selector(), (), None)},
     )
     assert compiled(cluster).chains
-    assert Compiler().compile(cluster, LocalPods()) == replace(
+    assert RulesetCompiler().compile(cluster, LocalPods()) == replace(
         PolicyRuleset(),
         dispatch_maps={"egress4": {}, "egress6": {}, "ingress4": {}, "ingress6": {}},
         policy_selected_addresses={4: frozenset(), 6: frozenset()},
@@ -167,11 +168,11 @@ def test_a_pod_more_changes_elements_alone() -> None:
     )
     change = diff_rulesets(compiled(more), compiled(third))
     assert not change.is_structural
-    assert sorted(element.name for element in change.added_elements) == ["admitted4", "ingress4", "itself4"]
+    assert sorted(element.set_name for element in change.added_elements) == ["admitted4", "ingress4", "itself4"]
 
 
 def test_a_local_pod_is_compiled_again_when_its_labels_or_addresses_change() -> None:
-    key, compiler = NamespacedName("default", "a"), Compiler()
+    key, compiler = NamespacedName("default", "a"), RulesetCompiler()
     chosen = make_selector([Requirement("app", Operator.IN, frozenset({"a"}))])
     cluster = ClusterSnapshot(
         {key: pod("a", OUTSIDE[0])}, policies={key: NetworkPolicy("default", "a", chosen, (), None)}
@@ -185,7 +186,7 @@ def test_a_local_pod_is_compiled_again_when_its_labels_or_addresses_change() -> 
         (cluster, OUTSIDE[1]),
     ):
         local = LocalPods({key: (address,)})
-        assert compiler.compile(step, local) == Compiler().compile(step, local)
+        assert compiler.compile(step, local) == RulesetCompiler().compile(step, local)
 
 
 @pytest.mark.parametrize(("old", "new"), [("ab", "abc"), ("abc", "ab"), ("ab", "bc"), ("a", "bc"), ("bc", "a")])
@@ -199,12 +200,12 @@ def test_an_address_that_changes_its_profile_is_removed_and_added() -> None:
     change = diff_rulesets(
         *(PolicyRuleset(dispatch_maps={"egress4": {"a": "same", "b": chain}}) for chain in ("old", "new"))
     )
-    assert [(element.key, element.chain) for element in change.removed_elements] == [("b", "old")]
-    assert [(element.key, element.chain) for element in change.added_elements] == [("b", "new")]
+    assert [(element.key, element.target_chain) for element in change.removed_elements] == [("b", "old")]
+    assert [(element.key, element.target_chain) for element in change.added_elements] == [("b", "new")]
 
 
 def test_removed_objects_leave_no_cache_entries() -> None:
-    compiler = Compiler()
+    compiler = RulesetCompiler()
 
     def churn(numbers: range) -> None:
         """Let jobs come and go, each with labels of its own, a policy, and a port that it names."""
@@ -260,5 +261,5 @@ def test_denial_reason_names_the_isolating_policies() -> None:
         },
     )
     rules = compiled(cluster)
-    [tag] = simulate_packet(rules, NewConnectionPacket(OUTSIDE[0] + 5, OUTSIDE[0]), Direction.INGRESS).denial_tags
+    [tag] = simulate_packet(rules, NewConnectionPacket(OUTSIDE[0] + 5, OUTSIDE[0]), Direction.INGRESS).denial_nflog_tags
     assert rules.denial_reasons[tag].policy_names == "default/one, default/two"

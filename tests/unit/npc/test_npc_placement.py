@@ -7,7 +7,7 @@ import pytest
 
 from weave.errors import RemoteError
 from weave.labels import POD_NAME, POD_NAMESPACE
-from weave.npc.endpoints import GRACE_S, HOST, EndpointStore, RouterEndpoint, read_endpoints
+from weave.npc.endpoints import GRACE_S, HOST, EndpointStore, RouterEndpoint, parse_router_endpoints
 from weave.npc.placement import CompilerInputBuilder, PodSource
 from weave.npc.policy.fields import MAX_NAME_CHARACTERS
 from weave.npc.policy.model import ClusterSnapshot, ContainerPort, Namespace, NamespacedName, Pod, Protocol
@@ -71,7 +71,7 @@ def test_unreported_pod_is_not_admitted() -> None:
         ClusterSnapshot(), [endpoint("c", ONE, **OF_POD), endpoint("plain", TWO)]
     )
     assert placed.local_pods == LocalPods(non_pod_addresses=frozenset({TWO}))
-    assert placed.unadmitted_pods == {WEB}
+    assert placed.pods_awaiting_metadata == {WEB}
 
 
 def test_pod_in_an_unreported_namespace_is_not_admitted() -> None:
@@ -85,7 +85,7 @@ def test_pod_in_an_unreported_namespace_is_not_admitted() -> None:
         (replace(reported, namespaces={}), {}, {WEB}),
     ):
         placed = placement.build(cluster, [endpoint("c", ONE, **OF_POD)])
-        assert (placed.local_pods, placed.unadmitted_pods) == (LocalPods(pods), pending)
+        assert (placed.local_pods, placed.pods_awaiting_metadata) == (LocalPods(pods), pending)
 
 
 def test_remote_pods_come_from_the_source() -> None:
@@ -202,7 +202,7 @@ def test_what_did_not_change_is_the_same_object(mode: PodSource) -> None:
 
 
 def test_router_endpoints_are_parsed() -> None:
-    generation, [found] = read_endpoints({"generation": 3, "endpoints": [raw()]})
+    generation, [found] = parse_router_endpoints({"generation": 3, "endpoints": [raw()]})
     assert generation == 3
     assert found == RouterEndpoint(
         "02:00:00:00:00:01",
@@ -215,7 +215,7 @@ def test_router_endpoints_are_parsed() -> None:
         subnets=("10.32.0.0/12",),
         interface="ethwe",
     )
-    assert found.key == NamespacedName("default", "c")
+    assert found.namespaced_name == NamespacedName("default", "c")
 
 
 @pytest.mark.parametrize(
@@ -233,34 +233,34 @@ def test_router_endpoints_are_parsed() -> None:
 )
 def test_answers_that_hold_no_endpoints_are_refused(value: object) -> None:
     with pytest.raises(RemoteError):
-        read_endpoints(value)
+        parse_router_endpoints(value)
 
 
 def test_other_hosts_endpoints_outlive_a_restart_of_the_router_for_a_while() -> None:
     endpoint_store = EndpointStore()
     near, far = endpoint("near", ONE), endpoint("far", TWO, is_local=False)
-    endpoint_store.apply([near, far])
+    endpoint_store.replace_endpoints([near, far])
     endpoint_store.record_router_restart(100.0)
-    endpoint_store.apply([])
+    endpoint_store.replace_endpoints([])
     assert endpoint_store.endpoints(101.0) == [far]
-    assert endpoint_store.deadline() == 100.0 + GRACE_S
+    assert endpoint_store.restart_grace_deadline() == 100.0 + GRACE_S
     assert endpoint_store.endpoints(100.0 + GRACE_S) == []
-    assert endpoint_store.deadline() is None
+    assert endpoint_store.restart_grace_deadline() is None
 
 
 def test_new_router_endpoints_override_previous_ones_immediately() -> None:
     endpoint_store = EndpointStore()
     far = endpoint("far", TWO, is_local=False)
-    endpoint_store.apply([far])
+    endpoint_store.replace_endpoints([far])
     endpoint_store.record_router_restart(100.0)
     moved = replace(far, addresses=(THREE,))
-    endpoint_store.apply([moved])
+    endpoint_store.replace_endpoints([moved])
     assert endpoint_store.endpoints(101.0) == [moved]
 
 
 def test_an_endpoint_that_did_not_change_is_the_same_object() -> None:
     endpoint_store = EndpointStore()
-    endpoint_store.apply([endpoint("c", ONE)])
+    endpoint_store.replace_endpoints([endpoint("c", ONE)])
     [before] = endpoint_store.endpoints(0.0)
-    endpoint_store.apply([endpoint("c", ONE)])
+    endpoint_store.replace_endpoints([endpoint("c", ONE)])
     assert endpoint_store.endpoints(0.0)[0] is before

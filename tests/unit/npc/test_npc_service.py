@@ -23,7 +23,7 @@ from weave.npc.metrics import render_metrics
 from weave.npc.placement import CompilerInputBuilder, PodSource
 from weave.npc.policy.manifests import build_snapshot, parse_manifest
 from weave.npc.router_watch import RouterEndpointWatcher
-from weave.npc.ruleset.compiler import Compiler
+from weave.npc.ruleset.compiler import RulesetCompiler
 from weave.npc.source.store import Deliver
 from weave.npc.status import serve_unix
 
@@ -94,7 +94,7 @@ async def test_the_router_is_followed_through_its_absence(tmp_path: Path) -> Non
             )
             await until(lambda: len(asked) >= 3)
             assert not watch.error
-            assert not watch.has_dns
+            assert not watch.router_serves_dns
         await until(lambda: watch.error)
         assert len(endpoint_store.endpoints(trio.current_time())) == 1
         nursery.cancel_scope.cancel()
@@ -113,7 +113,7 @@ async def test_the_endpoints_of_other_clusters_are_kept_until_the_router_lists_t
     def answers(path: str) -> tuple[int, object]:
         if path == "/dns-address":
             return 404, {}
-        asked.append((path.partition("after=1")[2], len(store.joined_endpoints)))
+        asked.append((path.partition("after=1")[2], len(store.joined_cluster_endpoints)))
         return 200, {"generation": 1, "endpoints": [], **(responses.pop(0) if responses else {})}
 
     async with trio.open_nursery() as nursery:
@@ -155,17 +155,17 @@ def controller(tmp_path: Path) -> PolicyController:
     made = PolicyController(
         NoSource(), tmp_path / "router", PodSource.KUBERNETES, cast(PolicyNetlink, FakeKernel()), EnforcerOptions()
     )
-    made.store.apply([upsert(pod()), upsert(policy()), upsert(policy("odd", {"podSelector": {}, "what": 1}))])
-    made.endpoint_store.apply([])
-    placed = CompilerInputBuilder(PodSource.CONTAINERS).build(made.store.cluster, [])
+    made.policy_store.apply([upsert(pod()), upsert(policy()), upsert(policy("odd", {"podSelector": {}, "what": 1}))])
+    made.endpoint_store.replace_endpoints([])
+    placed = CompilerInputBuilder(PodSource.CONTAINERS).build(made.policy_store.snapshot, [])
     made.compiler_input = placed
-    made.enforcer.loaded_ruleset = Compiler().compile(placed.cluster, placed.local_pods)
+    made.enforcer.loaded_ruleset = RulesetCompiler().compile(placed.cluster, placed.local_pods)
     return made
 
 
 def test_metrics_keep_the_names_of_weave_net_and_of_older_versions(tmp_path: Path) -> None:
     made = controller(tmp_path)
-    made.enforcer.update_counters.errors = 3
+    made.enforcer.update_counters.failed_updates = 3
     made.denied_packet_counts["tcp", "80"] = 2
     lines = render_metrics(made, {}).splitlines()
     assert "weavenpc_policy_enforcement_errors 3.0" in lines
@@ -204,7 +204,7 @@ def test_the_state_can_be_evaluated_elsewhere(tmp_path: Path) -> None:
     made = controller(tmp_path)
     made.compiler_input = None
     [state] = asking(made, tmp_path / "npc.sock", {"words": ["policy", "state"]})
-    assert build_snapshot([parse_manifest(manifest) for manifest in state["manifests"]]) == made.store.cluster
+    assert build_snapshot([parse_manifest(manifest) for manifest in state["manifests"]]) == made.policy_store.snapshot
 
 
 @pytest.mark.parametrize(
@@ -223,7 +223,7 @@ def test_state_is_parsable_for_any_endpoint(tmp_path: Path, parts: dict[str, Any
     made = controller(tmp_path)
     one = RouterEndpoint("m1", "c", (ip_address("10.32.0.1"),), is_local=False, nickname="h1", peer="p1")
     far = replace(one, **{"mac": "m2", "addresses": (ip_address("10.32.0.2"),), "peer": "p2", **parts})
-    made.compiler_input = CompilerInputBuilder(PodSource.CONTAINERS).build(made.store.cluster, [one, far])
+    made.compiler_input = CompilerInputBuilder(PodSource.CONTAINERS).build(made.policy_store.snapshot, [one, far])
     [state] = asking(made, tmp_path / "npc.sock", {"words": ["policy", "state"]})
     assert build_snapshot([parse_manifest(manifest) for manifest in state["manifests"]]) == made.compiler_input.cluster
 

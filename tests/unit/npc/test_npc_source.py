@@ -18,7 +18,7 @@ from weave.npc.source.store import (
     ObjectKey,
     ObjectRemoved,
     PolicyStore,
-    SourceState,
+    SourceHealth,
     SourceSynced,
     parse_changed_object,
     read_object_key,
@@ -53,12 +53,12 @@ def upsert(manifest: Mapping[str, Any]) -> ObjectChanged:
 def test_holdings_keep_what_did_not_change() -> None:
     store = PolicyStore()
     assert store.apply([upsert(pod()), upsert(policy())])
-    before = store.cluster
+    before = store.snapshot
     assert not store.apply([upsert(pod())])
-    assert store.cluster is before
+    assert store.snapshot is before
     assert store.apply([upsert(pod(app="new"))])
-    assert store.cluster.policies is before.policies
-    assert store.cluster.pods[NamespacedName("x", "web")].labels == {"app": "new"}
+    assert store.snapshot.policies is before.policies
+    assert store.snapshot.pods[NamespacedName("x", "web")].labels == {"app": "new"}
     assert before.pods[NamespacedName("x", "web")].labels == {}
 
 
@@ -67,15 +67,15 @@ def test_removed_object_leaves_the_store() -> None:
     store.apply([upsert(pod()), upsert(policy())])
     assert store.apply([ObjectRemoved(WEB)])
     assert not store.apply([ObjectRemoved(WEB)])
-    assert not store.cluster.pods
-    assert list(store.original_manifests) == [ObjectKey("NetworkPolicy", "x", "deny")]
+    assert not store.snapshot.pods
+    assert list(store.raw_manifests) == [ObjectKey("NetworkPolicy", "x", "deny")]
 
 
 def test_invalid_object_is_removed_and_reported() -> None:
     store = PolicyStore()
     store.apply([upsert(pod())])
     assert store.apply([parse_changed_object(WEB, {**pod(), "status": {"podIPs": [{"ip": "no address"}]}})])
-    assert not store.cluster.pods
+    assert not store.snapshot.pods
     assert [identity for identity, _ in store.problems()] == [WEB]
     store.apply([upsert(pod())])
     assert not list(store.problems())
@@ -92,8 +92,8 @@ def test_policy_errors_are_reported() -> None:
 def test_synced_matters_once_and_state_never() -> None:
     store = PolicyStore()
     assert store.apply([SourceSynced()])
-    assert not store.apply([SourceSynced(), SourceState(is_healthy=False, message="away")])
-    assert store.state.message == "away"
+    assert not store.apply([SourceSynced(), SourceHealth(is_healthy=False, message="away")])
+    assert store.source_health.message == "away"
 
 
 @pytest.mark.parametrize(
@@ -122,7 +122,7 @@ def test_policy_is_in_the_namespace_in_which_others_read_it(namespace: str | Non
     manifest = {**policy(), "metadata": {"namespace": namespace, "name": "Deny"}}
     store = PolicyStore()
     store.apply([upsert(manifest)])
-    assert store.cluster == build_snapshot([parse_manifest(manifest)])
+    assert store.snapshot == build_snapshot([parse_manifest(manifest)])
 
 
 # A directory
@@ -130,9 +130,9 @@ def test_policy_is_in_the_namespace_in_which_others_read_it(namespace: str | Non
 
 def names(changes: list[Any]) -> list[str]:
     return [
-        f"{type(change).__name__} {getattr(change, 'identity', '')}".strip()
+        f"{type(change).__name__} {getattr(change, 'key', '')}".strip()
         for change in changes
-        if not isinstance(change, SourceState)
+        if not isinstance(change, SourceHealth)
     ]
 
 
@@ -153,7 +153,7 @@ def test_directory_does_not_sync_while_a_file_is_unreadable(tmp_path: Path) -> N
     (tmp_path / "one.json").write_text(json.dumps(policy("one")))
     (tmp_path / "two.json").write_text('{"kind": "NetworkPolicy"')
     [state] = source.poll()
-    assert isinstance(state, SourceState)
+    assert isinstance(state, SourceHealth)
     assert "two.json" in state.message
     (tmp_path / "two.json").write_text(json.dumps(policy("two")))
     assert names(source.poll())[-1] == "SourceSynced"
@@ -165,7 +165,7 @@ def test_broken_file_keeps_its_previous_objects(tmp_path: Path) -> None:
     source.poll()
     (tmp_path / "one.json").write_text("broken, and longer than before" * 100)
     [state] = source.poll()
-    assert isinstance(state, SourceState)
+    assert isinstance(state, SourceHealth)
     assert not state.is_healthy
 
 
@@ -175,7 +175,7 @@ def test_file_with_an_invalid_namespace_keeps_its_previous_objects(tmp_path: Pat
     source.poll()
     (tmp_path / "one.json").write_text(json.dumps({**policy("one"), "metadata": {"name": "one", "namespace": 2024}}))
     [state] = source.poll()
-    assert isinstance(state, SourceState)
+    assert isinstance(state, SourceHealth)
     assert "metadata.namespace" in state.message
 
 
@@ -186,11 +186,11 @@ def test_a_mistyped_policy_stays_what_it_was_and_is_a_problem(tmp_path: Path, mi
     source, store = DirectorySource(tmp_path), PolicyStore()
     (tmp_path / "one.json").write_text(json.dumps(policy("one")))
     store.apply(source.poll())
-    before = store.cluster
+    before = store.snapshot
     (tmp_path / "one.json").write_text(json.dumps({**policy("one"), **mistyped}))
     store.apply(source.poll())
-    assert store.cluster is before
-    assert not store.state.is_healthy
+    assert store.snapshot is before
+    assert not store.source_health.is_healthy
     assert [str(identity) for identity, _ in store.problems()] == ["file one.json"]
     (tmp_path / "one.json").write_text(json.dumps(policy("one")))
     store.apply(source.poll())
@@ -205,9 +205,9 @@ def test_labels_that_break_stay_what_they_were(tmp_path: Path, kind: str) -> Non
             json.dumps({"apiVersion": "v1", "kind": kind, "metadata": {"name": "shop", "labels": {"team": team}}})
         )
         store.apply(source.poll())
-    [value] = [*store.cluster.namespaces.values(), *store.cluster.nodes.values()]
+    [value] = [*store.snapshot.namespaces.values(), *store.snapshot.nodes.values()]
     assert value.labels["team"] == "red"
-    assert not store.state.is_healthy
+    assert not store.source_health.is_healthy
     assert [str(identity) for identity, _ in store.problems()] == [f"{kind} shop"]
 
 
@@ -217,13 +217,13 @@ def test_a_file_that_is_no_policy_closes_nothing(tmp_path: Path) -> None:
     (tmp_path / "job.yaml").write_text("{apiVersion: batch/v1, kind: Job, metadata: {generateName: a-}}")
     store = PolicyStore()
     store.apply(DirectorySource(tmp_path).poll())
-    assert (store.is_synced, store.state.is_healthy, len(store.cluster.policies)) == (True, True, 1)
+    assert (store.is_synced, store.source_health.is_healthy, len(store.snapshot.policies)) == (True, True, 1)
 
 
 def test_a_directory_that_is_away_changes_nothing(tmp_path: Path) -> None:
     source = DirectorySource(tmp_path / "later")
     [state] = source.poll()
-    assert isinstance(state, SourceState)
+    assert isinstance(state, SourceHealth)
     assert "is not a directory" in state.message
     (tmp_path / "later").mkdir()
     assert names(source.poll()) == ["SourceSynced"]
@@ -234,38 +234,38 @@ def test_a_directory_that_is_away_changes_nothing(tmp_path: Path) -> None:
 
 def test_a_cluster_is_synced_once_every_kind_is() -> None:
     progress = WatchHealthTracker({kind.plural for kind in KINDS})
-    reported = [change for kind in KINDS for change in progress.translate(kind, [reflector.InitialListDone()])]
+    reported = [change for kind in KINDS for change in progress.to_source_changes(kind, [reflector.InitialListDone()])]
     assert reported == [SourceSynced()]
-    assert progress.translate(KINDS[0], [reflector.InitialListDone()]) == []
+    assert progress.to_source_changes(KINDS[0], [reflector.InitialListDone()]) == []
 
 
 def test_items_of_a_list_become_whole_manifests() -> None:
     progress = WatchHealthTracker(set())
     value = {key: part for key, part in pod().items() if key not in ("apiVersion", "kind")}
-    [reported] = progress.translate(resource.PODS, [reflector.Upsert("x/web", value)])
+    [reported] = progress.to_source_changes(resource.PODS, [reflector.ObjectUpserted("x/web", value)])
     assert reported == parse_changed_object(WEB, {"apiVersion": "v1", "kind": "Pod", **value})
-    [gone] = progress.translate(resource.NODES, [reflector.ObjectDeleted("n1")])
+    [gone] = progress.to_source_changes(resource.NODES, [reflector.ObjectDeleted("n1")])
     assert gone == ObjectRemoved(ObjectKey("Node", "", "n1"))
 
 
 def test_source_is_unhealthy_while_any_watch_fails() -> None:
     progress = WatchHealthTracker(set())
-    [bad] = progress.translate(resource.PODS, [reflector.WatchHealth(is_healthy=False, message="refused")])
-    assert bad == SourceState(is_healthy=False, message="pods: refused")
-    [still] = progress.translate(resource.NODES, [reflector.WatchHealth(is_healthy=True, message="fine")])
+    [bad] = progress.to_source_changes(resource.PODS, [reflector.WatchHealth(is_healthy=False, message="refused")])
+    assert bad == SourceHealth(is_healthy=False, message="pods: refused")
+    [still] = progress.to_source_changes(resource.NODES, [reflector.WatchHealth(is_healthy=True, message="fine")])
     assert not still.is_healthy  # type: ignore[union-attr]
-    [good] = progress.translate(resource.PODS, [reflector.WatchHealth(is_healthy=True, message="fine")])
+    [good] = progress.to_source_changes(resource.PODS, [reflector.WatchHealth(is_healthy=True, message="fine")])
     assert good.is_healthy  # type: ignore[union-attr]
 
 
 def test_an_old_rbac_role_without_services_does_not_block_the_sync() -> None:
     progress = WatchHealthTracker({resource.SERVICES.plural})
     forbidden = reflector.WatchHealth(is_healthy=False, message="403", is_forbidden=True)
-    state, synced = progress.translate(resource.SERVICES, [forbidden])
-    assert isinstance(state, SourceState)
+    state, synced = progress.to_source_changes(resource.SERVICES, [forbidden])
+    assert isinstance(state, SourceHealth)
     assert (state.is_healthy, state.can_list_services, synced) == (True, False, SourceSynced())
-    assert progress.translate(resource.SERVICES, [reflector.WatchHealth(is_healthy=True, message="fine")]) == [
-        SourceState(is_healthy=True, message="watching the API server")
+    assert progress.to_source_changes(resource.SERVICES, [reflector.WatchHealth(is_healthy=True, message="fine")]) == [
+        SourceHealth(is_healthy=True, message="watching the API server")
     ]
 
 
@@ -274,11 +274,11 @@ def test_missing_crd_is_reported_but_healthy() -> None:
     absent = reflector.WatchHealth(
         is_healthy=True, message="clusternetworkpolicies are not installed", is_kind_absent=True
     )
-    [reported] = progress.translate(resource.CLUSTER_NETWORK_POLICIES, [absent])
-    assert reported == SourceState(
+    [reported] = progress.to_source_changes(resource.CLUSTER_NETWORK_POLICIES, [absent])
+    assert reported == SourceHealth(
         is_healthy=True, message="watching the API server; clusternetworkpolicies are not installed"
     )
-    [later] = progress.translate(
+    [later] = progress.to_source_changes(
         resource.CLUSTER_NETWORK_POLICIES, [reflector.WatchHealth(is_healthy=True, message="fine")]
     )
-    assert later == SourceState(is_healthy=True, message="watching the API server")
+    assert later == SourceHealth(is_healthy=True, message="watching the API server")

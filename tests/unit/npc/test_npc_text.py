@@ -7,10 +7,10 @@ from pathlib import Path
 import pytest
 
 from weave.errors import LocalError
-from weave.npc.main import is_running
+from weave.npc.main import is_socket_listening
 from weave.npc.options import parse_options
 from weave.npc.policy.model import CidrPeer, Direction, Protocol
-from weave.npc.ruleset.blocks import block_to_ranges, format_address
+from weave.npc.ruleset.blocks import cidr_block_to_ranges, format_address
 from weave.npc.ruleset.model import (
     Accept,
     AddressInSetMatch,
@@ -76,7 +76,7 @@ def test_multicast_is_open_or_closed_as_a_whole() -> None:
     ],
 )
 def test_a_block_is_what_its_exceptions_leave(block: str, excepts: list[str], ranges: list[str]) -> None:
-    assert list(block_to_ranges(CidrPeer(ip_network(block), tuple(map(ip_network, excepts))))) == ranges
+    assert list(cidr_block_to_ranges(CidrPeer(ip_network(block), tuple(map(ip_network, excepts))))) == ranges
 
 
 def test_the_scope_of_an_address_is_left_out() -> None:
@@ -120,8 +120,8 @@ def test_a_running_controller_is_detected_by_its_socket(tmp_path: Path) -> None:
     with socket.socket(socket.AF_UNIX) as listener:
         listener.bind(str(tmp_path / "npc.sock"))
         listener.listen()
-        assert is_running(tmp_path / "npc.sock")
-    assert not is_running(tmp_path / "npc.sock")
+        assert is_socket_listening(tmp_path / "npc.sock")
+    assert not is_socket_listening(tmp_path / "npc.sock")
 
 
 @pytest.mark.parametrize(

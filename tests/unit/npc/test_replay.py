@@ -120,7 +120,9 @@ def test_connections_that_would_get_http_rules_are_named() -> None:
     flows = [flow(client("a"), DB, connections=3)]
     found = replay_flows(CLUSTER, limited, flows, OWNERS)
     assert not found.newly_denied
-    assert [(one.source, one.policies) for one in found.newly_http_filtered] == [("shop/a", ("shop/cilium:read",))]
+    assert [(one.source, one.denying_policies) for one in found.newly_http_filtered] == [
+        ("shop/a", ("shop/cilium:read",))
+    ]
     assert "would pass only some HTTP requests of:\n" in replay_text(found)
     assert not replay_flows(limited, limited, flows, OWNERS).newly_http_filtered
 
@@ -151,7 +153,7 @@ def test_the_new_policy_is_named_and_not_those_that_isolated_the_pod_before() ->
     changed = policy("from-a", "db", ingress=[{"from": [{"podSelector": {"matchLabels": {"app": "b"}}}]}])
     shut = policy("shut", "db")
     [found] = replay_flows(cluster(opened, shut), cluster(changed, shut), [flow(client("a"), DB)], OWNERS).newly_denied
-    assert found.policies == ("shop/from-a",)
+    assert found.denying_policies == ("shop/from-a",)
 
 
 def test_a_removed_policy_may_have_opened_what_others_close() -> None:

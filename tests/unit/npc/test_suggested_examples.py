@@ -15,7 +15,7 @@ from weave.npc.explain.endpoints import parse_port
 from weave.npc.explain.replay import replay_flows
 from weave.npc.explain.suggestion import suggest_policies
 from weave.npc.explain.suggestion_yaml import suggestion_yaml
-from weave.npc.policy.manifests import add_implied_namespaces, build_snapshot
+from weave.npc.policy.manifests import add_undeclared_namespaces, build_snapshot
 from weave.npc.policy.matrix import replace_policies
 from weave.npc.policy.model import ClusterSnapshot, Pod
 from weave.npc.source.files import read_objects
@@ -31,7 +31,7 @@ COMPOSED = [
 
 
 def read(text: str) -> ClusterSnapshot:
-    return add_implied_namespaces(
+    return add_undeclared_namespaces(
         build_snapshot([one.value for one in read_objects(text.encode(), is_json=False).objects.values()])
     )
 
@@ -59,7 +59,7 @@ def composed(path: Path, *, is_labelled: bool) -> tuple[ClusterSnapshot, set[Tal
     }
     if not any(uses.values()):
         uses = {name: {"web"} - {name} for name in services}
-    return add_implied_namespaces(build_snapshot(list(pods.values()))), {
+    return add_undeclared_namespaces(build_snapshot(list(pods.values()))), {
         (str(pods[client, here].addresses[0]), str(pods[server, there].addresses[0]), "tcp", 80)
         for client, servers in uses.items()
         for server in servers

@@ -16,8 +16,8 @@ from weave.npc.policy.evaluator import evaluate
 from weave.npc.policy.joined import joined_cluster_addresses
 from weave.npc.policy.matching import PodConnection, PolicyIndex
 from weave.npc.policy.model import (
-    ClusterPeer,
     ClusterSnapshot,
+    MultiClusterPeer,
     NamespacedName,
     NetworkPolicy,
     Operator,
@@ -28,7 +28,7 @@ from weave.npc.policy.model import (
     Selector,
 )
 from weave.npc.policy.selectors import EVERYTHING
-from weave.npc.policy.unknown_labels import UnknownLabelDenyRules
+from weave.npc.policy.unknown_labels import UnknownLabelRewriter
 
 UNKNOWN = {LABELS_UNKNOWN: "true"}
 LOST, DB, WEB = (ip_address(f"10.32.0.{number}") for number in (1, 2, 3))
@@ -48,7 +48,7 @@ def admitting(selector):
 
 def allowed_pairs(cluster):
     policies = PolicyIndex(
-        UnknownLabelDenyRules().add_deny_rules(
+        UnknownLabelRewriter().add_deny_rules(
             CompilerInputBuilder(PodSource.CONTAINERS).build(cluster, ENDPOINTS).cluster
         )
     )
@@ -80,8 +80,8 @@ def test_in_kubernetes_the_container_is_admitted_only_without_policies():
 
 @pytest.mark.parametrize("is_denied", [False, True])
 def test_other_clusters_neither_allow_the_container_nor_exempt_it_from_a_deny_rule(is_denied):
-    cluster = ClusterSnapshot(joined_endpoints=(RemoteClusterEndpoint("east", (LOST,), UNKNOWN),))
-    peer = ClusterPeer(EVERYTHING, PodPeer(EVERYTHING, IS_DB if is_denied else NOT_JOB), is_denied)
+    cluster = ClusterSnapshot(joined_cluster_endpoints=(RemoteClusterEndpoint("east", (LOST,), UNKNOWN),))
+    peer = MultiClusterPeer(EVERYTHING, PodPeer(EVERYTHING, IS_DB if is_denied else NOT_JOB), is_denied)
     assert joined_cluster_addresses(peer, cluster) == frozenset()
 
 
@@ -97,7 +97,7 @@ def test_losing_labels_never_allows_a_denied_connection(cluster, data):
     }
     known, unknown = (
         PolicyIndex(cluster),
-        PolicyIndex(UnknownLabelDenyRules().add_deny_rules(replace(cluster, pods=pods))),
+        PolicyIndex(UnknownLabelRewriter().add_deny_rules(replace(cluster, pods=pods))),
     )
 
     def allows(policies, packet):

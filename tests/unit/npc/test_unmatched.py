@@ -72,7 +72,7 @@ def selecting(**labels):
 )
 def test_unmatched_selector_is_reported_with_its_policy(added, expected):
     assert [
-        (found.policy, found.selector)
+        (found.policy_name, found.selector)
         for found in find_unmatched_selectors(build_snapshot([A, B, NODE, *SPACES, added]))
     ] == expected
 
@@ -87,4 +87,4 @@ def test_policies_of_other_namespaces_can_be_left_out():
             policy("two", "x", podSelector=selecting(app="z")),
         ]
     )
-    assert [found.policy for found in find_unmatched_selectors(cluster, {"x"})] == ["x/two"]
+    assert [found.policy_name for found in find_unmatched_selectors(cluster, {"x"})] == ["x/two"]

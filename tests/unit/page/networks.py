@@ -10,9 +10,9 @@ import trio
 
 from tests.unit.api.fake import FakeControl, report
 from tests.unit.features.diagnosis.builders import check_report, finding
-from weave.api.server.serve import serve_public
+from weave.api.server.serve import serve_metrics_port
 from weave.features.diagnosis.findings.mesh import mesh_findings, unreachable_hosts
-from weave.features.diagnosis.findings.network import denial_findings, summarise_mesh_size
+from weave.features.diagnosis.findings.network import policy_denial_findings, summarise_mesh_size
 from weave.features.diagnosis.status import parse_status
 from weave.features.services.findings import service_findings
 from weave.page import AccessControl, page_routes
@@ -27,13 +27,18 @@ class Network(FakeControl):
     def __init__(self, hosts: int, prefix: str = "h") -> None:
         super().__init__()
         self.flows = self.Flows()
-        self.hosts = [f"{prefix}{number}" for number in range(1, hosts + 1)]
+        self.host_addresses = [f"{prefix}{number}" for number in range(1, hosts + 1)]
         self.checks: list[tuple[object, ...]] = []
         self.ends: dict[str, Row] = {}
         self.the_report = known = report(Endpoints=[], Services=[], Outside=[], BGP=[])
-        known["Router"] |= {"Name": self.hosts[0], "NickName": self.hosts[0], "Connections": [], "Targets": []}
+        known["Router"] |= {
+            "Name": self.host_addresses[0],
+            "NickName": self.host_addresses[0],
+            "Connections": [],
+            "Targets": [],
+        }
         known["Router"]["Peers"] = [
-            {"Name": host, "NickName": host, "Reachable": True, "Connections": []} for host in self.hosts
+            {"Name": host, "NickName": host, "Reachable": True, "Connections": []} for host in self.host_addresses
         ]
         known["Links"] = [
             {
@@ -45,7 +50,7 @@ class Network(FakeControl):
                 "Reason": "",
                 "Quality": {"RTTms": 0.3 + number % 7 / 10, "LossPercent": 0},
             }
-            for number, host in enumerate(self.hosts[1:], 2)
+            for number, host in enumerate(self.host_addresses[1:], 2)
         ]
         known["IPAM"] |= {
             "Entries": [],
@@ -61,7 +66,7 @@ class Network(FakeControl):
                     "Active": None,
                     "Reachable": True,
                 }
-                for host in self.hosts
+                for host in self.host_addresses
             ],
         }
         known["DNS"] |= {"Entries": [], "Counters": {}}
@@ -79,7 +84,10 @@ class Network(FakeControl):
         endpoints, names = list(known["Endpoints"]), list(known["DNS"]["Entries"])
         for replica in range(1, replicas + 1):
             number, name = len(endpoints), f"{workload}-{replica}"
-            host, address = self.hosts[number % len(self.hosts)], f"10.32.{number // 250}.{number % 250 + 1}"
+            host, address = (
+                self.host_addresses[number % len(self.host_addresses)],
+                f"10.32.{number // 250}.{number % 250 + 1}",
+            )
             identity = f"{number * 2654435761 % 2**32:08x}" * 8
             endpoints.append(
                 {
@@ -87,7 +95,7 @@ class Network(FakeControl):
                     "ContainerID": identity,
                     "Interface": "ethwe",
                     "MAC": "02:00:00:00:00:01",
-                    "Local": host == self.hosts[0],
+                    "Local": host == self.host_addresses[0],
                     "Peer": host,
                     "NickName": host,
                     "Labels": {"app": workload} if labels is None else labels,
@@ -137,7 +145,7 @@ class Network(FakeControl):
                 {
                     "Address": external_ip,
                     "For": [f"service {name}"],
-                    "Holder": self.hosts[1],
+                    "Holder": self.host_addresses[1],
                     "Hosts": [{"NickName": "h1", "State": "next", "Reason": ""}],
                 }
             ]
@@ -167,7 +175,7 @@ class Network(FakeControl):
             backend["State"] = "unreachable" if backend["NickName"] == host else backend["State"]
         known["Router"]["Connections"].append(
             {
-                "Address": f"192.0.2.{self.hosts.index(host) + 1}:6783",
+                "Address": f"192.0.2.{self.host_addresses.index(host) + 1}:6783",
                 "State": "failed",
                 "Info": "the host has not answered for 8 s",
                 "Outbound": True,
@@ -184,13 +192,13 @@ class Network(FakeControl):
             found = [
                 *mesh_findings(parse_status(known)),
                 *service_findings(known["Services"]),
-                *denial_findings(self.flows.found["Flows"]),
+                *policy_denial_findings(self.flows.found["Flows"]),
             ]
             return check_report(
                 found,
-                hosts=self.hosts,
+                hosts=self.host_addresses,
                 unresponsive=unreachable_hosts(parse_status(known)),
-                summary=summarise_mesh_size(parse_status(known), len(self.hosts)),
+                summary=summarise_mesh_size(parse_status(known), len(self.host_addresses)),
             )
         self.checks.append((source, destination, port, repair))
         hops = [
@@ -212,7 +220,7 @@ class Network(FakeControl):
         )
         return check_report(
             [cause],
-            hosts=self.hosts,
+            hosts=self.host_addresses,
             unresponsive=[],
             summary="",
             paths=[
@@ -327,7 +335,7 @@ def served(net: Network, access: AccessControl = LOCAL) -> Iterator[str]:
     async def run() -> None:
         with scope:
             async with trio.open_nursery() as nursery:
-                port = await nursery.start(partial(serve_public, net, "127.0.0.1", 0, page_routes(net, access)))
+                port = await nursery.start(partial(serve_metrics_port, net, "127.0.0.1", 0, page_routes(net, access)))
                 started.extend((port, trio.lowlevel.current_trio_token()))
                 ready.set()
 

@@ -253,14 +253,14 @@ def test_markup_is_text_in_every_view(page):
     ends = net.add(MARKUP, 2, {"app": MARKUP, MARKUP: MARKUP})
     net.serve(MARKUP, "80/tcp", ends, "192.0.2.200")
     net.connect(ends, net.add("db", 1), 80, policy=f"x/db (ingress): GET /{MARKUP}")
-    net.fail(net.hosts[1])
+    net.fail(net.host_addresses[1])
     views = [{"view": view} for view in ("", "map", "containers", "services", "connections", "names")]
     selections = [
         {"select": key}
         for key in (
             f"workload:{MARKUP}",
             f"service:{MARKUP}",
-            f"host:{net.hosts[0]}",
+            f"host:{net.host_addresses[0]}",
             "container:10.32.0.1",
             "vip:192.0.2.200",
             MARKUP,

@@ -16,7 +16,7 @@ from weave.api.server.serve import serve
 from weave.errors import EnvironmentFailure
 from weave.page import AccessControl, page_routes
 from weave.page.document import bundle_es_modules
-from weave.page.overview import MAX_ROWS, Overview
+from weave.page.overview import MAX_ROWS, OverviewRenderer
 from weave.page.queries import CHECKS_PER_MINUTE
 
 TOKEN = "0123456789abcdef"
@@ -132,7 +132,7 @@ def test_containers_are_filtered_only_after_a_change():
 
     known = report()
     rows = known["Endpoints"] = Counted({**known["Endpoints"][0], "ContainerID": f"c{n}"} for n in range(6000))
-    overview = Overview(json.dumps)
+    overview = OverviewRenderer(json.dumps)
     text, _ = overview.render(known)
     assert (len(json.loads(text)["Containers"]), json.loads(text)["ContainersInAll"]) == (MAX_ROWS, 6000)
     reads = rows.reads
@@ -223,7 +223,7 @@ def test_containers_have_their_workload_and_network():
     net = Network(1)
     net.add("web", 2, {})
     net.the_report["Endpoints"][1]["Addresses"] = ["10.40.1.7/24"]
-    rows = json.loads(Overview(json.dumps).render(net.the_report, net.networks.reports())[0])["Containers"]
+    rows = json.loads(OverviewRenderer(json.dumps).render(net.the_report, net.networks.reports())[0])["Containers"]
     assert [row["Network"] for row in rows] == ["10.32.0.0/12", "shop_default"]
     assert (rows[0]["Title"], rows[0]["Workload"]) == ("web-1", "web")
 

@@ -14,17 +14,17 @@ from weave.router.control import RouterControl
 @pytest.fixture
 def components() -> Any:
     """The components of a router without peers."""
-    components = Mock(disk=MemoryStore(), settings=SimpleNamespace(port=6783))
+    components = Mock(state_store=MemoryStore(), settings=SimpleNamespace(port=6783))
     components.hosts.nicknames = components.mesh.core.nicknames = dict
     components.mesh.core.has_clone.return_value = False
-    components.persister.reconciler.reconcile_now = AsyncMock()
+    components.store_writer.reconciler.reconcile_now = AsyncMock()
     return components
 
 
 async def test_a_forgotten_target_is_not_dialled_as_a_peer_of_another_cluster(components: Any) -> None:
-    await RouterControl(components, Mock()).forget_targets(["192.0.2.7"])
-    components.mesh.forget.assert_called_once_with(["192.0.2.7"])
-    components.inter_cluster.forget.assert_called_once_with(["192.0.2.7"])
+    await RouterControl(components, Mock()).forget_peer_targets(["192.0.2.7"])
+    components.mesh.remove_dial_targets.assert_called_once_with(["192.0.2.7"])
+    components.inter_cluster.remove_dial_targets.assert_called_once_with(["192.0.2.7"])
 
 
 async def test_a_duplicate_nickname_selects_a_peer_only_if_exactly_one_is_dead(components: Any) -> None:
@@ -50,7 +50,7 @@ async def test_a_router_without_ipam_refuses_a_handover_only_while_a_clone_runs(
 
 
 async def test_the_dns_server_has_no_address_without_ipam_or_an_exposed_address(components: Any) -> None:
-    components.address_manager.bridge_address = AsyncMock(return_value=None)
+    components.address_manager.ensure_bridge_ip = AsyncMock(return_value=None)
     components.datapath.bridge_addresses = list
     with pytest.raises(RouterNotReady, match="assign one with `weave expose ADDRESS`"):
         await RouterControl(components, Mock()).ensure_dns_server_address()

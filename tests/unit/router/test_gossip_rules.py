@@ -11,7 +11,7 @@ from weave.mesh.peers import MeshConfig
 from weave.net import Endpoint
 from weave.router.gossip_rules import gossip_decoders_by_channel
 
-CONFIG = MeshConfig(decoders=gossip_decoders_by_channel(name(1)))
+CONFIG = MeshConfig(decoders_by_channel=gossip_decoders_by_channel(name(1)))
 
 
 def endpoint(addresses: int) -> tuple[bytes, bytes]:
@@ -35,14 +35,14 @@ def test_entry_that_peers_would_reject_is_refused(channel: str, key: bytes, valu
     with pytest.raises(LocalError, match="other hosts would reject"):
         peer.core.publish(channel, key, value, 0.0)
     with pytest.raises(LocalError, match="other hosts would reject"):
-        peer.core.write_ahead_rows(channel, key, value)
+        peer.core.build_write_ahead_rows(channel, key, value)
     assert roots(peer) == before
 
 
 def test_entry_at_the_limit_is_published() -> None:
     peer = Wiring().add(1, config=CONFIG)
     peer.core.publish("endpoints", *endpoint(MAX_ADDRESSES), 0.0)
-    assert len(peer.core.entries("endpoints")) == 1
+    assert len(peer.core.gossip_entries("endpoints")) == 1
 
 
 def test_refused_description_of_this_peer_changes_nothing() -> None:

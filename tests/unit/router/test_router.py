@@ -8,7 +8,7 @@ import trio
 from store import MemoryStore
 from weave.config.settings import parse_settings
 from weave.mesh.limits import MAX_ADDRESSES
-from weave.router.controllers import mesh_core
+from weave.router.controllers import build_mesh_core
 from weave.router.state import load_local_peer_state
 
 
@@ -17,7 +17,7 @@ def test_a_host_with_many_addresses_advertises_the_likeliest() -> None:
         here = tuple(ip_address(f"192.0.2.{number}") for number in range(MAX_ADDRESSES + 9))
         datapath = SimpleNamespace(underlay_addresses=lambda: here, carries=1450)
         state = await load_local_peer_state(MemoryStore())
-        core = mesh_core(parse_settings([], {}), state, 1, datapath, None)  # type: ignore[arg-type]
+        core = build_mesh_core(parse_settings([], {}), state, 1, datapath, None)  # type: ignore[arg-type]
         core.add_features({"counts": True})
         core.start(trio.current_time())
         [me] = core.peers()

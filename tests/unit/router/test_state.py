@@ -14,9 +14,9 @@ from weave.router.state import (
     SEED_KEY,
     SELF_TABLE,
     LocalPeerState,
-    incarnation_row,
+    incarnation_to_put,
     load_local_peer_state,
-    persist_peer_targets,
+    persist_dial_targets,
 )
 
 PORT = 6783
@@ -40,8 +40,8 @@ def test_a_target_is_remembered_once_however_it_is_written(
 ) -> None:
     async def scenario() -> tuple[str, ...]:
         store = MemoryStore()
-        await persist_peer_targets(store, stored, (), port=PORT)
-        await persist_peer_targets(store, added, dropped, port=PORT, replace=replace)
+        await persist_dial_targets(store, stored, (), port=PORT)
+        await persist_dial_targets(store, added, dropped, port=PORT, replace=replace)
         return (await load_local_peer_state(store)).dial_targets
 
     assert list(trio.run(scenario)) == left
@@ -51,9 +51,9 @@ def test_a_target_is_remembered_once_however_it_is_written(
 def test_resending_the_stored_targets_writes_nothing(replace: bool) -> None:
     async def scenario() -> None:
         store = MemoryStore()
-        await persist_peer_targets(store, ["192.0.2.7", "h1"], (), port=PORT)
+        await persist_dial_targets(store, ["192.0.2.7", "h1"], (), port=PORT)
         store.disk.fail("any write fails")
-        await persist_peer_targets(store, ["h1", "192.0.2.7"], (), port=PORT, replace=replace)
+        await persist_dial_targets(store, ["h1", "192.0.2.7"], (), port=PORT, replace=replace)
 
     trio.run(scenario)
 
@@ -92,7 +92,7 @@ def test_state_file_of_a_version_that_noted_nothing_is_no_copy(tmp_path: Path) -
     async def scenario() -> MemoryStore:
         store = MemoryStore()
         await load_local_peer_state(store)
-        await store.commit([incarnation_row(7)])
+        await store.commit([incarnation_to_put(7)])
         return store
 
     store = trio.run(scenario)

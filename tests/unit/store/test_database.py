@@ -242,7 +242,7 @@ def test_enlarged_log_keeps_its_size_and_survives_a_crash(tmp_path: Path) -> Non
     path, copy = tmp_path / "weave.db", tmp_path / "copy.db"
     database = open_database(path)
     database.commit([[Put("t", b"first", b"1")]])
-    database.preallocate_log()
+    database.preallocate_wal()
     sizes = set()
     for number in range(1200):
         database.commit([[Put("t", b"counter", b"%d" % number)]])
@@ -269,7 +269,7 @@ def test_full_disk_leaves_the_log_as_it_was(tmp_path: Path, monkeypatch: pytest.
 
     monkeypatch.setattr(os, "pwrite", full)
     with pytest.raises(StoreFailed, match="No space left"):
-        database.preallocate_log()
+        database.preallocate_wal()
     assert written
     assert log.read_bytes() == before
     database.close()

@@ -23,7 +23,7 @@ def add_notes(connection: Connection) -> None:
     connection.execute("INSERT INTO note SELECT 'had ' || entries FROM seal")
 
 
-NEXT = (*MIGRATIONS, Migration(add_notes, MIGRATIONS[-1].schema | {NOTE_TABLE}))
+NEXT = (*MIGRATIONS, Migration(add_notes, MIGRATIONS[-1].expected_schema_sql | {NOTE_TABLE}))
 
 # The schema as it might have been before rows were sealed: the step from it to the current one has work to do.
 PLAIN_TABLE = "CREATE TABLE plain (tab TEXT NOT NULL, key BLOB NOT NULL, value BLOB NOT NULL)"
@@ -46,7 +46,7 @@ def seal_plain(connection: Connection) -> None:
     connection.execute("DROP TABLE plain")
 
 
-FROM_PLAIN = (Migration(make_plain, frozenset({PLAIN_TABLE})), Migration(seal_plain, MIGRATIONS[0].schema))
+FROM_PLAIN = (Migration(make_plain, frozenset({PLAIN_TABLE})), Migration(seal_plain, MIGRATIONS[0].expected_schema_sql))
 
 
 @pytest.fixture

@@ -51,7 +51,7 @@ def test_the_first_signal_stops(number: signal.Signals) -> None:
 
     async def main() -> None:
         async with trio.open_nursery() as nursery:
-            await nursery.start(process.stop_at_signal, received.append)
+            await nursery.start(process.handle_stop_signals, received.append)
             os.kill(os.getpid(), number)
 
     trio.run(main)

@@ -79,7 +79,7 @@ async def test_failures_back_off_up_to_the_limit(autojump_clock, nursery, failur
     controller = await started(nursery, failure=failure, max_backoff_s=2)
     await trio.sleep(6)
     assert controller.times == [0, 0.25, 0.75, 1.75, 3.75, 5.75]
-    assert (controller.reconciler.error, controller.reconciler.failures) == (f"rules are not applied: {reason}", 6)
+    assert (controller.reconciler.error, controller.reconciler.failure_count) == (f"rules are not applied: {reason}", 6)
 
 
 async def test_a_success_clears_the_error_and_resets_the_backoff(autojump_clock, nursery):

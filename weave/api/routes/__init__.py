@@ -12,7 +12,7 @@ def all_operations(features: Sequence[Operation]) -> tuple[Operation, ...]:
     """Return all API operations: the core operations, those in `features`, and `GET /openapi.json`."""
 
     async def describe(_: ApiCall) -> ApiReply:
-        return ApiReply(value=build_openapi_document(operations))
+        return ApiReply(json_value=build_openapi_document(operations))
 
     operations = (
         *status.OPERATIONS,

@@ -4,10 +4,12 @@ from collections.abc import Sequence
 
 from weave.addresses import IPInterface
 from weave.api.errors import FeatureDisabled, NotFound
-from weave.api.server.operations import WAIT_DEADLINE_S, ApiCall, ArgumentSpec, FieldType, Operation
+from weave.api.server.operations import WAIT_DEADLINE_S, ApiCall, ArgumentSpec, ArgumentType, Operation
 from weave.api.server.replies import DONE, ApiReply
 
-LEGACY = ArgumentSpec("check-alive", FieldType.FLAG, "For compatibility with old clients; has no effect.", example=True)
+LEGACY = ArgumentSpec(
+    "check-alive", ArgumentType.FLAG, "For compatibility with old clients; has no effect.", example=True
+)
 _BY_IDENT = "/ip/{ident}"
 _BY_SUBNET = "/ip/{ident}/{address}/{length}"
 
@@ -20,7 +22,7 @@ def _addresses_reply(addresses: Sequence[IPInterface]) -> ApiReply:
 async def _list_allocations(call: ApiCall) -> ApiReply:
     owned = sorted(call.components.address_manager.ipam.owned().items())
     return ApiReply(
-        value={
+        json_value={
             "owned": [
                 {"containerid": owner_id, "addrs": [str(address) for address in addresses]}
                 for owner_id, addresses in owned
@@ -30,7 +32,7 @@ async def _list_allocations(call: ApiCall) -> ApiReply:
 
 
 async def _lookup_address(call: ApiCall) -> ApiReply:
-    subnet = call.path_network() if "address" in call.path_parameters else None
+    subnet = call.subnet_from_url_path() if "address" in call.path_parameters else None
     addresses = call.components.address_manager.ipam.lookup(call.path_parameters["ident"], subnet)
     if not addresses:
         raise NotFound(f"{call.path_parameters['ident']} holds no address" + (f" in {subnet}" if subnet else ""))
@@ -38,7 +40,7 @@ async def _lookup_address(call: ApiCall) -> ApiReply:
 
 
 async def _allocate_address(call: ApiCall) -> ApiReply:
-    subnet = call.path_network() if "address" in call.path_parameters else None
+    subnet = call.subnet_from_url_path() if "address" in call.path_parameters else None
     address = await call.components.address_manager.ipam.allocate(call.path_parameters["ident"], subnet)
     return ApiReply(str(address), {"address": str(address)})
 
@@ -50,7 +52,7 @@ async def _claim_address(call: ApiCall) -> ApiReply:
 
 async def _release_addresses(call: ApiCall) -> ApiReply:
     await call.control.release(
-        call.path_parameters["ident"], call.path_address() if "address" in call.path_parameters else None
+        call.path_parameters["ident"], call.address_from_url_path() if "address" in call.path_parameters else None
     )
     return DONE
 
@@ -93,9 +95,9 @@ OPERATIONS = (
         "Allocate an address of the default subnet",
         _allocate_address,
         "the address; a repeated request gets the same address",
-        fields=(LEGACY,),
+        argument_specs=(LEGACY,),
         openapi_tag="addresses",
-        deadline_s=WAIT_DEADLINE_S,
+        timeout_s=WAIT_DEADLINE_S,
         may_wait_for_peers=True,
     ),
     Operation(
@@ -104,9 +106,9 @@ OPERATIONS = (
         "Allocate an address of a subnet",
         _allocate_address,
         "the address; a repeated request gets the same address",
-        fields=(LEGACY,),
+        argument_specs=(LEGACY,),
         openapi_tag="addresses",
-        deadline_s=WAIT_DEADLINE_S,
+        timeout_s=WAIT_DEADLINE_S,
         may_wait_for_peers=True,
     ),
     Operation(
@@ -115,9 +117,9 @@ OPERATIONS = (
         "Claim one address",
         _claim_address,
         "nothing; 409 if another owner has it",
-        fields=(LEGACY,),
+        argument_specs=(LEGACY,),
         openapi_tag="addresses",
-        deadline_s=WAIT_DEADLINE_S,
+        timeout_s=WAIT_DEADLINE_S,
         may_wait_for_peers=True,
     ),
     Operation(
@@ -138,7 +140,7 @@ OPERATIONS = (
         _wait_for_ipam_consensus,
         "nothing",
         openapi_tag="addresses",
-        deadline_s=WAIT_DEADLINE_S,
+        timeout_s=WAIT_DEADLINE_S,
         may_wait_for_peers=True,
     ),
     Operation(

@@ -16,7 +16,7 @@ from weave.api.control import (
 )
 from weave.api.errors import NotFound
 from weave.api.report import EndpointReport
-from weave.api.server.operations import WAIT_DEADLINE_S, ApiCall, ArgumentSpec, FieldType, Operation
+from weave.api.server.operations import WAIT_DEADLINE_S, ApiCall, ArgumentSpec, ArgumentType, Operation
 from weave.api.server.replies import DONE, ApiReply
 from weave.errors import LocalError
 from weave.labels import parse_labels
@@ -33,7 +33,7 @@ _INTERFACE = re.compile(r"[^\s/:]{1,15}")
 _MAC = re.compile(r"[0-9a-f]{2}(:[0-9a-f]{2}){5}")
 _REQUESTS = ArgumentSpec(
     "addresses",
-    FieldType.TEXTS,
+    ArgumentType.TEXTS,
     "10.32.0.5/12 or ip:… for one address, net:10.32.2.0/24 for any of a "
     "subnet, net:default for any of the default subnet.",
     ("net:default",),
@@ -46,8 +46,8 @@ async def _handle_cni_request(call: ApiCall) -> ApiReply:
     return ApiReply(f"{status}\n{stdout}")
 
 
-async def _update_pods(call: ApiCall) -> ApiReply:
-    return ApiReply(value={"complete": await call.components.pods.update(call.body)})
+async def _update_pod_networks(call: ApiCall) -> ApiReply:
+    return ApiReply(json_value={"complete": await call.components.pod_interfaces.update(call.body)})
 
 
 def _attachment_to_json(attachment: ContainerAttachment) -> dict[str, object]:
@@ -81,7 +81,7 @@ async def _attach(call: ApiCall) -> ApiReply:
             labels=parse_labels(call.list_argument("labels")),
         )
     )
-    return ApiReply(value=_attachment_to_json(done))
+    return ApiReply(json_value=_attachment_to_json(done))
 
 
 def _parse_netns(path: str | None, pid: int | None) -> Path:
@@ -117,7 +117,7 @@ async def _detach(call: ApiCall) -> ApiReply:
         DetachSpec(
             container=call.path_parameters["container"],
             interface=None if interface is None else _parse_interface_name(interface),
-            requests=parse_address_requests(call.list_argument("addresses")),
+            address_requests=parse_address_requests(call.list_argument("addresses")),
         )
     )
     return _addresses_reply(removed)
@@ -129,7 +129,9 @@ def _addresses_reply(addresses: object) -> ApiReply:
 
 
 async def _list_attachments(call: ApiCall) -> ApiReply:
-    return ApiReply(value=[_attachment_to_json(attachment) for attachment in call.components.containers.attachments()])
+    return ApiReply(
+        json_value=[_attachment_to_json(attachment) for attachment in call.components.containers.attachments()]
+    )
 
 
 async def _list_container_attachments(call: ApiCall) -> ApiReply:
@@ -141,13 +143,13 @@ async def _list_container_attachments(call: ApiCall) -> ApiReply:
     ]
     if not attachments:
         raise NotFound(f"{container} is not attached on this host; `weave ps` lists the attached containers")
-    return ApiReply(value=attachments)
+    return ApiReply(json_value=attachments)
 
 
-async def _attach_secondary(call: ApiCall) -> ApiReply:
+async def _attach_secondary_interface(call: ApiCall) -> ApiReply:
     netns = _parse_netns(call.text_argument("netns"), call.int_argument("pid"))
     return ApiReply(
-        value=_secondary_attachment_to_json(
+        json_value=_secondary_attachment_to_json(
             await call.components.secondary_interfaces.attach(call.path_parameters["container"], netns, call.body)
         )
     )
@@ -155,7 +157,9 @@ async def _attach_secondary(call: ApiCall) -> ApiReply:
 
 async def _list_secondary_interfaces(call: ApiCall) -> ApiReply:
     return ApiReply(
-        value=[_secondary_attachment_to_json(extra) for extra in call.components.secondary_interfaces.attachments()]
+        json_value=[
+            _secondary_attachment_to_json(extra) for extra in call.components.secondary_interfaces.attachments()
+        ]
     )
 
 
@@ -181,11 +185,11 @@ async def _list_endpoints(call: ApiCall) -> ApiReply:
             snapshot = await call.control.endpoints(after)
             waiting.cancel()
     generation, endpoints = snapshot or await call.control.endpoints(None)
-    hosts, is_complete = call.control.hosts()
-    is_synced = call.control.is_synced()
+    hosts, is_complete = call.control.host_addresses()
+    is_synced = call.control.are_endpoints_synced()
     return ApiReply(
-        value={
-            **await _joined_cluster_fields(call, after, joined_after),
+        json_value={
+            **await _joined_endpoints_to_json(call, after, joined_after),
             "generation": generation,
             "endpoints": [_endpoint_to_json(endpoint) for endpoint in endpoints],
             "hosts": [
@@ -208,7 +212,7 @@ async def _cancel_on_joined_endpoints_change(call: ApiCall, joined_after: int, w
     waiting.cancel()
 
 
-async def _joined_cluster_fields(call: ApiCall, after: int | None, joined_after: int | None) -> dict[str, object]:
+async def _joined_endpoints_to_json(call: ApiCall, after: int | None, joined_after: int | None) -> dict[str, object]:
     """Return the fields about joined clusters in the response to `GET /endpoints`.
 
     In a long poll (`after` is set), the endpoints of other clusters are included only if the client's copy is outdated:
@@ -237,7 +241,7 @@ def _endpoint_to_json(endpoint: EndpointReport) -> dict[str, object]:
     }
 
 
-async def _expose(call: ApiCall) -> ApiReply:
+async def _expose_host(call: ApiCall) -> ApiReply:
     requests = parse_address_requests(call.list_argument("addresses")) or (DEFAULT_REQUEST,)
     masquerade = call.flag("masquerade", default=True)
     return _addresses_reply(
@@ -258,24 +262,29 @@ async def _unexpose_host(call: ApiCall) -> ApiReply:
 
 
 _NETNS_FIELDS = (
-    ArgumentSpec("netns", FieldType.TEXT, "Path of the container's network namespace.", "/run/netns/blue"),
+    ArgumentSpec("netns", ArgumentType.TEXT, "Path of the container's network namespace.", "/run/netns/blue"),
     ArgumentSpec(
-        "pid", FieldType.NUMBER, "A process in that namespace, instead of its path.", 4711, minimum=1, maximum=MAX_PID
+        "pid",
+        ArgumentType.NUMBER,
+        "A process in that namespace, instead of its path.",
+        4711,
+        minimum=1,
+        maximum=MAX_PID,
     ),
 )
 _ATTACH_FIELDS = (
     *_NETNS_FIELDS,
-    ArgumentSpec("interface", FieldType.TEXT, f"Name inside the container; {DEFAULT_INTERFACE} by default.", "eth0"),
+    ArgumentSpec("interface", ArgumentType.TEXT, f"Name inside the container; {DEFAULT_INTERFACE} by default.", "eth0"),
     _REQUESTS,
-    ArgumentSpec("fqdns", FieldType.TEXTS, "Names to register with its addresses.", ("c1.weave.local.",)),
-    ArgumentSpec("own_fqdn", FieldType.TEXT, "The default DNS name, used if `fqdns` is empty.", "c1.weave.local."),
-    ArgumentSpec("mac", FieldType.TEXT, "Its MAC address; derived by default.", "02:42:ac:11:00:02"),
+    ArgumentSpec("fqdns", ArgumentType.TEXTS, "Names to register with its addresses.", ("c1.weave.local.",)),
+    ArgumentSpec("own_fqdn", ArgumentType.TEXT, "The default DNS name, used if `fqdns` is empty.", "c1.weave.local."),
+    ArgumentSpec("mac", ArgumentType.TEXT, "Its MAC address; derived by default.", "02:42:ac:11:00:02"),
     ArgumentSpec(
-        "mtu", FieldType.NUMBER, "Its MTU; the bridge MTU by default.", 1400, minimum=MIN_MTU, maximum=MAX_MTU
+        "mtu", ArgumentType.NUMBER, "Its MTU; the bridge MTU by default.", 1400, minimum=MIN_MTU, maximum=MAX_MTU
     ),
-    ArgumentSpec("default_route", FieldType.FLAG, "Make the bridge its default gateway.", example=False),
-    ArgumentSpec("multicast_route", FieldType.FLAG, "Send its multicast over this network (default).", example=True),
-    ArgumentSpec("labels", FieldType.TEXTS, "Labels for selectors, each as key=value.", ("app=web",)),
+    ArgumentSpec("default_route", ArgumentType.FLAG, "Make the bridge its default gateway.", example=False),
+    ArgumentSpec("multicast_route", ArgumentType.FLAG, "Send its multicast over this network (default).", example=True),
+    ArgumentSpec("labels", ArgumentType.TEXTS, "Labels for selectors, each as key=value.", ("app=web",)),
 )
 OPERATIONS = (
     Operation(
@@ -300,9 +309,9 @@ OPERATIONS = (
         "Attach a container",
         _attach,
         "the attachment, with the requested addresses",
-        fields=_ATTACH_FIELDS,
+        argument_specs=_ATTACH_FIELDS,
         openapi_tag="containers",
-        deadline_s=WAIT_DEADLINE_S,
+        timeout_s=WAIT_DEADLINE_S,
         may_wait_for_peers=True,
     ),
     Operation(
@@ -312,8 +321,11 @@ OPERATIONS = (
         _detach,
         _ADDRESSES_ANSWER,
         openapi_tag="containers",
-        deadline_s=WAIT_DEADLINE_S,
-        fields=(ArgumentSpec("interface", FieldType.TEXT, "One of its interfaces; all by default.", "eth0"), _REQUESTS),
+        timeout_s=WAIT_DEADLINE_S,
+        argument_specs=(
+            ArgumentSpec("interface", ArgumentType.TEXT, "One of its interfaces; all by default.", "eth0"),
+            _REQUESTS,
+        ),
     ),
     Operation(
         "GET",
@@ -327,12 +339,12 @@ OPERATIONS = (
         "PUT",
         "/extra/{container}",
         "Add a secondary interface to a container",
-        _attach_secondary,
+        _attach_secondary_interface,
         "the interface",
-        fields=_NETNS_FIELDS,
+        argument_specs=_NETNS_FIELDS,
         openapi_tag="containers",
         takes_raw_body=True,
-        deadline_s=WAIT_DEADLINE_S,
+        timeout_s=WAIT_DEADLINE_S,
         may_wait_for_peers=True,
     ),
     Operation(
@@ -342,19 +354,19 @@ OPERATIONS = (
         _list_endpoints,
         f"`generation`, `endpoints` and `hosts`; unchanged after {WATCH_S:g} s without a change",
         openapi_tag="containers",
-        deadline_s=WAIT_DEADLINE_S,
+        timeout_s=WAIT_DEADLINE_S,
         may_wait_for_peers=True,
-        fields=(
+        argument_specs=(
             ArgumentSpec(
                 "after",
-                FieldType.NUMBER,
+                ArgumentType.NUMBER,
                 "Wait until the generation differs from this value.",
                 1,
                 maximum=MAX_GENERATION,
             ),
             ArgumentSpec(
                 "joined_after",
-                FieldType.NUMBER,
+                ArgumentType.NUMBER,
                 "Also stop waiting when `joined_generation` differs from "
                 "this value, and then list the endpoints of other clusters.",
                 1,
@@ -366,17 +378,17 @@ OPERATIONS = (
         "POST",
         "/expose",
         "Expose the host on the network",
-        _expose,
+        _expose_host,
         _ADDRESSES_ANSWER,
         openapi_tag="containers",
-        deadline_s=WAIT_DEADLINE_S,
+        timeout_s=WAIT_DEADLINE_S,
         may_wait_for_peers=True,
-        fields=(
+        argument_specs=(
             _REQUESTS,
-            ArgumentSpec("fqdn", FieldType.TEXT, "Name to register with them.", "h1.weave.local."),
+            ArgumentSpec("fqdn", ArgumentType.TEXT, "Name to register with them.", "h1.weave.local."),
             ArgumentSpec(
                 "masquerade",
-                FieldType.FLAG,
+                ArgumentType.FLAG,
                 "Let containers reach other networks through the host's address (default).",
                 example=True,
             ),
@@ -389,9 +401,9 @@ OPERATIONS = (
         _expose_address,
         "nothing",
         openapi_tag="containers",
-        deadline_s=WAIT_DEADLINE_S,
+        timeout_s=WAIT_DEADLINE_S,
         may_wait_for_peers=True,
-        fields=(ArgumentSpec("skipNAT", FieldType.FLAG, "Do not masquerade.", example=False),),
+        argument_specs=(ArgumentSpec("skipNAT", ArgumentType.FLAG, "Do not masquerade.", example=False),),
     ),
     Operation(
         "DELETE",
@@ -400,14 +412,14 @@ OPERATIONS = (
         _unexpose_host,
         _ADDRESSES_ANSWER,
         openapi_tag="containers",
-        fields=(_REQUESTS,),
-        deadline_s=WAIT_DEADLINE_S,
+        argument_specs=(_REQUESTS,),
+        timeout_s=WAIT_DEADLINE_S,
     ),
     Operation(
         "POST",
         "/pods",
         "Sync the secondary networks that the pods of this node select",
-        _update_pods,
+        _update_pod_networks,
         "whether every pod of the node is known",
         openapi_tag="containers",
         takes_raw_body=True,
@@ -419,7 +431,7 @@ OPERATIONS = (
         _handle_cni_request,
         "the exit status, a line feed, and what the plugin prints",
         openapi_tag="containers",
-        deadline_s=WAIT_DEADLINE_S,
+        timeout_s=WAIT_DEADLINE_S,
         may_wait_for_peers=True,
         takes_raw_body=True,
     ),

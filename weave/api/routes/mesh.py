@@ -2,7 +2,7 @@
 
 from dataclasses import asdict
 
-from weave.api.server.operations import WAIT_DEADLINE_S, ApiCall, ArgumentSpec, FieldType, Operation
+from weave.api.server.operations import WAIT_DEADLINE_S, ApiCall, ArgumentSpec, ArgumentType, Operation
 from weave.api.server.replies import DONE, ApiReply
 
 _PEERS = "Hosts as name or address, optionally with :port."
@@ -14,7 +14,7 @@ async def _connect_peers(call: ApiCall) -> ApiReply:
 
 
 async def _forget_peers(call: ApiCall) -> ApiReply:
-    await call.control.forget_targets(call.list_argument("peer"))
+    await call.control.forget_peer_targets(call.list_argument("peer"))
     return DONE
 
 
@@ -47,9 +47,9 @@ OPERATIONS = (
         _connect_peers,
         "nothing",
         openapi_tag="mesh",
-        fields=(
-            ArgumentSpec("peer", FieldType.TEXTS, _PEERS, ("192.0.2.7:6783",)),
-            ArgumentSpec("replace", FieldType.FLAG, "Replace all existing targets.", example=True),
+        argument_specs=(
+            ArgumentSpec("peer", ArgumentType.TEXTS, _PEERS, ("192.0.2.7:6783",)),
+            ArgumentSpec("replace", ArgumentType.FLAG, "Replace all existing targets.", example=True),
         ),
     ),
     Operation(
@@ -59,7 +59,7 @@ OPERATIONS = (
         _forget_peers,
         "nothing",
         openapi_tag="mesh",
-        fields=(ArgumentSpec("peer", FieldType.TEXTS, _PEERS, ("192.0.2.7:6783",), required=True),),
+        argument_specs=(ArgumentSpec("peer", ArgumentType.TEXTS, _PEERS, ("192.0.2.7:6783",), required=True),),
     ),
     Operation(
         "POST",
@@ -76,7 +76,7 @@ OPERATIONS = (
         _hand_over_ranges,
         "nothing",
         openapi_tag="mesh",
-        deadline_s=WAIT_DEADLINE_S,
+        timeout_s=WAIT_DEADLINE_S,
     ),
     Operation(
         "DELETE",
@@ -85,7 +85,7 @@ OPERATIONS = (
         _take_over_ranges,
         "how many addresses were taken over",
         openapi_tag="mesh",
-        deadline_s=WAIT_DEADLINE_S,
+        timeout_s=WAIT_DEADLINE_S,
     ),
     Operation(
         "POST",
@@ -94,10 +94,10 @@ OPERATIONS = (
         _stop_router,
         "nothing, before the router has exited",
         openapi_tag="mesh",
-        fields=(
+        argument_specs=(
             ArgumentSpec(
                 "wipe",
-                FieldType.FLAG,
+                ArgumentType.FLAG,
                 "Also remove its state, its bridge and everything else it created.",
                 example=False,
             ),

@@ -3,7 +3,7 @@
 from weave.api.errors import FeatureDisabled, NotFound
 from weave.api.report import DnsReport
 from weave.api.routes.addresses import LEGACY
-from weave.api.server.operations import WAIT_DEADLINE_S, ApiCall, ArgumentSpec, FieldType, Operation
+from weave.api.server.operations import WAIT_DEADLINE_S, ApiCall, ArgumentSpec, ArgumentType, Operation
 from weave.api.server.replies import DONE, ApiReply
 
 
@@ -14,29 +14,29 @@ def _require_dns_report(call: ApiCall) -> DnsReport:
     return dns
 
 
-async def _get_domain(call: ApiCall) -> ApiReply:
+async def _get_dns_domain(call: ApiCall) -> ApiReply:
     domain = _require_dns_report(call)["Domain"]
     return ApiReply(domain, {"domain": domain})
 
 
-async def _get_dns_address(call: ApiCall) -> ApiReply:
+async def _get_dns_server_address(call: ApiCall) -> ApiReply:
     host = _require_dns_report(call)["Address"].rpartition(":")[0].strip("[]")
     return ApiReply(host, {"address": host})
 
 
-async def _ensure_dns_address(call: ApiCall) -> ApiReply:
+async def _ensure_dns_server_address(call: ApiCall) -> ApiReply:
     _require_dns_report(call)
     address = str(await call.control.ensure_dns_server_address())
     return ApiReply(address, {"address": address})
 
 
-async def _get_dns_address_and_port(call: ApiCall) -> ApiReply:
+async def _get_dns_server_address_and_port(call: ApiCall) -> ApiReply:
     address = _require_dns_report(call)["Address"]
     return ApiReply(address, {"address": address})
 
 
 async def _list_records(call: ApiCall) -> ApiReply:
-    return ApiReply(value=list(_require_dns_report(call)["Entries"]))
+    return ApiReply(json_value=list(_require_dns_report(call)["Entries"]))
 
 
 async def _resolve_name(call: ApiCall) -> ApiReply:
@@ -48,47 +48,52 @@ async def _resolve_name(call: ApiCall) -> ApiReply:
     return ApiReply("\n".join(addresses) + "\n", {"name": name, "addresses": addresses})
 
 
-async def _add_name(call: ApiCall) -> ApiReply:
+async def _add_dns_name(call: ApiCall) -> ApiReply:
     fqdn = call.text_argument("fqdn")
     assert fqdn is not None
-    await call.components.name_registrar.add(call.path_parameters["container"], fqdn, call.path_address())
+    await call.components.name_registrar.add(call.path_parameters["container"], fqdn, call.address_from_url_path())
     return DONE
 
 
-async def _remove_name(call: ApiCall) -> ApiReply:
-    address = call.path_address() if "address" in call.path_parameters else None
-    await call.control.remove_name(call.path_parameters.get("container"), call.text_argument("fqdn"), address)
+async def _remove_dns_name(call: ApiCall) -> ApiReply:
+    address = call.address_from_url_path() if "address" in call.path_parameters else None
+    await call.control.remove_dns_name(call.path_parameters.get("container"), call.text_argument("fqdn"), address)
     return DONE
 
 
 async def _update_service_names(call: ApiCall) -> ApiReply:
-    await call.components.service_names.update(call.body)
+    await call.components.kube_service_dns.update(call.body)
     return DONE
 
 
-_FQDN = ArgumentSpec("fqdn", FieldType.TEXT, "Only this name.", "c1.weave.local.")
+_FQDN = ArgumentSpec("fqdn", ArgumentType.TEXT, "Only this name.", "c1.weave.local.")
 _ONE = "/name/{container}/{address}"
 _REMOVED = "nothing, even if no name matched"
 OPERATIONS = (
-    Operation("GET", "/domain", "Get the weave DNS domain", _get_domain, "the domain", openapi_tag="names"),
+    Operation("GET", "/domain", "Get the weave DNS domain", _get_dns_domain, "the domain", openapi_tag="names"),
     Operation(
-        "GET", "/dns-address", "Get the address of the DNS server", _get_dns_address, "its address", openapi_tag="names"
+        "GET",
+        "/dns-address",
+        "Get the address of the DNS server",
+        _get_dns_server_address,
+        "its address",
+        openapi_tag="names",
     ),
     Operation(
         "POST",
         "/dns-address",
         "Start the DNS server at a bridge address",
-        _ensure_dns_address,
+        _ensure_dns_server_address,
         "its address",
         openapi_tag="names",
-        deadline_s=WAIT_DEADLINE_S,
+        timeout_s=WAIT_DEADLINE_S,
         may_wait_for_peers=True,
     ),
     Operation(
         "GET",
         "/dns-address-port",
         "Get the address of the DNS server",
-        _get_dns_address_and_port,
+        _get_dns_server_address_and_port,
         "its address and port",
         openapi_tag="names",
     ),
@@ -102,11 +107,13 @@ OPERATIONS = (
         "PUT",
         _ONE,
         "Register a name",
-        _add_name,
+        _add_dns_name,
         "nothing",
         openapi_tag="names",
-        fields=(
-            ArgumentSpec("fqdn", FieldType.TEXT, "The name; the domain is optional.", "c1.weave.local.", required=True),
+        argument_specs=(
+            ArgumentSpec(
+                "fqdn", ArgumentType.TEXT, "The name; the domain is optional.", "c1.weave.local.", required=True
+            ),
             LEGACY,
         ),
     ),
@@ -123,27 +130,27 @@ OPERATIONS = (
         "DELETE",
         "/name",
         "Remove names",
-        _remove_name,
+        _remove_dns_name,
         _REMOVED,
         openapi_tag="names",
-        fields=(ArgumentSpec("fqdn", FieldType.TEXT, "The name.", "c1.weave.local.", required=True),),
+        argument_specs=(ArgumentSpec("fqdn", ArgumentType.TEXT, "The name.", "c1.weave.local.", required=True),),
     ),
     Operation(
         "DELETE",
         "/name/{container}",
         "Remove the names of a container",
-        _remove_name,
+        _remove_dns_name,
         _REMOVED,
         openapi_tag="names",
-        fields=(_FQDN,),
+        argument_specs=(_FQDN,),
     ),
     Operation(
         "DELETE",
         _ONE,
         "Remove the names of a container with this address",
-        _remove_name,
+        _remove_dns_name,
         _REMOVED,
         openapi_tag="names",
-        fields=(_FQDN,),
+        argument_specs=(_FQDN,),
     ),
 )

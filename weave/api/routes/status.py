@@ -1,7 +1,7 @@
 """Operations that read a router's state: report, status pages, traces, checks and metrics."""
 
 from weave.api.errors import FeatureDisabled, NotFound
-from weave.api.server.operations import WAIT_DEADLINE_S, ApiCall, ArgumentSpec, FieldType, Operation
+from weave.api.server.operations import WAIT_DEADLINE_S, ApiCall, ArgumentSpec, ArgumentType, Operation
 from weave.api.server.replies import ApiReply
 from weave.api.text.check import render_check
 from weave.api.text.status import PARTS, render_overview, render_status_page, status_page_to_json
@@ -9,7 +9,7 @@ from weave.api.trace import render_trace
 
 
 async def _get_report(call: ApiCall) -> ApiReply:
-    return ApiReply(value=call.control.report())
+    return ApiReply(json_value=call.control.report())
 
 
 async def _get_status_overview(call: ApiCall) -> ApiReply:
@@ -24,7 +24,7 @@ async def _get_status_page(call: ApiCall) -> ApiReply:
     report = call.control.report()
     value = status_page_to_json(report, name)
     if value is None:
-        raise FeatureDisabled(f"no status available: this router runs without {PARTS[name].service}")
+        raise FeatureDisabled(f"no status available: this router runs without {PARTS[name].feature_description}")
     return ApiReply(render_status_page(report, name), value, status=200 if call.control.is_ready else 503)
 
 
@@ -45,20 +45,20 @@ async def _run_check(call: ApiCall) -> ApiReply:
 
 
 async def _get_support_bundle(call: ApiCall) -> ApiReply:
-    return ApiReply(value=await call.components.diagnosis.support_bundles.collect_from_all_hosts())
+    return ApiReply(json_value=await call.components.diagnosis.support_bundles.collect_from_all_hosts())
 
 
 async def _get_metrics(call: ApiCall) -> ApiReply:
     # Imported at the first request: the Prometheus library is large, and many routers never need it.
     from weave.api.metrics import CONTENT_TYPE, render_metrics
 
-    return ApiReply(render_metrics(call.control, call.metrics()), content_type=CONTENT_TYPE)
+    return ApiReply(render_metrics(call.control, call.get_api_metrics()), content_type=CONTENT_TYPE)
 
 
 _END = "An address, a name, a container id or its prefix, NAMESPACE/POD, a peer, or `host` for this host."
 _PORT = ArgumentSpec(
     "port",
-    FieldType.TEXT,
+    ArgumentType.TEXT,
     "Protocol and port, or `icmp`; tcp/80 by default. The port does not have to be open.",
     "tcp/80",
 )
@@ -70,7 +70,7 @@ OPERATIONS = (
         _get_report,
         "the report",
         openapi_tag="status",
-        is_public=True,
+        is_on_metrics_port=True,
     ),
     Operation(
         "GET",
@@ -79,7 +79,7 @@ OPERATIONS = (
         _get_status_overview,
         "the overview as text, or the report as JSON; 503 with the same body until the router is ready",
         openapi_tag="status",
-        is_public=True,
+        is_on_metrics_port=True,
     ),
     Operation(
         "GET",
@@ -88,7 +88,7 @@ OPERATIONS = (
         _get_status_page,
         "the part as text, or as JSON; 503 with the same body until the router is ready",
         openapi_tag="status",
-        is_public=True,
+        is_on_metrics_port=True,
     ),
     Operation(
         "GET",
@@ -97,11 +97,11 @@ OPERATIONS = (
         _run_trace,
         "the path in both directions, as text or as JSON",
         openapi_tag="status",
-        deadline_s=WAIT_DEADLINE_S,
+        timeout_s=WAIT_DEADLINE_S,
         may_wait_for_peers=True,
-        fields=(
-            ArgumentSpec("from", FieldType.TEXT, f"{_END} It must be on the network.", "10.32.0.1", required=True),
-            ArgumentSpec("to", FieldType.TEXT, _END, "web.weave.local", required=True),
+        argument_specs=(
+            ArgumentSpec("from", ArgumentType.TEXT, f"{_END} It must be on the network.", "10.32.0.1", required=True),
+            ArgumentSpec("to", ArgumentType.TEXT, _END, "web.weave.local", required=True),
             _PORT,
         ),
     ),
@@ -112,13 +112,16 @@ OPERATIONS = (
         _run_check,
         "findings, the most serious first, as text or as JSON",
         openapi_tag="status",
-        deadline_s=WAIT_DEADLINE_S,
+        timeout_s=WAIT_DEADLINE_S,
         may_wait_for_peers=True,
-        fields=(
+        argument_specs=(
             ArgumentSpec(
-                "from", FieldType.TEXT, f"{_END} If set, probes are sent; otherwise all hosts are checked.", "10.32.0.1"
+                "from",
+                ArgumentType.TEXT,
+                f"{_END} If set, probes are sent; otherwise all hosts are checked.",
+                "10.32.0.1",
             ),
-            ArgumentSpec("to", FieldType.TEXT, _END, "web.weave.local"),
+            ArgumentSpec("to", ArgumentType.TEXT, _END, "web.weave.local"),
             _PORT,
         ),
     ),
@@ -129,7 +132,7 @@ OPERATIONS = (
         _get_support_bundle,
         "reports, logs, kernel state and versions, by host and name of the file",
         openapi_tag="status",
-        deadline_s=WAIT_DEADLINE_S,
+        timeout_s=WAIT_DEADLINE_S,
         may_wait_for_peers=True,
     ),
     Operation(
@@ -139,6 +142,6 @@ OPERATIONS = (
         _get_metrics,
         "metrics in Prometheus' text format",
         openapi_tag="status",
-        is_public=True,
+        is_on_metrics_port=True,
     ),
 )

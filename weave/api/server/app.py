@@ -17,7 +17,7 @@ from weave.api.control import Control
 from weave.api.routes import all_operations
 from weave.api.samples import HistogramMetric, LatencyHistogram, Metric, Sample, SampleKind
 from weave.api.server.arguments import decode_path_parameters, read_arguments
-from weave.api.server.body_limit import BodyLimit
+from weave.api.server.body_limit import RequestLimitMiddleware
 from weave.api.server.operations import ApiCall, Operation
 from weave.api.server.rebinding import DnsRebindingGuard
 from weave.api.server.replies import ApiReply, error_response, exception_to_response
@@ -30,15 +30,15 @@ _BODY = "weave.body"
 class ApiStatistics:
     """The request counters and latency histograms of all API sockets of a router."""
 
-    requests: dict[tuple[str, str, int], int] = field(default_factory=dict)
-    latencies: dict[tuple[str, str], LatencyHistogram] = field(default_factory=dict)
-    refused_connections: int = 0
-    failed_connections: int = 0
+    request_counts: dict[tuple[str, str, int], int] = field(default_factory=dict)
+    latency_by_route: dict[tuple[str, str], LatencyHistogram] = field(default_factory=dict)
+    refused_connection_count: int = 0
+    failed_connection_count: int = 0
 
     def record_request(self, method: str, path: str, status: int, seconds: float) -> None:
         """Count one completed request. `path` is the route's path template, which bounds label cardinality."""
-        self.requests[method, path, status] = self.requests.get((method, path, status), 0) + 1
-        self.latencies.setdefault((method, path), LatencyHistogram()).observe(seconds)
+        self.request_counts[method, path, status] = self.request_counts.get((method, path, status), 0) + 1
+        self.latency_by_route.setdefault((method, path), LatencyHistogram()).observe(seconds)
 
     def metrics(self) -> Sequence[Metric]:
         """Return the API server's request counts, connection counts and latencies as metrics."""
@@ -47,13 +47,13 @@ class ApiStatistics:
                 "weave_api_refused_connections_total",
                 "Connections to the API beyond the limit.",
                 SampleKind.COUNTER,
-                self.refused_connections,
+                self.refused_connection_count,
             ),
             Sample(
                 "weave_api_failed_connections_total",
                 "Connections to the API that ended with an error.",
                 SampleKind.COUNTER,
-                self.failed_connections,
+                self.failed_connection_count,
             ),
             *(
                 Sample(
@@ -63,7 +63,7 @@ class ApiStatistics:
                     count,
                     (("method", method), ("path", path), ("status", str(status))),
                 )
-                for (method, path, status), count in sorted(self.requests.items())
+                for (method, path, status), count in sorted(self.request_counts.items())
             ),
             *(
                 HistogramMetric(
@@ -72,7 +72,7 @@ class ApiStatistics:
                     latencies,
                     (("method", method), ("path", path)),
                 )
-                for (method, path), latencies in sorted(self.latencies.items())
+                for (method, path), latencies in sorted(self.latency_by_route.items())
             ),
         ]
 
@@ -103,7 +103,7 @@ class _RouteHandler:
 
     async def _handle_request(self, operation: Operation, request: Request) -> Response | None:
         """Validate a request and run its handler; return the HTTP response, or None if the client has disconnected."""
-        deadline_s = operation.deadline_s
+        deadline_s = operation.timeout_s
         try:
             body: bytes = request.scope[_BODY]
             content_type = request.headers.get("content-type", "")
@@ -160,7 +160,7 @@ def build_app(
     operations = [
         operation
         for operation in all_operations(features)
-        if (operation.is_public or not only_public) and only_path in ("", operation.path)
+        if (operation.is_on_metrics_port or not only_public) and only_path in ("", operation.path)
     ]
     resources = {
         path: _RouteHandler(control, statistics, methods) for path, methods in _group_by_path(operations).items()
@@ -175,7 +175,7 @@ def build_app(
         scope["path"] = scope["raw_path"].decode("ascii")  # match before decoding: a%2Fb is one word
         await router(scope, receive, send)
 
-    return BodyLimit(answer)
+    return RequestLimitMiddleware(answer)
 
 
 def _group_by_path(operations: Iterable[Operation]) -> dict[str, dict[str, Operation]]:

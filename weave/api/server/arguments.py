@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from typing import NoReturn
 from urllib.parse import parse_qsl, unquote
 
-from weave.api.server.operations import ArgumentSpec, FieldType, Operation, Value
+from weave.api.server.operations import ArgumentSpec, ArgumentType, Operation, Value
 from weave.errors import LocalError
 
 MAX_TEXT = 1024
@@ -37,14 +37,14 @@ def _percent_decode(name: str, text: str) -> str:
 
 def read_arguments(operation: Operation, query: bytes, content_type: str, body: bytes) -> dict[str, Value]:
     """Parse the fields of a request; raise `LocalError` if a field is invalid for the operation."""
-    fields = {field.name: field for field in operation.all_fields}
+    fields = {field.name: field for field in operation.all_argument_specs}
     given = _parse_urlencoded(fields, query)
     in_body = {} if operation.takes_raw_body else _parse_body(fields, content_type, body)
     for name, value in in_body.items():
         if name in given:
             raise LocalError(f"{name!r} is given twice, in the query and in the body")
         given[name] = value
-    missing = [field.name for field in operation.all_fields if field.required and field.name not in given]
+    missing = [field.name for field in operation.all_argument_specs if field.required and field.name not in given]
     if missing:
         raise LocalError(f"cannot {operation.lowercase_summary}: the request needs {', '.join(missing)}")
     return given
@@ -65,8 +65,8 @@ def _parse_urlencoded(fields: Mapping[str, ArgumentSpec], encoded: bytes) -> dic
     """Parse a query or form (`name=value&name=value`). A list field repeats its name."""
     given: dict[str, Value] = {}
     for name, text in _split_urlencoded(encoded):
-        field = _require_field(fields, name)
-        if field.type is FieldType.TEXTS:
+        field = _require_argument_spec(fields, name)
+        if field.type is ArgumentType.TEXTS:
             before = given.get(name, ())
             assert isinstance(before, tuple)
             given[name] = (*before, _validate_text(name, text))
@@ -86,11 +86,11 @@ def _split_urlencoded(encoded: bytes) -> list[tuple[str, str]]:
 
 def _parse_text_value(field: ArgumentSpec, text: str) -> Value:
     match field.type:
-        case FieldType.FLAG:
+        case ArgumentType.FLAG:
             if text.lower() not in _FLAGS:
                 raise LocalError(f"{field.name!r} should be true or false, not {text!r}")
             return _FLAGS[text.lower()]
-        case FieldType.NUMBER:
+        case ArgumentType.NUMBER:
             if not (text.isascii() and text.isdecimal()) or len(text) > len(str(field.maximum)):
                 raise LocalError(f"{field.name!r} should be a number from {field.minimum} to {field.maximum}")
             return _validate_number(field, int(text))
@@ -101,20 +101,20 @@ def _parse_text_value(field: ArgumentSpec, text: str) -> Value:
 def _parse_json_body(fields: Mapping[str, ArgumentSpec], body: bytes) -> dict[str, Value]:
     try:
         document = json.loads(
-            body.decode("utf-8"), parse_constant=_refuse_json_constant, object_pairs_hook=_refuse_duplicate_keys
+            body.decode("utf-8"), parse_constant=_refuse_nan_and_infinity, object_pairs_hook=_refuse_duplicate_keys
         )
     except (ValueError, RecursionError) as exc:
         raise LocalError(f"the request body is not JSON: {exc}") from exc
     if not isinstance(document, dict):
         raise LocalError("the body should be a JSON object")
     return {
-        name: _parse_json_value(_require_field(fields, name), value)
+        name: _parse_json_value(_require_argument_spec(fields, name), value)
         for name, value in document.items()
         if value is not None
     }
 
 
-def _refuse_json_constant(text: str) -> NoReturn:
+def _refuse_nan_and_infinity(text: str) -> NoReturn:
     raise ValueError(f"{text} is not JSON")
 
 
@@ -127,13 +127,13 @@ def _refuse_duplicate_keys(pairs: list[tuple[str, object]]) -> dict[str, object]
 
 def _parse_json_value(field: ArgumentSpec, value: object) -> Value:
     match field.type, value:
-        case (FieldType.TEXT, str()):
+        case (ArgumentType.TEXT, str()):
             return _validate_text(field.name, value)
-        case (FieldType.FLAG, bool()):
+        case (ArgumentType.FLAG, bool()):
             return value
-        case (FieldType.NUMBER, int()) if not isinstance(value, bool):
+        case (ArgumentType.NUMBER, int()) if not isinstance(value, bool):
             return _validate_number(field, value)
-        case (FieldType.TEXTS, list()) if len(value) <= MAX_FIELDS and all(
+        case (ArgumentType.TEXTS, list()) if len(value) <= MAX_FIELDS and all(
             isinstance(element, str) for element in value
         ):
             return tuple(_validate_text(field.name, element) for element in value)
@@ -142,14 +142,14 @@ def _parse_json_value(field: ArgumentSpec, value: object) -> Value:
 
 
 _JSON_WORDS = {
-    FieldType.TEXT: "string",
-    FieldType.FLAG: "flag, true or false",
-    FieldType.NUMBER: "whole number",
-    FieldType.TEXTS: f"list of up to {MAX_FIELDS} strings",
+    ArgumentType.TEXT: "string",
+    ArgumentType.FLAG: "flag, true or false",
+    ArgumentType.NUMBER: "whole number",
+    ArgumentType.TEXTS: f"list of up to {MAX_FIELDS} strings",
 }
 
 
-def _require_field(fields: Mapping[str, ArgumentSpec], name: str) -> ArgumentSpec:
+def _require_argument_spec(fields: Mapping[str, ArgumentSpec], name: str) -> ArgumentSpec:
     if name not in fields:
         known = ", ".join(fields) or "nothing"
         raise LocalError(f"{name[:64]!r} is not a field of this request; the valid fields are: {known}")

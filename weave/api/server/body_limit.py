@@ -26,10 +26,10 @@ Answer = Callable[[Scope, Receive, Send, bytes], Awaitable[None]]
 
 
 @dataclass(slots=True)
-class BodyLimit:
+class RequestLimitMiddleware:
     """The outermost ASGI application. It limits body size, upload time, and the number of concurrent requests."""
 
-    answer: Answer
+    inner_app: Answer
     active_request_count: int = 0
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
@@ -46,7 +46,7 @@ class BodyLimit:
             return
         self.active_request_count += 1
         try:
-            await self.answer(scope, receive, send, bytes(upload.body))
+            await self.inner_app(scope, receive, send, bytes(upload.body))
         finally:
             self.active_request_count -= 1
 

@@ -62,15 +62,15 @@ class ServerState:
     def __init__(self, app: ASGIApp, log: logging.Logger, idle_deadline_s: float) -> None:
         self.app = app
         self.log = log
-        self.idle_deadline_s = idle_deadline_s
+        self.idle_timeout_s = idle_deadline_s
         self.shutdown_started = trio.Event()
-        self.idle_connection_scopes: set[trio.CancelScope] = set()
+        self.idle_cancel_scopes: set[trio.CancelScope] = set()
         """The cancel scopes of connections that wait for a request."""
 
     def begin_shutdown(self) -> None:
         """Close idle connections now, and busy connections after their current response."""
         self.shutdown_started.set()
-        for scope in self.idle_connection_scopes:
+        for scope in self.idle_cancel_scopes:
             scope.cancel()
 
 
@@ -97,8 +97,8 @@ async def _read_request_head(
     server_state: ServerState, stream: WriteTimeoutStream, http: h11.Connection
 ) -> h11.Request | None:
     """Return the next request's request line and headers; None if no request arrives, or if it is invalid."""
-    with trio.move_on_after(server_state.idle_deadline_s) as scope:
-        server_state.idle_connection_scopes.add(scope)
+    with trio.move_on_after(server_state.idle_timeout_s) as scope:
+        server_state.idle_cancel_scopes.add(scope)
         try:
             while (event := http.next_event()) is h11.NEED_DATA:
                 http.receive_data(await stream.receive_some())
@@ -106,7 +106,7 @@ async def _read_request_head(
         except h11.RemoteProtocolError as exc:
             await _send_bad_request(stream, http, exc)
         finally:
-            server_state.idle_connection_scopes.discard(scope)
+            server_state.idle_cancel_scopes.discard(scope)
     return None
 
 
@@ -138,11 +138,11 @@ class _HttpExchange:
     ) -> None:
         self._server_state = server_state
         self._stream = stream
-        self._http = http
+        self._h11_connection = http
         self._request = request
         self._response_head = b""
         """The head of the response, which is sent with the first part of the body."""
-        self._read_scope: trio.CancelScope | None = None
+        self._read_cancel_scope: trio.CancelScope | None = None
         self._protocol_error: h11.RemoteProtocolError | None = None
 
     async def run(self) -> None:
@@ -153,17 +153,20 @@ class _HttpExchange:
             raise
         except Exception:
             self._server_state.log.exception("cannot answer a request")
-        if self._http.our_state is h11.SEND_RESPONSE:
+        if self._h11_connection.our_state is h11.SEND_RESPONSE:
             fault = self._protocol_error or h11.RemoteProtocolError(
                 "the router produced no response", error_status_hint=500
             )
-            await _send_bad_request(self._stream, self._http, fault)
+            await _send_bad_request(self._stream, self._h11_connection, fault)
         self._skip_body()
 
     def _skip_body(self) -> None:
         """Drain the unread request body, so that the connection can serve the next request."""
         with suppress(h11.RemoteProtocolError):
-            while self._http.their_state is h11.SEND_BODY and self._http.next_event() is not h11.NEED_DATA:
+            while (
+                self._h11_connection.their_state is h11.SEND_BODY
+                and self._h11_connection.next_event() is not h11.NEED_DATA
+            ):
                 continue
 
     def _build_asgi_scope(self) -> Scope:
@@ -189,9 +192,13 @@ class _HttpExchange:
 
     async def _receive(self) -> Message:
         """Return the next ASGI event: a body chunk, or a disconnect once the whole body has been read."""
-        while self._protocol_error is None and self._http.our_state in (h11.SEND_RESPONSE, h11.SEND_BODY):
+        while self._protocol_error is None and self._h11_connection.our_state in (h11.SEND_RESPONSE, h11.SEND_BODY):
             try:
-                event = self._http.next_event() if self._http.their_state is h11.SEND_BODY else h11.PAUSED
+                event = (
+                    self._h11_connection.next_event()
+                    if self._h11_connection.their_state is h11.SEND_BODY
+                    else h11.PAUSED
+                )
             except h11.RemoteProtocolError as exc:
                 self._protocol_error = exc
                 break
@@ -199,20 +206,22 @@ class _HttpExchange:
                 return {"type": "http.request", "body": bytes(event.data), "more_body": True}
             if isinstance(event, h11.EndOfMessage):
                 return {"type": "http.request", "body": b"", "more_body": False}
-            if not await self._receive_more():
+            if not await self._receive_from_client():
                 break
         return _GONE
 
-    async def _receive_more(self) -> bool:
+    async def _receive_from_client(self) -> bool:
         """Receive more data; return whether the client is connected and still waits for its response."""
-        if self._http.they_are_waiting_for_100_continue:
-            await self._stream.send_all(self._http.send(h11.InformationalResponse(status_code=100, headers=[])) or b"")
-        with trio.CancelScope() as self._read_scope:
-            if len(self._http.trailing_data[0]) > MAX_HEAD_BYTES:  # pipelined requests
+        if self._h11_connection.they_are_waiting_for_100_continue:
+            await self._stream.send_all(
+                self._h11_connection.send(h11.InformationalResponse(status_code=100, headers=[])) or b""
+            )
+        with trio.CancelScope() as self._read_cancel_scope:
+            if len(self._h11_connection.trailing_data[0]) > MAX_HEAD_BYTES:  # pipelined requests
                 await trio.sleep_forever()
             data = await self._stream.receive_some()
-            self._http.receive_data(data)
-            return bool(data) or self._http.their_state is h11.SEND_BODY
+            self._h11_connection.receive_data(data)
+            return bool(data) or self._h11_connection.their_state is h11.SEND_BODY
         return False
 
     async def _send(self, message: Message) -> None:
@@ -220,7 +229,9 @@ class _HttpExchange:
             status = message["status"]
             headers = [*message["headers"], *([_CLOSE] if self._server_state.shutdown_started.is_set() else [])]
             self._response_head = (
-                self._http.send(h11.Response(status_code=status, reason=HTTPStatus(status).phrase, headers=headers))
+                self._h11_connection.send(
+                    h11.Response(status_code=status, reason=HTTPStatus(status).phrase, headers=headers)
+                )
                 or b""
             )
             return
@@ -228,9 +239,9 @@ class _HttpExchange:
         self._response_head = b""
         has_body = self._request.method != b"HEAD"
         if has_body and message.get("body"):
-            data += self._http.send(h11.Data(data=message["body"])) or b""
+            data += self._h11_connection.send(h11.Data(data=message["body"])) or b""
         if not message.get("more_body", False):
-            data += self._http.send(h11.EndOfMessage()) or b""
-            if self._read_scope is not None:
-                self._read_scope.cancel()
+            data += self._h11_connection.send(h11.EndOfMessage()) or b""
+            if self._read_cancel_scope is not None:
+                self._read_cancel_scope.cancel()
         await self._stream.send_all(data)

@@ -4,7 +4,7 @@ import re
 from collections.abc import Iterable
 
 from weave import __version__
-from weave.api.server.operations import MAX_WAIT_S, PATH_PARAMETERS, ArgumentSpec, FieldType, Operation
+from weave.api.server.operations import MAX_WAIT_S, PATH_PARAMETERS, ArgumentSpec, ArgumentType, Operation
 
 _BRACES = re.compile(r"{(\w+)}")
 _ERROR = {"$ref": "#/components/schemas/Error"}
@@ -45,7 +45,7 @@ def build_openapi_document(operations: Iterable[Operation]) -> dict[str, object]
 
 def _describe_operation(operation: Operation) -> dict[str, object]:
     is_query = operation.takes_raw_body or not operation.has_body
-    in_query = [_query_parameter(field) for field in operation.all_fields] if is_query else []
+    in_query = [_query_parameter(field) for field in operation.all_argument_specs] if is_query else []
     described: dict[str, object] = {
         "operationId": _operation_id(operation),
         "summary": operation.summary,
@@ -53,7 +53,7 @@ def _describe_operation(operation: Operation) -> dict[str, object]:
         "parameters": [_path_parameter(name) for name in _BRACES.findall(operation.path)] + in_query,
         "responses": _describe_responses(operation),
     }
-    if operation.has_body and (operation.all_fields or operation.takes_raw_body):
+    if operation.has_body and (operation.all_argument_specs or operation.takes_raw_body):
         described["requestBody"] = _describe_request_body(operation)
     return described
 
@@ -87,13 +87,13 @@ def _query_parameter(field: ArgumentSpec) -> dict[str, object]:
 
 def _field_schema(field: ArgumentSpec) -> dict[str, object]:
     match field.type:
-        case FieldType.TEXT:
+        case ArgumentType.TEXT:
             kind: dict[str, object] = {"type": "string"}
-        case FieldType.FLAG:
+        case ArgumentType.FLAG:
             kind = {"type": "boolean"}
-        case FieldType.NUMBER:
+        case ArgumentType.NUMBER:
             kind = {"type": "integer", "minimum": field.minimum, "maximum": field.maximum}
-        case FieldType.TEXTS:
+        case ArgumentType.TEXTS:
             kind = {"type": "array", "items": {"type": "string"}}
     example = list(field.example) if isinstance(field.example, tuple) else field.example
     return {**kind, "description": field.description, "examples": [example]}
@@ -102,11 +102,11 @@ def _field_schema(field: ArgumentSpec) -> dict[str, object]:
 def _describe_request_body(operation: Operation) -> dict[str, object]:
     if operation.takes_raw_body:
         return {"required": True, "content": {"application/octet-stream": {"schema": {"type": "string"}}}}
-    required = [field.name for field in operation.all_fields if field.required]
+    required = [field.name for field in operation.all_argument_specs if field.required]
     schema = {
         "type": "object",
         "additionalProperties": False,
-        "properties": {field.name: _field_schema(field) for field in operation.all_fields},
+        "properties": {field.name: _field_schema(field) for field in operation.all_argument_specs},
         **({"required": required} if required else {}),
     }
     kinds = ("application/json", "application/x-www-form-urlencoded")
@@ -118,7 +118,7 @@ def _describe_responses(operation: Operation) -> dict[str, object]:
     refusals = {
         "400": "The request is invalid.",
         "503": "The router, the host or its peers cannot do it now.",
-        "504": f"Not done within {operation.deadline_s:g} s{longer}.",
+        "504": f"Not done within {operation.timeout_s:g} s{longer}.",
     }
     if "{" in operation.path or operation.openapi_tag in ("addresses", "names"):
         refusals["404"] = "It does not exist on this host, or the service is off."

@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
 from enum import Enum
 
-from weave.addresses import IPAddress, IPInterface, IPNetwork, parse_address, parse_interface, parse_network
+from weave.addresses import IPAddress, IPInterface, IPNetwork, parse_address, parse_ip_interface, parse_network
 from weave.api.control import ApiComponents, Control
 from weave.api.samples import Metric
 from weave.api.server.replies import ApiReply
@@ -21,7 +21,7 @@ WAIT_DEADLINE_S = 30.0
 MAX_WAIT_S = 600
 
 
-class FieldType(Enum):
+class ArgumentType(Enum):
     """The type of a field."""
 
     TEXT = "text"
@@ -35,7 +35,7 @@ class ArgumentSpec:
     """One argument of an operation, given in the query, in a form or in a JSON object."""
 
     name: str
-    type: FieldType
+    type: ArgumentType
     description: str
     example: str | int | bool | tuple[str, ...]
     required: bool = False
@@ -58,20 +58,20 @@ class Operation:
     handler: Handler
     response_description: str
     """A description of the successful response."""
-    fields: tuple[ArgumentSpec, ...] = ()
+    argument_specs: tuple[ArgumentSpec, ...] = ()
     openapi_tag: str = ""
-    deadline_s: float = DEFAULT_DEADLINE_S
+    timeout_s: float = DEFAULT_DEADLINE_S
     may_wait_for_peers: bool = False
     """The operation may wait for other peers. It takes a `timeout`, and is cancelled when the client disconnects."""
     takes_raw_body: bool = False
     """The request body has no fields and is passed to the handler unchanged."""
-    is_public: bool = False
+    is_on_metrics_port: bool = False
     """The operation is read-only, and is also served on the metrics port."""
 
     @property
-    def all_fields(self) -> tuple[ArgumentSpec, ...]:
+    def all_argument_specs(self) -> tuple[ArgumentSpec, ...]:
         """Return the arguments of this operation, plus `timeout` if the operation may block."""
-        return (*self.fields, TIMEOUT) if self.may_wait_for_peers else self.fields
+        return (*self.argument_specs, TIMEOUT) if self.may_wait_for_peers else self.argument_specs
 
     @property
     def lowercase_summary(self) -> str:
@@ -89,7 +89,7 @@ class ApiCall:
     """A validated request, in the form that is passed to its handler."""
 
     control: Control
-    metrics: Callable[[], Sequence[Metric]]
+    get_api_metrics: Callable[[], Sequence[Metric]]
     """Returns the metrics of the API itself."""
     operation: Operation
     path_parameters: Mapping[str, str]
@@ -126,21 +126,21 @@ class ApiCall:
         assert value is None or isinstance(value, int)
         return value
 
-    def path_address(self) -> IPAddress:
+    def address_from_url_path(self) -> IPAddress:
         """Parse the IP address in the request's URL path."""
         return parse_address(self.path_parameters["address"])
 
     def cidr_from_url_path(self) -> IPInterface:
         """Parse the IP address and prefix length in the request's URL path."""
-        return parse_interface(f"{self.path_parameters['address']}/{self.path_parameters['length']}")
+        return parse_ip_interface(f"{self.path_parameters['address']}/{self.path_parameters['length']}")
 
-    def path_network(self) -> IPNetwork:
+    def subnet_from_url_path(self) -> IPNetwork:
         """Parse the subnet in the request's URL path."""
         return parse_network(f"{self.path_parameters['address']}/{self.path_parameters['length']}")
 
 
 TIMEOUT = ArgumentSpec(
-    "timeout", FieldType.NUMBER, "Longest time to wait, in seconds; then 504.", 30, minimum=1, maximum=MAX_WAIT_S
+    "timeout", ArgumentType.NUMBER, "Longest time to wait, in seconds; then 504.", 30, minimum=1, maximum=MAX_WAIT_S
 )
 
 PATH_PARAMETERS = {

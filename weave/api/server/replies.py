@@ -24,14 +24,14 @@ class ApiReply:
     """The result of a handler: text, a JSON value, or both. The client's `Accept` header selects the format."""
 
     text: str | None = None
-    value: object = None
+    json_value: object = None
     status: int = 200
     content_type: str = TEXT
 
     def to_response(self, *, wants_json: bool) -> Response:
         """Convert this reply to an HTTP response. The status is 204 if the reply has neither text nor a JSON value."""
-        if self.value is not None and (wants_json or self.text is None):
-            return json_response(self.value, self.status)
+        if self.json_value is not None and (wants_json or self.text is None):
+            return json_response(self.json_value, self.status)
         if self.text is not None:
             return Response(self.text, self.status, media_type=self.content_type)
         return Response(status_code=204)

@@ -79,7 +79,7 @@ async def serve_app(
             remove_unix_socket(socket_path, bound_file)
 
 
-async def serve_public(
+async def serve_metrics_port(
     control: Control,
     host: str,
     port: int,
@@ -116,7 +116,7 @@ class _Server:
     active_cni_requests: int = 0
     shutdown_started: trio.Event = field(default_factory=trio.Event)
     streams: set[WriteTimeoutStream] = field(default_factory=set)
-    error_log_limit: RateLimit = field(default_factory=RateLimit)
+    error_log_rate_limit: RateLimit = field(default_factory=RateLimit)
 
     async def run(self, listener: socket.socket, started: Callable[[], None]) -> None:
         """Accept connections until cancelled. Call `started` once clients can connect."""
@@ -142,10 +142,10 @@ class _Server:
                     scope = connections.cancel_scope
                     await self.shutdown_started.wait()
                     self.state.begin_shutdown()
-                    guard.start_soon(self._abort_after_grace, scope)
+                    guard.start_soon(self._abort_after_grace_period, scope)
                 guard.cancel_scope.cancel()
 
-    async def _abort_after_grace(self, connections: trio.CancelScope) -> None:
+    async def _abort_after_grace_period(self, connections: trio.CancelScope) -> None:
         await trio.sleep(GRACE_S)
         for stream in list(self.streams):
             stream.abort()
@@ -154,7 +154,7 @@ class _Server:
     async def _serve_connection(self, accepted: trio.SocketStream) -> None:
         """Serve one connection. An error ends only this connection."""
         if len(self.streams) >= self.max_connections:
-            self.statistics.refused_connections += 1
+            self.statistics.refused_connection_count += 1
             await _refuse_connection(accepted)
             return
         stream = WriteTimeoutStream(accepted)
@@ -176,11 +176,11 @@ class _Server:
     async def _read_initial_data(self, accepted: trio.SocketStream) -> bytes:
         """Return the first bytes of a connection. A shutdown ends the wait, as it does for other idle connections."""
         with trio.CancelScope() as scope:
-            self.state.idle_connection_scopes.add(scope)
+            self.state.idle_cancel_scopes.add(scope)
             try:
                 return await read_initial_data(accepted)
             finally:
-                self.state.idle_connection_scopes.discard(scope)
+                self.state.idle_cancel_scopes.discard(scope)
         return b""
 
     async def _serve_cni(self, accepted: trio.SocketStream, initial_data: bytes, answerer: Answerer) -> None:
@@ -201,8 +201,8 @@ class _Server:
 
     def _log_failure(self, error: Exception) -> None:
         """Count and log an error that ended a connection."""
-        self.statistics.failed_connections += 1
-        held_back = self.error_log_limit.admit("connection", trio.current_time())
+        self.statistics.failed_connection_count += 1
+        held_back = self.error_log_rate_limit.admit_event("connection", trio.current_time())
         if held_back is not None:
             log.warning("cannot serve an API client connection", extra=fields(reason=repr(error), held_back=held_back))
 

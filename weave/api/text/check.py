@@ -34,7 +34,7 @@ def format_probe_results(path: PathCheckReport, quoted: Collection[str] = ()) ->
     If probes were lost, also yield the number of packets seen at each interface on the path. The results in `quoted`
     are not repeated, because a finding has shown them.
     """
-    yield f"tried: {_format_sender(path['Trace'])} -> {format_endpoint(path['Trace']['To'])}"
+    yield f"tried: {_format_probe_sender(path['Trace'])} -> {format_endpoint(path['Trace']['To'])}"
     shown: Sequence[ProbeHopReport] = ()
     for packets in path["Packets"]:
         is_lossy = packets["Answered"] < packets["Sent"]
@@ -51,7 +51,7 @@ def format_probe_results(path: PathCheckReport, quoted: Collection[str] = ()) ->
             yield from _format_hop_table(shown) if shown else ()
 
 
-def _format_sender(trace: TraceReport) -> str:
+def _format_probe_sender(trace: TraceReport) -> str:
     """Describe the sender of the probes. For an external client's address, that is a host."""
     source = trace["From"]
     if source["NickName"] or not is_address(source["Word"]):

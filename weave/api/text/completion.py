@@ -8,7 +8,7 @@ from weave.api.flows import MIN_PREFIX_CHARACTERS, parse_subnet_or_address
 from weave.api.report import Report
 from weave.api.text.hosts import EXPOSE
 from weave.api.text.ids import short_id
-from weave.labels import pod_of
+from weave.labels import pod_key_of
 
 
 def reject_secondary_ips(
@@ -64,7 +64,7 @@ def _container_names(report: Report) -> Iterator[str]:
     """Yield the containers of all hosts: pods by name, others by short id."""
     for endpoint in report["Endpoints"]:
         if endpoint["ContainerID"] != EXPOSE:
-            pod = pod_of(endpoint["Labels"])
+            pod = pod_key_of(endpoint["Labels"])
             yield short_id(endpoint["ContainerID"]) if pod is None else "/".join(pod)
 
 

@@ -29,7 +29,7 @@ class HostRow(TypedDict):
     """The number of containers; for an unreachable host, the last known number."""
 
 
-def is_encrypted(mode: str, *, has_password: bool) -> bool | None:
+def is_link_encrypted(mode: str, *, has_password: bool) -> bool | None:
     """Return whether container traffic over a link in this mode is encrypted; None if the link carries no traffic.
 
     As in Weave Net, the result covers only container traffic; the control connection is always encrypted. Without a
@@ -39,7 +39,7 @@ def is_encrypted(mode: str, *, has_password: bool) -> bool | None:
     return None if mode == MODE_NONE else has_password and mode not in PLAIN
 
 
-def count_containers(report: Report) -> Counter[str]:
+def count_containers_by_peer(report: Report) -> Counter[str]:
     """Return the number of containers by peer name. A container with several interfaces counts once."""
     containers = {(row["Peer"], row["ContainerID"]) for row in report["Endpoints"] if row["ContainerID"] != EXPOSE}
     return Counter(peer for peer, _ in containers)
@@ -50,7 +50,7 @@ def host_rows(report: Report, containers: Counter[str] | None = None) -> list[Ho
     me = report["Router"]["Name"]
     links = {link["Peer"]: link for link in report["Links"]}
     if containers is None:
-        containers = count_containers(report)
+        containers = count_containers_by_peer(report)
     peers = sorted(report["Router"]["Peers"], key=lambda peer: (peer["Name"] != me, peer["NickName"], peer["Name"]))
     return [_build_host_row(report, peer, links.get(peer["Name"]), containers[peer["Name"]]) for peer in peers]
 

@@ -26,7 +26,7 @@ MAX_NAME_CHARACTERS = 254
 class NameDiagnosis:
     """Whether a name resolves, and why."""
 
-    resolves: bool
+    is_resolvable: bool
     messages: tuple[str, ...]
 
 
@@ -40,7 +40,7 @@ def diagnose_name(report: "Report", query: str, addresses: Sequence[str] = ()) -
     if dns is None:
         return NameDiagnosis(False, ("This router runs without DNS (--no-dns).",))
     try:
-        return _diagnose_address(dns, str(parse_address(query)))
+        return _diagnose_reverse_lookup(dns, str(parse_address(query)))
     except LocalError:
         pass
     name = to_fqdn(dns, query)
@@ -51,7 +51,7 @@ def diagnose_name(report: "Report", query: str, addresses: Sequence[str] = ()) -
     if addresses and report.get("Clusters") and all(entry["Hostname"] != name for entry in dns["Entries"]):
         full = name if name.endswith(f".{dns['Domain']}") else name + dns["Domain"]  # the domain is optional
         return NameDiagnosis(True, (_describe_resolved_name(full, addresses), *_describe_dns_servers(dns)))
-    if cluster := joined_cluster_of(report, query):
+    if cluster := cluster_name_from_query(report, query):
         return NameDiagnosis(
             False,
             (
@@ -76,7 +76,7 @@ def explain_unknown_name(report: "Report", dns: "DnsReport", query: str) -> str:
     """Return why a dotted name is not an endpoint that `weave trace` and `weave check` can inspect."""
     if is_in_cluster_domain(dns, to_fqdn(dns, query)):
         return f"{query} is a Kubernetes service; specify one of its pods (NAMESPACE/POD) instead"
-    if cluster := joined_cluster_of(report, query):
+    if cluster := cluster_name_from_query(report, query):
         return (
             f"cannot inspect {query}: the name belongs to the cluster {cluster}; run the command on a host of that "
             "cluster"
@@ -84,7 +84,7 @@ def explain_unknown_name(report: "Report", dns: "DnsReport", query: str) -> str:
     return f"no address is known for {query}. {' '.join(diagnose_name(report, query).messages[:2])}"
 
 
-def joined_cluster_of(report: "Report", query: str) -> str:
+def cluster_name_from_query(report: "Report", query: str) -> str:
     """Return the other cluster that qualifies a name, such as `east` for `db.east.weave.local`; empty if none does.
 
     The weave domain is optional. A name that is registered in the local cluster belongs to no other cluster.
@@ -111,7 +111,7 @@ def is_in_cluster_domain(dns: "DnsReport", name: str) -> bool:
     return bool(dns["ClusterDomain"]) and f".{name}".endswith(f".{dns['ClusterDomain']}")
 
 
-def _diagnose_address(dns: "DnsReport", address: str) -> NameDiagnosis:
+def _diagnose_reverse_lookup(dns: "DnsReport", address: str) -> NameDiagnosis:
     names = sorted(
         {entry["Hostname"] for entry in dns["Entries"] if entry["Address"] == address and entry["Reachable"]}
     )

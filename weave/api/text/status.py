@@ -24,7 +24,7 @@ from weave.api.report import (
 from weave.api.services import render_services
 from weave.api.text.formatting import align_columns, format_age
 from weave.api.text.ids import SHORT_CHARACTERS, short_id
-from weave.api.vip import vip_rows
+from weave.api.vip import vip_candidate_rows
 
 ADDRESS_WIDTH = 21
 """Fits `255.255.255.255:65535`; a longer address widens the whole column."""
@@ -38,27 +38,27 @@ _STATES = ("established", "pending", "retrying", "failed", "connecting", "waitin
 class StatusPage:
     """One page of `weave status`."""
 
-    lines: Callable[[Report], Iterable[str]]
-    value: Callable[[Report], object]
+    render_lines: Callable[[Report], Iterable[str]]
+    extract_json: Callable[[Report], object]
     """Return the data of the page as JSON, None if the service is off."""
-    service: str
+    feature_description: str
 
 
 def render_overview(report: Report) -> str:
     """Return the text of `weave status`."""
     blocks = [
         [("Version", report["Version"])],
-        _router_block(report),
+        _router_status_fields(report),
         _ipam_status_fields(report["IPAM"]),
         _ipam_status_fields(report["IPAM6"]),
-        _dns_block(report),
-        _bridge_block(report),
+        _dns_status_fields(report),
+        _bridge_status_fields(report),
     ]
     text = "\n".join("".join(f"{key:>15}: {value}\n" for key, value in block) for block in blocks if block)
     return text + "".join(f"\n        WARNING: {warning}\n" for warning in report["Router"]["Warnings"])
 
 
-def _router_block(report: Report) -> list[tuple[str, str]]:
+def _router_status_fields(report: Report) -> list[tuple[str, str]]:
     router = report["Router"]
     connections = Counter(connection["State"] for connection in router["Connections"])
     directed = Counter(
@@ -100,7 +100,7 @@ def _ipam_status_fields(ipam: IpamReport | None) -> list[tuple[str, str]]:
     ]
 
 
-def _dns_block(report: Report) -> list[tuple[str, str]]:
+def _dns_status_fields(report: Report) -> list[tuple[str, str]]:
     dns = report["DNS"]
     if dns is None:
         return []
@@ -116,7 +116,7 @@ def _dns_block(report: Report) -> list[tuple[str, str]]:
     ]
 
 
-def _bridge_block(report: Report) -> list[tuple[str, str]]:
+def _bridge_status_fields(report: Report) -> list[tuple[str, str]]:
     bridge = report["Bridge"]
     modes = Counter(link["Mode"] for link in report["Links"])
     by_mode = ", ".join(f"{count} {mode}" for mode, count in sorted(modes.items()))
@@ -127,11 +127,11 @@ def _bridge_block(report: Report) -> list[tuple[str, str]]:
         ("Addresses", ", ".join(bridge["Addresses"]) or "none"),
         ("Links", f"{len(report['Links'])}" + (f" ({by_mode})" if by_mode else "")),
         ("Endpoints", str(len(report["Endpoints"]))),
-        *([("FlowCache", flow_cache_state(cache))] if (cache := report.get("FlowCache")) else []),
+        *([("FlowCache", format_flow_cache_state(cache))] if (cache := report.get("FlowCache")) else []),
     ]
 
 
-def flow_cache_state(cache: FlowCacheReport) -> str:
+def format_flow_cache_state(cache: FlowCacheReport) -> str:
     """Return `on` with the number of cached flows, or `off` with the reason."""
     if not cache["Enabled"]:
         return f"off ({cache['Reason']})"
@@ -147,13 +147,13 @@ def _peer_target_lines(report: Report) -> Iterable[str]:
     return sorted(report["Router"]["Targets"], key=_natural_sort_key)
 
 
-def all_connections(report: Report) -> list[ConnectionReport]:
+def all_control_connections(report: Report) -> list[ConnectionReport]:
     """Return the control connections within the local cluster, followed by the connections to other clusters."""
     return [*report["Router"]["Connections"], *report["Router"].get("ClusterConnections", ())]
 
 
 def _connection_lines(report: Report) -> Iterable[str]:
-    connections = sorted(all_connections(report), key=_connection_sort_key)
+    connections = sorted(all_control_connections(report), key=_connection_sort_key)
     width = _column_width((connection["Address"] for connection in connections), ADDRESS_WIDTH)
     for connection in connections:
         direction = "->" if connection["Outbound"] else "<-"
@@ -252,7 +252,7 @@ def _ipam_ring_lines(ipam: IpamReport) -> Iterable[str]:
     yield from _ipam_warning_lines(ipam)
 
 
-def _ipam_status(ipam: IpamReport) -> Iterable[str]:
+def _ipam_not_ready_lines(ipam: IpamReport) -> Iterable[str]:
     """Yield the IPAM status line, unless IPAM is ready or a conflict is reported separately."""
     status = ipam["Status"]
     paxos = ipam["Paxos"]
@@ -270,7 +270,7 @@ def _format_range_owner_state(owner: RangeOwnerReport) -> str:
 
 
 def _ipam_warning_lines(ipam: IpamReport) -> Iterable[str]:
-    yield from _ipam_status(ipam)
+    yield from _ipam_not_ready_lines(ipam)
     for pending in sorted(ipam["PendingAllocates"]):
         yield f"waiting for an address: {pending}"
     for owner_id, cidr in sorted((claim["Ident"], claim["CIDR"]) for claim in ipam["PendingClaims"]):
@@ -355,14 +355,14 @@ def _natural_sort_key(text: str) -> tuple[tuple[int, int, str], ...]:
     return tuple((0, int(word), "") if word.isdigit() else (1, 0, word) for word in re.findall(r"[0-9]+|[^0-9]+", text))
 
 
-def _service_lines(report: Report) -> list[str]:
+def _service_and_vip_lines(report: Report) -> list[str]:
     """Return the tables of the services, and of the VIPs that belong to no service."""
     shown = {vip["Address"] for service in report["Services"] for vip in service["Outside"]}
     others = [
         row
         for vip in report["Outside"]
         if vip["Address"] not in shown
-        for row in vip_rows(", ".join(vip["For"]), [vip])
+        for row in vip_candidate_rows(", ".join(vip["For"]), [vip])
     ]
     lines = render_services(report["Services"]).splitlines()
     return [*lines, "", *align_columns([("FOR", "OUTSIDE", "HOST", "STATE"), *others])] if others else lines
@@ -370,22 +370,22 @@ def _service_lines(report: Report) -> list[str]:
 
 PARTS = {
     "targets": StatusPage(_peer_target_lines, lambda report: report["Router"]["Targets"], "targets"),
-    "connections": StatusPage(_connection_lines, all_connections, "connections"),
+    "connections": StatusPage(_connection_lines, all_control_connections, "connections"),
     "peers": StatusPage(_peer_page_lines, lambda report: report["Router"]["Peers"], "peers"),
     "dns": StatusPage(_dns_lines, lambda report: report["DNS"], "a name service (--no-dns)"),
     "ipam": StatusPage(_ipam_lines, lambda report: report["IPAM"], "address allocation (--ipalloc-range none)"),
     "endpoints": StatusPage(_endpoint_lines, lambda report: report["Endpoints"], "endpoints"),
     "links": StatusPage(_link_lines, lambda report: report["Links"], "links"),
     "routes": StatusPage(bgp_route_lines, lambda report: report["BGP"] or None, "BGP (--bgp)"),
-    "services": StatusPage(_service_lines, lambda report: report["Services"], "services"),
+    "services": StatusPage(_service_and_vip_lines, lambda report: report["Services"], "services"),
 }
 
 
 def status_page_to_json(report: Report, name: str) -> object:
     """Return the data of one status page; None if the page's feature is disabled."""
-    return PARTS[name].value(report)
+    return PARTS[name].extract_json(report)
 
 
 def render_status_page(report: Report, name: str) -> str:
     """Render one status page. The page's feature must be enabled."""
-    return "".join(f"{line}\n" for line in PARTS[name].lines(report))
+    return "".join(f"{line}\n" for line in PARTS[name].render_lines(report))

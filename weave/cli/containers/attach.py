@@ -10,9 +10,13 @@ from weave.api.address_request import format_address_request, parse_address_requ
 from weave.api.client import Client, Refused
 from weave.cli import completion
 from weave.cli.allocation_wait import explain_allocation_delay
-from weave.cli.common import client, print_addresses, with_output_options
+from weave.cli.common import print_addresses, router_client, with_output_options
 from weave.cli.containers.dns import qualify_name
-from weave.cli.containers.resolve import find_running_container, identify_container, lacks_valid_dns_name
+from weave.cli.containers.resolve import (
+    is_netns_without_dns_name,
+    resolve_container_or_raw_id,
+    resolve_running_container,
+)
 from weave.cli.containers.runtime_files import ResolvedContainer
 from weave.errors import LocalError
 from weave.system.text_files import read_file
@@ -25,7 +29,7 @@ MAX_HOSTS_FILE_BYTES = 16 << 20
 """Enough for a hosts file that contains a blocklist."""
 
 
-def rewrite_hosts(path: str, addresses: Sequence[str], names: Sequence[str], extra: Sequence[str]) -> None:
+def rewrite_hosts_file(path: str, addresses: Sequence[str], names: Sequence[str], extra: Sequence[str]) -> None:
     """Write the container's addresses and additional `name:address` entries into its hosts file.
 
     Weave's previous entries are replaced. The file is changed in place, because it is mounted into the container.
@@ -134,15 +138,17 @@ def attach(
     CONTAINER is a network namespace (a path, or a name as in `ip netns`), a process (pid:4711), or a running container
     of Docker or Podman. ADDRESS is 10.32.0.5/12, net:10.32.2.0/24 (any free address in it) or net:default.
     """
-    router = client()
-    target = find_running_container(words[-1])
+    router = router_client()
+    target = resolve_running_container(words[-1])
     if plugin is not None:
         others = [names, without_dns, mtu, default_route, no_multicast_route, labels, rewrite_hosts, extra_hosts]
         if any(others):
             raise LocalError(
                 f"with --plugin, only addresses, --interface and --mac are allowed; put other settings in {plugin}"
             )
-        print_addresses(_attach_secondary(router, target, plugin, words[:-1], interface, mac), as_json=as_json)
+        print_addresses(
+            _attach_secondary_interface(router, target, plugin, words[:-1], interface, mac), as_json=as_json
+        )
         return
     body = {
         "netns": target.netns,
@@ -162,17 +168,17 @@ def attach(
         _rewrite_container_hosts(target, done, extra_hosts)
     print_addresses(done, as_json=as_json)
     if not without_dns and target.netns is not None and target.netns.startswith("/proc/"):
-        from weave.cli.containers.resolver_hint import warn_without_weave_dns
+        from weave.cli.containers.resolver_hint import warn_if_not_using_weave_dns
 
-        warn_without_weave_dns(router, target)
-    if lacks_valid_dns_name(target) and not names and not without_dns:
+        warn_if_not_using_weave_dns(router, target)
+    if is_netns_without_dns_name(target) and not names and not without_dns:
         click.echo(
             f"weave: {target.owner_id} is not a valid DNS name, so no name was registered; give one with -h NAME",
             err=True,
         )
 
 
-def _attach_secondary(
+def _attach_secondary_interface(
     router: Client,
     target: ResolvedContainer,
     plugin: str,
@@ -181,12 +187,12 @@ def _attach_secondary(
     mac: str | None,
 ) -> object:
     """Create an interface with the plugins of a CNI configuration file."""
-    from weave.cli.containers.plugin_file import read_plugin_file
+    from weave.cli.containers.plugin_file import read_cni_config_file
 
     capabilities = {"ips": list(addresses), "mac": mac}
     body = {
         "interface": interface or DEFAULT_EXTRA,
-        "configuration": read_plugin_file(Path(plugin)),
+        "configuration": read_cni_config_file(Path(plugin)),
         "capabilities": {key: value for key, value in capabilities.items() if value},
     }
     return router.request_json("PUT", "extra", target.owner_id, query={"netns": str(target.netns)}, body=body)
@@ -211,7 +217,7 @@ def _rewrite_container_hosts(target: ResolvedContainer, response: object, extra_
     if target.hosts_file is None:
         raise LocalError(f"{target.owner_id} is attached, but has no /etc/hosts of its own, so --rewrite-hosts failed")
     addresses = [str(address).partition("/")[0] for address in response["addresses"]]
-    rewrite_hosts(target.hosts_file, addresses, [str(name).rstrip(".") for name in response["fqdns"]], extra_hosts)
+    rewrite_hosts_file(target.hosts_file, addresses, [str(name).rstrip(".") for name in response["fqdns"]], extra_hosts)
 
 
 @click.command(epilog="Example: weave detach blue")
@@ -229,9 +235,9 @@ def detach(words: Sequence[str], interface: str | None, as_json: bool) -> None:
     query: dict[str, str | list[str]] = {"addresses": _parse_address_requests(words[:-1])}
     if interface is not None:
         query["interface"] = interface
-    target = identify_container(words[-1])
-    removed = client().request_json("DELETE", "attachment", target.owner_id, query=query)
-    if target.netns is None and not _removed_addresses(removed):
+    target = resolve_container_or_raw_id(words[-1])
+    removed = router_client().request_json("DELETE", "attachment", target.owner_id, query=query)
+    if target.netns is None and not _addresses_from_response(removed):
         if as_json:
             print_addresses(removed, as_json=True)
         raise LocalError(f"there is no container {words[-1]!r} on this host; `weave ps` lists attached containers")
@@ -242,13 +248,13 @@ def detach(words: Sequence[str], interface: str | None, as_json: bool) -> None:
 
 def _print_removed_addresses(removed: object, empty_warning: str, *, as_json: bool) -> None:
     """Print the removed addresses. Warn if there are none, because the argument may be mistyped."""
-    if _removed_addresses(removed) or as_json:
+    if _addresses_from_response(removed) or as_json:
         print_addresses(removed, as_json=as_json)
         return
     click.echo(f"weave: {empty_warning}", err=True)
 
 
-def _removed_addresses(removed: object) -> object:
+def _addresses_from_response(removed: object) -> object:
     assert isinstance(removed, dict)
     return removed["addresses"]
 
@@ -260,7 +266,7 @@ def _removed_addresses(removed: object) -> object:
 @with_output_options
 def expose(words: Sequence[str], fqdn: str | None, without_masquerade: bool, as_json: bool) -> None:
     """Give this host addresses on the container network, and print them. The command is idempotent."""
-    router = client()
+    router = router_client()
     body = {
         "addresses": _parse_address_requests(words),
         "fqdn": None if fqdn is None else qualify_name(router, fqdn),
@@ -276,6 +282,6 @@ def expose(words: Sequence[str], fqdn: str | None, without_masquerade: bool, as_
 @with_output_options
 def hide(words: Sequence[str], as_json: bool) -> None:
     """Remove some or all of this host's addresses from the container network, and print the removed addresses."""
-    removed = client().request_json("DELETE", "expose", query={"addresses": _parse_address_requests(words)})
+    removed = router_client().request_json("DELETE", "expose", query={"addresses": _parse_address_requests(words)})
     what = f"{' '.join(words)} was not exposed" if words else "nothing was exposed"
     _print_removed_addresses(removed, f"{what} here; `weave ps weave:expose` lists exposed addresses", as_json=as_json)

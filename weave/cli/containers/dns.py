@@ -5,11 +5,11 @@ from collections.abc import Sequence
 
 import click
 
-from weave.addresses import parse_address, parse_interface
+from weave.addresses import parse_address, parse_ip_interface
 from weave.api.client import Client, Refused
 from weave.cli import completion
-from weave.cli.common import CommandGroup, client, print_json, with_output_options
-from weave.cli.containers.resolve import identify_container
+from weave.cli.common import CommandGroup, print_json, router_client, with_output_options
+from weave.cli.containers.resolve import resolve_container_or_raw_id
 
 EXTERN = "weave:extern"
 """The owner of names that belong to no container, as in Weave Net."""
@@ -41,8 +41,8 @@ def list_names(as_json: bool) -> None:
 @click.option("-h", "--fqdn", metavar="NAME", help="DNS name to register (the container's name).")
 def dns_add(words: Sequence[str], fqdn: str | None) -> None:
     """Register a DNS name for a container, or for arbitrary addresses."""
-    router = client()
-    owner_id, addresses, name = _parse_arguments(words, fqdn)
+    router = router_client()
+    owner_id, addresses, name = _parse_record_arguments(words, fqdn)
     if name is None:
         raise click.UsageError("the DNS name is missing; specify it with -h NAME")
     full = qualify_name(router, name)
@@ -67,8 +67,8 @@ def dns_add(words: Sequence[str], fqdn: str | None) -> None:
 )
 def dns_remove(words: Sequence[str], fqdn: str | None) -> None:
     """Remove the DNS names of a container, or of arbitrary addresses."""
-    router = client()
-    owner_id, addresses, _ = _parse_arguments(words, fqdn)
+    router = router_client()
+    owner_id, addresses, _ = _parse_record_arguments(words, fqdn)
     query = {} if fqdn is None else {"fqdn": qualify_name(router, fqdn)}
     if not addresses:
         router.request_or_raise("DELETE", "name", owner_id, query=query)
@@ -83,7 +83,7 @@ def dns_lookup(name: str, as_json: bool) -> None:
     """Print the addresses of a DNS name, one per line. The weave domain is optional."""
     if not name.strip():
         raise click.UsageError("the DNS name must not be empty")
-    response = client().request_json("GET", "lookup", name)
+    response = router_client().request_json("GET", "lookup", name)
     if as_json:
         print_json(response)
         return
@@ -92,14 +92,14 @@ def dns_lookup(name: str, as_json: bool) -> None:
         click.echo(address)
 
 
-def _parse_arguments(arguments: Sequence[str], fqdn: str | None) -> tuple[str, list[str], str | None]:
+def _parse_record_arguments(arguments: Sequence[str], fqdn: str | None) -> tuple[str, list[str], str | None]:
     """Parse the arguments of `dns add` or `dns rm` into a container ID, IP addresses and a DNS name."""
     addresses = [parse_address_argument(word) for word in arguments if is_address(word)]
     others = [word for word in arguments if not is_address(word)]
     if len(others) > 1 or (others and arguments[-1] != others[0]):
         raise click.UsageError("invalid arguments: expected addresses, followed by at most one container")
     if others:
-        target = identify_container(others[0])
+        target = resolve_container_or_raw_id(others[0])
         return target.owner_id, addresses, fqdn or target.fqdn
     if fqdn is None:
         raise click.UsageError("the DNS name is missing; specify a container or -h NAME")
@@ -113,7 +113,7 @@ def is_address(argument: str) -> bool:
 
 def parse_address_argument(argument: str) -> str:
     """Parse an address; raise `LocalError` if it is invalid."""
-    return str(parse_interface(argument).ip if "/" in argument else parse_address(argument))
+    return str(parse_ip_interface(argument).ip if "/" in argument else parse_address(argument))
 
 
 def _fetch_container_addresses(router: Client, owner_id: str) -> list[str]:
@@ -135,7 +135,7 @@ def dns_args(as_json: bool) -> None:
 
     If the bridge has no address yet, the router allocates one.
     """
-    router = client()
+    router = router_client()
     address = router.request_or_raise("POST", "dns-address").text.strip()
     domain = router.request_or_raise("GET", "domain").text.strip().rstrip(".")
     if as_json:

@@ -8,28 +8,28 @@ from pathlib import Path
 from weave.errors import LocalError
 from weave.kube.resource import NETWORK_DEFINITIONS, as_mapping, as_text, metadata
 from weave.npc.policy.fields import ManifestError
-from weave.npc.source.documents import decode, read_documents
+from weave.npc.source.documents import decode_manifest_text, read_documents
 from weave.system.text_files import read_file
 
 MAX_FILE_BYTES = 1 << 20
 
 
-def read_plugin_file(path: Path) -> Mapping[str, object]:
+def read_cni_config_file(path: Path) -> Mapping[str, object]:
     """Read a CNI configuration from a file, which may be a NetworkAttachmentDefinition.
 
     If the configuration has no network name, use the name of the NetworkAttachmentDefinition, or else of the file.
     """
-    document = _parse_plugin_document(path)
+    document = _parse_cni_config_file(path)
     name = re.sub(r"[^A-Za-z0-9_.-]+", "-", path.stem).strip("_.-") or "network"
     if document.get("kind") == NETWORK_DEFINITIONS.kind:
         name = as_text(metadata(document).get("name")) or name
-        document = _parse_embedded_configuration(path, as_text(as_mapping(document.get("spec")).get("config")))
+        document = _parse_nad_spec_config(path, as_text(as_mapping(document.get("spec")).get("config")))
     return {**document, "name": document.get("name") or name}
 
 
-def _parse_plugin_document(path: Path) -> Mapping[str, object]:
+def _parse_cni_config_file(path: Path) -> Mapping[str, object]:
     try:
-        content = decode(read_file(path, MAX_FILE_BYTES, allow_pipe=True))
+        content = decode_manifest_text(read_file(path, MAX_FILE_BYTES, allow_pipe=True))
         is_json = NETWORK_DEFINITIONS.kind not in content or content.lstrip("{ \t\r\n").startswith('"')
         documents = (
             [json.loads(content)]
@@ -51,7 +51,7 @@ def _parse_plugin_document(path: Path) -> Mapping[str, object]:
     return documents[0]
 
 
-def _parse_embedded_configuration(path: Path, configuration: str) -> Mapping[str, object]:
+def _parse_nad_spec_config(path: Path, configuration: str) -> Mapping[str, object]:
     if not configuration.strip():
         raise LocalError(
             f"the NetworkAttachmentDefinition in {path} has no spec.config; pass the network's CNI "

@@ -32,12 +32,12 @@ _HOST_NAME = re.compile(r"[a-z0-9_]([a-z0-9_-]{0,61}[a-z0-9_])?", re.IGNORECASE)
 """The pattern of a valid DNS label. A name with a dot would be in another domain."""
 
 
-def identify_container(argument: str) -> ResolvedContainer:
+def resolve_container_or_raw_id(argument: str) -> ResolvedContainer:
     """Resolve an argument to a container that may be stopped, for commands that need only the ID."""
     return _resolve_container(argument, []) or ResolvedContainer(argument, None)
 
 
-def find_running_container(argument: str) -> ResolvedContainer:
+def resolve_running_container(argument: str) -> ResolvedContainer:
     """Resolve an argument to a running container; raise `LocalError` if there is none."""
     stopped: list[str] = []
     target = _resolve_container(argument, stopped)
@@ -59,7 +59,7 @@ def _describe_netns(netns: str | None) -> str:
     return f" at {netns}" if netns else ""
 
 
-def lacks_valid_dns_name(target: ResolvedContainer) -> bool:
+def is_netns_without_dns_name(target: ResolvedContainer) -> bool:
     """Return whether the target is an `ip netns` namespace with a name that is not a valid DNS label."""
     return target.fqdn is None and target.netns is not None and os.path.dirname(target.netns) in NAMED_NAMESPACES
 
@@ -72,12 +72,12 @@ def _resolve_container(argument: str, stopped: list[str]) -> ResolvedContainer |
     if not os.path.exists(argument) and (owner_id := find_container_id(argument, is_local=True)):
         return _resolve_container(owner_id, stopped) or ResolvedContainer(owner_id, None)
     if "/" in argument:
-        return _netns_path_to_target(os.path.normpath(argument))
+        return _container_from_netns_path(os.path.normpath(argument))
     if process.isdecimal() and (argument.startswith("pid:") or os.path.exists(f"/proc/{process}")):
-        return _netns_path_to_target(f"/proc/{process}/ns/net")
+        return _container_from_netns_path(f"/proc/{process}/ns/net")
     for directory in NAMED_NAMESPACES:
         if os.path.exists(f"{directory}/{argument}"):
-            return _netns_path_to_target(f"{directory}/{argument}")
+            return _container_from_netns_path(f"{directory}/{argument}")
     for socket_path, runtime in _runtime_sockets().items():
         try:
             target = _inspect_container(socket_path, runtime, argument)
@@ -89,7 +89,7 @@ def _resolve_container(argument: str, stopped: list[str]) -> ResolvedContainer |
     return find_container_in_state_files(argument) or _inspect_with_podman(argument)
 
 
-def _netns_path_to_target(path: str) -> ResolvedContainer:
+def _container_from_netns_path(path: str) -> ResolvedContainer:
     if match := _PROCESS.fullmatch(path):
         return ResolvedContainer(f"pid:{match[1]}", path)
     directory, _, name = path.rpartition("/")
@@ -121,7 +121,7 @@ def _inspect_container(socket_path: str, runtime: str, argument: str) -> Resolve
             f"{where} cannot inspect container {argument}: status {response.status}, {response.text.strip()[:200]}"
         )
     try:
-        return _inspection_to_target(container)
+        return _container_from_inspect_json(container)
     except (KeyError, TypeError) as exc:
         raise LocalError(
             f"cannot read the response of {where} for container {argument}: field {exc} is missing"
@@ -178,12 +178,12 @@ def _inspect_with_podman(argument: str) -> ResolvedContainer | None:
             timeout=RUNTIME_TIMEOUT_S,
         )
         described = json.loads(done.stdout) if done.returncode == 0 else []
-        return _inspection_to_target(described[0]) if described else None
+        return _container_from_inspect_json(described[0]) if described else None
     except (subprocess.TimeoutExpired, ValueError, KeyError, TypeError, IndexError) as exc:
         raise LocalError(f"`podman container inspect {argument}` failed: {exc!r}") from exc
 
 
-def _inspection_to_target(container: dict[str, dict[str, object]]) -> ResolvedContainer:
+def _container_from_inspect_json(container: dict[str, dict[str, object]]) -> ResolvedContainer:
     owner_id = str(container["Id"])
     config = container["Config"]
     process = container["State"]["Pid"]

@@ -30,7 +30,7 @@ def read_name_servers(target: ResolvedContainer) -> tuple[str, ...] | None:
         return None
 
 
-def warn_without_weave_dns(router: Client, target: ResolvedContainer) -> None:
+def warn_if_not_using_weave_dns(router: Client, target: ResolvedContainer) -> None:
     """Print a warning with the fix if an attached container cannot resolve weave names."""
     servers = read_name_servers(target)
     if servers is None:

@@ -38,7 +38,7 @@ def find_container_in_state_files(argument: str) -> ResolvedContainer | None:
     """Return the container with this name or id, None if no runtime has a file for it."""
     if not argument.replace("-", "").replace("_", "").replace(".", "").isalnum():
         return None
-    owner_id = _nerdctl_id(argument) or argument
+    owner_id = _nerdctl_name_to_id(argument) or argument
     pids = dict((*_find_containerd_processes(owner_id), *_find_oci_processes(owner_id)))
     if len(pids) > 1:
         raise LocalError(f"{argument} is ambiguous: it matches {' and '.join(sorted(pids))}; use the full ID")
@@ -47,7 +47,7 @@ def find_container_in_state_files(argument: str) -> ResolvedContainer | None:
     return None
 
 
-def _nerdctl_id(name: str) -> str | None:
+def _nerdctl_name_to_id(name: str) -> str | None:
     for path in sorted(NERDCTL_NAMES.glob(f"*/names/*/{name}")):
         return _read_state_file(path).strip() or None
     return None

@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING
 
 from weave.api.client import Unreachable
 from weave.api.text.ids import short_id
-from weave.cli.common import client
+from weave.cli.common import router_client
 from weave.errors import LocalError
 
 if TYPE_CHECKING:
@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 MAX_LISTED = 5
 
 
-def is_qualified_name(argument: str) -> bool:
+def is_project_qualified_name(argument: str) -> bool:
     """Return whether an argument has the form PROJECT/NAME, unlike a path, a subnet or a label."""
     project, _, name = argument.partition("/")
     return (
@@ -22,19 +22,19 @@ def is_qualified_name(argument: str) -> bool:
     )
 
 
-def find_workload(argument: str) -> "list[EndpointReport]":
+def find_workload_endpoints(argument: str) -> "list[EndpointReport]":
     """Return the interfaces of the containers that PROJECT/NAME refers to; empty for any other argument."""
     from weave.api.workloads import find_endpoints
 
     try:
-        return find_endpoints(client().report(), argument) if is_qualified_name(argument) else []
+        return find_endpoints(router_client().report(), argument) if is_project_qualified_name(argument) else []
     except Unreachable:  # the caller needs no router, or reports the error with its next request
         return []
 
 
 def find_container_id(argument: str, *, is_local: bool) -> str | None:
     """Return the ID of the container that PROJECT/NAME refers to; raise `LocalError` if there are several."""
-    ids = sorted({row["ContainerID"] for row in find_workload(argument) if row["Local"] or not is_local})
+    ids = sorted({row["ContainerID"] for row in find_workload_endpoints(argument) if row["Local"] or not is_local})
     if len(ids) > 1:
         examples = ", ".join(map(short_id, ids[:MAX_LISTED]))
         raise LocalError(f"{argument} has {len(ids)} containers; specify one of them, such as {examples}")
@@ -43,21 +43,19 @@ def find_container_id(argument: str, *, is_local: bool) -> str | None:
 
 def workload_to_selector(argument: str) -> str:
     """Translate PROJECT/NAME to a backend selector for exactly these containers. Return other arguments unchanged."""
-    if not is_qualified_name(argument):
+    if not is_project_qualified_name(argument):
         return argument
-    members = find_workload(argument)
+    members = find_workload_endpoints(argument)
     if not members:
         raise LocalError(f"no host has a container {argument}; `weave ps --all` lists the containers")
     wanted = {row["ContainerID"] for row in members}
-    for selector, selected in _label_selectors_with_matches(client().report(), members[0], argument.partition("/")[2]):
+    for selector, selected in _candidate_selectors(router_client().report(), members[0], argument.partition("/")[2]):
         if selected == wanted:
             return selector
     raise LocalError(f"no name or label selects only {argument}; label its containers, and use --of label:KEY=VALUE")
 
 
-def _label_selectors_with_matches(
-    report: "Report", member: "EndpointReport", name: str
-) -> Iterator[tuple[str, set[str]]]:
+def _candidate_selectors(report: "Report", member: "EndpointReport", name: str) -> Iterator[tuple[str, set[str]]]:
     """Yield a label selector and a name selector that may match `member`, each with the containers that it selects."""
     from weave.api.workloads import WORKLOAD_LABELS
 

@@ -17,10 +17,10 @@ from weave.api.findings import WARNING, join_cause_and_fix
 from weave.api.legacy_text import upgrade_legacy_check_report
 from weave.api.text.check import render_check
 from weave.cli import completion
-from weave.cli.common import client, detect_terminal, option_hint, print_json, with_output_options
-from weave.cli.diagnosis.liveness import check_without_router, diagnose_router
+from weave.cli.common import detect_terminal, print_json, router_client, router_option_hint, with_output_options
+from weave.cli.diagnosis.liveness import check_host_without_router, diagnose_router
 from weave.cli.diagnosis.trace import request_trace_or_check
-from weave.cli.watch import watch
+from weave.cli.watch import watch_page
 from weave.errors import LocalError
 
 DEADLINE_S = 30.0
@@ -122,7 +122,7 @@ def check(
     if is_fixing and (as_json or is_watching or archive is not None):
         raise click.UsageError("--fix is interactive, and cannot be combined with other options")
     if is_watching:
-        watch("weave check", lambda: _render_result(_run_check(source, destination, port)))
+        watch_page("weave check", lambda: _render_check_report(_run_check(source, destination, port)))
         return
     report = _run_check(source, destination, port)
     if is_fixing and not is_healthy(report) and run_confirmed_fixes(report):
@@ -130,7 +130,7 @@ def check(
     if archive is not None:
         _save_support_bundle(archive, report)
         return
-    _print_result(report, as_json=as_json)
+    _print_check_report(report, as_json=as_json)
 
 
 @click.command(epilog="Example: weave ping shop/web shop/db")
@@ -150,22 +150,24 @@ def ping(endpoints: tuple[str, ...], as_json: bool) -> None:
     if len(endpoints) > 2:
         raise click.UsageError("specify TO, or FROM and TO; to probe a port, run `weave check FROM TO PORT`")
     source, destination = ("host", *endpoints)[-2:]
-    _print_result(_run_check(source, destination, "icmp"), as_json=as_json)
+    _print_check_report(_run_check(source, destination, "icmp"), as_json=as_json)
 
 
-def _print_result(report: CheckReport, *, as_json: bool) -> None:
+def _print_check_report(report: CheckReport, *, as_json: bool) -> None:
     """Print the result of a check; exit with status 1 if something is broken."""
     if as_json:
         print_json(report)
     else:
-        click.echo(_render_result(report), nl=False)
-        for hint in dict.fromkeys(filter(None, (option_hint(finding["Remedy"]) for finding in report["Findings"]))):
+        click.echo(_render_check_report(report), nl=False)
+        for hint in dict.fromkeys(
+            filter(None, (router_option_hint(finding["Remedy"]) for finding in report["Findings"]))
+        ):
             click.echo(hint, err=True)
     if not is_healthy(report):
         raise click.exceptions.Exit(1)
 
 
-def _render_result(report: CheckReport) -> str:
+def _render_check_report(report: CheckReport) -> str:
     """Format a check result: as a page on a terminal, otherwise as one line per finding."""
     from weave.cli.diagnosis.check_page import render_page
 
@@ -175,18 +177,18 @@ def _render_result(report: CheckReport) -> str:
 
 def _run_check(source: str | None, destination: str | None, port: str | None) -> CheckReport:
     """Run the check on the router. If the router does not respond, check only this host."""
-    why = diagnose_router(client())
+    why = diagnose_router(router_client())
     if why is not None:
-        return check_without_router(why)
+        return check_host_without_router(why)
     if source is None or destination is None:
-        return upgrade_legacy_check_report(client().request_json("GET", "check"))
+        return upgrade_legacy_check_report(router_client().request_json("GET", "check"))
     return upgrade_legacy_check_report(request_trace_or_check("check", source, destination, port))
 
 
 def _save_support_bundle(path: Path, report: CheckReport) -> None:
     """Write a support bundle with the files of all hosts, or only of this host if the router does not respond."""
     if report["Hosts"]:
-        hosts = cast("dict[str, dict[str, str]]", client().request_json("GET", "bundle"))
+        hosts = cast("dict[str, dict[str, str]]", router_client().request_json("GET", "bundle"))
     else:
         from weave.features.diagnosis.gather.bundle import collect_bundle_files
 

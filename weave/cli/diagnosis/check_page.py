@@ -25,12 +25,14 @@ def render_page(report: CheckReport, screen: Screen) -> str:
     blocks: list[list[str]] = []
     if verdict["State"] != BROKEN:
         label = "ok" if verdict["State"] == "ok" else LABELS[WARNING]
-        blocks.append([f"{screen.paint(label, COLOURS[verdict['State']])} {verdict['Text']}"])
+        blocks.append([f"{screen.colourise(label, COLOURS[verdict['State']])} {verdict['Text']}"])
     for finding in findings:
         headline = verdict["Text"] if report["Paths"] and not blocks else ""
         blocks.append([*finding_lines(finding, screen, headline)])
     quoted = {text for finding in findings for text in (finding["Cause"], finding["Seen"])}
-    blocks += [[screen.paint(line, "faint") for line in format_probe_results(path, quoted)] for path in report["Paths"]]
+    blocks += [
+        [screen.colourise(line, "faint") for line in format_probe_results(path, quoted)] for path in report["Paths"]
+    ]
     return "\n".join("".join(f"{line}\n" for line in block) for block in blocks)
 
 
@@ -38,7 +40,7 @@ def finding_lines(finding: FindingReport, screen: Screen, headline: str = "") ->
     """Yield the lines of one finding. The command is not wrapped, so that users can copy it."""
     host = finding["Host"]
     command = finding["Command"]
-    label = screen.paint(f"{LABELS[finding['State']]}[{finding['Code']}]", COLOURS[finding["State"]])
+    label = screen.colourise(f"{LABELS[finding['State']]}[{finding['Code']}]", COLOURS[finding["State"]])
     subject = f"{finding['Subject']} on {host}" if host else finding["Subject"]
     yield f"{label} {headline or subject}"
     run = f"on {host}:" if host else "run:"
@@ -47,6 +49,6 @@ def finding_lines(finding: FindingReport, screen: Screen, headline: str = "") ->
     remedy = finding["Remedy"].replace(f"`{command}`", "the command below") if command else finding["Remedy"]
     for name, text in (("cause:", finding["Cause"]), ("evidence:", finding["Seen"]), (fix, remedy)):
         if text:
-            yield from screen.paragraph(f"  {name:<{width}}  {text}", " " * (width + 4))
+            yield from screen.wrap_paragraph(f"  {name:<{width}}  {text}", " " * (width + 4))
     if command:
         yield f"  {run:<{width}}  {command}"

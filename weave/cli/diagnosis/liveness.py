@@ -26,7 +26,7 @@ def diagnose_router(
     """Diagnose an unresponsive router; None if the router responds. Raise `LocalError` if socket access is denied."""
     from weave.features.diagnosis.findings.offline import CpuUsage, unresponsive_router_finding
     from weave.features.diagnosis.gather.log import find_exit_reason
-    from weave.features.diagnosis.gather.process import read_cpu_times, read_process
+    from weave.features.diagnosis.gather.process import read_cpu_times, read_process_facts
 
     host, start = socket.gethostname(), start_command(router.socket_path)
     try:
@@ -34,16 +34,16 @@ def diagnose_router(
     except Unreachable as exc:
         if isinstance(exc.__cause__, PermissionError):
             raise LocalError(f"only root can open the socket {router.socket_path}; use `sudo weave check`") from exc
-        reason, log = find_exit_reason(log_files(router))
+        reason, log = find_exit_reason(candidate_log_paths(router))
         return unresponsive_router_finding(host, None, router.socket_path, reason=reason, log=log, start=start)
-    found, started, before = read_process(pid), time.monotonic(), read_cpu_times(pid)
+    found, started, before = read_process_facts(pid), time.monotonic(), read_cpu_times(pid)
     for wait_s in (timeout_s, busy_timeout_s):
         if found.state in ("T", "t"):
             break
         try:
             router.request("GET", "status", "targets", timeout_s=wait_s)
         except Unreachable:
-            found = read_process(pid)
+            found = read_process_facts(pid)
         else:
             return None
     ran, waited = (after - earlier for after, earlier in zip(read_cpu_times(pid), before, strict=True))
@@ -51,7 +51,7 @@ def diagnose_router(
     return unresponsive_router_finding(host, found, router.socket_path, use, start=start)
 
 
-def log_files(router: Client) -> list[Path]:
+def candidate_log_paths(router: Client) -> list[Path]:
     """Return the possible paths of the router's log file, in the state directory and beside the API socket."""
     beside = Path(router.socket_path).parent
     return [state_directory() / "router.log", beside / "router.log", beside / LOG_LINK_NAME]
@@ -62,12 +62,12 @@ def state_directory() -> Path:
     return Path(os.environ.get("WEAVE_STATE_DIR") or DEFAULT_STATE_DIR)
 
 
-def require_not_suspended(router: Client) -> None:
+def require_router_not_suspended(router: Client) -> None:
     """Raise `LocalError` if the router's process is suspended (SIGSTOP), so that the caller avoids a timeout."""
-    from weave.features.diagnosis.gather.process import read_process
+    from weave.features.diagnosis.gather.process import read_process_facts
 
     try:
-        found = read_process(router.server_pid())
+        found = read_process_facts(router.server_pid())
     except Unreachable:
         return  # the error of the request itself is clearer
     if found.state in ("T", "t"):
@@ -77,7 +77,7 @@ def require_not_suspended(router: Client) -> None:
         )
 
 
-def check_without_router(why: Finding) -> CheckReport:
+def check_host_without_router(why: Finding) -> CheckReport:
     """Check this host's sysctls, firewall, routes and bridge directly, because the router does not respond."""
     from weave.features.diagnosis.findings.host import host_findings
     from weave.features.diagnosis.findings.offline import router_down_finding

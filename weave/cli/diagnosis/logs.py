@@ -10,8 +10,8 @@ from pathlib import Path
 import click
 
 from weave.api.client import Client, Unreachable
-from weave.cli.common import client
-from weave.cli.diagnosis.liveness import log_files
+from weave.cli.common import router_client
+from weave.cli.diagnosis.liveness import candidate_log_paths
 from weave.errors import LocalError
 from weave.system.router_command import SERVICE, start_command
 
@@ -28,7 +28,7 @@ def logs(follow: bool, lines: int | None) -> None:
 
     If the router is not running, this command shows the log of its last run.
     """
-    program, *source = find_log_command(client())
+    program, *source = find_log_command(router_client())
     if shutil.which(program) is None:
         raise LocalError(f"cannot read the router's log: {program} is not installed")
     option, everything = {"tail": ("-n", "+1"), "journalctl": ("--lines", "all")}.get(program, ("--tail", "-1"))
@@ -74,12 +74,12 @@ def log_command_for_cgroup(cgroup: str, stderr: str) -> list[str]:
 
 
 def _log_command_for_last_run(router: Client) -> list[str]:
-    found = [(path.stat().st_mtime, ["tail", str(path)]) for path in log_files(router) if path.is_file()]
+    found = [(path.stat().st_mtime, ["tail", str(path)]) for path in candidate_log_paths(router) if path.is_file()]
     if start_command(router.socket_path) == SERVICE:
         found.append((_last_journal_entry_time(), _journalctl_command("weave.service")))
     if not found:
         raise LocalError(
-            f"no router is running, and there is no log in {log_files(router)[0].parent}; start the "
+            f"no router is running, and there is no log in {candidate_log_paths(router)[0].parent}; start the "
             f"router with `{start_command(router.socket_path)}`"
         )
     return max(found)[1]

@@ -9,10 +9,10 @@ from weave.api import codes
 from weave.api.client import Refused
 from weave.api.findings import Finding
 from weave.api.legacy_text import upgrade_legacy_trace
-from weave.api.trace import DIRECTIONS, SYMBOLS, list_broken_steps, render_trace, step_to_json
+from weave.api.trace import DIRECTIONS, SYMBOLS, list_failed_steps, render_trace, step_to_json
 from weave.cli import completion
-from weave.cli.common import client, print_json, with_output_options
-from weave.cli.containers.resolve import identify_container
+from weave.cli.common import print_json, router_client, with_output_options
+from weave.cli.containers.resolve import resolve_container_or_raw_id
 from weave.cli.policy.controller import fetch_cluster_snapshot, npc_option
 from weave.errors import LocalError, WeaveError
 
@@ -44,13 +44,13 @@ def trace(source: str, destination: str, port: str | None, npc_socket: str, as_j
         os.path.exists(npc_socket)
     ):
         result[DIRECTIONS][0]["Steps"].append(
-            step_to_json(_evaluate_policy_step(result, port or DEFAULT_PORT, protocol, npc_socket))
+            step_to_json(_policy_verdict_finding(result, port or DEFAULT_PORT, protocol, npc_socket))
         )
     if as_json:
         print_json(result)
     else:
         click.echo(render_trace(result), nl=False)
-    if list_broken_steps(result):
+    if list_failed_steps(result):
         raise LocalError(
             f"{source} and {destination} do not reach each other; see the steps marked "
             f"{'broken' if as_json else SYMBOLS['broken']}"
@@ -84,27 +84,27 @@ def resolve_endpoint_addresses(source: str, destination: str) -> tuple[str, str]
 
 def _call_trace_api(operation: str, source: str, destination: str, port: str | None) -> "TraceReport":
     query = {"from": source, "to": destination, **({"port": port} if port else {})}
-    return cast("TraceReport", client().request_json("GET", operation, query=query))
+    return cast("TraceReport", router_client().request_json("GET", operation, query=query))
 
 
 def _name_to_container_id(arg: str) -> str:
     """Resolve an argument to a local container ID; return pod names and unknown names unchanged."""
-    return arg if "/" in arg and not arg.startswith("/") else identify_container(arg).owner_id
+    return arg if "/" in arg and not arg.startswith("/") else resolve_container_or_raw_id(arg).owner_id
 
 
-def _evaluate_policy_step(
+def _policy_verdict_finding(
     result: "TraceReport", port: str, protocol: "tuple[Protocol | None, int]", npc_socket: str
 ) -> Finding:
     """Return the verdict of network policy, or a warning if the policy controller does not respond."""
     from weave.npc.explain.connection import explain_denial
-    from weave.npc.explain.endpoints import find_connections
+    from weave.npc.explain.endpoints import resolve_connection_query
     from weave.npc.policy.matching import PolicyIndex
 
     try:
         policies = PolicyIndex(fetch_cluster_snapshot(npc_socket))
     except WeaveError as exc:
         return codes.NPC_UNRESPONSIVE.finding(error=exc)
-    [connection] = find_connections(policies, result["From"]["Address"], result["To"]["Address"], protocol)
+    [connection] = resolve_connection_query(policies, result["From"]["Address"], result["To"]["Address"], protocol)
     reason = explain_denial(policies, connection)
     if reason:
         return codes.POLICY_DENIES_CONNECTION.finding(port=port, reason=reason)

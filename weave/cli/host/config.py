@@ -7,9 +7,9 @@ from pathlib import Path
 import click
 
 from weave.api.client import Client, Unreachable
-from weave.cli.common import CommandGroup, client, print_json, suggest_similar_name, with_output_options
+from weave.cli.common import CommandGroup, print_json, router_client, suggest_similar_name, with_output_options
 from weave.cli.host.install import root_option
-from weave.config.options import SHARED_OPTIONS, option_actions
+from weave.config.options import SHARED_OPTIONS, argparse_actions_by_option
 from weave.errors import EnvironmentFailure, LocalError
 from weave.install import environment, files
 from weave.install.layout import ENVIRONMENT
@@ -33,16 +33,16 @@ def config() -> None:
 @with_output_options
 def get_options(name: str | None, root: Path, as_json: bool) -> None:
     """List the options that are set, or print the value of one option. Exit with status 1 if that option is not set."""
-    text, messages = _read_options(root)
+    text, messages = _read_options_file(root)
     for message in messages:
         click.echo(f"weave: {message}; the next `weave config set` corrects this", err=True)
     values = _values_by_option(text)
     if name is not None:
-        values = {option: values[option] for option in _find_option_aliases(name, values)}
+        values = {option: values[option] for option in _option_spellings_in_file(name, values)}
         if not values:
             raise LocalError(f"{name} is not set, so the router uses the default; `weave help router` lists defaults")
     if as_json:
-        print_json({option.removeprefix("--"): _values_to_json(texts) for option, texts in values.items()})
+        print_json({option.removeprefix("--"): _option_values_to_json(texts) for option, texts in values.items()})
         return
     for option, texts in values.items():
         for value in texts:
@@ -66,7 +66,7 @@ def set_options(arguments: Sequence[str], root: Path) -> None:
         raise click.UsageError(
             f"unexpected argument {others[0]!r}; a flag takes no value, and further options need their dashes"
         )
-    text, messages = _read_options(root)
+    text, messages = _read_options_file(root)
     _apply_options(root, text, environment.replace_options(text, options), messages)
 
 
@@ -75,16 +75,16 @@ def set_options(arguments: Sequence[str], root: Path) -> None:
 @root_option
 def unset_options(names: Sequence[str], root: Path) -> None:
     """Return options to their defaults, and restart the service if it is running."""
-    text, messages = _read_options(root)
+    text, messages = _read_options_file(root)
     values = _values_by_option(text)
-    options = [option for name in names for option in _find_option_aliases(name, values)]
+    options = [option for name in names for option in _option_spellings_in_file(name, values)]
     _apply_options(root, text, environment.unset_options(text, options), messages)
 
 
 @click.command(epilog="Example: weave restart")
 def restart() -> None:
     """Restart the service, and wait until the router is ready. Container traffic continues."""
-    if start_command(client().socket_path) != SERVICE:
+    if start_command(router_client().socket_path) != SERVICE:
         raise LocalError("this router is not a systemd service; run `weave stop`, then `weave launch` with its options")
     if files.systemd_service_state() != "active" and _is_router_running():
         raise LocalError(f"the running router was not started by the service; run `weave stop`, then `{SERVICE}`")
@@ -93,7 +93,7 @@ def restart() -> None:
 
 def _restart_service() -> None:
     try:
-        files.restart()
+        files.restart_service()
     except EnvironmentFailure as exc:
         raise EnvironmentFailure(f"the router did not start; `weave logs` shows the reason ({exc})") from exc
     click.echo("restarted the service weave")
@@ -107,7 +107,7 @@ def _is_router_running() -> bool:
     return True
 
 
-def _read_options(root: Path) -> tuple[str, list[str]]:
+def _read_options_file(root: Path) -> tuple[str, list[str]]:
     if not files.is_installed(root):
         raise LocalError(f"{ENVIRONMENT} does not exist; run `weave install`, or pass the options to `weave launch`")
     return files.read_options(root)
@@ -115,14 +115,18 @@ def _read_options(root: Path) -> tuple[str, list[str]]:
 
 def _parse_option_name(name: str) -> str:
     """Return an option with its dashes; exit with status 2 if the router has no such option."""
-    known = [option.removeprefix("--") for option in option_actions() if option not in ("-h", "--help", "--version")]
+    known = [
+        option.removeprefix("--")
+        for option in argparse_actions_by_option()
+        if option not in ("-h", "--help", "--version")
+    ]
     bare = name.removeprefix("--")
     if bare not in known:
         raise click.UsageError(f"the router has no option `{bare}`{suggest_similar_name(bare, known)}")
     return f"--{bare}"
 
 
-def _find_option_aliases(name: str, values: dict[str, list[str]]) -> list[str]:
+def _option_spellings_in_file(name: str, values: dict[str, list[str]]) -> list[str]:
     """Return the spellings of an option that the file uses. An invalid option is found too, so that it can be unset."""
     option = f"--{name.removeprefix('--')}"
     spellings = environment.option_aliases(option if option in values else _parse_option_name(name))
@@ -132,13 +136,13 @@ def _find_option_aliases(name: str, values: dict[str, list[str]]) -> list[str]:
 def _values_by_option(text: str) -> dict[str, list[str]]:
     """Return the values of each option in the options file. The value of a flag is an empty string."""
     values: dict[str, list[str]] = {}
-    for argument in environment.merge_options_with_values(environment.read_variable(text, environment.OPTIONS)):
+    for argument in environment.join_options_with_equals(environment.read_variable(text, environment.OPTIONS)):
         option, _, value = argument.partition("=")
         values.setdefault(option, []).append(value)
     return values
 
 
-def _values_to_json(values: list[str]) -> list[str] | str | bool:
+def _option_values_to_json(values: list[str]) -> list[str] | str | bool:
     return values if len(values) > 1 else values[0] or True
 
 
@@ -167,7 +171,7 @@ def _apply_options(root: Path, before: str, after: str, syntax_errors: Sequence[
 def _validate_options(root: Path, text: str) -> None:
     from weave.install import clusters, validation  # slow to import
 
-    settings = validation.check_arguments(root, environment.read_variable(text, environment.OPTIONS))
+    settings = validation.validate_service_arguments(root, environment.read_variable(text, environment.OPTIONS))
     if root == HOST_ROOT:
         with suppress(Unreachable):
             clusters.require_ranges(settings.ipalloc_range, Client().report())

@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING, cast
 
 import click
 
-from weave.cli.common import client, print_json, with_output_options
+from weave.cli.common import print_json, router_client, with_output_options
 from weave.errors import LocalError
 
 if TYPE_CHECKING:
@@ -35,7 +35,7 @@ def drain(undo: bool, wait: bool, timeout: int | None, as_json: bool) -> None:
         raise click.UsageError("--wait cannot be combined with --undo")
     if timeout is not None and not wait:
         raise click.UsageError("--timeout needs --wait")
-    report = cast("DrainReport", client().request_json("DELETE" if undo else "PUT", "drain"))
+    report = cast("DrainReport", router_client().request_json("DELETE" if undo else "PUT", "drain"))
     for warning in report["Warnings"]:
         click.echo(f"warning: {warning}", err=True)
     if not as_json:
@@ -76,7 +76,7 @@ def _wait_for_connections_to_close(report: "DrainReport", timeout_s: int) -> Non
     deadline = time.monotonic() + timeout_s
     while report["Connections"] and time.monotonic() < deadline:
         time.sleep(POLL_INTERVAL_S)
-        latest = cast("DrainReport", client().request_json("GET", "drain"))
+        latest = cast("DrainReport", router_client().request_json("GET", "drain"))
         if not latest["Drained"]:
             raise LocalError("the drain was undone by a concurrent command")
         report["Connections"] = latest["Connections"]

@@ -135,8 +135,8 @@ def _install_service(peers: Sequence[str], options: Sequence[str], root: Path, *
             f"/etc/weave/password from {peers[0]}"
         )
     if peers and root == Path("/"):
-        _connect_running_router(peers)
-    program = _command_name(package, root)
+        _connect_router_to_peers(peers)
+    program = _weave_executable(package, root)
     command = start_command(files.router_arguments(root), root, has_systemd=files.has_systemd(root), program=program)
     if not is_relay:
         start, *other_steps = post_install_instructions(peers, start=command, program=program)
@@ -144,20 +144,20 @@ def _install_service(peers: Sequence[str], options: Sequence[str], root: Path, *
         return
     steps = [f"For each site, run `{program} cluster invite` here; it prints the command for the site's first host."]
     if files.has_systemd(root):
-        files.start()
+        files.enable_and_start_service()
         click.echo("started the service weave; allow TCP and UDP to its port, 6783 by default")
     else:
         steps.insert(0, f"Start it: {command}")
     _print_next_steps(steps)
 
 
-def _command_name(package: "Package", root: Path) -> str:
+def _weave_executable(package: "Package", root: Path) -> str:
     """Return the command that runs weave: `weave` if it is on the PATH, otherwise the program's full path."""
     is_linked = shutil.which("weave") if root == Path("/") else os.path.lexists(root / "usr/local/bin/weave")
     return "weave" if is_linked else f"{package.programs_dir}/weave"
 
 
-def _connect_running_router(peers: Sequence[str]) -> None:
+def _connect_router_to_peers(peers: Sequence[str]) -> None:
     """Connect the running router to the peers, because the router reads the options file only at startup."""
     try:
         Client().request_or_raise("POST", "connect", body={"peer": list(peers), "replace": False})
@@ -177,10 +177,10 @@ def _join_network(host: str, peers: Sequence[str], options: Sequence[str], root:
     package = files.installed_package()
     if shared := environment.parse_option_values(options, (*SHARED_OPTIONS, "--password-file")):
         raise click.UsageError(f"a joining host takes {min(shared)} from {host}; omit that option")
-    validation.check_syntax(root, all_peers, None, options)
+    validation.parse_settings_after_install(root, all_peers, None, options)
 
     def check(network: "JoinSettings") -> None:
-        validation.check_systemd_service_options(root, [*all_peers, *network.peers], network, options)
+        validation.check_systemd_service_options(root, [*all_peers, *network.peer_addresses], network, options)
 
     if root == Path("/"):
         files.check_service_can_start(package)
@@ -192,7 +192,7 @@ def _join_network(host: str, peers: Sequence[str], options: Sequence[str], root:
     if membership is not None:
         membership.require_same_network(network.inviter, host)
     check(network)
-    all_peers += network.peers
+    all_peers += network.peer_addresses
     lines = files.install(package, root, all_peers, network, keep_peers=membership is not None, router_options=options)
     click.echo("\n".join(lines))
     if not network.password:
@@ -200,11 +200,11 @@ def _join_network(host: str, peers: Sequence[str], options: Sequence[str], root:
             f"weave: the network of {host} has no password: any machine that can connect to a host can join", err=True
         )
     if files.has_systemd(root):
-        files.start()
+        files.enable_and_start_service()
         click.echo(f"started the service weave, which joins the network of {host}; `weave status` lists the hosts")
     else:
         start = start_command(
-            files.router_arguments(root), root, has_systemd=False, program=_command_name(package, root)
+            files.router_arguments(root), root, has_systemd=False, program=_weave_executable(package, root)
         )
         _print_next_steps([f"Start it: {start}"])
 

@@ -14,10 +14,10 @@ from typing import TYPE_CHECKING
 import click
 
 from weave.api.client import Client, Refused, Unreachable
-from weave.cli.common import client, print_json, socket_path, with_output_options
-from weave.cli.diagnosis.liveness import log_files
+from weave.cli.common import print_json, router_client, socket_path, with_output_options
+from weave.cli.diagnosis.liveness import candidate_log_paths
 from weave.cli.removed_commands import removed_option_message
-from weave.config.options import build_parser, option_actions
+from weave.config.options import argparse_actions_by_option, build_parser
 from weave.config.settings import Settings, parse_settings, strip_password_argument
 from weave.defaults import LOG_LINK_NAME, RESET_ERROR_NAME
 from weave.errors import LocalError, WeaveError
@@ -41,7 +41,7 @@ class _RouterOptionsCommand(click.Command):
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         """Parse the command's own options; for a removed option of Weave Net, exit with status 2."""
-        advice = None if ctx.resilient_parsing else removed_option_message(args, list(option_actions()))
+        advice = None if ctx.resilient_parsing else removed_option_message(args, list(argparse_actions_by_option()))
         if advice is not None:
             ctx.exit(_print_usage_error(advice))
         return super().parse_args(ctx, args)
@@ -155,7 +155,7 @@ def launch(words: Sequence[str], log_file: Path | None, as_json: bool) -> None:
 
 def _symlink_log_file(log: Path, api: Client) -> None:
     """Record where the log is, so that `weave logs` finds it after the router has exited."""
-    if log not in log_files(api):
+    if log not in candidate_log_paths(api):
         link = Path(api.socket_path).with_name(LOG_LINK_NAME)
         with suppress(OSError):  # `weave logs` then finds the log only while the router runs
             link.unlink(missing_ok=True)
@@ -244,7 +244,7 @@ def stop() -> None:
 
 
 def _stop_router(*, wipe: bool) -> None:
-    api = client()
+    api = router_client()
     pid = api.server_pid()
     api.request_or_raise("POST", "stop", body={"wipe": wipe})
     deadline = time.monotonic() + END_DEADLINE_S
@@ -290,7 +290,7 @@ def reset(force: bool, **options: str | None) -> None:
         )
     try:
         _remove_docker_networks(force=force)
-        client().request_or_raise("DELETE", "peer")
+        router_client().request_or_raise("DELETE", "peer")
     except Refused as error:
         if not force and error.reason != "off":
             raise
@@ -305,7 +305,7 @@ def reset(force: bool, **options: str | None) -> None:
 
 def _raise_if_reset_failed() -> None:
     """Raise `LocalError` if the router has reported that it could not remove everything during `weave reset`."""
-    path = Path(client().socket_path).with_name(RESET_ERROR_NAME)
+    path = Path(router_client().socket_path).with_name(RESET_ERROR_NAME)
     if path.exists():
         reason = path.read_text(encoding="utf-8")
         path.unlink()
@@ -318,7 +318,9 @@ def _remove_docker_networks(*, force: bool) -> None:
 
     try:
         removed = (
-            client().request_or_raise("DELETE", "networks", body={"force": force}, timeout_s=REMOVAL_DEADLINE_S).text
+            router_client()
+            .request_or_raise("DELETE", "networks", body={"force": force}, timeout_s=REMOVAL_DEADLINE_S)
+            .text
         )
     except Refused as error:
         if error.status == 404:  # an older router
@@ -352,7 +354,7 @@ def _warn_of_docker_networks(settings: Settings) -> None:
         )
 
 
-def _remove_directories(settings: Settings) -> None:
+def _remove_router_directories(settings: Settings) -> None:
     """Remove the router's log file, then its state and runtime directories if they are empty.
 
     A directory at a non-default path is left unchanged.
@@ -383,7 +385,7 @@ def _wipe_stopped_router(arguments: Sequence[str]) -> None:
         lines = done.stderr.strip().splitlines() or [f"exit status {done.returncode}"]
         raise LocalError(f"cannot remove weave's devices, rules and state: {lines[-1]}")
     _raise_if_reset_failed()
-    _remove_directories(settings)
+    _remove_router_directories(settings)
     _warn_of_docker_networks(settings)
     click.echo(
         f"removed the bridge {settings.bridge}, the devices of VXLAN port {settings.vxlan_port} and the state "

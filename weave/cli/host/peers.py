@@ -8,7 +8,7 @@ import click
 from weave.api.client import Refused
 from weave.cli import completion
 from weave.cli.allocation_wait import explain_allocation_delay
-from weave.cli.common import client, print_json, with_output_options
+from weave.cli.common import print_json, router_client, with_output_options
 from weave.errors import LocalError
 
 PRIME_ROUND_S = 60
@@ -22,7 +22,7 @@ def connect(peers: Sequence[str], replace: bool) -> None:
     """Add peers (host or host:port) to connect to."""
     if not peers and not replace:
         raise click.UsageError("specify at least one peer, or use --replace to remove all stored peers")
-    client().request_or_raise("POST", "connect", body={"peer": list(peers), "replace": replace})
+    router_client().request_or_raise("POST", "connect", body={"peer": list(peers), "replace": replace})
 
 
 @click.command(epilog="Example: weave invite | ssh host2 weave join host1")
@@ -32,7 +32,7 @@ def invite(as_json: bool) -> None:
 
     The token is a secret. It works once, and expires in 10 minutes.
     """
-    invitation = client().request_json("POST", "invite")
+    invitation = router_client().request_json("POST", "invite")
     assert isinstance(invitation, dict)
     if as_json:
         print_json(invitation)
@@ -57,7 +57,7 @@ def invite(as_json: bool) -> None:
 )
 def forget(peers: Sequence[str]) -> None:
     """Stop connecting to peers. Established connections are kept."""
-    router = client()
+    router = router_client()
     before = router.report()["Router"]["Targets"]
     router.request_or_raise("POST", "forget", body={"peer": list(peers)})
     if router.report()["Router"]["Targets"] == before:
@@ -77,7 +77,7 @@ def rmpeer(peers: Sequence[str], as_json: bool) -> None:
     done: list[object] = []
     for peer in peers:
         try:
-            response = client().request_json("DELETE", "peer", peer)
+            response = router_client().request_json("DELETE", "peer", peer)
         except Refused as exc:
             errors.append(exc)
             continue
@@ -98,7 +98,7 @@ def rmpeer(peers: Sequence[str], as_json: bool) -> None:
 def prime(timeout: int | None) -> None:
     """Wait until the peers have agreed how to divide the address range."""
     deadline = None if timeout is None else time.monotonic() + timeout
-    with explain_allocation_delay(client(), "the division of the address range"):
+    with explain_allocation_delay(router_client(), "the division of the address range"):
         _wait_for_ipam(deadline, timeout)
 
 
@@ -107,7 +107,7 @@ def _wait_for_ipam(deadline: float | None, timeout: int | None) -> None:
         left = PRIME_ROUND_S if deadline is None else min(PRIME_ROUND_S, round(deadline - time.monotonic()))
         wait = max(1, left)
         try:
-            client().request_or_raise("GET", "ring", query={"timeout": str(wait)}, timeout_s=wait + 10)
+            router_client().request_or_raise("GET", "ring", query={"timeout": str(wait)}, timeout_s=wait + 10)
         except Refused as exc:
             if exc.reason != "deadline":
                 raise

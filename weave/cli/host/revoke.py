@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, cast
 import click
 
 from weave.cli import completion
-from weave.cli.common import CommandGroup, client, print_json, with_output_options
+from weave.cli.common import CommandGroup, print_json, router_client, with_output_options
 from weave.errors import EnvironmentFailure, LocalError
 
 if TYPE_CHECKING:
@@ -72,7 +72,9 @@ def revoke(
 
 
 def _request_revocation(body: Mapping[str, list[str] | str | bool]) -> "RevocationReport":
-    return cast("RevocationReport", client().request_json("POST", "revoke", body=body, timeout_s=REVOKE_TIMEOUT_S))
+    return cast(
+        "RevocationReport", router_client().request_json("POST", "revoke", body=body, timeout_s=REVOKE_TIMEOUT_S)
+    )
 
 
 def _batch_peer_names(hosts: Sequence["RevocationHost"]) -> list[str]:
@@ -95,7 +97,7 @@ def _confirm_revocation(plan: str) -> None:
 @with_output_options
 def password(as_json: bool) -> None:
     """Print the password that this router uses. After `weave revoke`, it differs from the configured password."""
-    secret = client().request_or_raise("GET", "password", accept="text/plain").text
+    secret = router_client().request_or_raise("GET", "password", accept="text/plain").text
     if as_json:
         print_json({"password": secret})
     else:
@@ -112,9 +114,9 @@ def invitations() -> None:
 def list_invitations(as_json: bool) -> None:
     """List the invitations of this host that are neither used nor expired, the oldest first."""
     if as_json:
-        print_json(client().request_json("GET", "invite"))
+        print_json(router_client().request_json("GET", "invite"))
         return
-    click.echo(client().request_or_raise("GET", "invite", accept="text/plain").text, nl=False)
+    click.echo(router_client().request_or_raise("GET", "invite", accept="text/plain").text, nl=False)
 
 
 @invitations.command(epilog="Example: weave invitations rm 5f2c9a01")
@@ -125,6 +127,6 @@ def rm(ids: Sequence[str], revoke_all: bool) -> None:
     if bool(ids) == revoke_all:
         raise click.UsageError("specify either the IDs that `weave invitations ls` prints, or --all")
     if revoke_all:
-        client().request_or_raise("DELETE", "invite")
+        router_client().request_or_raise("DELETE", "invite")
     for id_ in ids:
-        client().request_or_raise("DELETE", "invite", id_)
+        router_client().request_or_raise("DELETE", "invite", id_)

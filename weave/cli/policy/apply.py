@@ -12,14 +12,14 @@ import click
 
 from weave.api.client import Refused, Unreachable
 from weave.cli import completion
-from weave.cli.common import client, print_json, with_output_options
+from weave.cli.common import print_json, router_client, with_output_options
 from weave.cli.policy.backends import expand_services
-from weave.cli.policy.controller import fetch_cluster_snapshot, query_controller
+from weave.cli.policy.controller import fetch_cluster_snapshot, query_npc
 from weave.cli.policy.manifests import (
     manifests_to_snapshot,
     parse_manifest_file,
+    preview_policy_change,
     read_manifest_bytes,
-    snapshots_before_and_after,
     warn,
 )
 from weave.cli.policy.options import namespace_option, npc_socket_path
@@ -84,7 +84,7 @@ def apply(
     exits early. A rollback restores the previous policies exactly, and gives exit status 1. A FILE may be a
     directory, or `-` for standard input.
     """
-    from weave.api.flows import matches_either_endpoint, parse_duration
+    from weave.api.flows import matches_client_or_server, parse_duration
     from weave.cli.policy.deny_check import verify_deny_assertions
     from weave.cli.policy.flow_history import read_flow_history
     from weave.cli.policy.pending_change import start_policy_change
@@ -99,25 +99,25 @@ def apply(
     before = fetch_cluster_snapshot(npc_socket_path())
     contents, access = _prepare_manifests_and_credentials(policy_dir, kubeconfig, data, changes)
     record = read_flow_history(RECORDED)
-    for gap in record.gap_warnings:
+    for gap in record.missing_flow_warnings:
         warn(gap)
     if not record.flows:
         warn("no connections were recorded in the last hour, so broken traffic will not trigger a rollback")
-    current, after = snapshots_before_and_after(before, desired)
+    current, after = preview_policy_change(before, desired)
     verify_deny_assertions(deny, after, desired, record, namespace)
     opened = newly_allowed_traffic(current, after)
     denied = expand_services(deny)
-    record = replace(record, flows=[flow for flow in record.flows if not matches_either_endpoint(flow, denied)])
-    change = start_policy_change(client(), contents, access, watch_s)
+    record = replace(record, flows=[flow for flow in record.flows if not matches_client_or_server(flow, denied)])
+    change = start_policy_change(router_client(), contents, access, watch_s)
     try:
         if not as_json:
             click.echo(f"applied; watching for {watch}, ctrl-c rolls back")
         if opened and not as_json:
             click.echo(format_newly_allowed(opened, is_applied=True))
         denied_flows = _watch_for_denied_flows(change, before, desired, record, watch_s)
-        report = change.end(keep=not denied_flows)
+        report = change.confirm_or_roll_back(keep=not denied_flows)
     except BaseException as exc:
-        change.end(keep=False)
+        change.confirm_or_roll_back(keep=False)
         if isinstance(exc, KeyboardInterrupt):
             raise LocalError("rolled back, because you interrupted the command") from None
         raise
@@ -134,11 +134,11 @@ def _prepare_manifests_and_credentials(
     """
     from weave.cli.policy.destinations import (
         load_kubernetes_credentials,
-        map_policies_to_files,
+        plan_policy_dir_writes,
         serialise_kubernetes_policies,
     )
 
-    report = query_controller(npc_socket_path(), "status")
+    report = query_npc(npc_socket_path(), "status")
     if report.get("reports"):
         raise LocalError(
             f"cannot check whether the new policies break traffic, because denied connections are "
@@ -154,7 +154,7 @@ def _prepare_manifests_and_credentials(
     )
     if directory is None:
         raise LocalError("weave-npc does not report its policy directory; specify the directory with --policy-dir")
-    return map_policies_to_files(directory.resolve(), data, changes), None
+    return plan_policy_dir_writes(directory.resolve(), data, changes), None
 
 
 def _watch_for_denied_flows(
@@ -171,7 +171,7 @@ def _watch_for_denied_flows(
     from weave.npc.explain.replay import flows_denied_by_change
 
     is_enforced = False
-    while not change.is_rolled_back(POLL_INTERVAL_S):
+    while not change.wait_for_rollback(POLL_INTERVAL_S):
         if not is_enforced:
             is_enforced = _is_policy_change_loaded(before, desired)
             if not is_enforced and change.age_s > ENFORCE_S:
@@ -210,7 +210,7 @@ def _fetch_denied_flows(since_s: float) -> "list[FlowReport]":
     """Return the connections that were denied in the last `since_s` seconds; empty while the router restarts."""
     query = {"denied": "true", "since": str(int(since_s) + 1)}
     try:
-        flows_report = cast("FlowsReport", client().request_json("GET", "flows", query=query))
+        flows_report = cast("FlowsReport", router_client().request_json("GET", "flows", query=query))
     except (Unreachable, Refused):
         return []
     return [flow for flow in flows_report["Flows"] if flow["SecondsAgo"] <= since_s]

@@ -4,8 +4,8 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, cast
 
 from weave.api.client import Refused, Unreachable
-from weave.cli.common import client
-from weave.cli.containers.workloads import find_workload
+from weave.cli.common import router_client
+from weave.cli.containers.workloads import find_workload_endpoints
 
 if TYPE_CHECKING:
     from weave.api.exports import ServiceImportListReport
@@ -34,28 +34,32 @@ def resolve_service_backend(argument: str, port: str | None) -> tuple[str, str |
     return backends[0]["Address"], f"{service_port.protocol}/{service_port.target_port}"
 
 
-def resolve_joined_cluster_name(argument: str, *, prefers_ipv6: bool) -> str:
+def resolve_remote_cluster_ip(argument: str, *, prefers_ipv6: bool) -> str:
     """Resolve the name of a container in another cluster to its IP. Return any other argument unchanged.
 
     Raise `LocalError` if `argument` names an imported service, or an unknown container of another cluster.
     """
     from weave.addresses import ip_address, is_address
-    from weave.api.clusters import find_joined_cluster
-    from weave.api.text.names import diagnose_name, joined_cluster_of
+    from weave.api.clusters import joined_cluster_name_for_ip
+    from weave.api.text.names import cluster_name_from_query, diagnose_name
     from weave.errors import LocalError
 
-    if is_address(argument) or "/" in argument or not (clusters := (report := client().report()).get("Clusters")):
+    if (
+        is_address(argument)
+        or "/" in argument
+        or not (clusters := (report := router_client().report()).get("Clusters"))
+    ):
         return argument
     try:
-        addresses = cast("dict[str, list[str]]", client().request_json("GET", "lookup", argument))["addresses"]
+        addresses = cast("dict[str, list[str]]", router_client().request_json("GET", "lookup", argument))["addresses"]
     except Refused as exc:
-        if joined_cluster_of(report, argument):
+        if cluster_name_from_query(report, argument):
             raise LocalError(diagnose_name(report, argument).messages[0]) from exc
         return argument
     address = min(addresses, key=lambda text: (":" in text) != prefers_ipv6)
-    if find_joined_cluster(clusters, ip_address(address)):
+    if joined_cluster_name_for_ip(clusters, ip_address(address)):
         return address
-    for service in cast("ServiceImportListReport", client().request_json("GET", "imports"))["Services"]:
+    for service in cast("ServiceImportListReport", router_client().request_json("GET", "imports"))["Services"]:
         if address in service["Addresses"]:
             raise LocalError(
                 f"{argument} is the imported service {service['Name']}, and policy applies to its backends; "
@@ -80,10 +84,10 @@ def expand_services(arguments: Sequence[str]) -> list[str]:
 def _workload_addresses(argument: str) -> list[str]:
     from weave.api.workloads import endpoint_ips
 
-    return [address for endpoint in find_workload(argument) for address in endpoint_ips(endpoint)]
+    return [address for endpoint in find_workload_endpoints(argument) for address in endpoint_ips(endpoint)]
 
 
-def resolve_selector(argument: str) -> str:
+def resolve_to_selector_or_ip(argument: str) -> str:
     """Resolve a service name to its backend selector, and a workload to one of its IPs. Keep any other argument."""
     service = _find_service(_fetch_services(), argument) if argument else None
     if service is None:
@@ -101,7 +105,7 @@ def _find_service(services: "Sequence[ServiceReport]", argument: str) -> "Servic
 def _fetch_services() -> "list[ServiceReport]":
     """Return all services; empty if no router runs, or if the router is too old to have services."""
     try:
-        return cast("list[ServiceReport]", client().request_json("GET", "service"))
+        return cast("list[ServiceReport]", router_client().request_json("GET", "service"))
     except Unreachable:
         return []
     except Refused as error:

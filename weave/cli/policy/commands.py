@@ -14,13 +14,13 @@ import click
 
 from weave.addresses import ip_address
 from weave.cli import completion
-from weave.cli.common import CommandGroup, detect_terminal, print_json, secondary_interfaces, with_output_options
+from weave.cli.common import CommandGroup, detect_terminal, fetch_secondary_interfaces, print_json, with_output_options
 from weave.cli.policy.apply import apply
-from weave.cli.policy.backends import resolve_joined_cluster_name, resolve_service_backend
-from weave.cli.policy.controller import npc_option, query_controller
-from weave.cli.policy.manifests import load_snapshot_from_files, snapshots_before_and_after, warn
+from weave.cli.policy.backends import resolve_remote_cluster_ip, resolve_service_backend
+from weave.cli.policy.controller import npc_option, query_npc
+from weave.cli.policy.manifests import load_snapshot_from_files, preview_policy_change, warn
 from weave.cli.policy.options import npc_socket_path, with_cluster_snapshot
-from weave.cli.policy.replay import suggest, try_change
+from weave.cli.policy.replay import dry_run_policy_change, suggest
 
 if TYPE_CHECKING:
     from weave.npc.policy.matching import PodConnection, PolicyIndex
@@ -36,7 +36,7 @@ def policy(ctx: click.Context, npc_socket: str) -> None:
     ctx.meta["npc_socket"] = npc_socket
 
 
-policy.add_command(try_change)
+policy.add_command(dry_run_policy_change)
 policy.add_command(apply)
 policy.add_command(suggest)
 
@@ -72,7 +72,7 @@ def trace(
     if kernel:
         _refuse_secondary_network_ips(source, destination)
     policies = PolicyIndex(cluster)
-    port, http_request = _parse_port_and_request((*filter(None, [port]), *request))
+    port, http_request = _parse_port_and_l7_request((*filter(None, [port]), *request))
     if kernel:
         destination, port = resolve_service_backend(destination, port)
     connections = [
@@ -103,13 +103,13 @@ def _refuse_secondary_network_ips(source: str, destination: str) -> None:
         reject_secondary_ips(
             [
                 SecondaryInterfaceAttachment(**{**row, "addresses": tuple(row["addresses"])})
-                for row in secondary_interfaces()
+                for row in fetch_secondary_interfaces()
             ],
             (source, destination),
         )
 
 
-def _parse_port_and_request(arguments: tuple[str, ...]) -> "tuple[str | None, HttpRequest | TlsConnection | None]":
+def _parse_port_and_l7_request(arguments: tuple[str, ...]) -> "tuple[str | None, HttpRequest | TlsConnection | None]":
     """Parse the port and the HTTP request or TLS server name from the arguments after FROM and TO."""
     from weave.npc.policy.requests import HttpRequest, TlsConnection
 
@@ -133,21 +133,21 @@ def _resolve_connections(
 
     With `may_query_router`, the router resolves names that are not in the policy manifests.
     """
-    from weave.npc.explain.endpoints import UnknownEndpointError, find_connections, parse_port
+    from weave.npc.explain.endpoints import UnknownEndpointError, parse_port, resolve_connection_query
 
     selected = None if port is None else parse_port(port)
     try:
-        connections = find_connections(policies, source, destination, selected, namespace)
-        if not may_query_router or not (connections[0].source.domain or connections[0].destination.domain):
+        connections = resolve_connection_query(policies, source, destination, selected, namespace)
+        if not may_query_router or not (connections[0].source.domain_name or connections[0].destination.domain_name):
             return connections
     except UnknownEndpointError:
         if not may_query_router:
             raise
-    sender, receiver = _resolve_with_router(policies, source, destination)
-    return find_connections(policies, sender, receiver, selected, namespace)
+    sender, receiver = _resolve_source_and_destination(policies, source, destination)
+    return resolve_connection_query(policies, sender, receiver, selected, namespace)
 
 
-def _resolve_with_router(policies: "PolicyIndex", source: str, destination: str) -> tuple[str, str]:
+def _resolve_source_and_destination(policies: "PolicyIndex", source: str, destination: str) -> tuple[str, str]:
     """Ask the router to resolve a source and a destination to pods or IPs. Unresolved names stay unchanged."""
     from weave.api.client import Refused, Unreachable
     from weave.cli.diagnosis.trace import resolve_endpoint_addresses
@@ -157,18 +157,20 @@ def _resolve_with_router(policies: "PolicyIndex", source: str, destination: str)
     except Unreachable:
         return source, destination
     except Refused:  # the router does not trace from or to an external domain name, or a name of another cluster
-        return _resolve_endpoint(policies, source, destination), _resolve_endpoint(policies, destination, source)
+        return _resolve_to_pod_or_ip(policies, source, destination), _resolve_to_pod_or_ip(
+            policies, destination, source
+        )
     return _address_to_pod_name(policies, sender), _address_to_pod_name(policies, receiver)
 
 
-def _resolve_endpoint(policies: "PolicyIndex", argument: str, other: str) -> str:
+def _resolve_to_pod_or_ip(policies: "PolicyIndex", argument: str, other: str) -> str:
     """Ask the router to resolve one endpoint of a connection. `other` is the argument for the other endpoint."""
     from weave.api.client import Refused, Unreachable
     from weave.cli.diagnosis.trace import resolve_endpoint_addresses
 
     with suppress(Refused, Unreachable):
         return _address_to_pod_name(policies, resolve_endpoint_addresses(argument, "host")[0])
-    return resolve_joined_cluster_name(argument, prefers_ipv6=":" in other)
+    return resolve_remote_cluster_ip(argument, prefers_ipv6=":" in other)
 
 
 def _address_to_pod_name(policies: "PolicyIndex", address: str) -> str:
@@ -195,7 +197,7 @@ def table(port: str | None, cluster: "ClusterSnapshot", as_json: bool, **_: obje
             [
                 {
                     **reachability.reachability_table_json(reaches, family),
-                    "requests": allowed_requests.requests_json(requests[family]),
+                    "requests": allowed_requests.allowed_requests_json(requests[family]),
                 }
                 for family, reaches in tables
             ]
@@ -207,7 +209,7 @@ def table(port: str | None, cluster: "ClusterSnapshot", as_json: bool, **_: obje
         click.echo(
             reachability.reachability_table_text(reaches)
             if selected is None
-            else reachability.port_grid_text(reaches, *selected)
+            else reachability.reachability_grid_text(reaches, *selected)
         )
         limited = allowed_requests.format_allowed_requests(requests[family], selected)
         if limited:
@@ -231,18 +233,18 @@ def diff(
     change = load_snapshot_from_files(files, namespace)
     if not change.policies and not change.cluster_policies:
         warn(f"there is no policy in {', '.join(map(str, files))}")
-    before, after = snapshots_before_and_after(cluster, change, replace=replace)
+    before, after = preview_policy_change(cluster, change, replace=replace)
     changes = [
         (family, reachability.diff_reachability(before, after, family))
         for family in reachability.pod_ip_families(before)
     ]
-    requests = {family: allowed_requests.request_changes(before, after, family) for family, _ in changes}
+    requests = {family: allowed_requests.diff_allowed_requests(before, after, family) for family, _ in changes}
     if as_json:
         print_json(
             [
                 {
                     **reachability.reachability_diff_json(family_changes, family),
-                    "requests": allowed_requests.request_changes_json(requests[family]),
+                    "requests": allowed_requests.http_access_changes_json(requests[family]),
                 }
                 for family, family_changes in changes
             ]
@@ -254,7 +256,7 @@ def diff(
         if family_changes or not requests[family]:
             click.echo(reachability.reachability_diff_text(family_changes))
         if requests[family]:
-            click.echo(allowed_requests.request_changes_text(requests[family]))
+            click.echo(allowed_requests.http_access_changes_text(requests[family]))
 
 
 @policy.command(epilog="Example: weave policy status")
@@ -263,7 +265,7 @@ def status(as_json: bool) -> None:
     """Show the status of the policy controller, and warnings about policies."""
     from weave.cli.policy.status import status_messages
 
-    report = query_controller(npc_socket_path(), "status")
+    report = query_npc(npc_socket_path(), "status")
     if as_json:
         print_json(report)
         return
@@ -281,7 +283,7 @@ def _query_kernel_verdict(connection: "PodConnection") -> dict[str, object] | No
     if source is None or destination is None:
         return None
     port = {} if connection.protocol is None else {"proto": connection.protocol.value, "port": str(connection.port)}
-    return query_controller(npc_socket_path(), "kernel", src=str(source), dst=str(destination), **port)
+    return query_npc(npc_socket_path(), "kernel", src=str(source), dst=str(destination), **port)
 
 
 def _render_kernel_verdict(loaded: dict[str, object] | None, which: str) -> list[str]:

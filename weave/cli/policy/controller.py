@@ -23,15 +23,15 @@ npc_option = click.option(
 )
 
 
-def require_running(path: str, advice: str) -> None:
+def require_npc_socket(path: str, advice: str) -> None:
     """Raise `LocalError` if weave-npc's socket is missing. The message suggests `advice` as a workaround."""
     if not os.path.exists(path):
         raise LocalError(f"no weave-npc listens at {path}: start it, or {advice}")
 
 
-def query_controller(path: str, *arguments: str, **query: str) -> dict[str, object]:
+def query_npc(path: str, *arguments: str, **query: str) -> dict[str, object]:
     """Send a GET request to the policy controller (weave-npc), and return the response."""
-    require_running(path, "give its socket with --npc-socket before the subcommand")
+    require_npc_socket(path, "give its socket with --npc-socket before the subcommand")
     response = Client(path).request_json("GET", "policy", *arguments, query=query)
     if not isinstance(response, dict):
         raise RemoteError(
@@ -43,11 +43,11 @@ def query_controller(path: str, *arguments: str, **query: str) -> dict[str, obje
 
 def fetch_cluster_snapshot(path: str) -> "ClusterSnapshot":
     """Return the pods, namespaces and policies that the running controller has loaded."""
-    from weave.npc.endpoints import read_cluster_identity, read_joined_endpoints
+    from weave.npc.endpoints import parse_cluster_identity, parse_joined_cluster_endpoints
     from weave.npc.policy.manifests import build_snapshot, parse_manifest
-    from weave.npc.policy.unknown_labels import UnknownLabelDenyRules
+    from weave.npc.policy.unknown_labels import UnknownLabelRewriter
 
-    state = query_controller(path, "state")
+    state = query_npc(path, "state")
     manifests = state.get("manifests")
     domains = state.get("domains") or {}
     services = state.get("services", [])
@@ -57,10 +57,10 @@ def fetch_cluster_snapshot(path: str) -> "ClusterSnapshot":
             "version as this CLI"
         )
     return replace(
-        UnknownLabelDenyRules().add_deny_rules(
+        UnknownLabelRewriter().add_deny_rules(
             build_snapshot([parse_manifest(manifest) for manifest in (*manifests, *services)])
         ),
-        domains={name: frozenset(map(ip_address, addresses)) for name, addresses in domains.items()},
-        cluster_identity=read_cluster_identity(state),
-        joined_endpoints=read_joined_endpoints(state)[1] or (),
+        addresses_by_domain={name: frozenset(map(ip_address, addresses)) for name, addresses in domains.items()},
+        cluster_identity=parse_cluster_identity(state),
+        joined_cluster_endpoints=parse_joined_cluster_endpoints(state)[1] or (),
     )

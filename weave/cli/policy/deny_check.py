@@ -8,12 +8,12 @@ from dataclasses import replace
 
 from weave.addresses import ip_address
 from weave.api.client import Refused
-from weave.api.flows import matches_either_endpoint, parse_subnet_or_address
+from weave.api.flows import matches_client_or_server, parse_subnet_or_address
 from weave.cli.diagnosis.trace import resolve_endpoint_addresses
 from weave.cli.policy.backends import expand_services
 from weave.cli.policy.flow_history import CollectedFlows
 from weave.errors import LocalError
-from weave.npc.explain.change_effects import find_deny_violation
+from weave.npc.explain.change_effects import find_deny_option_violation
 from weave.npc.explain.connection import summarise_allowed_connection
 from weave.npc.explain.recorded import resolve_flows
 from weave.npc.explain.suggestion import select_pods
@@ -28,13 +28,13 @@ def verify_deny_assertions(
     applied = replace(after, policies=change.policies, cluster_policies=change.cluster_policies)
     for word in arguments:
         names = expand_services([word])
-        ends = [end for name in names for end in _resolve_deny_argument(name, after, history, namespace)]
-        if not ends and names == [word] and not any(matches_either_endpoint(flow, names) for flow in history.flows):
+        ends = [end for name in names for end in _resolve_deny_endpoints(name, after, history, namespace)]
+        if not ends and names == [word] and not any(matches_client_or_server(flow, names) for flow in history.flows):
             raise LocalError(
                 f"nothing was applied: --deny {word} matches no pod, container, host or address; "
                 "`weave flows` lists the names"
             )
-        connection = find_deny_violation(after, applied, ends, history.flows, history.container_by_ip, names)
+        connection = find_deny_option_violation(after, applied, ends, history.flows, history.container_by_ip, names)
         if connection is not None:
             raise LocalError(
                 f"nothing was applied: in spite of --deny {word}, the policies would still allow "
@@ -42,7 +42,7 @@ def verify_deny_assertions(
             )
 
 
-def _resolve_deny_argument(
+def _resolve_deny_endpoints(
     argument: str, cluster: ClusterSnapshot, history: CollectedFlows, namespace: str
 ) -> list[ConnectionEndpoint]:
     """Return the connection endpoints that a `--deny` value names; empty for an unknown name.

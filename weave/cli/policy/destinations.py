@@ -21,7 +21,7 @@ NO_KUBECONFIG = (
 )
 
 
-def map_policies_to_files(
+def plan_policy_dir_writes(
     directory: Path, data: Mapping[Path, bytes], changes: "Mapping[Path, FileContents]"
 ) -> dict[str, bytes]:
     """Choose the file in the policy directory to which each manifest is copied; return `{absolute path: content}`."""
@@ -69,15 +69,15 @@ def serialise_kubernetes_policies(changes: "Mapping[Path, FileContents]") -> dic
     by_path = {}
     for contents in changes.values():
         for key, file_object in contents.objects.items():
-            kind = kinds.get((str(file_object.original.get("apiVersion")), key.kind))
+            kind = kinds.get((str(file_object.raw_manifest.get("apiVersion")), key.kind))
             if kind is not None:
                 by_path[kind.path(key.namespace or None, key.name)] = json.dumps(
-                    {**file_object.original, "metadata": _set_namespace(file_object.original, key.namespace)}
+                    {**file_object.raw_manifest, "metadata": _set_namespace(file_object.raw_manifest, key.namespace)}
                 ).encode()
             elif "Polic" in key.kind:
                 raise LocalError(
                     f"cannot apply {key}: weave-npc does not watch the apiVersion "
-                    f"{file_object.original.get('apiVersion')} in Kubernetes, so it would not enforce this policy"
+                    f"{file_object.raw_manifest.get('apiVersion')} in Kubernetes, so it would not enforce this policy"
                 )
     return by_path
 
@@ -105,10 +105,10 @@ def load_kubernetes_credentials(kubeconfig: Path | None, data: Mapping[Path, byt
 
 def _parse_kubeconfigs(data: bytes) -> Iterator[object]:
     from weave.npc.policy.fields import ManifestError
-    from weave.npc.source.documents import decode, read_documents
+    from weave.npc.source.documents import decode_manifest_text, read_documents
 
     try:
-        for document in read_documents(decode(data), is_json=False):
+        for document in read_documents(decode_manifest_text(data), is_json=False):
             if isinstance(document, Mapping) and document.get("kind") == "Config" and "clusters" in document:
                 yield document
     except ManifestError as exc:
@@ -130,10 +130,10 @@ def _serialise_credentials(config: "ApiConfig") -> dict[str, str]:
         raise LocalError(f"cannot read the kubeconfig's bearer token: {exc}") from exc
     credentials = {
         "server": config.server,
-        "authority": config.authority,
+        "authority": config.ca_pem,
         "token": token,
-        "key": config.key,
-        "certificate": config.certificate,
+        "key": config.client_key_pem,
+        "certificate": config.client_cert_pem,
         "server_name": config.server_name,
     }
     return {name: value for name, value in credentials.items() if value}

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, cast
 
 from weave.addresses import ip_address, ip_network
-from weave.cli.common import client
+from weave.cli.common import router_client
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterator, Mapping, Sequence, Set
@@ -25,23 +25,21 @@ class CollectedFlows:
     flows: "Sequence[FlowReport]"
     container_by_ip: "Mapping[IPAddress, str]"
     """Maps each address to the container that currently has it."""
-    gap_warnings: "Sequence[str]"
+    missing_flow_warnings: "Sequence[str]"
     """One sentence for each part of the flows that is missing, with the reason."""
 
 
 def read_flow_history(since: str) -> CollectedFlows:
     """Fetch the recorded flows of all hosts from the local router."""
     from weave.api.flows import parse_duration
-    from weave.npc.endpoints import read_endpoints
+    from weave.npc.endpoints import parse_router_endpoints
 
     since_s = parse_duration(since)
-    _, endpoints = read_endpoints(client().request_json("GET", "endpoints"))
+    _, endpoints = parse_router_endpoints(router_client().request_json("GET", "endpoints"))
     owners = {address: endpoint.container for endpoint in endpoints for address in endpoint.addresses}
     flows_report = _query_flows(since_s)
     flows, left_out = (
-        _fetch_flows_beyond_limit(flows_report, since_s, owners)
-        if flows_report["LeftOut"]
-        else (flows_report["Flows"], 0)
+        _fetch_omitted_flows(flows_report, since_s, owners) if flows_report["LeftOut"] else (flows_report["Flows"], 0)
     )
     gaps = [f"{host}: {why}" for host, why in flows_report["Missing"].items()]
     if left_out:
@@ -49,7 +47,7 @@ def read_flow_history(since: str) -> CollectedFlows:
     return CollectedFlows(flows, owners, gaps)
 
 
-def _fetch_flows_beyond_limit(
+def _fetch_omitted_flows(
     first: "FlowsReport", since_s: int, owners: "Collection[IPAddress]"
 ) -> "tuple[Sequence[FlowReport], int]":
     """Fetch the flows that the truncated response `first` omits, by querying ever smaller subnets of client IPs.
@@ -57,21 +55,21 @@ def _fetch_flows_beyond_limit(
     Return all fetched flows, and the number of flows that are still missing.
     """
     total = len(first["Flows"]) + first["LeftOut"]
-    by_key = {_flow_key(flow): flow for flow in first["Flows"]}
+    by_key = {_flow_dedup_key(flow): flow for flow in first["Flows"]}
     waiting: deque[IPNetwork] = deque([ip_network("0.0.0.0/0"), ip_network("::/0")])
     for _ in range(MAX_QUERIES):
         if not waiting:
             break
         clients = waiting.popleft()
         response = _query_flows(since_s, clients)
-        by_key |= {_flow_key(flow): flow for flow in response["Flows"]}
+        by_key |= {_flow_dedup_key(flow): flow for flow in response["Flows"]}
         if response["LeftOut"]:
             seen = {ip_address(flow["From"]["Address"]) for flow in response["Flows"]}
-            waiting.extend(_bisect_client_subnet(seen | {address for address in owners if address in clients}))
+            waiting.extend(_split_covering_subnet(seen | {address for address in owners if address in clients}))
     return list(by_key.values()), max(0, total - len(by_key))
 
 
-def _flow_key(flow: "FlowReport") -> tuple[object, ...]:
+def _flow_dedup_key(flow: "FlowReport") -> tuple[object, ...]:
     return (
         *flow["From"].values(),
         *flow["To"].values(),
@@ -83,7 +81,7 @@ def _flow_key(flow: "FlowReport") -> tuple[object, ...]:
     )
 
 
-def _bisect_client_subnet(addresses: "Set[IPAddress]") -> "Iterator[IPNetwork]":
+def _split_covering_subnet(addresses: "Set[IPAddress]") -> "Iterator[IPNetwork]":
     """Yield the two halves of the smallest subnet that contains all these addresses (one address family)."""
     first = min(addresses, key=int)
     last = max(addresses, key=int)
@@ -94,4 +92,4 @@ def _bisect_client_subnet(addresses: "Set[IPAddress]") -> "Iterator[IPNetwork]":
 
 def _query_flows(since_s: int, clients: "IPNetwork | None" = None) -> "FlowsReport":
     query = {"since": str(since_s), **({} if clients is None else {"from": str(clients)})}
-    return cast("FlowsReport", client().request_json("GET", "flows", query=query))
+    return cast("FlowsReport", router_client().request_json("GET", "flows", query=query))

@@ -29,7 +29,7 @@ def load_snapshot_from_directory(directory: Path, namespace: str) -> "ClusterSna
         raise LocalError(f"{directory} is not a directory; specify a directory of *.yaml, *.yml or *.json manifests")
     cluster = load_snapshot_from_files([directory], namespace)
     if not any(pod.addresses for pod in cluster.pods.values()):
-        cluster = _add_running_containers(cluster)
+        cluster = _add_containers_as_pods(cluster)
     if not cluster.cluster_identity.name and _has_cluster_label_selector(cluster):
         warn(
             "a policy selects other clusters, but this evaluation covers only the local cluster; to include joined "
@@ -47,15 +47,16 @@ def _has_cluster_label_selector(cluster: "ClusterSnapshot") -> bool:
     from weave.npc.policy.groups import collect_references
 
     return any(
-        peer.clusters.requirements or not peer.is_in_deny_rule for peer in collect_references([cluster]).cluster_peers
+        peer.cluster_selector.requirements or not peer.is_in_deny_rule
+        for peer in collect_references([cluster]).multi_cluster_peers
     )
 
 
 def warn_of_unmatched_selectors(cluster: "ClusterSnapshot") -> None:
     """Warn on standard error about each node, service or CIDR selector that matches nothing, in all policy rules."""
-    from weave.npc.explain.unmatched import find_ineffective_rule_peers
+    from weave.npc.explain.unmatched import find_unmatchable_rule_peers
 
-    for name, message in find_ineffective_rule_peers(cluster):
+    for name, message in find_unmatchable_rule_peers(cluster):
         warn(f"{name}: {message}")
 
 
@@ -68,7 +69,7 @@ def load_snapshot_from_files(paths: Sequence[Path], namespace: str) -> "ClusterS
 
 def manifests_to_snapshot(files: "Mapping[Path, FileContents]") -> "ClusterSnapshot":
     """Build the cluster state from parsed manifests; print warnings on standard error."""
-    from weave.npc.policy.manifests import add_implied_namespaces, build_snapshot
+    from weave.npc.policy.manifests import add_undeclared_namespaces, build_snapshot
     from weave.npc.source.files import NEEDED_KINDS, merge_file_contents
 
     merged = merge_file_contents({str(path): contents for path, contents in files.items()})
@@ -83,7 +84,7 @@ def manifests_to_snapshot(files: "Mapping[Path, FileContents]") -> "ClusterSnaps
     for name, sentences in problems:
         for message in sentences:
             warn(f"{name}: {message}")
-    return add_implied_namespaces(cluster)
+    return add_undeclared_namespaces(cluster)
 
 
 def _merge_policy_change(
@@ -95,7 +96,7 @@ def _merge_policy_change(
     """
     import dataclasses
 
-    from weave.npc.policy.cilium import cilium_object_name, remove_translated_policies
+    from weave.npc.policy.cilium import original_cilium_policy_name, remove_translated_policies
 
     for name, namespace in change.namespaces.items():
         known = cluster.namespaces.get(name)
@@ -109,7 +110,7 @@ def _merge_policy_change(
         endpoint_slices={**change.endpoint_slices, **cluster.endpoint_slices},
     )
     former = remove_translated_policies(
-        cluster, {cilium_object_name(str(name)) for name in (*change.policies, *change.cluster_policies)}
+        cluster, {original_cilium_policy_name(str(name)) for name in (*change.policies, *change.cluster_policies)}
     )
     kept = (
         change
@@ -123,7 +124,7 @@ def _merge_policy_change(
     return before, kept
 
 
-def snapshots_before_and_after(
+def preview_policy_change(
     cluster: "ClusterSnapshot", change: "ClusterSnapshot", *, replace: bool = False
 ) -> "tuple[ClusterSnapshot, ClusterSnapshot]":
     """Return the pods and policies before and after a policy change.
@@ -137,7 +138,7 @@ def snapshots_before_and_after(
     return before, replace_policies(before, desired)
 
 
-def load_policy_change(
+def preview_manifest_change(
     cluster: "ClusterSnapshot", files: Sequence[Path], remove: Sequence[str], namespace: str, *, replace: bool
 ) -> "tuple[ClusterSnapshot, ClusterSnapshot]":
     """Return the pods and policies before and after applying `files` and deleting the policies in `remove`.
@@ -149,7 +150,7 @@ def load_policy_change(
     change = load_snapshot_from_files(files, namespace)
     if files and not replace and not change.policies and not change.cluster_policies:
         warn(f"there is no policy in {', '.join(map(str, files))}")
-    before, after = snapshots_before_and_after(cluster, change, replace=replace)
+    before, after = preview_policy_change(cluster, change, replace=replace)
     after = remove_policies(after, remove, namespace)
     for name in unresolved_domains(before, after):
         warn(
@@ -207,7 +208,7 @@ def parse_manifest_file(path: Path, data: bytes, namespace: str) -> "FileContent
         raise LocalError(f"cannot read {path}: {exc}") from exc
 
 
-def _add_running_containers(cluster: "ClusterSnapshot") -> "ClusterSnapshot":
+def _add_containers_as_pods(cluster: "ClusterSnapshot") -> "ClusterSnapshot":
     """Add the running containers, as pods, to the pods and policies in `cluster`; return the result.
 
     The result also includes the endpoints of joined clusters. If no container is running, or if `cluster` has a pod
@@ -215,12 +216,17 @@ def _add_running_containers(cluster: "ClusterSnapshot") -> "ClusterSnapshot":
     """
     import dataclasses
 
-    from weave.npc.endpoints import parse_mesh_hosts, read_cluster_identity, read_endpoints, read_joined_endpoints
+    from weave.npc.endpoints import (
+        parse_cluster_identity,
+        parse_joined_cluster_endpoints,
+        parse_mesh_hosts,
+        parse_router_endpoints,
+    )
     from weave.npc.placement import CompilerInputBuilder, PodSource
 
     response = _fetch_endpoints(is_needed=not cluster.pods)
-    endpoints = [] if response is None else read_endpoints(response)[1]
-    running = {endpoint.key for endpoint in endpoints if not endpoint.is_host}
+    endpoints = [] if response is None else parse_router_endpoints(response)[1]
+    running = {endpoint.namespaced_name for endpoint in endpoints if not endpoint.is_host_interface}
     if not running or not cluster.pods.keys() <= running:
         return cluster
     warn(f"the manifests define no pods with IPs, so the {len(running)} running containers are used as the pods")
@@ -229,8 +235,8 @@ def _add_running_containers(cluster: "ClusterSnapshot") -> "ClusterSnapshot":
     )
     return dataclasses.replace(
         placed,
-        cluster_identity=read_cluster_identity(response),
-        joined_endpoints=read_joined_endpoints(response)[1] or (),
+        cluster_identity=parse_cluster_identity(response),
+        joined_cluster_endpoints=parse_joined_cluster_endpoints(response)[1] or (),
     )
 
 
@@ -240,10 +246,10 @@ def _fetch_endpoints(*, is_needed: bool) -> object:
     If the request fails, raise `LocalError` if `is_needed` is true, and otherwise return None.
     """
     from weave.api.client import Refused, Unreachable
-    from weave.cli.common import client
+    from weave.cli.common import router_client
 
     try:
-        return client().request_json("GET", "endpoints")
+        return router_client().request_json("GET", "endpoints")
     except (Refused, Unreachable) as exc:
         if is_needed:
             raise LocalError(f"the manifests define no pods, and the router cannot list its containers: {exc}") from exc

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import click
 
-from weave.cli.policy.controller import fetch_cluster_snapshot, require_running
+from weave.cli.policy.controller import fetch_cluster_snapshot, require_npc_socket
 from weave.cli.policy.manifests import load_snapshot_from_directory
 
 DEFAULT_NAMESPACE = "default"
@@ -35,7 +35,7 @@ def with_cluster_snapshot(function: Callable[..., None]) -> Callable[..., None]:
     @wraps(function)
     def command(*args: object, policy_dir: Path | None, namespace: str, **options: object) -> None:
         if policy_dir is None:
-            require_running(npc_socket_path(), "give a directory of manifests with --policy-dir")
+            require_npc_socket(npc_socket_path(), "give a directory of manifests with --policy-dir")
         cluster = (
             fetch_cluster_snapshot(npc_socket_path())
             if policy_dir is None

@@ -8,7 +8,7 @@ from threading import Thread
 from typing import cast
 
 from weave.api.client import Client, Refused, Unreachable
-from weave.api.policy_change import PolicyChange, PolicyChangeReport, encode_change
+from weave.api.policy_change import PolicyChange, PolicyChangeReport, encode_policy_change
 from weave.errors import EnvironmentFailure
 
 CONFIRM_S = 10
@@ -26,18 +26,18 @@ class PendingPolicyChange:
 
     def __init__(self, router: Client, name: str) -> None:
         self._router = router
-        self._name = name
-        self._started_at = time.monotonic()
+        self._change_id = name
+        self._applied_at = time.monotonic()
         self._report_queue: SimpleQueue[PolicyChangeReport] = SimpleQueue()
         self._latest_report: PolicyChangeReport | None = None
-        Thread(target=self._poll_outcome, daemon=True).start()
+        Thread(target=self._poll_until_finished, daemon=True).start()
 
     @property
     def age_s(self) -> float:
         """Return the time since the policy change was applied."""
-        return time.monotonic() - self._started_at
+        return time.monotonic() - self._applied_at
 
-    def is_rolled_back(self, wait_s: float) -> bool:
+    def wait_for_rollback(self, wait_s: float) -> bool:
         """Wait up to `wait_s` seconds; return whether the router has rolled back the policy change."""
         try:
             self._latest_report = self._report_queue.get(timeout=wait_s)
@@ -45,7 +45,7 @@ class PendingPolicyChange:
             return False
         return True
 
-    def end(self, *, keep: bool) -> PolicyChangeReport:
+    def confirm_or_roll_back(self, *, keep: bool) -> PolicyChangeReport:
         """Confirm the policy change if `keep` is true, otherwise roll it back; return the outcome.
 
         If the router has already rolled the change back, only return that outcome.
@@ -55,7 +55,7 @@ class PendingPolicyChange:
         deadline = time.monotonic() + CONFIRM_S
         while True:
             try:
-                return self._request_change_report("POST" if keep else "DELETE")
+                return self._call_policy_change_api("POST" if keep else "DELETE")
             except Unreachable as exc:
                 if time.monotonic() > deadline:
                     raise EnvironmentFailure(
@@ -64,11 +64,11 @@ class PendingPolicyChange:
                     ) from exc
                 time.sleep(RETRY_S)
 
-    def _poll_outcome(self) -> None:
+    def _poll_until_finished(self) -> None:
         """Poll the router until the policy change is confirmed or rolled back. Keep polling if the router restarts."""
         while True:
             try:
-                report = self._request_change_report("GET")
+                report = self._call_policy_change_api("GET")
             except Unreachable:
                 time.sleep(RETRY_S)
                 continue
@@ -81,8 +81,8 @@ class PendingPolicyChange:
                 self._report_queue.put(report)
                 return
 
-    def _request_change_report(self, method: str) -> PolicyChangeReport:
-        report = self._router.request_json(method, "policy", "change", self._name, timeout_s=RESPONSE_TIMEOUT_S)
+    def _call_policy_change_api(self, method: str) -> PolicyChangeReport:
+        report = self._router.request_json(method, "policy", "change", self._change_id, timeout_s=RESPONSE_TIMEOUT_S)
         return cast(PolicyChangeReport, report)
 
 
@@ -90,7 +90,7 @@ def start_policy_change(
     router: Client, contents: Mapping[str, bytes], access: Mapping[str, str] | None, watch_s: int
 ) -> PendingPolicyChange:
     """Ask the router to apply new policies; return the object that confirms or rolls back this change."""
-    body = encode_change(PolicyChange(contents, watch_s + CONFIRM_S, access))
+    body = encode_policy_change(PolicyChange(contents, watch_s + CONFIRM_S, access))
     response = cast(
         dict[str, str], router.request_json("PUT", "policy", "change", body=body, timeout_s=RESPONSE_TIMEOUT_S)
     )

@@ -8,8 +8,8 @@ import click
 
 from weave.cli import completion
 from weave.cli.common import detect_terminal, print_json, with_output_options
-from weave.cli.policy.backends import expand_services, resolve_selector
-from weave.cli.policy.manifests import load_policy_change, warn
+from weave.cli.policy.backends import expand_services, resolve_to_selector_or_ip
+from weave.cli.policy.manifests import preview_manifest_change, warn
 from weave.cli.policy.options import since_option, with_cluster_snapshot
 from weave.errors import LocalError
 
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 @since_option
 @with_output_options
 @with_cluster_snapshot
-def try_change(
+def dry_run_policy_change(
     files: Sequence[Path],
     remove: Sequence[str],
     replace: bool,
@@ -50,15 +50,15 @@ def try_change(
 
     if not files and not remove:
         raise click.UsageError("nothing to test: specify policy files, or a policy to --remove")
-    before, after = load_policy_change(cluster, files, remove, namespace, replace=replace)
+    before, after = preview_manifest_change(cluster, files, remove, namespace, replace=replace)
     record = read_flow_history(since)
     replayed = replaying.replay_flows(before, after, record.flows, record.container_by_ip)
-    for gap in record.gap_warnings:
+    for gap in record.missing_flow_warnings:
         warn(gap)
     opened = newly_allowed_traffic(before, after)
     for_terminal = detect_terminal() is not None
     if as_json:
-        print_json({**replaying.replay_json(replayed), "allows": opened, "missing": list(record.gap_warnings)})
+        print_json({**replaying.replay_json(replayed), "allows": opened, "missing": list(record.missing_flow_warnings)})
     else:
         click.echo(replaying.replay_text(replayed, for_terminal=for_terminal))
         if opened:
@@ -112,7 +112,7 @@ def suggest(
     before you apply them: they allow every recorded connection, wanted or not. Traffic that the current policies deny
     stays denied, unless you name it with --allow.
     """
-    from weave.api.flows import matches_either_endpoint
+    from weave.api.flows import matches_client_or_server
     from weave.api.text.formatting import format_port
     from weave.cli.policy.flow_history import read_flow_history
     from weave.npc.explain.suggestion import select_flows_to_allow
@@ -122,9 +122,11 @@ def suggest(
     record = read_flow_history(since)
     denied = expand_services(deny)
     flows = select_flows_to_allow(record.flows, expand_services(allow), denied)
-    unwanted = [flow for flow in select_flows_to_allow(record.flows) if matches_either_endpoint(flow, denied)]
-    suggestion = suggested(cluster, flows, record.container_by_ip, resolve_selector(word), namespace, unwanted=unwanted)
-    for gap in record.gap_warnings:
+    unwanted = [flow for flow in select_flows_to_allow(record.flows) if matches_client_or_server(flow, denied)]
+    suggestion = suggested(
+        cluster, flows, record.container_by_ip, resolve_to_selector_or_ip(word), namespace, unwanted=unwanted
+    )
+    for gap in record.missing_flow_warnings:
         warn(gap)
     if suggestion.unresolved_flows:
         warn(
@@ -133,7 +135,7 @@ def suggest(
         )
     for source, destination, port in dict.fromkeys(
         (flow["From"]["Name"], flow["To"]["Name"], format_port(flow["Protocol"], flow["Port"]))
-        for flow in suggestion.skipped_restricted_flows
+        for flow in suggestion.flows_that_would_widen_access
     ):
         warn(
             f"no rule is suggested for {source} → {destination} {port}: the current policies already restrict this "

@@ -13,17 +13,17 @@ from weave.api.client import Client, NotRunning, decode_json, refusal_in
 from weave.api.text.ids import short_id
 from weave.cli import completion
 from weave.cli.common import (
-    SuggestingChoice,
-    client,
+    ChoiceWithSuggestions,
     detect_terminal,
-    fetch_list_if_supported,
-    option_hint,
+    fetch_api_list_or_empty,
+    fetch_secondary_interfaces,
     print_json,
-    secondary_interfaces,
+    router_client,
+    router_option_hint,
     with_output_options,
 )
-from weave.cli.containers.resolve import identify_container
-from weave.cli.diagnosis.liveness import require_not_suspended
+from weave.cli.containers.resolve import resolve_container_or_raw_id
+from weave.cli.diagnosis.liveness import require_router_not_suspended
 from weave.cli.tables import UNLIMITED_SCREEN, Screen
 from weave.errors import LocalError
 
@@ -37,7 +37,7 @@ _TEMPLATE = re.compile(r"\{\{\s*\.?([\w.-]*)\s*\}\}")
 
 
 @click.command(epilog="Example: weave status connections")
-@click.argument("part", required=False, type=SuggestingChoice(PARTS), metavar="[" + "|".join(PARTS) + "]")
+@click.argument("part", required=False, type=ChoiceWithSuggestions(PARTS), metavar="[" + "|".join(PARTS) + "]")
 @click.argument("name", required=False, metavar="[NAME]", shell_complete=completion.complete_from_report("dns_names"))
 @click.option("-w", "--watch", "is_watching", is_flag=True, help="Refresh every 2 s, until ctrl-c.")
 @with_output_options
@@ -62,13 +62,13 @@ def status(part: str | None, name: str | None, is_watching: bool, as_json: bool)
 
 
 def _watch_status(part: str | None) -> None:
-    from weave.cli.watch import watch
+    from weave.cli.watch import watch_page
 
     words = ["status", part] if part else ["status"]
-    router = client()
+    router = router_client()
     screen = detect_terminal()
-    require_not_suspended(router)
-    watch(
+    require_router_not_suspended(router)
+    watch_page(
         f"weave {' '.join(words)}",
         lambda: (
             _response_to_text(router.request("GET", *words))
@@ -81,15 +81,15 @@ def _watch_status(part: str | None) -> None:
 def print_status(part: str | None, *, as_json: bool) -> None:
     """Print one section of the status, or the overview if `part` is None."""
     words = ["status", part] if part else ["status"]
-    require_not_suspended(client())
+    require_router_not_suspended(router_client())
     screen = None if as_json else detect_terminal()
     if screen is not None:
-        page = _render_terminal_page(client(), part, screen)
+        page = _render_terminal_page(router_client(), part, screen)
         click.echo(page, nl=False, color=screen.is_coloured)
-        if part is None and (hint := option_hint(page)):
-            click.echo("\n".join(screen.paragraph(hint)))
+        if part is None and (hint := router_option_hint(page)):
+            click.echo("\n".join(screen.wrap_paragraph(hint)))
         return
-    response = client().request("GET", *words, accept="application/json" if as_json else "text/plain")
+    response = router_client().request("GET", *words, accept="application/json" if as_json else "text/plain")
     text = _response_to_text(response)
     if as_json:
         print_json(decode_json(response))
@@ -111,14 +111,14 @@ def _render_terminal_page(router: Client, page_name: str | None, screen: Screen)
 def _explain_dns_name(name: str, *, as_json: bool) -> None:
     from weave.api.text.names import diagnose_name
 
-    router = client()
+    router = router_client()
     response = router.request("GET", "lookup", name)
     diagnosis = diagnose_name(router.report(), name, response.text.split() if response.status == 200 else ())
     if as_json:
-        print_json({"Name": name, "Resolves": diagnosis.resolves, "Reasons": list(diagnosis.messages)})
+        print_json({"Name": name, "Resolves": diagnosis.is_resolvable, "Reasons": list(diagnosis.messages)})
     else:
         click.echo("\n".join(diagnosis.messages))
-    if not diagnosis.resolves:
+    if not diagnosis.is_resolvable:
         raise LocalError(f"{name} does not resolve")
 
 
@@ -141,7 +141,7 @@ def _response_to_text(response: "HttpResponse") -> str:
 @with_output_options
 def report(path: str | None, as_json: bool) -> None:
     """Print the router's full state as JSON."""
-    value: object = client().report()
+    value: object = router_client().report()
     if path is None:
         print_json(value)
         return
@@ -180,7 +180,7 @@ def version(as_json: bool) -> None:
     if not as_json:
         click.echo(f"weave command {__version__}")
     try:
-        running: str | None = client().report()["Version"]
+        running: str | None = router_client().report()["Version"]
     except NotRunning:
         running = None
     if as_json:
@@ -207,10 +207,10 @@ def ps(containers: Sequence[str], all_hosts: bool, as_json: bool) -> None:
     if all_hosts:
         _print_all_containers(containers, as_json=as_json)
         return
-    attached = client().request_json("GET", "attachments")
+    attached = router_client().request_json("GET", "attachments")
     assert isinstance(attached, list)
-    state = client().report()
-    rows = [_host_bridge_row(state), *attached, *secondary_interfaces()]
+    state = router_client().report()
+    rows = [_bridge_interface_row(state), *attached, *fetch_secondary_interfaces()]
     matches = {argument: _find_container_interfaces(rows, argument, state) for argument in containers}
     selected = [row for row in rows if not containers or any(row in matched for matched in matches.values())]
     screen = detect_terminal()
@@ -220,7 +220,7 @@ def ps(containers: Sequence[str], all_hosts: bool, as_json: bool) -> None:
         from weave.cli.status.containers import render_containers
 
         click.echo(
-            "\n".join(render_containers(selected, state, fetch_list_if_supported("networks"), screen)),
+            "\n".join(render_containers(selected, state, fetch_api_list_or_empty("networks"), screen)),
             color=screen.is_coloured,
         )
     else:
@@ -241,14 +241,14 @@ def _find_container_interfaces(
     if by_id := [row for row in rows if _matches_container_id(row, argument)]:
         return by_id
     named = {endpoint["ContainerID"] for endpoint in find_endpoints(state, argument) if endpoint["Local"]}
-    owner_ids = named or {identify_container(argument).owner_id}
+    owner_ids = named or {resolve_container_or_raw_id(argument).owner_id}
     return [row for row in rows if any(_matches_container_id(row, owner_id) for owner_id in owner_ids)]
 
 
 def _print_all_containers(arguments: Sequence[str], *, as_json: bool) -> None:
-    from weave.cli.status.containers import list_containers, render_all_containers
+    from weave.cli.status.containers import build_container_rows, render_all_containers
 
-    rows = list_containers(client().report(), arguments)
+    rows = build_container_rows(router_client().report(), arguments)
     if as_json:
         print_json(rows)
     else:
@@ -261,7 +261,7 @@ def _format_secondary_interface(row: Mapping[str, object]) -> str:
     return f"{row['network']}@{row['interface']}" if "network" in row else ""
 
 
-def _host_bridge_row(report: "Report") -> dict[str, object]:
+def _bridge_interface_row(report: "Report") -> dict[str, object]:
     bridge = report["Bridge"]
     return {
         "container": EXPOSE,

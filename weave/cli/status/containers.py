@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING, Any, TypedDict
 
 from weave.addresses import ip_interface
 from weave.api.text.ids import short_id
-from weave.api.workloads import endpoint_workloads, find_endpoints
+from weave.api.workloads import endpoints_with_workloads, find_endpoints
 from weave.cli.tables import CUT, Cell, Screen
 from weave.errors import LocalError
 
@@ -28,7 +28,7 @@ class ContainerRow(TypedDict):
     """Whether the container's host is reachable."""
 
 
-def list_containers(report: "Report", arguments: Sequence[str]) -> list[ContainerRow]:
+def build_container_rows(report: "Report", arguments: Sequence[str]) -> list[ContainerRow]:
     """Return the containers of all hosts, or those that `arguments` name; raise `LocalError` for an unknown name."""
     selected: set[tuple[str, str]] = set()
     for argument in arguments:
@@ -37,7 +37,7 @@ def list_containers(report: "Report", arguments: Sequence[str]) -> list[Containe
         selected |= {(endpoint["Peer"], endpoint["ContainerID"]) for endpoint in endpoints}
     reachable = {peer["Name"] for peer in report["Router"]["Peers"] if peer["Reachable"]}
     rows: dict[tuple[str, str], ContainerRow] = {}
-    for endpoint, member in endpoint_workloads(report):
+    for endpoint, member in endpoints_with_workloads(report):
         key = endpoint["Peer"], endpoint["ContainerID"]
         if key in selected or not arguments:
             row = ContainerRow(
@@ -65,7 +65,7 @@ def render_all_containers(rows: Sequence[ContainerRow], screen: Screen) -> list[
         )
         for row in rows
     ]
-    return screen.table(("NAME", "WORKLOAD", "HOST", "ADDRESSES", "CONTAINER", "STATE"), cells)
+    return screen.render_table(("NAME", "WORKLOAD", "HOST", "ADDRESSES", "CONTAINER", "STATE"), cells)
 
 
 def render_containers(
@@ -85,9 +85,9 @@ def render_containers(
         )
         for row in rows
     ]
-    lines = screen.table(HEADINGS, cells)
+    lines = screen.render_table(HEADINGS, cells)
     if any(CUT in line for line in lines):  # omit the MACs to make room
-        return screen.table(HEADINGS, [(*row[:4], "", row[5]) for row in cells])
+        return screen.render_table(HEADINGS, [(*row[:4], "", row[5]) for row in cells])
     return lines
 
 

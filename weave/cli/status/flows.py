@@ -6,8 +6,8 @@ from typing import TYPE_CHECKING, cast
 import click
 
 from weave.cli import completion
-from weave.cli.common import client, detect_terminal, print_json, suggest_similar_name, with_output_options
-from weave.cli.watch import watch
+from weave.cli.common import detect_terminal, print_json, router_client, suggest_similar_name, with_output_options
+from weave.cli.watch import watch_page
 from weave.errors import LocalError
 
 if TYPE_CHECKING:
@@ -74,7 +74,7 @@ def flows(
 
     render = render_flows if by_container or detect_terminal() is None else _render_by_workload
     if is_watching:
-        watch("weave flows", lambda: render(fetch()))
+        watch_page("weave flows", lambda: render(fetch()))
         return
     flows_report = fetch()
     if as_json:
@@ -89,7 +89,7 @@ def _fetch_flows(query: dict[str, str]) -> "FlowsReport":
     """Fetch the flows that match a query. The router does not know workloads, so this function filters by them."""
     addresses = {name: _workload_addresses(value) for name, value in query.items() if name in ("from", "to")}
     router_query = {name: value for name, value in query.items() if not addresses.get(name)}
-    report = cast("FlowsReport", client().request_json("GET", "flows", query=router_query))
+    report = cast("FlowsReport", router_client().request_json("GET", "flows", query=router_query))
     clients = addresses.get("from")
     servers = addresses.get("to")
     report["Flows"] = [
@@ -105,7 +105,7 @@ def _workload_addresses(name: str) -> set[str]:
     from weave.api.text.completion import is_known_endpoint
     from weave.api.workloads import endpoint_ips, find_endpoints
 
-    report = client().report()
+    report = router_client().report()
     endpoints = [] if is_known_endpoint(name, report) else find_endpoints(report, name)
     return {address for endpoint in endpoints for address in endpoint_ips(endpoint)}
 
@@ -115,7 +115,7 @@ def _render_by_workload(flows_report: "FlowsReport") -> str:
     from weave.api.text.flows import render_flows
     from weave.api.workloads import group_flows_by_workload, workloads_by_address
 
-    grouped = group_flows_by_workload(flows_report, workloads_by_address(client().report()))
+    grouped = group_flows_by_workload(flows_report, workloads_by_address(router_client().report()))
     if len(grouped["Flows"]) == len(flows_report["Flows"]):
         return render_flows(flows_report)
     count = len(flows_report["Flows"])
@@ -126,7 +126,7 @@ def _require_known_endpoints(arguments: "Sequence[str]") -> None:
     """Raise `LocalError` if a filter matches no known endpoint, because the filter is probably mistyped."""
     from weave.api.text.completion import endpoint_names, is_known_endpoint
 
-    report = client().report()
+    report = router_client().report()
     for word in arguments:
         if not is_known_endpoint(word, report) and not _workload_addresses(word):
             raise LocalError(

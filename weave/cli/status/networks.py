@@ -2,7 +2,7 @@
 
 import click
 
-from weave.cli.common import CommandGroup, client, print_json, with_output_options
+from weave.cli.common import CommandGroup, print_json, router_client, with_output_options
 
 
 @click.group(cls=CommandGroup, epilog="Example: weave network ls")
@@ -15,6 +15,6 @@ def network() -> None:
 def list_networks(as_json: bool) -> None:
     """List the Docker and Podman networks of all hosts, with their subnets and hosts."""
     if as_json:
-        print_json(client().request_json("GET", "networks"))
+        print_json(router_client().request_json("GET", "networks"))
     else:
-        click.echo(client().request_or_raise("GET", "networks").text, nl=False)
+        click.echo(router_client().request_or_raise("GET", "networks").text, nl=False)

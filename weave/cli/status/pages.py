@@ -10,10 +10,10 @@ from weave.api.check import LABELS
 from weave.api.clusters import summarise_clusters
 from weave.api.findings import Finding
 from weave.api.report import MODE_NONE, ConnectionReport, LinkReport, Report
-from weave.api.text.hosts import EXPOSE, HostRow, host_rows, is_encrypted, link_rtt_and_loss
+from weave.api.text.hosts import EXPOSE, HostRow, host_rows, is_link_encrypted, link_rtt_and_loss
 from weave.api.text.ids import short_id
-from weave.api.text.status import all_connections, bgp_route_lines, flow_cache_state
-from weave.cli.service_tables import service_tables
+from weave.api.text.status import all_control_connections, bgp_route_lines, format_flow_cache_state
+from weave.cli.service_tables import render_service_tables
 from weave.cli.tables import Cell, Screen, Value
 from weave.features.diagnosis.findings.mesh import mesh_findings
 from weave.features.diagnosis.findings.verdict import merge_findings
@@ -36,26 +36,28 @@ def _render_overview(report: Report, screen: Screen) -> Iterable[str]:
     others = [peer for peer in report["Router"]["Peers"] if peer["Name"] != report["Router"]["Name"]]
     reached = sum(peer["Reachable"] for peer in others)
     verdict = (
-        screen.paint("ok", "ok") if not broken else screen.paint(f"{broken} problem{'' if broken == 1 else 's'}", "bad")
+        screen.colourise("ok", "ok")
+        if not broken
+        else screen.colourise(f"{broken} problem{'' if broken == 1 else 's'}", "bad")
     )
     yield (
-        f"{screen.paint(report['Router']['NickName'], 'bold')}: {verdict}, {reached} of {len(others)} other "
+        f"{screen.colourise(report['Router']['NickName'], 'bold')}: {verdict}, {reached} of {len(others)} other "
         f"host{'' if len(others) == 1 else 's'} connected, weave {report['Version']}"
     )
     yield ""
-    yield from hosts_table(report, screen)
+    yield from render_hosts_table(report, screen)
     yield ""
-    yield from screen.paragraph(_summarise_encryption(report), "  ")
+    yield from screen.wrap_paragraph(_summarise_encryption(report), "  ")
     yield from _render_link_mode_reasons(report, screen, only_degraded=True)
-    yield from screen.paragraph(_summarise_network(report))
+    yield from screen.wrap_paragraph(_summarise_network(report))
     if clusters := report.get("Clusters"):
-        yield from screen.paragraph(f"Clusters: {summarise_clusters(clusters)}.")
+        yield from screen.wrap_paragraph(f"Clusters: {summarise_clusters(clusters)}.")
     if cache := report.get("FlowCache"):
-        yield from screen.paragraph(f"Flow cache: {flow_cache_state(cache)}.")
+        yield from screen.wrap_paragraph(f"Flow cache: {format_flow_cache_state(cache)}.")
     if drained := report.get("Drained"):
-        yield from screen.paragraph(f"Drained for maintenance: {', '.join(drained)}.")
+        yield from screen.wrap_paragraph(f"Drained for maintenance: {', '.join(drained)}.")
     if slow := report.get("SlowPaths"):
-        yield from screen.paragraph(
+        yield from screen.wrap_paragraph(
             f"The slower Python path is in use for: {', '.join(slow)}. Install OpenSSL 3 and a "
             "build of weave with its C libraries (docs/install.md)."
         )
@@ -64,22 +66,22 @@ def _render_overview(report: Report, screen: Screen) -> Iterable[str]:
         yield from finding_lines(finding, screen)
     if broken:
         yield ""
-        yield from screen.paragraph("Run `weave check` to diagnose all hosts.")
+        yield from screen.wrap_paragraph("Run `weave check` to diagnose all hosts.")
 
 
-def hosts_table(report: Report, screen: Screen) -> list[str]:
+def render_hosts_table(report: Report, screen: Screen) -> list[str]:
     """Return the lines of the table of hosts."""
     headings = ("HOST", "ADDRESS", "STATE", "PATH", "RTT", "LOSS", "CONTAINERS")
-    return screen.table(headings, [_host_table_row(row) for row in host_rows(report)])
+    return screen.render_table(headings, [_host_table_row(row) for row in host_rows(report)])
 
 
 def finding_lines(finding: Finding, screen: Screen) -> list[str]:
     """Return the wrapped lines of a finding, with its label in colour."""
     label = LABELS[finding.severity]
-    first, *others = screen.paragraph(
+    first, *others = screen.wrap_paragraph(
         f"{label} {finding.subject}" + (f" on {finding.host}" if finding.host else "") + f": {finding.text}", "  "
     )
-    return [screen.paint(label, _SEVERITY_COLOURS[finding.severity]) + first[len(label) :], *others]
+    return [screen.colourise(label, _SEVERITY_COLOURS[finding.severity]) + first[len(label) :], *others]
 
 
 def _host_table_row(row: HostRow) -> Sequence[Value]:
@@ -104,17 +106,17 @@ def _render_link_mode_reasons(report: Report, screen: Screen, *, only_degraded: 
     hosts: dict[tuple[str, str], list[str]] = {}
     for link in links:
         if not only_degraded or link.get("Codes") or link["Mode"] == MODE_NONE:
-            for clause in _split_link_mode_reason(link):
+            for clause in _link_mode_reasons(link):
                 hosts.setdefault((link["Mode"], clause), []).append(link["NickName"] or link["Peer"])
     paragraphs: dict[tuple[str, tuple[str, ...]], list[str]] = {}
     for (mode, clause), names in hosts.items():
         paragraphs.setdefault((mode, tuple(names)), []).append(clause)
     for (mode, about), clauses in sorted(paragraphs.items(), key=lambda paragraph: -len(paragraph[0][1])):
         scope = "all hosts" if len(about) == len(links) and len(about) > 1 else ", ".join(about)
-        yield from screen.paragraph(f"{mode} to {scope}: {'; '.join(clauses)}", "  ")
+        yield from screen.wrap_paragraph(f"{mode} to {scope}: {'; '.join(clauses)}", "  ")
 
 
-def _split_link_mode_reason(link: LinkReport) -> Iterable[str]:
+def _link_mode_reasons(link: LinkReport) -> Iterable[str]:
     """Split the text that explains a link's mode at its semicolons.
 
     The peer's IP is replaced with "its address", so that the same reason compares equal for different peers.
@@ -129,7 +131,7 @@ def _summarise_encryption(report: Report) -> str:
     reachable = {peer["Name"] for peer in report["Router"]["Peers"] if peer["Reachable"]}
     has_password = report["Router"]["Encryption"]
     encrypted = {
-        link["NickName"] or link["Peer"]: is_encrypted(link["Mode"], has_password=has_password)
+        link["NickName"] or link["Peer"]: is_link_encrypted(link["Mode"], has_password=has_password)
         for link in report["Links"]
         if link["Peer"] in reachable and link["Mode"] != MODE_NONE
     }
@@ -155,15 +157,15 @@ def _summarise_network(report: Report) -> str:
 
 
 def _render_peer_targets(report: Report, screen: Screen) -> Iterable[str]:
-    return screen.table(("TARGET",), [(target,) for target in sorted(report["Router"]["Targets"])])
+    return screen.render_table(("TARGET",), [(target,) for target in sorted(report["Router"]["Targets"])])
 
 
 def _render_connections(report: Report, screen: Screen) -> Iterable[str]:
     rows = sorted(
-        all_connections(report),
+        all_control_connections(report),
         key=lambda connection: (connection["NickName"] is None, connection["NickName"] or "", connection["Address"]),
     )
-    yield from screen.table(
+    yield from screen.render_table(
         ("HOST", "ADDRESS", "STATE", "BY", "PATH", "RTT"), [_connection_table_row(row) for row in rows]
     )
     yield from _render_footnotes(((row["NickName"] or row["Address"], row["Info"]) for row in rows), screen)
@@ -184,7 +186,7 @@ def _connection_table_row(row: ConnectionReport) -> Sequence[Value]:
 
 
 def _render_peers(report: Report, screen: Screen) -> Iterable[str]:
-    return screen.table(
+    return screen.render_table(
         ("HOST", "NAME", "STATE", "CONNECTED TO"),
         [
             (
@@ -202,9 +204,9 @@ def _render_peers(report: Report, screen: Screen) -> Iterable[str]:
 
 def _render_dns(report: Report, screen: Screen) -> Iterable[str]:
     dns = report["DNS"]
-    names = _nicknames(report)
+    names = _nickname_by_peer(report)
     entries = [] if dns is None else sorted(dns["Entries"], key=lambda row: (row["Hostname"], row["Address"]))
-    return screen.table(
+    return screen.render_table(
         ("NAME", "ADDRESS", "CONTAINER", "HOST", "STATE"),
         [
             (
@@ -224,7 +226,7 @@ def _render_ipam(report: Report, screen: Screen) -> Iterable[str]:
         if ipam is None:
             continue
         yield f"{ipam['Range']}: {ipam['Status']}"
-        yield from screen.table(
+        yield from screen.render_table(
             ("HOST", "ADDRESSES", "SHARE", "IN USE", "STATE"),
             [
                 (
@@ -249,7 +251,7 @@ def _render_ipam(report: Report, screen: Screen) -> Iterable[str]:
 
 def _render_endpoints(report: Report, screen: Screen) -> Iterable[str]:
     rows = sorted(report["Endpoints"], key=lambda row: (row["NickName"], row["ContainerID"], row["Interface"]))
-    return screen.table(
+    return screen.render_table(
         ("HOST", "CONTAINER", "ADDRESSES", "INTERFACE", "MAC"),
         [
             (
@@ -266,7 +268,7 @@ def _render_endpoints(report: Report, screen: Screen) -> Iterable[str]:
 
 def _render_links(report: Report, screen: Screen) -> Iterable[str]:
     rows = sorted(report["Links"], key=lambda link: (link["NickName"], link["Peer"]))
-    yield from screen.table(
+    yield from screen.render_table(
         ("HOST", "PATH", "ADDRESS", "MTU", "RTT", "LOSS"),
         [
             (
@@ -283,16 +285,16 @@ def _render_links(report: Report, screen: Screen) -> Iterable[str]:
 
 
 def _render_services(report: Report, screen: Screen) -> Iterable[str]:
-    return service_tables(report["Services"], report["Outside"], screen)
+    return render_service_tables(report["Services"], report["Outside"], screen)
 
 
 def _render_footnotes(notes: Iterable[tuple[str, str]], screen: Screen) -> Iterable[str]:
     for name, text in notes:
         if text:
-            yield from screen.paragraph(f"{name}: {text}", "  ")
+            yield from screen.wrap_paragraph(f"{name}: {text}", "  ")
 
 
-def _nicknames(report: Report) -> Mapping[str, str]:
+def _nickname_by_peer(report: Report) -> Mapping[str, str]:
     return {peer["Name"]: peer["NickName"] for peer in report["Router"]["Peers"]}
 
 
@@ -306,6 +308,6 @@ PAGES: Mapping[str, Callable[[Report, Screen], Iterable[str]]] = {
     "links": _render_links,
     "services": _render_services,
     "routes": lambda report, screen: [
-        part for line in bgp_route_lines(report) for part in screen.paragraph(line, " " * 8)
+        part for line in bgp_route_lines(report) for part in screen.wrap_paragraph(line, " " * 8)
     ],
 }

@@ -3,8 +3,8 @@
 import click
 
 from weave.api.text.hosts import host_rows
-from weave.cli.common import client, detect_terminal, print_json, with_output_options
-from weave.cli.status.pages import hosts_table
+from weave.cli.common import detect_terminal, print_json, router_client, with_output_options
+from weave.cli.status.pages import render_hosts_table
 from weave.cli.tables import UNLIMITED_SCREEN
 
 
@@ -12,9 +12,9 @@ from weave.cli.tables import UNLIMITED_SCREEN
 @with_output_options
 def peers(as_json: bool) -> None:
     """List the hosts with their addresses, states, link modes and numbers of containers."""
-    report = client().report()
+    report = router_client().report()
     if as_json:
         print_json(host_rows(report))
         return
     screen = detect_terminal() or UNLIMITED_SCREEN
-    click.echo("\n".join(hosts_table(report, screen)), color=screen.is_coloured)
+    click.echo("\n".join(render_hosts_table(report, screen)), color=screen.is_coloured)

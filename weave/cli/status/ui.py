@@ -7,7 +7,7 @@ import webbrowser
 import click
 
 from weave.addresses import parse_host_ip
-from weave.cli.common import client, print_json, with_output_options
+from weave.cli.common import print_json, router_client, with_output_options
 from weave.errors import LocalError
 
 
@@ -16,7 +16,7 @@ from weave.errors import LocalError
 @with_output_options
 def ui(no_browser: bool, as_json: bool) -> None:
     """Open the web page of this host's router: hosts, traffic, addresses, names, and findings."""
-    place = client().report()["Router"].get("MetricsAddress", "")
+    place = router_client().report()["Router"].get("MetricsAddress", "")
     if not place:
         raise LocalError("the router serves no web UI (--metrics-addr off, or an older version)")
     url = f"http://{place}/"

@@ -21,7 +21,7 @@ def find_container_interface(call: CniCall, result: CniResult) -> ResultInterfac
     return None
 
 
-def describe_differences(
+def describe_interface_drift(
     call: CniCall, result: CniResult, actual: ContainerLinkState | None, *, segment_mtu: int
 ) -> list[str]:
     """Return a message for each difference between the container's interface and the result of CNI ADD.
@@ -43,7 +43,7 @@ def describe_differences(
     if expected_interface.mtu and actual.mtu not in (expected_interface.mtu, segment_mtu):
         messages.append(f"interface {call.interface} has MTU {actual.mtu} instead of {expected_interface.mtu}")
     index = result.interfaces.index(expected_interface)
-    expected = [address.interface for address in result.addresses if address.interface_index in (None, index)]
+    expected = [address.cidr for address in result.addresses if address.interface_index in (None, index)]
     messages += [
         f"interface {call.interface} lacks address {address}" for address in expected if address not in actual.addresses
     ]

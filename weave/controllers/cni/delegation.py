@@ -17,7 +17,7 @@ from subprocess import CompletedProcess
 import trio
 
 from weave.cni.errors import CniError, ErrorCode
-from weave.cni.reading import JsonFields, decode_config
+from weave.cni.reading import JsonFields, decode_cni_config
 from weave.cni.request import CniCall, CniCommand
 from weave.cni.result import CniResult, read_result
 from weave.logs import fields
@@ -33,10 +33,12 @@ EXEC_FAILED = b"nsenter: failed to execute "
 """The start of nsenter's error for a program that is missing or not executable."""
 
 
-async def delegate(call: CniCall, verb: CniCommand, plugin: str, mount_namespace: Path | None = None) -> CniResult:
+async def run_delegated_plugin(
+    call: CniCall, verb: CniCommand, plugin: str, mount_namespace: Path | None = None
+) -> CniResult:
     """Run a delegated CNI plugin; return its result, which is empty except for ADD. Raise `CniError` if it fails."""
-    environment = {**call.request.environment, "CNI_COMMAND": verb.value}
-    return read_result(await run_plugin(plugin, call.cni_path, environment, call.request.stdin, mount_namespace))
+    environment = {**call.raw_request.environment, "CNI_COMMAND": verb.value}
+    return read_result(await run_plugin(plugin, call.cni_path, environment, call.raw_request.stdin, mount_namespace))
 
 
 async def run_plugin(
@@ -109,7 +111,7 @@ def _is_executable(program: Path) -> bool:
 def _parse_plugin_error(plugin: str, completed: CompletedProcess[bytes]) -> CniError:
     try:
         error = _parse_plugin_output(plugin, completed.stdout)
-        code = error.number("code", 1 << 31) or ErrorCode.DELEGATE
+        code = error.get_int("code", 1 << 31) or ErrorCode.DELEGATE
         return CniError(code, f"{plugin}: {error.get_string('msg') or 'no reason given'}", error.get_string("details"))
     except CniError:
         output = (completed.stdout or completed.stderr)[:MAX_LOGGED_CHARACTERS].decode(errors="replace").strip()
@@ -124,6 +126,6 @@ def _parse_plugin_output(plugin: str, stdout: bytes) -> JsonFields:
             ErrorCode.DELEGATE, f"output of {plugin} has {len(stdout)} bytes; the limit is {MAX_OUTPUT_BYTES}"
         )
     try:
-        return decode_config(stdout)
+        return decode_cni_config(stdout)
     except CniError as exc:
         raise CniError(ErrorCode.DELEGATE, f"{plugin} printed something other than a JSON object") from exc

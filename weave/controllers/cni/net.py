@@ -12,22 +12,22 @@ from functools import partial
 from pathlib import Path
 
 from weave.addresses import IPAddress
-from weave.api.address_request import AddressRequest, SpecificAddress
+from weave.api.address_request import AddressRequest, StaticIpRequest
 from weave.api.control import AttachSpec, ContainerAttachment, DetachSpec
 from weave.cni import plan
 from weave.cni.errors import CniError, ErrorCode
 from weave.cni.netconf import RateLimitConf
-from weave.cni.plan import CniSettings
+from weave.cni.plan import RouterCniSettings
 from weave.cni.reading import invalid_config_error
 from weave.cni.request import CniCall, CniCommand
 from weave.cni.result import NO_DNS, CniResult, DnsSettings, ResultAddress, ResultInterface, ResultRoute
-from weave.controllers.cni.comparison import describe_differences
-from weave.controllers.cni.delegation import delegate
+from weave.controllers.cni.comparison import describe_interface_drift
+from weave.controllers.cni.delegation import run_delegated_plugin
 from weave.controllers.cni.readiness import CniAddPreconditions
 from weave.controllers.containers.addresses import AddressManager
 from weave.controllers.containers.exposure import HostExposure
-from weave.controllers.containers.lifecycle import Containers
-from weave.controllers.containers.records import owner_id_of
+from weave.controllers.containers.lifecycle import AttachmentManager
+from weave.controllers.containers.records import ipam_owner_id
 from weave.controllers.containers.rollback import rollback_on_error
 from weave.dns.labels import qualify_name
 from weave.errors import LocalError, WeaveError
@@ -45,30 +45,30 @@ class WeaveNetPlugin:
     def __init__(
         self,
         *,
-        host: CniSettings,
+        host: RouterCniSettings,
         datapath: Datapath,
         address_manager: AddressManager,
         exposure: HostExposure,
-        containers: Containers,
+        containers: AttachmentManager,
         readiness: CniAddPreconditions,
         mount_namespace: Path | None = None,
     ) -> None:
         """Delegated IPAM plugins run in `mount_namespace`, if it is set."""
-        self._delegate = partial(delegate, mount_namespace=mount_namespace)
+        self._run_delegated_plugin = partial(run_delegated_plugin, mount_namespace=mount_namespace)
         self._settings = host
         self._datapath = datapath
         self._address_manager = address_manager
-        self._exposure = exposure
-        self._containers = containers
-        self._readiness = readiness
+        self._host_exposure = exposure
+        self._attachment_manager = containers
+        self._cni_add_preconditions = readiness
 
     async def add(self, call: CniCall) -> CniResult:
         """Attach the container. On failure, roll back all completed steps, including the delegated IPAM allocation."""
         conf = call.conf
         plan.check_bridge_name(conf, self._settings)
         _require_netns_exists(call)
-        self._readiness.require_policy_enforced(ErrorCode.TRY_AGAIN)
-        await self._containers.refuse_if_attached(call.container, call.interface)
+        self._cni_add_preconditions.require_policy_enforced(ErrorCode.TRY_AGAIN)
+        await self._attachment_manager.refuse_if_attached(call.container, call.interface)
         async with rollback_on_error() as undo:
             delegated = await self._run_delegated_ipam(call, undo)
             requests = (
@@ -83,8 +83,8 @@ class WeaveNetPlugin:
                 else plan.fill_default_next_hops(delegated.routes, gateways),
                 requests,
             )
-            attachment = await self._containers.attach(self._build_attach_spec(call, requests, routes))
-            undo.push_async_callback(self._containers.detach, DetachSpec(call.container, call.interface))
+            attachment = await self._attachment_manager.attach(self._build_attach_spec(call, requests, routes))
+            undo.push_async_callback(self._attachment_manager.detach, DetachSpec(call.container, call.interface))
             await self._limit_bandwidth(call)
         result = self._build_result(call, attachment, gateways, routes, NO_DNS if delegated is None else delegated.dns)
         return result if conf.previous_result is None else conf.previous_result.merged_with(result)
@@ -93,12 +93,12 @@ class WeaveNetPlugin:
         """Detach the container and release its addresses through the IPAM plugin. Run both steps even if one fails."""
         failures: list[WeaveError] = []
         try:
-            await self._containers.detach(DetachSpec(call.container, call.interface))
+            await self._attachment_manager.detach(DetachSpec(call.container, call.interface))
         except WeaveError as exc:
             failures.append(exc)
         if not call.conf.ipam.is_weave_ipam:
             try:
-                await self._delegate(call, CniCommand.DEL, call.conf.ipam.type)
+                await self._run_delegated_plugin(call, CniCommand.DEL, call.conf.ipam.type)
             except WeaveError as exc:
                 failures.append(exc)
         if failures:
@@ -110,28 +110,28 @@ class WeaveNetPlugin:
             raise invalid_config_error("prevResult is missing: CHECK requires the result of ADD")
         _require_netns_exists(call)
         actual = await self._datapath.inspect(call.container, call.interface, Path(call.netns))
-        mismatches = describe_differences(call, call.conf.previous_result, actual, segment_mtu=self._datapath.mtu)
+        mismatches = describe_interface_drift(call, call.conf.previous_result, actual, segment_mtu=self._datapath.mtu)
         if not mismatches and not self._has_attachment_record(call):
             mismatches = [f"the router has no record of {call.interface} of container {call.container}"]
         if mismatches:
             raise CniError(ErrorCode.DIFFERENT, "; ".join(mismatches))
         if not call.conf.ipam.is_weave_ipam:
-            await self._delegate(call, CniCommand.CHECK, call.conf.ipam.type)
+            await self._run_delegated_plugin(call, CniCommand.CHECK, call.conf.ipam.type)
 
     async def garbage_collect(self, call: CniCall) -> None:
         """Handle CNI GC: detach this network's stale attachments."""
-        valid = valid_attachments(call)
+        valid = require_valid_attachments(call)
         failures = []
-        for attachment in self._containers.attachments():
+        for attachment in self._attachment_manager.attachments():
             key = (attachment.container, attachment.interface)
             if attachment.network == call.conf.name and key not in valid:
                 try:
-                    await self._containers.detach(DetachSpec(*key))
+                    await self._attachment_manager.detach(DetachSpec(*key))
                 except WeaveError as exc:
                     failures.append(f"{key[0]} {key[1]}: {exc}")
         if not call.conf.ipam.is_weave_ipam:
             try:
-                await self._delegate(call, CniCommand.GC, call.conf.ipam.type)
+                await self._run_delegated_plugin(call, CniCommand.GC, call.conf.ipam.type)
             except WeaveError as exc:
                 failures.append(str(exc))
         raise_gc_failures(failures)
@@ -139,10 +139,10 @@ class WeaveNetPlugin:
     async def status(self, call: CniCall) -> None:
         """Handle CNI STATUS: raise `CniError` if the plugin is not ready for ADD."""
         plan.check_bridge_name(call.conf, self._settings)
-        self._readiness.require_policy_enforced(ErrorCode.UNAVAILABLE)
-        await self._readiness.check(allocates=call.conf.ipam.is_weave_ipam)
+        self._cni_add_preconditions.require_policy_enforced(ErrorCode.UNAVAILABLE)
+        await self._cni_add_preconditions.require_ready(allocates=call.conf.ipam.is_weave_ipam)
         if not call.conf.ipam.is_weave_ipam:
-            await self._delegate(call, CniCommand.STATUS, call.conf.ipam.type)
+            await self._run_delegated_plugin(call, CniCommand.STATUS, call.conf.ipam.type)
 
     # -- steps of ADD -----------------------------------------------------------------------------------------------
 
@@ -156,8 +156,8 @@ class WeaveNetPlugin:
                 "unique across hosts; remove isGateway"
             )
         # Registered first: by the rules of delegation, DEL must follow a failed ADD too.
-        undo.push_async_callback(self._delegate, call, CniCommand.DEL, call.conf.ipam.type)
-        delegated = await self._delegate(call, CniCommand.ADD, call.conf.ipam.type)
+        undo.push_async_callback(self._run_delegated_plugin, call, CniCommand.DEL, call.conf.ipam.type)
+        delegated = await self._run_delegated_plugin(call, CniCommand.ADD, call.conf.ipam.type)
         if not delegated.addresses:
             raise CniError(ErrorCode.DELEGATE, f"the IPAM plugin {call.conf.ipam.type} returned no address")
         return delegated
@@ -175,8 +175,8 @@ class WeaveNetPlugin:
                 address.gateway.version: address.gateway for address in reversed(delegated.addresses) if address.gateway
             }
         gateways: dict[int, IPAddress] = {gateway.version: gateway for gateway in conf.ipam.gateways}
-        for subnet in plan.subnets_without_gateway(conf, requests, self._settings):
-            address = await self._exposure.ensure_gateway(subnet, masquerade=plan.is_masquerade_enabled(conf))
+        for subnet in plan.subnets_needing_host_gateway(conf, requests, self._settings):
+            address = await self._host_exposure.ensure_gateway(subnet, masquerade=plan.is_masquerade_enabled(conf))
             gateways.setdefault(subnet.version, address.ip)
         return gateways
 
@@ -233,22 +233,22 @@ class WeaveNetPlugin:
         return CniResult(interfaces, addresses, kept, self._build_dns_settings(call, delegated))
 
     def _build_dns_settings(self, call: CniCall, delegated: DnsSettings) -> DnsSettings:
-        bridge = self._address_manager.bridge
-        if not call.conf.uses_weave_dns or bridge is None or not self._settings.domain:
+        bridge = self._address_manager.bridge_ip
+        if not call.conf.uses_weave_dns or bridge is None or not self._settings.dns_domain:
             return call.conf.dns.with_defaults(delegated)
-        domain = self._settings.domain.rstrip(".")
+        domain = self._settings.dns_domain.rstrip(".")
         return call.conf.dns.with_defaults(DnsSettings((str(bridge.ip),), domain, (domain,))).with_defaults(delegated)
 
     def _has_attachment_record(self, call: CniCall) -> bool:
         recorded = any(
             (attachment.container, attachment.interface) == (call.container, call.interface)
-            for attachment in self._containers.attachments()
+            for attachment in self._attachment_manager.attachments()
         )
-        held = self._address_manager.lookup(owner_id_of(call.container, call.interface), None)
-        return recorded and (bool(held) or not call.conf.ipam.is_weave_ipam or not self._settings.ranges)
+        held = self._address_manager.lookup(ipam_owner_id(call.container, call.interface), None)
+        return recorded and (bool(held) or not call.conf.ipam.is_weave_ipam or not self._settings.ipam_ranges)
 
 
-def valid_attachments(call: CniCall) -> frozenset[tuple[str, str]]:
+def require_valid_attachments(call: CniCall) -> frozenset[tuple[str, str]]:
     """Return the attachments that CNI GC must keep. Raise an error if the runtime omitted the list."""
     if call.conf.valid_attachments is None:
         raise invalid_config_error(
@@ -263,14 +263,14 @@ def raise_gc_failures(failures: Sequence[str]) -> None:
         raise CniError(ErrorCode.IO_FAILURE, f"{len(failures)} attachments could not be removed: {'; '.join(failures)}")
 
 
-def dns_names_to_register(call: CniCall, host: CniSettings) -> tuple[str, ...]:
+def dns_names_to_register(call: CniCall, host: RouterCniSettings) -> tuple[str, ...]:
     """Return the DNS names to register. A pod name that is not a valid DNS name is skipped."""
     names = plan.requested_dns_aliases(call, host)
     pod = plan.pod_dns_name(call, host)
     if pod is None:
         return names
     try:
-        qualify_name(pod, host.domain)
+        qualify_name(pod, host.dns_domain)
     except LocalError as exc:
         log.info("cannot register the name of a pod in DNS", extra=fields(container=call.container, reason=exc))
         return names
@@ -283,7 +283,7 @@ def _require_netns_exists(call: CniCall) -> None:
 
 
 def _result_to_address_requests(delegated: CniResult) -> tuple[AddressRequest, ...]:
-    return tuple(SpecificAddress(address.interface) for address in delegated.addresses)
+    return tuple(StaticIpRequest(address.cidr) for address in delegated.addresses)
 
 
 def _to_bandwidth_limit(rate: RateLimitConf) -> BandwidthLimit:

@@ -23,7 +23,7 @@ class CniAddPreconditions:
         required but not yet loaded.
         """
         self._address_manager = address_manager
-        self._not_ready_reason = problem
+        self._get_not_ready_reason = problem
         self._is_policy_enforced = is_guarded
 
     def require_policy_enforced(self, code: ErrorCode) -> None:
@@ -39,9 +39,9 @@ class CniAddPreconditions:
                 "kernel yet; check that weave-npc runs",
             )
 
-    async def check(self, *, allocates: bool) -> None:
+    async def require_ready(self, *, allocates: bool) -> None:
         """Raise `CniError` with the reason if the router is not ready for CNI ADD."""
-        problem = self._not_ready_reason()
+        problem = self._get_not_ready_reason()
         if problem is not None:
             raise CniError(ErrorCode.UNAVAILABLE, problem)
         if not allocates or not self._address_manager.has_ipam_range:

@@ -15,7 +15,7 @@ import trio
 from weave.api.errors import Conflict, RouterNotReady
 from weave.cni import netavark
 from weave.cni.errors import CniError, ErrorCode, error_to_json
-from weave.cni.netconf import NetConf, read_version
+from weave.cni.netconf import NetConf, read_cni_version
 from weave.cni.request import (
     CniCall,
     CniCommand,
@@ -88,15 +88,15 @@ class CniServer:
 
     async def _dispatch(self, name: str, request: RawCniRequest) -> str:
         if name != netavark.PLUGIN or self.handle_netavark is None:
-            return await self._run_operation(name, parse_cni_call(request))
+            return await self._run_cni_command(name, parse_cni_call(request))
         if request.environment.get("CNI_COMMAND") == CniCommand.ADD.value:
             call = cni_call_from_environment(request, NetConf("", ""))
             self.drop_spooled_del(name, call.container, call.interface)
         return await self.handle_netavark(request)
 
-    async def _run_operation(self, name: str, call: CniCall) -> str:
+    async def _run_cni_command(self, name: str, call: CniCall) -> str:
         if call.command is CniCommand.VERSION:
-            version = call.conf.version if call.conf.version in VERSIONS else NEWEST
+            version = call.conf.cni_version if call.conf.cni_version in VERSIONS else NEWEST
             return json.dumps({"cniVersion": version, "supportedVersions": list(VERSIONS)})
         plugin = self.plugins.get(name)
         if plugin is None:
@@ -106,7 +106,7 @@ class CniServer:
         if call.command is CniCommand.ADD:
             self._warn_unknown_ipam_keys(call)
             self.drop_spooled_del(name, call.container, call.interface)
-            return json.dumps(result_to_json(await plugin.add(call), call.conf.version))
+            return json.dumps(result_to_json(await plugin.add(call), call.conf.cni_version))
         verbs: Mapping[CniCommand, Callable[[CniCall], Awaitable[None]]] = {
             CniCommand.DEL: plugin.delete,
             CniCommand.CHECK: plugin.check,
@@ -117,7 +117,7 @@ class CniServer:
         return ""
 
     def _warn_unknown_ipam_keys(self, call: CniCall) -> None:
-        keys = ", ".join(call.conf.ipam.unused_keys)
+        keys = ", ".join(call.conf.ipam.ignored_keys)
         if keys and keys not in self.logged_unknown_keys and len(self.logged_unknown_keys) < MAX_LOGGED_KEYS:
             self.logged_unknown_keys.add(keys)
             log.warning(
@@ -128,7 +128,7 @@ class CniServer:
 
 def _requested_cni_version(request: RawCniRequest) -> str:
     """Return the `cniVersion` for an error response: the requested version, even if it is not supported."""
-    version = read_version(request.stdin)
+    version = read_cni_version(request.stdin)
     return version if len(version) <= MAX_VERSION_CHARACTERS else OLDEST
 
 

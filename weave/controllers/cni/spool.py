@@ -56,14 +56,14 @@ class CniDelSpool:
         self._directory = directory
         self._heartbeat_file = directory.parent / ALIVE
 
-    def drop_request(self, plugin: str, container: str, interface: str) -> None:
+    def drop_spooled_del(self, plugin: str, container: str, interface: str) -> None:
         """Drop the spooled DEL request for an interface that is being added again."""
         assert len(container) <= MAX_CONTAINER_CHARACTERS, "calls are checked"
         (self._directory / spool_file_name(plugin, container, interface)).unlink(missing_ok=True)
 
     async def replay_requests(self, server: CniServer) -> None:
         """Replay every queued CNI DEL request. A failed request stays queued for a retry."""
-        for path, plugin in list(self._queued_files()):
+        for path, plugin in list(self._spooled_files_with_plugin()):
             body = _read_del_request(path)
             status, output = await server.handle_request(plugin, body) if body is not None else (0, "")
             if status == 0:
@@ -95,7 +95,7 @@ class CniDelSpool:
                 extra=fields(file=self._heartbeat_file, reason=exc.strerror),
             )
 
-    def _queued_files(self) -> Iterator[tuple[Path, str]]:
+    def _spooled_files_with_plugin(self) -> Iterator[tuple[Path, str]]:
         try:
             paths = sorted(self._directory.glob(f"*{SUFFIX}"))
         except OSError:

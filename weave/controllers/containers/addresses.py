@@ -12,7 +12,7 @@ from functools import partial
 import trio
 
 from weave.addresses import EVERYWHERE, IPAddress, IPInterface, IPNetwork
-from weave.api.address_request import AddressRequest, AnyInSubnet, SpecificAddress
+from weave.api.address_request import AddressRequest, DynamicIpRequest, StaticIpRequest
 from weave.api.errors import Conflict, FeatureDisabled, NotFound
 from weave.controllers.containers.remote_endpoints import RemoteConflictChecker
 from weave.errors import LocalError, WeaveError
@@ -43,13 +43,13 @@ class AddressManager:
         """The default subnet for a request of a single address."""
         self._ipam = ipam
         self._datapath = datapath
-        self._remote_endpoints = remote_endpoints
-        self.bridge: IPInterface | None = None
+        self._conflict_checker = remote_endpoints
+        self.bridge_ip: IPInterface | None = None
         """The bridge's own address, once it has one."""
-        self.on_bridge_addresses = Hook[[]]()
-        self.find_conflict = QueryHook[[str, IPAddress], str]()
+        self.on_bridge_addresses_changed = Hook[[]]()
+        self.find_address_conflict = QueryHook[[str, IPAddress], str]()
         """Returns what else uses an IP that an owner claims. IPAM forgets such an IP when its host leaves."""
-        self._reserved_owner_ids = {
+        self._reason_by_reserved_owner_id = {
             EXPOSE_OWNER_ID: "is this host; use `weave expose` and `weave hide`",
             EXTERN_OWNER_ID: "owns DNS names that have no container; use `weave dns add` and `weave dns rm`",
         }
@@ -72,31 +72,33 @@ class AddressManager:
 
     def reserve_owner_id(self, owner_id: str, explanation: str) -> None:
         """Reserve an id for a feature's own addresses, so that no API request can use the id for a container."""
-        self._reserved_owner_ids[owner_id] = explanation
+        self._reason_by_reserved_owner_id[owner_id] = explanation
 
-    def adopt_bridge_address(self, address: IPInterface | None) -> None:
+    def adopt_bridge_ip(self, address: IPInterface | None) -> None:
         """Use an address that the bridge has from a previous router process as the bridge's own address."""
-        self.bridge = address
+        self.bridge_ip = address
 
     def refuse_reserved_owner_id(self, owner_id: str) -> None:
         """Raise `LocalError` if `owner_id` is an IPAM owner id that weave reserves for internal use."""
-        if owner_id in self._reserved_owner_ids:
-            raise LocalError(f"{owner_id} is not a container: it {self._reserved_owner_ids[owner_id]}")
+        if owner_id in self._reason_by_reserved_owner_id:
+            raise LocalError(f"{owner_id} is not a container: it {self._reason_by_reserved_owner_id[owner_id]}")
 
     def expand_default_subnet(self, requests: Sequence[AddressRequest]) -> list[AddressRequest]:
         """Expand a request for the default subnet into one request for each address family that has a range."""
         expanded: list[AddressRequest] = []
         for request in requests:
-            is_default = isinstance(request, AnyInSubnet) and request.subnet is None and len(self.default_subnets) > 1
-            expanded += map(AnyInSubnet, self.default_subnets) if is_default else [request]
+            is_default = (
+                isinstance(request, DynamicIpRequest) and request.subnet is None and len(self.default_subnets) > 1
+            )
+            expanded += map(DynamicIpRequest, self.default_subnets) if is_default else [request]
         return list(dict.fromkeys(expanded))
 
     def reserve(self, owner_id: str, request: AddressRequest) -> Reservation:
         """Reserve an IP address for a request. The caller may configure the IP before the allocation is persisted."""
         match request:
-            case AnyInSubnet(subnet):
+            case DynamicIpRequest(subnet):
                 return self.ipam.reserve(owner_id, subnet)
-            case SpecificAddress(interface):
+            case StaticIpRequest(interface):
                 self._refuse_unusable_address(owner_id, interface)
                 if self._ipam is None:
                     return Reservation(interface, partial(_return_reserved_address, interface), lambda: None)
@@ -117,9 +119,9 @@ class AddressManager:
     async def allocate(self, owner_id: str, request: AddressRequest) -> IPInterface:
         """Allocate the requested address to `owner_id`, and return the address once the allocation is persisted."""
         match request:
-            case AnyInSubnet(subnet):
+            case DynamicIpRequest(subnet):
                 return await self.ipam.allocate(owner_id, subnet)
-            case SpecificAddress(interface):
+            case StaticIpRequest(interface):
                 if self._ipam is None:
                     self._refuse_unusable_address(owner_id, interface)
                 else:
@@ -141,16 +143,18 @@ class AddressManager:
         track IPs outside its range, or IPs that a cloned host has allocated.
         """
         if interface not in self.lookup(owner_id, None):
-            _refuse_broadcast(interface)
-            if any(interface.ip in network for network in self._network_ranges) and not self.is_in_range(interface.ip):
+            _refuse_network_or_broadcast_ip(interface)
+            if any(interface.ip in network for network in self._network_ranges) and not self.is_in_ipam_range(
+                interface.ip
+            ):
                 raise Conflict(
                     f"{interface.ip} is in the part of --network-range that is reserved for other clusters; "
                     "choose an address in --ipalloc-range"
                 )
-            if (user := self.find_conflict.first_result(owner_id, interface.ip)) is not None:
+            if (user := self.find_address_conflict.first_result(owner_id, interface.ip)) is not None:
                 raise Conflict(f"{interface.ip} is in use by {user}; choose another address")
             container = "" if owner_id == EXPOSE_OWNER_ID else owner_id.partition("/")[0]
-            self._remote_endpoints.refuse_duplicate_address(container, interface.ip)
+            self._conflict_checker.check_address_unused(container, interface.ip)
 
     async def release(self, owner_id: str, address: IPAddress | None) -> None:
         """Release one or all addresses of `owner_id`; raise `NotFound` if `owner_id` does not own the given address."""
@@ -165,7 +169,7 @@ class AddressManager:
         """Return the addresses allocated to `owner_id`."""
         return [] if self._ipam is None else self._ipam.lookup(owner_id, subnet)
 
-    def is_in_range(self, address: IPAddress) -> bool:
+    def is_in_ipam_range(self, address: IPAddress) -> bool:
         """Return whether an address is in a range that the routers manage."""
         views = [] if self._ipam is None else self._ipam.views()
         return any(address in view.network for view in views)
@@ -185,22 +189,22 @@ class AddressManager:
             for other, addresses in self.allocations_by_owner().items()
         )
 
-    async def bridge_address(self) -> IPInterface | None:
+    async def ensure_bridge_ip(self) -> IPInterface | None:
         """Return the bridge's IP address, allocating it on first use; None if IPAM is disabled.
 
         Containers use this IP as their DNS server and gateway, so it must exist when the first container is attached.
         """
-        if self._ipam is None or self.bridge is not None:
-            return self.bridge
+        if self._ipam is None or self.bridge_ip is not None:
+            return self.bridge_ip
         async with self._bridge_lock:
-            if self.bridge is None:
+            if self.bridge_ip is None:
                 address = await self._ipam.allocate(EXPOSE_OWNER_ID, None)
                 await self._datapath.add_bridge_address(address)
-                self.bridge = address
-                self.on_bridge_addresses()
-            return self.bridge
+                self.bridge_ip = address
+                self.on_bridge_addresses_changed()
+            return self.bridge_ip
 
-    def dual_stack_default_routes(self, request: AttachRequest) -> list[Route]:
+    def other_family_default_routes(self, request: AttachRequest) -> list[Route]:
         """Return a dual-stack container's second default route: IPv6 if `request.gateway` is IPv4, and vice versa.
 
         The route is returned only if the bridge has an address in the container's subnet of that second IP version.
@@ -224,7 +228,7 @@ async def _wait_for_reservation(reservation: Reservation) -> IPInterface:
         raise Conflict(str(exc)) from exc
 
 
-def _refuse_broadcast(interface: IPInterface) -> None:
+def _refuse_network_or_broadcast_ip(interface: IPInterface) -> None:
     """Raise `LocalError` for the network address or the broadcast address of an IPv4 subnet."""
     subnet = interface.network
     if interface.version == 4 and subnet.prefixlen < 31 and interface.ip in (subnet[0], subnet[-1]):
@@ -238,11 +242,11 @@ def refuse_prefix_length_mismatch(requests: Iterable[AddressRequest], allocated:
     """Raise `Conflict` if a requested IP is already assigned or requested with a different prefix length."""
     lengths = {address.ip: address for address in allocated}
     for request in requests:
-        if isinstance(request, SpecificAddress):
-            known = lengths.setdefault(request.interface.ip, request.interface)
-            if known != request.interface:
+        if isinstance(request, StaticIpRequest):
+            known = lengths.setdefault(request.cidr.ip, request.cidr)
+            if known != request.cidr:
                 raise Conflict(
-                    f"cannot assign {request.interface}: {known} is the same address with another prefix "
+                    f"cannot assign {request.cidr}: {known} is the same address with another prefix "
                     f"length; remove {known} first"
                 )
 
@@ -253,10 +257,10 @@ def matches_address_request(
     """Return whether a request asks for this IP, or for any IP in its subnet."""
     for request in requests:
         match request:
-            case SpecificAddress(interface):
+            case StaticIpRequest(interface):
                 if interface.ip == address.ip:
                     return True
-            case AnyInSubnet(subnet):
+            case DynamicIpRequest(subnet):
                 if address.network in ([subnet] if subnet is not None else default_subnets):
                     return True
     return False

@@ -8,7 +8,7 @@ from weave.api import codes
 from weave.api.control import ContainerAttachment
 from weave.api.findings import THIS_HOST, ContainerRef, Finding
 from weave.api.text.ids import short_id
-from weave.controllers.containers.leases import read_netns_identity
+from weave.controllers.containers.leases import read_netns_inode
 
 MAX_LOST = 32
 """The number of containers that are remembered."""
@@ -18,25 +18,25 @@ class DeletedInterfaceTracker:
     """Tracks interfaces that vanished from running containers, until the container exits, detaches or reattaches."""
 
     def __init__(self) -> None:
-        self._netns_by_lost_attachment: dict[ContainerAttachment, str] = {}
+        self._netns_inode_by_attachment: dict[ContainerAttachment, str] = {}
         """The identity of the container's network namespace at the time of the loss, the latest loss last."""
 
     def add(self, attachment: ContainerAttachment) -> None:
         """Record that the interface of an attachment no longer exists."""
         rows = [
             (attachment, identity)
-            for attachment, identity in self._netns_by_lost_attachment.items()
+            for attachment, identity in self._netns_inode_by_attachment.items()
             if _netns_exists(attachment, identity)
         ]
-        self._netns_by_lost_attachment = dict(
-            [*rows, (attachment, read_netns_identity(str(attachment.netns)))][-MAX_LOST:]
+        self._netns_inode_by_attachment = dict(
+            [*rows, (attachment, read_netns_inode(str(attachment.netns)))][-MAX_LOST:]
         )
 
-    def forget(self, *, container: str = "", network: str = "") -> None:
+    def stop_reporting(self, *, container: str = "", network: str = "") -> None:
         """Stop reporting the missing interfaces of a container or network, after a request to detach them."""
-        self._netns_by_lost_attachment = {
+        self._netns_inode_by_attachment = {
             attachment: identity
-            for attachment, identity in self._netns_by_lost_attachment.items()
+            for attachment, identity in self._netns_inode_by_attachment.items()
             if attachment.container != container and attachment.network != network
         }
 
@@ -48,18 +48,20 @@ class DeletedInterfaceTracker:
         `attached` lists the attachments whose interface exists. `vanished` lists the attachments whose interface is
         gone, but which garbage collection has not removed yet.
         """
-        present = {(attachment.container, place) for attachment in attached for place in _name_and_subnets(attachment)}
+        present = {
+            (attachment.container, place) for attachment in attached for place in _ifname_and_subnets(attachment)
+        }
         for attachment, identity in {
-            **self._netns_by_lost_attachment,
-            **{row: read_netns_identity(str(row.netns)) for row in vanished},
+            **self._netns_inode_by_attachment,
+            **{row: read_netns_inode(str(row.netns)) for row in vanished},
         }.items():
             if _netns_exists(attachment, identity) and not any(
-                (attachment.container, place) in present for place in _name_and_subnets(attachment)
+                (attachment.container, place) in present for place in _ifname_and_subnets(attachment)
             ):
                 yield _lost_interface_finding(attachment)
 
 
-def _name_and_subnets(attachment: ContainerAttachment) -> list[object]:
+def _ifname_and_subnets(attachment: ContainerAttachment) -> list[object]:
     """Return an interface's name and subnets, which are compared to detect that a lost interface was replaced.
 
     A lost interface is no longer reported once its container has an interface with the same name or subnet.
@@ -72,7 +74,7 @@ def _netns_exists(attachment: ContainerAttachment, identity: str) -> bool:
 
     A path under /proc must still refer to the namespace `identity`, because the PID may have been reused.
     """
-    current = "" if attachment.netns is None else read_netns_identity(str(attachment.netns))
+    current = "" if attachment.netns is None else read_netns_inode(str(attachment.netns))
     return bool(current) and (current == identity or not str(attachment.netns).startswith("/proc/"))
 
 

@@ -17,83 +17,85 @@ class EndpointTable:
     """Stores the endpoints that other peers announce. If several peers announce one MAC, one endpoint wins."""
 
     def __init__(self) -> None:
-        self.conflicts = 0
+        self.mac_conflict_count = 0
         """How often a peer announced a MAC that another peer also announced."""
         self._reachable_peers: frozenset[PeerName] = frozenset()
-        self._announced_by_mac: dict[str, tuple[Endpoint, ...]] = {}
+        self._announced_endpoints_by_mac: dict[str, tuple[Endpoint, ...]] = {}
         """The announced endpoints by MAC, at most one from each peer."""
         self._macs_by_address: dict[bytes, tuple[str, ...]] = {}
         """The MACs that are announced with an address, by the packed address."""
-        self._macs: dict[PeerName, set[str]] = {}
-        self._preferred_by_mac: dict[str, Endpoint] = {}
+        self._macs_by_peer: dict[PeerName, set[str]] = {}
+        self._winning_announcement_by_mac: dict[str, Endpoint] = {}
         """The selected endpoint of each MAC."""
-        self._effective_by_mac: dict[str, Endpoint] = {}
+        self._effective_endpoint_by_mac: dict[str, Endpoint] = {}
         """The same endpoints, without addresses that a reachable peer has."""
         self._sorted_endpoints: Sequence[Endpoint] | None = None
 
     def put(self, peer: PeerName, mac: str, endpoint: Endpoint | None) -> None:
         """Set the endpoint that a peer announces for a MAC; None withdraws the endpoint."""
-        previous = next((claim for claim in self._announced_by_mac.get(mac, ()) if claim.peer == peer), None)
+        previous = next((claim for claim in self._announced_endpoints_by_mac.get(mac, ()) if claim.peer == peer), None)
         if previous == endpoint:
             return
-        claims = tuple(claim for claim in self._announced_by_mac.get(mac, ()) if claim is not previous)
+        claims = tuple(claim for claim in self._announced_endpoints_by_mac.get(mac, ()) if claim is not previous)
         if previous is None and claims:
-            self.conflicts += 1
+            self.mac_conflict_count += 1
         touched = self._announced_ips([mac])
         self._update_indexes(peer, mac, previous, endpoint)
         if endpoint is not None:
             claims += (endpoint,)
         if claims:
-            self._announced_by_mac[mac] = claims
+            self._announced_endpoints_by_mac[mac] = claims
         else:
-            del self._announced_by_mac[mac]
-        self._resolve_duplicate_macs([mac], touched)
+            del self._announced_endpoints_by_mac[mac]
+        self._resolve_mac_and_ip_conflicts([mac], touched)
 
     def set_reachable_peers(self, peers: frozenset[PeerName]) -> None:
         """Set the reachable peers."""
         changed = self._reachable_peers ^ peers
         self._reachable_peers = peers
-        macs = [mac for peer in changed for mac in self._macs.get(peer, ())]
+        macs = [mac for peer in changed for mac in self._macs_by_peer.get(peer, ())]
         if macs:
-            self._resolve_duplicate_macs(macs, self._announced_ips(macs))
+            self._resolve_mac_and_ip_conflicts(macs, self._announced_ips(macs))
 
     def endpoints(self) -> Sequence[Endpoint]:
         """Return the remote endpoints, one per MAC, sorted by MAC. The result is cached until the table changes."""
         if self._sorted_endpoints is None:
-            self._sorted_endpoints = tuple(self._effective_by_mac[mac] for mac in sorted(self._effective_by_mac))
+            self._sorted_endpoints = tuple(
+                self._effective_endpoint_by_mac[mac] for mac in sorted(self._effective_endpoint_by_mac)
+            )
         return self._sorted_endpoints
 
-    def by_address(self, address: IPAddress) -> list[Endpoint]:
+    def find_by_address(self, address: IPAddress) -> list[Endpoint]:
         """Return the remote endpoints that have this IP address, at most one for each MAC."""
         packed = address.packed
-        candidates = (self._effective_by_mac[mac] for mac in self._macs_by_address.get(packed, ()))
+        candidates = (self._effective_endpoint_by_mac[mac] for mac in self._macs_by_address.get(packed, ()))
         return [
             endpoint
             for endpoint in candidates
             if any(packed == interface_address.packed for interface_address in endpoint.addresses)
         ]
 
-    def by_mac(self, mac: str) -> Endpoint | None:
+    def find_by_mac(self, mac: str) -> Endpoint | None:
         """Return the remote endpoint with this MAC; None if no peer announces the MAC."""
-        return self._effective_by_mac.get(mac)
+        return self._effective_endpoint_by_mac.get(mac)
 
     def has_mac_or_ip_conflict(self, endpoint: Endpoint) -> bool:
         """Return whether a remote endpoint in the table has the same MAC as `endpoint`, or one of its IPs."""
-        return endpoint.mac in self._effective_by_mac or any(
-            self.by_address(address.ip) for address in endpoint.addresses
+        return endpoint.mac in self._effective_endpoint_by_mac or any(
+            self.find_by_address(address.ip) for address in endpoint.addresses
         )
 
     def _update_indexes(self, peer: PeerName, mac: str, previous: Endpoint | None, endpoint: Endpoint | None) -> None:
-        macs = self._macs.setdefault(peer, set())
+        macs = self._macs_by_peer.setdefault(peer, set())
         if endpoint is not None:
             macs.add(mac)
         else:
             macs.discard(mac)
             if not macs:
-                del self._macs[peer]
+                del self._macs_by_peer[peer]
         held = {
             interface_address.packed
-            for claim in self._announced_by_mac.get(mac, ())
+            for claim in self._announced_endpoints_by_mac.get(mac, ())
             if claim is not previous
             for interface_address in claim.addresses
         }
@@ -112,33 +114,33 @@ class EndpointTable:
         return {
             interface_address.packed
             for mac in macs
-            for claim in self._announced_by_mac.get(mac, ())
+            for claim in self._announced_endpoints_by_mac.get(mac, ())
             for interface_address in claim.addresses
         }
 
-    def _resolve_duplicate_macs(self, macs: Collection[str], touched: set[bytes]) -> None:
+    def _resolve_mac_and_ip_conflicts(self, macs: Collection[str], touched: set[bytes]) -> None:
         """Choose again which peer's announcement to use for each of these MACs.
 
         Also resolve the IP conflicts of every MAC that shares an IP with these MACs, or that has an IP in `touched`.
         """
         for mac in macs:
-            claims = self._announced_by_mac.get(mac)
+            claims = self._announced_endpoints_by_mac.get(mac)
             if claims is None:
-                self._preferred_by_mac.pop(mac, None)
+                self._winning_announcement_by_mac.pop(mac, None)
             else:
-                self._preferred_by_mac[mac] = min(claims, key=self._preference_key)
+                self._winning_announcement_by_mac[mac] = min(claims, key=self._mac_conflict_sort_key)
         sharing = {
             owner for address in touched | self._announced_ips(macs) for owner in self._macs_by_address.get(address, ())
         }
         for mac in sharing.union(macs):
-            best = self._preferred_by_mac.get(mac)
+            best = self._winning_announcement_by_mac.get(mac)
             if best is None:
-                self._effective_by_mac.pop(mac, None)
+                self._effective_endpoint_by_mac.pop(mac, None)
             else:
-                self._effective_by_mac[mac] = self._omit_reassigned_addresses(best)
+                self._effective_endpoint_by_mac[mac] = self._omit_reassigned_addresses(best)
         self._sorted_endpoints = None
 
-    def _preference_key(self, endpoint: Endpoint) -> tuple[bool, str]:
+    def _mac_conflict_sort_key(self, endpoint: Endpoint) -> tuple[bool, str]:
         return endpoint.peer not in self._reachable_peers, str(endpoint.peer)
 
     def _omit_reassigned_addresses(self, endpoint: Endpoint) -> Endpoint:
@@ -154,7 +156,9 @@ class EndpointTable:
 
     def _is_announced_by_reachable_peer(self, address: bytes, except_mac: str) -> bool:
         competitors = (
-            self._preferred_by_mac[mac] for mac in self._macs_by_address.get(address, ()) if mac != except_mac
+            self._winning_announcement_by_mac[mac]
+            for mac in self._macs_by_address.get(address, ())
+            if mac != except_mac
         )
         return any(
             competitor.peer in self._reachable_peers

@@ -5,7 +5,7 @@ value  map {"a": addresses with prefix length, "c": container, "i": interface, "
        unknown keys are skipped
 """
 
-from weave.addresses import IPInterface, mac_bytes, parse_interface
+from weave.addresses import IPInterface, mac_bytes, parse_ip_interface
 from weave.api.report import EndpointReport
 from weave.errors import LocalError
 from weave.labels import MAX_LABELS, check_labels
@@ -73,12 +73,12 @@ def _decode_labels(encoded: object) -> dict[str, str]:
 def _decode_address(encoded: object) -> IPInterface:
     text = expect_str(encoded, "an address")
     try:
-        return parse_interface(text)
+        return parse_ip_interface(text)
     except LocalError as exc:
         raise WireError(str(exc)) from exc
 
 
-def endpoint_report(endpoint: Endpoint, peer: PeerName, nickname: str, *, is_local: bool) -> EndpointReport:
+def endpoint_to_report(endpoint: Endpoint, peer: PeerName, nickname: str, *, is_local: bool) -> EndpointReport:
     """Return the status report's row for an endpoint on the host `peer`."""
     return {
         "MAC": endpoint.mac,

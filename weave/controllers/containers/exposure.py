@@ -16,8 +16,8 @@ import trio
 
 from store import Store
 from store.changes import Change, Delete, Put
-from weave.addresses import IPInterface, IPNetwork, parse_interface, without_zone
-from weave.api.address_request import AddressRequest, AnyInSubnet, SpecificAddress
+from weave.addresses import IPInterface, IPNetwork, parse_ip_interface, strip_zone_id
+from weave.api.address_request import AddressRequest, DynamicIpRequest, StaticIpRequest
 from weave.api.errors import NotFound
 from weave.controllers.containers.addresses import (
     EXPOSE_OWNER_ID,
@@ -66,17 +66,17 @@ class HostExposure:
         self._address_manager = address_manager
         self._name_registrar = name_registrar
         self._endpoint_publisher = endpoint_publisher
-        self._remote_endpoints = remote_endpoints
-        self._unrecorded_addresses: list[IPInterface] = []
+        self._conflict_checker = remote_endpoints
+        self._orphaned_addresses: list[IPInterface] = []
         """Addresses on the bridge that a previous router process assigned, if the state file was lost."""
         self._lock = trio.Lock()
         """Runs one request at a time, so that a rollback cannot affect another request."""
         self._exposed_addresses: dict[IPInterface, _ExposedAddress] = {}
         self._outbound_gateways: set[IPInterface] = set()
         """The outbound gateways. If such an IP is also exposed, the settings of `weave expose` apply."""
-        self.on_addresses = Hook[[Sequence[IPInterface]]]()
+        self.on_bridge_addresses_published = Hook[[Sequence[IPInterface]]]()
         """Called with the addresses of the bridge after each request."""
-        address_manager.on_bridge_addresses.subscribe(self.publish_bridge_addresses)
+        address_manager.on_bridge_addresses_changed.subscribe(self.publish_bridge_addresses)
 
     @property
     def is_exposed(self) -> bool:
@@ -98,31 +98,31 @@ class HostExposure:
         return frozenset(address.network for address in self._exposed_addresses)
 
     @property
-    def outbound_subnets(self) -> frozenset[IPNetwork]:
+    def outbound_gateway_subnets(self) -> frozenset[IPNetwork]:
         """Return the subnets in which this host has an outbound gateway."""
         return frozenset(address.network for address in self._outbound_gateways)
 
     @property
-    def gateways(self) -> list[IPInterface]:
+    def masquerading_addresses(self) -> list[IPInterface]:
         """Return the addresses from `weave expose` whose subnets this host masquerades."""
         return [exposed.address for exposed in self._exposed_addresses.values() if exposed.masquerade]
 
     @property
-    def is_gateway(self) -> bool:
+    def is_masquerading(self) -> bool:
         """Return whether this host masquerades container traffic to external networks."""
-        return bool(self.gateways or self._outbound_gateways.difference(self._exposed_addresses))
+        return bool(self.masquerading_addresses or self._outbound_gateways.difference(self._exposed_addresses))
 
-    async def recover(self) -> None:
+    async def restore_addresses(self) -> None:
         """Restore the addresses from `weave expose` and the bridge's own address after a restart."""
         for key, value in sorted((await self._store.read(TABLE)).items()):
             row = expect_map(unpack(value), "an exposed address")
-            address = parse_interface(without_zone(key.decode()))
+            address = parse_ip_interface(strip_zone_id(key.decode()))
             if key != str(address).encode():  # an older version stored a zone identifier
                 await self._store.commit([Delete(TABLE, key), Put(TABLE, str(address).encode(), value)])
             self._exposed_addresses[address] = _ExposedAddress(
                 address, expect_bool(row.get("masquerade"), "masquerade")
             )
-        self._outbound_gateways = {parse_interface(key.decode()) for key in await self._store.read(OUTBOUND_TABLE)}
+        self._outbound_gateways = {parse_ip_interface(key.decode()) for key in await self._store.read(OUTBOUND_TABLE)}
         desired = {
             *self._exposed_addresses,
             *self._outbound_gateways,
@@ -131,15 +131,15 @@ class HostExposure:
         masqueraded = {address for address, exposed in self._exposed_addresses.items() if exposed.masquerade}
         masqueraded |= self._outbound_gateways.difference(self._exposed_addresses)
         if not desired:
-            self._unrecorded_addresses = [
+            self._orphaned_addresses = [
                 address
                 for address in self._datapath.bridge_addresses()
-                if self._address_manager.is_in_range(address.ip)
+                if self._address_manager.is_in_ipam_range(address.ip)
             ]
         await self._datapath.restore_exposed_addresses(
-            [*desired, *self._unrecorded_addresses], masqueraded, self._exposed_addresses
+            [*desired, *self._orphaned_addresses], masqueraded, self._exposed_addresses
         )
-        self._address_manager.adopt_bridge_address(self._choose_primary_address())
+        self._address_manager.adopt_bridge_ip(self._choose_primary_address())
         self.publish_bridge_addresses()
 
     async def claim_orphaned_addresses(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
@@ -149,18 +149,18 @@ class HostExposure:
         bridge IPs count as added by a user, and stay unchanged.
         """
         task_status.started()
-        for address in self._unrecorded_addresses:
+        for address in self._orphaned_addresses:
             try:
-                await self._address_manager.allocate(EXPOSE_OWNER_ID, SpecificAddress(address))
-                self._remote_endpoints.refuse_duplicate_address("", address.ip)
+                await self._address_manager.allocate(EXPOSE_OWNER_ID, StaticIpRequest(address))
+                self._conflict_checker.check_address_unused("", address.ip)
             except LocalError as exc:
                 log.warning(
                     "address conflict with another host; removed the address from the bridge",
                     extra=fields(address=address, reason=exc),
                 )
                 await self._remove_from_bridge(address)
-        if self._address_manager.bridge is None:
-            self._address_manager.adopt_bridge_address(self._choose_primary_address())
+        if self._address_manager.bridge_ip is None:
+            self._address_manager.adopt_bridge_ip(self._choose_primary_address())
 
     async def _remove_from_bridge(self, address: IPInterface) -> None:
         async with self._lock:
@@ -194,22 +194,22 @@ class HostExposure:
             held = frozenset(self._address_manager.lookup(EXPOSE_OWNER_ID, None))
             refuse_prefix_length_mismatch(requests, {*held, *self._exposed_addresses})
             addresses = [await self._reserve_address(request, held, undo) for request in requests]
-            self._endpoint_publisher.validate(
+            self._endpoint_publisher.check_publishable(
                 self._build_bridge_endpoint({*self._datapath.bridge_addresses(), *addresses})
             )
             names = (
                 []
                 if fqdn is None
-                else self._name_registrar.registration_rows(
+                else self._name_registrar.prepare_registration(
                     EXPOSE_OWNER_ID, [fqdn], [address.ip for address in addresses]
                 )
             )
             for address in addresses:
                 undo.push_async_callback(self._roll_back_address, address, self._exposed_addresses.get(address), held)
-                await self._store_address(_ExposedAddress(address, masquerade))
+                await self._store_exposed_address_record(_ExposedAddress(address, masquerade))
                 await self._datapath.expose(address, masquerade=masquerade)
             if names:
-                undo.push_async_callback(self._remove_names, names)
+                undo.push_async_callback(self._remove_dns_names, names)
                 await self._store.commit(names)
                 self._name_registrar.publish_stored_changes(names)
             self.publish_bridge_addresses()
@@ -224,7 +224,7 @@ class HostExposure:
 
     async def _release_unused_reservation(self, reservation: Reservation, allocated: frozenset[IPInterface]) -> None:
         """Release an IP reserved by a failed request, unless the bridge now uses that IP as its primary address."""
-        bridge = self._address_manager.bridge
+        bridge = self._address_manager.bridge_ip
         await self._address_manager.cancel_reservation(
             EXPOSE_OWNER_ID, reservation, allocated if bridge is None else {*allocated, bridge}
         )
@@ -234,28 +234,28 @@ class HostExposure:
     ) -> None:
         """Roll back `weave expose` for one address; `before` is its earlier state, or None if it was not exposed."""
         if before is not None:
-            await self._store_address(before)
+            await self._store_exposed_address_record(before)
         else:
-            await self._delete_stored_address(address)
+            await self._delete_exposed_address_record(address)
         if before is not None:
             await self._datapath.expose(address, masquerade=before.masquerade)
         elif address in self._outbound_gateways:
             await self._datapath.expose(address, masquerade=True)
-        elif address in allocated or address == self._address_manager.bridge:
+        elif address in allocated or address == self._address_manager.bridge_ip:
             await self._datapath.unexpose(address)
         else:
             await self._datapath.hide(address)
 
-    async def _remove_names(self, names: Sequence[Change]) -> None:
-        gone = self._name_registrar.withdrawal_rows(names)
+    async def _remove_dns_names(self, names: Sequence[Change]) -> None:
+        gone = self._name_registrar.prepare_withdrawal(names)
         await self._store.commit(gone)
         self._name_registrar.publish_stored_changes(gone)
 
-    async def _store_address(self, exposed: _ExposedAddress) -> None:
+    async def _store_exposed_address_record(self, exposed: _ExposedAddress) -> None:
         self._exposed_addresses[exposed.address] = exposed
         await self._store.commit([Put(TABLE, str(exposed.address).encode(), pack({"masquerade": exposed.masquerade}))])
 
-    async def _delete_stored_address(self, address: IPInterface) -> None:
+    async def _delete_exposed_address_record(self, address: IPInterface) -> None:
         self._exposed_addresses.pop(address, None)
         await self._store.commit([Delete(TABLE, str(address).encode())])
 
@@ -273,14 +273,14 @@ class HostExposure:
             if known is not None:
                 return known
             if not masquerade and subnet == self._address_manager.default_subnet:
-                own = await self._address_manager.bridge_address()
+                own = await self._address_manager.ensure_bridge_ip()
                 assert own is not None, "a range has a default subnet"
                 return own
-            masquerade |= subnet in self.outbound_subnets
-            [exposed] = await self._expose((AnyInSubnet(subnet),), None, masquerade=masquerade)
+            masquerade |= subnet in self.outbound_gateway_subnets
+            [exposed] = await self._expose((DynamicIpRequest(subnet),), None, masquerade=masquerade)
             return exposed
 
-    async def add_outbound_gateway(self, subnet: IPNetwork) -> IPInterface:
+    async def ensure_outbound_gateway(self, subnet: IPNetwork) -> IPInterface:
         """Return the host's outbound gateway in a container subnet. The first call allocates the address."""
         async with self._lock, rollback_on_error() as undo:
             address = next((address for address in self._outbound_gateways if address.network == subnet), None)
@@ -288,8 +288,10 @@ class HostExposure:
                 return address
             undo.callback(self.publish_bridge_addresses)
             held = frozenset(self._address_manager.lookup(EXPOSE_OWNER_ID, None))
-            address = self._find_exposed_address(subnet) or await self._reserve_address(AnyInSubnet(subnet), held, undo)
-            self._endpoint_publisher.validate(
+            address = self._find_exposed_address(subnet) or await self._reserve_address(
+                DynamicIpRequest(subnet), held, undo
+            )
+            self._endpoint_publisher.check_publishable(
                 self._build_bridge_endpoint({*self._datapath.bridge_addresses(), address})
             )
             if address not in self._exposed_addresses:
@@ -306,8 +308,8 @@ class HostExposure:
         releases exposed the gateways of Podman's containers.
         """
         async with self._lock:
-            for address in self.gateways:
-                if address.network not in self.outbound_subnets and address.network in used_subnets():
+            for address in self.masquerading_addresses:
+                if address.network not in self.outbound_gateway_subnets and address.network in used_subnets():
                     await self._store_outbound_gateway(address)
             for address in sorted(self._outbound_gateways, key=int):
                 if address.network not in used_subnets():
@@ -319,12 +321,12 @@ class HostExposure:
 
     async def _remove_outbound_gateway(self, address: IPInterface) -> None:
         if address not in self._exposed_addresses:
-            await self._withdraw_address(address, keeps_on_bridge=address == self._address_manager.bridge)
+            await self._unexpose_address(address, keeps_on_bridge=address == self._address_manager.bridge_ip)
         await self._store.commit([Delete(OUTBOUND_TABLE, str(address).encode())])
         self._outbound_gateways.discard(address)
         self.publish_bridge_addresses()
 
-    async def _withdraw_address(self, address: IPInterface, *, keeps_on_bridge: bool) -> None:
+    async def _unexpose_address(self, address: IPInterface, *, keeps_on_bridge: bool) -> None:
         """Stop routing an IP's subnet. Unless `keeps_on_bridge`, also remove the IP from the bridge and release it."""
         if keeps_on_bridge:
             await self._datapath.unexpose(address)
@@ -346,7 +348,7 @@ class HostExposure:
                 self.publish_bridge_addresses()
 
     async def _hide(self, requests: Sequence[AddressRequest]) -> list[IPInterface]:
-        kept = self._address_manager.bridge
+        kept = self._address_manager.bridge_ip
         held = {*self._exposed_addresses, *self._address_manager.lookup(EXPOSE_OWNER_ID, None)}
         if kept is not None and kept not in self._exposed_addresses and self._name_registrar.is_enabled:
             held.discard(kept)
@@ -360,12 +362,12 @@ class HostExposure:
             key=int,
         )
         for address in hidden:
-            await self._delete_stored_address(address)
+            await self._delete_exposed_address_record(address)
             await self._name_registrar.remove(EXPOSE_OWNER_ID, None, address.ip)
             if address in self._outbound_gateways:
                 await self._datapath.expose(address, masquerade=True)
             else:
-                await self._withdraw_address(
+                await self._unexpose_address(
                     address, keeps_on_bridge=address == kept and self._name_registrar.is_enabled
                 )
         return hidden
@@ -386,4 +388,4 @@ class HostExposure:
             self._endpoint_publisher.announce(self._build_bridge_endpoint(addresses))
         else:
             self._endpoint_publisher.withdraw(self._datapath.bridge_mac, EXPOSE_OWNER_ID, "")
-        self.on_addresses(addresses)
+        self.on_bridge_addresses_published(addresses)

@@ -18,7 +18,7 @@ from weave.addresses import IPInterface
 from weave.api.address_request import AddressRequest
 from weave.api.errors import NotFound
 from weave.controllers.containers.addresses import AddressManager
-from weave.controllers.containers.records import owner_id_of
+from weave.controllers.containers.records import ipam_owner_id
 from weave.errors import EnvironmentFailure, WeaveError
 from weave.logs import fields
 from weave.system.reconciler import Reconciler
@@ -43,7 +43,7 @@ class IpamLease:
     interface: str
     network: str
     netns: str
-    netns_identity: str
+    netns_inode: str
     """Device and inode of the namespace, because its path may be used again."""
 
     @property
@@ -54,10 +54,10 @@ class IpamLease:
     @property
     def is_netns_deleted(self) -> bool:
         """Return whether the container's namespace was deleted."""
-        return bool(self.netns) and read_netns_identity(self.netns) != self.netns_identity
+        return bool(self.netns) and read_netns_inode(self.netns) != self.netns_inode
 
 
-def read_netns_identity(path: str) -> str:
+def read_netns_inode(path: str) -> str:
     """Return device and inode of the namespace at a path, or an empty string."""
     try:
         status = os.stat(path)
@@ -73,7 +73,7 @@ class IpamLeases:
         self._store = store
         self._address_manager = address_manager
         self._leases: dict[Key, IpamLease] = {}
-        self._dead_since: dict[Key, float] = {}
+        self._netns_missing_since: dict[Key, float] = {}
         self.garbage_collector = Reconciler(
             "leases",
             self._collect_garbage,
@@ -89,7 +89,7 @@ class IpamLeases:
         """Return whether a container interface has a lease."""
         return (container, interface) in self._leases
 
-    async def recover(self) -> None:
+    async def load_stored_leases(self) -> None:
         """Load the stored leases after a restart."""
         for value in (await self._store.read(TABLE)).values():
             row = expect_map(unpack(value), "a lease")
@@ -101,7 +101,7 @@ class IpamLeases:
     async def acquire(self, lease: IpamLease, requests: Sequence[AddressRequest]) -> list[IPInterface]:
         """Allocate the requested IPs for a lease, and roll back on failure. The call is idempotent."""
         is_new = lease.key not in self._leases
-        owner_id = owner_id_of(lease.container, lease.interface)
+        owner_id = ipam_owner_id(lease.container, lease.interface)
         await self._store.commit(
             [
                 Put(
@@ -113,7 +113,7 @@ class IpamLeases:
                             "interface": lease.interface,
                             "network": lease.network,
                             "netns": lease.netns,
-                            "namespace": lease.netns_identity,
+                            "namespace": lease.netns_inode,
                         }
                     ),
                 )
@@ -131,11 +131,11 @@ class IpamLeases:
     async def release(self, container: str, interface: str) -> None:
         """Release a lease, if it exists."""
         try:
-            await self._address_manager.release(owner_id_of(container, interface), None)
+            await self._address_manager.release(ipam_owner_id(container, interface), None)
         except NotFound:
             log.debug("no address to release", extra=fields(container=container, interface=interface))
         key = (container, interface)
-        self._dead_since.pop(key, None)
+        self._netns_missing_since.pop(key, None)
         if self._leases.pop(key, None) is not None:
             await self._store.commit([Delete(TABLE, _row_key(key))])
 
@@ -154,8 +154,8 @@ class IpamLeases:
     def _find_expired_leases(self, now: float) -> list[Key]:
         """Return the leases whose namespace was deleted at least `GRACE_S` ago."""
         dead = {key for key, lease in self._leases.items() if lease.is_netns_deleted}
-        self._dead_since = {key: self._dead_since.get(key, now) for key in sorted(dead)}
-        return [key for key, since in self._dead_since.items() if now - since >= GRACE_S]
+        self._netns_missing_since = {key: self._netns_missing_since.get(key, now) for key in sorted(dead)}
+        return [key for key, since in self._netns_missing_since.items() if now - since >= GRACE_S]
 
 
 def _row_key(key: Key) -> bytes:

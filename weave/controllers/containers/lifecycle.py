@@ -13,7 +13,7 @@ from functools import partial
 from store import Store
 from store.changes import Change
 from weave.addresses import IPAddress, IPInterface
-from weave.api.address_request import AddressRequest, SpecificAddress
+from weave.api.address_request import AddressRequest, StaticIpRequest
 from weave.api.control import DEFAULT_INTERFACE, AttachSpec, ContainerAttachment, DetachSpec
 from weave.api.errors import Conflict, NotFound
 from weave.api.findings import Finding
@@ -32,7 +32,7 @@ from weave.controllers.containers.records import (
     ContainerLocks,
     attachment_key,
     attachment_to_endpoint,
-    owner_id_of,
+    ipam_owner_id,
 )
 from weave.controllers.containers.recovery import ContainerRecovery
 from weave.controllers.containers.remote_endpoints import RemoteConflictChecker
@@ -54,7 +54,7 @@ GC_DEBOUNCE_S = 2.0
 """A container whose interface was deleted keeps its address and its DNS name for this long."""
 
 
-class Containers:
+class AttachmentManager:
     """Attaches and detaches the containers of this host."""
 
     def __init__(
@@ -76,12 +76,12 @@ class Containers:
         self._name_registrar = name_registrar
         self._endpoint_publisher = endpoint_publisher
         self._policy_gate = admission
-        self._remote_endpoints = remote_endpoints
-        self._records = AttachmentRecords(store, copies, endpoint_publisher, is_restored=is_restored)
-        self._attachments = self._records.attached
+        self._conflict_checker = remote_endpoints
+        self._attachment_records = AttachmentRecords(store, copies, endpoint_publisher, is_restored=is_restored)
+        self._attachments = self._attachment_records.attachments
         self._container_locks = ContainerLocks()
         self.recovery = ContainerRecovery(
-            records=self._records,
+            records=self._attachment_records,
             datapath=datapath,
             address_manager=address_manager,
             name_registrar=name_registrar,
@@ -98,16 +98,16 @@ class Containers:
             debounce_s=GC_DEBOUNCE_S,
             resync_s=GC_RESYNC_S,
         )
-        self.deleted_interfaces = DeletedInterfaceTracker()
-        self.on_attaching = AsyncHook[[ContainerAttachment]]()
+        self.deleted_interface_tracker = DeletedInterfaceTracker()
+        self.before_attach = AsyncHook[[ContainerAttachment]]()
         """Awaited before a container is connected, or gets more addresses."""
-        self.on_attached = AsyncHook[[ContainerAttachment]]()
+        self.after_attach = AsyncHook[[ContainerAttachment]]()
         """Awaited before a new container is used."""
 
     def findings(self) -> Iterable[Finding]:
         """Return a finding of `weave check` for each running container that has lost its weave interface."""
         has_interface = {attachment: self._datapath.has_host_end(*key) for key, attachment in self._attachments.items()}
-        return self.deleted_interfaces.findings(
+        return self.deleted_interface_tracker.findings(
             [attachment for attachment in has_interface if has_interface[attachment]],
             [attachment for attachment in has_interface if not has_interface[attachment]],
         )
@@ -127,7 +127,7 @@ class Containers:
                 if self._attachments.get(key) is suspects[key] and not self._datapath.has_host_end(*key):
                     log.info("container is gone", extra=fields(container=key[0], interface=key[1]))
                     await self._remove_attachment(suspects[key])
-                    self.deleted_interfaces.add(suspects[key])
+                    self.deleted_interface_tracker.add(suspects[key])
 
     def _update_mtus(self, mtus: Mapping[tuple[str, str], int]) -> None:
         """Update the recorded MTU of each attachment after the overlay MTU has changed."""
@@ -150,7 +150,7 @@ class Containers:
             reserved = self._reserve_addresses(spec, before, undo)
             addresses = [reservation.decided or await reservation.settled() for reservation in reserved]
             gateway = (
-                await self._address_manager.bridge_address()
+                await self._address_manager.ensure_bridge_ip()
                 if spec.default_route or self._name_registrar.is_enabled
                 else None
             )
@@ -160,19 +160,19 @@ class Containers:
                     request,
                     optional_routes=(
                         *request.optional_routes,
-                        *self._address_manager.dual_stack_default_routes(request),
+                        *self._address_manager.other_family_default_routes(request),
                     ),
                 )
             planned = self._build_attachment_record(spec, before, request, gateway)
             if before is None:
                 self._refuse_duplicate_mac(spec, planned.mac)
-            self._endpoint_publisher.validate(attachment_to_endpoint(planned))
-            names = self._name_registration_rows(planned)
-            await self.on_attaching(planned)
+            self._endpoint_publisher.check_publishable(attachment_to_endpoint(planned))
+            names = self._prepare_dns_registration(planned)
+            await self.before_attach(planned)
             veth_pair: list[KernelAttachment] = []
             undo.push_async_callback(self._roll_back_record, planned, before, names)
             await run_concurrently(
-                partial(self._records.write, planned, names),
+                partial(self._attachment_records.write, planned, names),
                 partial(self._attach_interface, request, before, veth_pair, undo),
             )
             for reservation in reserved:
@@ -185,8 +185,8 @@ class Containers:
                 skipped_routes=tuple(route.destination for route in veth_pair[0].left_out),
             )
             if (attachment.mac, attachment.mtu, attachment.addresses) != (planned.mac, planned.mtu, planned.addresses):
-                self._endpoint_publisher.validate(attachment_to_endpoint(attachment))
-                await self._records.write(attachment, names)
+                self._endpoint_publisher.check_publishable(attachment_to_endpoint(attachment))
+                await self._attachment_records.write(attachment, names)
             if before is None:  # another container may have taken the same MAC in the meantime
                 self._refuse_duplicate_mac(spec, attachment.mac)
             undo.callback(self._roll_back_endpoint_gossip, attachment, before, names)
@@ -194,7 +194,7 @@ class Containers:
             self._attachments[attachment_key(attachment)] = attachment
             self._name_registrar.publish_stored_changes(names)
             await self._policy_gate.wait_for_policy(attachment.container, [address.ip for address in addresses])
-            await self.on_attached(attachment)
+            await self.after_attach(attachment)
         if before is None or before.addresses != attachment.addresses:
             log.info(
                 "attached",
@@ -232,7 +232,7 @@ class Containers:
         self, spec: AttachSpec, existing: ContainerAttachment | None, undo: AsyncExitStack
     ) -> list[Reservation]:
         """Reserve the requested addresses. Newly reserved addresses are released if a later step fails."""
-        owner_id = owner_id_of(spec.container, spec.interface)
+        owner_id = ipam_owner_id(spec.container, spec.interface)
         known = {*self._address_manager.lookup(owner_id, None), *(() if existing is None else existing.addresses)}
         requests = self._address_manager.expand_default_subnet(spec.address_requests)
         refuse_prefix_length_mismatch(requests, known)
@@ -280,19 +280,19 @@ class Containers:
         """
         if mac == self._datapath.bridge_mac:
             raise Conflict(f"{mac} is the MAC of this host's bridge; choose another with --mac")
-        other = self._endpoint_publisher.owner_of(mac)
+        other = self._endpoint_publisher.find_interface_by_mac(mac)
         if other is not None and other != (spec.container, spec.interface):
             raise Conflict(
                 f"{mac} is the MAC of {other[1]} of container {short_id(other[0])}; choose another with --mac"
             )
         if spec.mac is not None:
-            self._remote_endpoints.refuse_duplicate_mac(mac)
+            self._conflict_checker.check_mac_unused(mac)
 
-    def _name_registration_rows(self, attachment: ContainerAttachment) -> list[Change]:
+    def _prepare_dns_registration(self, attachment: ContainerAttachment) -> list[Change]:
         return (
             []
             if not attachment.fqdns
-            else self._name_registrar.registration_rows(
+            else self._name_registrar.prepare_registration(
                 attachment.container, attachment.fqdns, [address.ip for address in attachment.addresses]
             )
         )
@@ -301,11 +301,11 @@ class Containers:
         self, planned: ContainerAttachment, existing: ContainerAttachment | None, names: Sequence[Change]
     ) -> None:
         """Roll back a failed attach in the state file: restore or delete the attachment; delete its new DNS names."""
-        withdrawn = self._name_registrar.withdrawal_rows(names)
+        withdrawn = self._name_registrar.prepare_withdrawal(names)
         if existing is None:
-            await self._records.delete(planned, withdrawn)
+            await self._attachment_records.delete(planned, withdrawn)
         else:
-            await self._records.write(existing, withdrawn)
+            await self._attachment_records.write(existing, withdrawn)
 
     async def _attach_interface(
         self,
@@ -328,7 +328,7 @@ class Containers:
         self, attachment: ContainerAttachment, existing: ContainerAttachment | None, names: Sequence[Change]
     ) -> None:
         """Withdraw a failed attachment's endpoint and DNS names from gossip; restore the earlier attachment, if any."""
-        self._name_registrar.publish_stored_changes(self._name_registrar.withdrawal_rows(names))
+        self._name_registrar.publish_stored_changes(self._name_registrar.prepare_withdrawal(names))
         if existing is None:
             self._attachments.pop(attachment_key(attachment), None)
             self._endpoint_publisher.withdraw(attachment.mac, *attachment_key(attachment))
@@ -341,15 +341,15 @@ class Containers:
         self._address_manager.refuse_reserved_owner_id(spec.container)
         async with self._container_locks.hold(spec.container):
             removed: list[IPInterface] = []
-            self.deleted_interfaces.forget(container=spec.container)
+            self.deleted_interface_tracker.stop_reporting(container=spec.container)
             for key in sorted(key for key in self._attachments if key[0] == spec.container):
                 if spec.interface in (None, key[1]):
-                    removed += await self._detach_interface(self._attachments[key], spec.requests)
-            if not removed and not spec.requests:
+                    removed += await self._detach_interface(self._attachments[key], spec.address_requests)
+            if not removed and not spec.address_requests:
                 await self._remove_unrecorded_attachments(spec.container, spec.interface)
             return removed
 
-    async def rename(self, container: str, interface: str, new_container: str, labels: Labels) -> None:
+    async def change_container_id(self, container: str, interface: str, new_container: str, labels: Labels) -> None:
         """Give an attached interface the container id `new_container` and that container's labels.
 
         The IPs stay the same.
@@ -364,11 +364,11 @@ class Containers:
                 await self._release_addresses(container, interface)
                 for address in held.addresses:
                     await self._address_manager.allocate(
-                        owner_id_of(new_container, interface), SpecificAddress(address)
+                        ipam_owner_id(new_container, interface), StaticIpRequest(address)
                     )
                 self._endpoint_publisher.withdraw(held.mac, container, interface)
-                await self._records.store_and_gossip(renamed)
-                await self._records.delete(held)
+                await self._attachment_records.store_and_gossip(renamed)
+                await self._attachment_records.delete(held)
                 self._attachments.pop((container, interface), None)
 
     async def remove_stored_dns_names(self, container: str | None, fqdn: str | None, address: IPAddress | None) -> None:
@@ -386,9 +386,11 @@ class Containers:
                     *(interface_address.ip for interface_address in attachment.addresses),
                 ):
                     continue
-                kept = tuple(name for name in attachment.fqdns if not self._name_registrar.is_same_name(name, fqdn))
+                kept = tuple(
+                    name for name in attachment.fqdns if not self._name_registrar.matches_fqdn_filter(name, fqdn)
+                )
                 if kept != attachment.fqdns:
-                    await self._records.store_and_gossip(replace(attachment, fqdns=kept))
+                    await self._attachment_records.store_and_gossip(replace(attachment, fqdns=kept))
 
     async def _detach_interface(
         self, attachment: ContainerAttachment, requests: Sequence[AddressRequest]
@@ -416,7 +418,7 @@ class Containers:
                 if all(address != interface_address.ip for interface_address in kept):
                     await self._release_addresses(container, interface, address)
                     await self._name_registrar.remove(container, None, address)
-            await self._records.store_and_gossip(replace(attachment, addresses=kept))
+            await self._attachment_records.store_and_gossip(replace(attachment, addresses=kept))
 
     async def _remove_attachment(self, attachment: ContainerAttachment) -> None:
         """Remove one attachment completely, even if the request is cancelled.
@@ -430,10 +432,10 @@ class Containers:
             self._endpoint_publisher.withdraw(attachment.mac, container, interface)
             await self._release_addresses(container, interface)
             is_last = not any(other != (container, interface) for other in self._attachments if other[0] == container)
-            names = self._name_registrar.container_removal_rows(
+            names = self._name_registrar.prepare_container_removal(
                 container, None if is_last else [address.ip for address in attachment.addresses]
             )
-            await self._records.delete(attachment, names)
+            await self._attachment_records.delete(attachment, names)
             self._name_registrar.publish_stored_changes(names)
             self._attachments.pop((container, interface), None)
 
@@ -454,7 +456,7 @@ class Containers:
 
     async def _release_addresses(self, container: str, interface: str, address: IPAddress | None = None) -> None:
         with suppress(NotFound):
-            await self._address_manager.release(owner_id_of(container, interface), address)
+            await self._address_manager.release(ipam_owner_id(container, interface), address)
 
 
 def _merge_labels(present: Labels, added: Labels) -> dict[str, str]:

@@ -40,12 +40,12 @@ class NameRegistrar:
     ) -> None:
         """`is_restored` means that the state file is a backup, which may have names that were removed since."""
         self._tombstones = removed
-        self._is_restored = is_restored
+        self._is_restored_from_backup = is_restored
         self._store = store
         self._mesh = mesh
         self._record_store = record_store
         self._local_peer = local_peer
-        self._registered_keys: set[bytes] = set()
+        self._local_record_keys: set[bytes] = set()
         """The keys of the local entries."""
 
     @property
@@ -65,25 +65,25 @@ class NameRegistrar:
         """Return the tasks and handlers that the router runs for this controller."""
         return Component(
             name="names",
-            recover=self.recover,
-            channel_handlers={CHANNEL: self.entries_changed},
-            refusal_counts=self._refusal_counts,
+            restore_state=self.republish_stored_names,
+            gossip_handlers={CHANNEL: self.entries_changed},
+            rejected_message_counts=self._rejected_record_counts,
         )
 
-    def _refusal_counts(self) -> Counter[str]:
+    def _rejected_record_counts(self) -> Counter[str]:
         refused = {} if self._record_store is None else self._record_store.refused
         return Counter({f"name {reason}": count for reason, count in refused.items()})
 
-    async def recover(self) -> None:
+    async def republish_stored_names(self) -> None:
         """Publish the stored names again after a restart."""
-        if self._is_restored and self._tombstones.keys:
-            await self._store.commit([Delete(TABLE, key) for key in self._tombstones.keys])
+        if self._is_restored_from_backup and self._tombstones.removed_record_keys:
+            await self._store.commit([Delete(TABLE, key) for key in self._tombstones.removed_record_keys])
         for key, value in sorted((await self._store.read(TABLE)).items()):
             self._publish(key, value)
 
     async def add(self, container: str, fqdn: str, address: IPAddress) -> None:
         """Register a DNS name for one address. The call is idempotent."""
-        changes = self.registration_rows(container, [fqdn], [address])
+        changes = self.prepare_registration(container, [fqdn], [address])
         if changes:
             await self._store.commit(changes)
             self.publish_stored_changes(changes)
@@ -92,12 +92,14 @@ class NameRegistrar:
         """Raise `LocalError` if a name cannot be registered."""
         qualify_name(fqdn, self.record_store.domain)
 
-    def is_same_name(self, registered: str, fqdn: str | None) -> bool:
+    def matches_fqdn_filter(self, registered: str, fqdn: str | None) -> bool:
         """Return whether a registered name equals `fqdn` after normalisation. If `fqdn` is None, any name matches."""
         domain = self.record_store.domain
         return fqdn is None or qualify_name(registered, domain) == qualify_name(fqdn, domain)
 
-    def registration_rows(self, container: str, fqdns: Sequence[str], addresses: Sequence[IPAddress]) -> list[Change]:
+    def prepare_registration(
+        self, container: str, fqdns: Sequence[str], addresses: Sequence[IPAddress]
+    ) -> list[Change]:
         """Return the state file rows that register each DNS name with each address.
 
         The caller stores the rows, then calls `publish_stored_changes`. Existing registrations are omitted, so that a
@@ -106,9 +108,9 @@ class NameRegistrar:
         rows = [self.record_store.add(container, fqdn, address) for fqdn in fqdns for address in addresses]
         for key, value in rows:
             self._mesh.check_publishable(CHANNEL, key, value)
-        return [Put(TABLE, key, value) for key, value in rows if key not in self._registered_keys]
+        return [Put(TABLE, key, value) for key, value in rows if key not in self._local_record_keys]
 
-    def container_removal_rows(self, container: str, addresses: Sequence[IPAddress] | None) -> list[Change]:
+    def prepare_container_removal(self, container: str, addresses: Sequence[IPAddress] | None) -> list[Change]:
         """Return the state file changes that delete a container's DNS names for `addresses` (None: all addresses).
 
         The caller stores the changes, then calls `publish_stored_changes`.
@@ -122,7 +124,7 @@ class NameRegistrar:
         ]
         return [Delete(TABLE, key) for keys in keys for key in keys]
 
-    def withdrawal_rows(self, registered: Sequence[Change]) -> list[Change]:
+    def prepare_withdrawal(self, registered: Sequence[Change]) -> list[Change]:
         """Return the state file changes that delete these DNS names.
 
         The caller stores them, then calls `publish_stored_changes`.
@@ -156,9 +158,9 @@ class NameRegistrar:
 
     def _publish(self, key: bytes, value: bytes | None) -> None:
         if value is None:
-            self._registered_keys.discard(key)
+            self._local_record_keys.discard(key)
         else:
-            self._registered_keys.add(key)
+            self._local_record_keys.add(key)
             self._tombstones.discard(key)
         if self._record_store is not None:
             self._record_store.entries_changed([(self._local_peer, key, value)])

@@ -37,7 +37,7 @@ class RouteOverlapMonitor:
     async def _poll(self) -> None:
         held = frozenset(self._allocated_addresses())
         warnings = [
-            overlap_warning(route, range_)
+            format_route_overlap_warning(route, range_)
             for range_ in self._ranges
             for route in self._datapath.overlapping_routes(range_)
             if diverts_container_traffic(route, range_, held)
@@ -48,7 +48,7 @@ class RouteOverlapMonitor:
         self.warnings = warnings
 
 
-def is_inside_range(route: ForeignRoute, range_: IPNetwork) -> bool:
+def is_route_inside_range(route: ForeignRoute, range_: IPNetwork) -> bool:
     """Return whether a host route's prefix lies within the container range, and so overrides the bridge's route."""
     return is_subnet_of(route.destination, range_)
 
@@ -59,10 +59,10 @@ def diverts_container_traffic(route: ForeignRoute, range_: IPNetwork, allocated:
     A route is harmless if its device has an IP from this host's IPAM. Such a device connects containers that use
     `weave-ipam` with another CNI plugin.
     """
-    return is_inside_range(route, range_) and not any(address in allocated for address in route.addresses)
+    return is_route_inside_range(route, range_) and not any(address in allocated for address in route.addresses)
 
 
-def overlap_warning(route: ForeignRoute, range_: IPNetwork) -> str:
+def format_route_overlap_warning(route: ForeignRoute, range_: IPNetwork) -> str:
     """Return the warning about a host route that overlaps the container range."""
     return (
         f"this host sends packets for {route.destination} to {route.device}, not to containers: the route overlaps "

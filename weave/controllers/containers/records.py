@@ -9,7 +9,7 @@ import trio
 
 from store import Store
 from store.changes import Change, Delete, Put
-from weave.addresses import parse_address, parse_interface, without_zone
+from weave.addresses import parse_address, parse_ip_interface, strip_zone_id
 from weave.api.control import DEFAULT_INTERFACE, ContainerAttachment
 from weave.controllers.containers.endpoint_publisher import EndpointPublisher
 from weave.controllers.containers.runtime_copies import ChecksummedFileStore
@@ -29,23 +29,23 @@ Key = tuple[str, str]
 class ContainerLocks:
     """The per-container locks that are in use, by container id."""
 
-    locks: dict[str, tuple[trio.Lock, int]] = field(default_factory=dict)
+    lock_and_refcount_by_id: dict[str, tuple[trio.Lock, int]] = field(default_factory=dict)
 
     @asynccontextmanager
     async def hold(self, container: str) -> AsyncIterator[None]:
         """Hold the lock of a container while the block runs."""
-        lock, users = self.locks.get(container, (trio.Lock(), 0))
-        self.locks[container] = (lock, users + 1)
+        lock, users = self.lock_and_refcount_by_id.get(container, (trio.Lock(), 0))
+        self.lock_and_refcount_by_id[container] = (lock, users + 1)
         try:
             async with lock:
                 yield
         finally:
-            lock, users = self.locks.pop(container)
+            lock, users = self.lock_and_refcount_by_id.pop(container)
             if users > 1:
-                self.locks[container] = (lock, users - 1)
+                self.lock_and_refcount_by_id[container] = (lock, users - 1)
 
 
-def owner_id_of(container: str, interface: str) -> str:
+def ipam_owner_id(container: str, interface: str) -> str:
     """Return the IPAM owner id for the addresses of one container interface."""
     return container if interface == DEFAULT_INTERFACE else f"{container}/{interface}"
 
@@ -62,34 +62,37 @@ class AttachmentRecords:
         self, store: Store, copies: ChecksummedFileStore, endpoint_publisher: EndpointPublisher, *, is_restored: bool
     ) -> None:
         """`is_restored` is true if the state file is a backup, whose records may be outdated."""
-        self.attached: dict[Key, ContainerAttachment] = {}
+        self.attachments: dict[Key, ContainerAttachment] = {}
         self._store = store
         self._tmpfs_copies = copies
         self._endpoint_publisher = endpoint_publisher
-        self._is_restored = is_restored
+        self._is_restored_from_backup = is_restored
 
-    async def read_stored(self) -> dict[Key, ContainerAttachment]:
+    async def read_from_state_file(self) -> dict[Key, ContainerAttachment]:
         """Return the attachments in the state file."""
         return {attachment_key(row): row for row in await read_attachments(self._store)}
 
-    async def read_latest(self) -> dict[Key, ContainerAttachment]:
+    async def read_latest_records(self) -> dict[Key, ContainerAttachment]:
         """Return the latest record of each attachment. A record whose labels may be wrong has them marked unknown."""
-        copies = await _read_runtime_attachment_copies(self._store, self._tmpfs_copies)
-        stored = await self.read_stored()
-        if not self._is_restored:  # at an upgrade, a copy without labels does not erase the earlier release's record
+        copies = await _read_tmpfs_copies(self._store, self._tmpfs_copies)
+        stored = await self.read_from_state_file()
+        if (
+            not self._is_restored_from_backup
+        ):  # at an upgrade, a copy without labels does not erase the earlier release's record
             for key, row in (await _read_legacy_attachments(self._store)).items():
                 if key in copies and not copies[key].labels and set(copies[key].addresses) == set(row.addresses):
                     del copies[key]
         return {
-            key: row if self._has_current_labels(row) else mark_labels_unknown(row) for key, row in stored.items()
+            key: row if self._are_stored_labels_current(row) else mark_labels_unknown(row)
+            for key, row in stored.items()
         } | copies
 
-    def _has_current_labels(self, row: ContainerAttachment) -> bool:
+    def _are_stored_labels_current(self, row: ContainerAttachment) -> bool:
         """Return whether the labels in the state file are those of the running container."""
         if row.netns is None and not row.labels:  # an earlier release found the container without a record
             return False
         # A runtime sets the labels once for each container ID, but `weave attach` can change them, and reuses IDs.
-        return row.network is not None or not self._is_restored
+        return row.network is not None or not self._is_restored_from_backup
 
     async def write(self, attachment: ContainerAttachment, names: Sequence[Change] = ()) -> None:
         """Store an attachment and changes to its DNS names in one transaction. The copy is never the older record."""
@@ -105,12 +108,12 @@ class AttachmentRecords:
     async def store_and_gossip(self, attachment: ContainerAttachment, names: Sequence[Change] = ()) -> None:
         """Store an attachment, and announce it to other hosts."""
         await self.write(attachment, names)
-        self.attached[attachment_key(attachment)] = attachment
+        self.attachments[attachment_key(attachment)] = attachment
         self._endpoint_publisher.announce(attachment_to_endpoint(attachment))
 
     async def sync_tmpfs_copies(self, running: Collection[Key]) -> None:
         """After recovery, keep copies of exactly the running containers, and upgrade the rows of earlier releases."""
-        rows = {key: _attachment_to_row(attachment) for key, attachment in self.attached.items()}
+        rows = {key: _attachment_to_row(attachment) for key, attachment in self.attachments.items()}
         self._tmpfs_copies.retain_only(rows[key].key for key in running)
         for key in running:
             self._tmpfs_copies.write(rows[key].key, rows[key].value)
@@ -125,7 +128,7 @@ def mark_labels_unknown(attachment: ContainerAttachment) -> ContainerAttachment:
     return replace(attachment, labels={LABELS_UNKNOWN: "true"})
 
 
-async def _read_runtime_attachment_copies(store: Store, copies: ChecksummedFileStore) -> dict[Key, ContainerAttachment]:
+async def _read_tmpfs_copies(store: Store, copies: ChecksummedFileStore) -> dict[Key, ContainerAttachment]:
     """Return the runtime copies, except those that became outdated during a rollback.
 
     An earlier release updates only the state file, so its row in an upgraded file is newer than the copy. In a file
@@ -153,7 +156,7 @@ async def _read_legacy_attachments(store: Store) -> dict[Key, ContainerAttachmen
 
 async def read_assigned_addresses(store: Store, copies: ChecksummedFileStore) -> dict[Key, AssignedAddresses]:
     """Return the recorded MACs and addresses of all attachments, for the datapath to adopt after a restart."""
-    rows = [*await read_attachments(store), *(await _read_runtime_attachment_copies(store, copies)).values()]
+    rows = [*await read_attachments(store), *(await _read_tmpfs_copies(store, copies)).values()]
     return {attachment_key(row): AssignedAddresses(row.mac, row.addresses) for row in rows}
 
 
@@ -211,7 +214,7 @@ def _decode_attachment(row: bytes) -> ContainerAttachment:
             interface=expect_str(body.get("interface"), "interface"),
             mac=expect_str(body.get("mac"), "mac"),
             addresses=tuple(
-                parse_interface(without_zone(expect_str(address, "address")))
+                parse_ip_interface(strip_zone_id(expect_str(address, "address")))
                 for address in expect_list(body.get("addresses"), "addresses")
             ),
             mtu=mtu if isinstance(mtu, int) else 0,

@@ -15,7 +15,7 @@ import trio
 from store.changes import Change
 from weave.addresses import IPInterface
 from weave.api import codes
-from weave.api.address_request import SpecificAddress
+from weave.api.address_request import StaticIpRequest
 from weave.api.control import ContainerAttachment
 from weave.api.errors import Conflict, NotFound
 from weave.api.findings import Finding
@@ -28,8 +28,8 @@ from weave.controllers.containers.records import (
     ContainerLocks,
     attachment_key,
     attachment_to_endpoint,
+    ipam_owner_id,
     mark_labels_unknown,
-    owner_id_of,
 )
 from weave.controllers.containers.remote_endpoints import RemoteConflictChecker
 from weave.errors import EnvironmentFailure, LocalError, WeaveError
@@ -58,26 +58,26 @@ class ContainerRecovery:
         drop: Callable[[ContainerAttachment], Awaitable[None]],
     ) -> None:
         """`drop` is the callback that detaches a container interface and releases its addresses and names."""
-        self._records = records
+        self._attachment_records = records
         self._datapath = datapath
         self._address_manager = address_manager
         self._name_registrar = name_registrar
         self._endpoint_publisher = endpoint_publisher
-        self._remote_endpoints = remote_endpoints
+        self._conflict_checker = remote_endpoints
         self._container_locks = container_locks
         self._remove_attachment = drop
         self._orphaned_attachments: list[ContainerAttachment] = []
 
-    async def recover(self) -> None:
+    async def reconcile_after_restart(self) -> None:
         """At start-up, announce the running containers, and release the IPs of exited containers.
 
         The state file is updated for each running container that it lacks, or of which it has an outdated record.
         """
-        stored = await self._records.read_stored()
-        latest = await self._records.read_latest()
+        stored = await self._attachment_records.read_from_state_file()
+        latest = await self._attachment_records.read_latest_records()
         running = {(veth.container, veth.interface): veth for veth in await self._datapath.attachments()}
         current = {key: latest.get(key) or _veth_to_attachment(veth) for key, veth in sorted(running.items())}
-        self._records.attached.update(stored)
+        self._attachment_records.attachments.update(stored)
         # Release first: a running container may have an IP that an old backup assigns to another container.
         for key, row in sorted(stored.items()):
             if key in current:
@@ -89,11 +89,11 @@ class ContainerRecovery:
                 self._endpoint_publisher.announce(attachment_to_endpoint(attachment))
             else:
                 await self._adopt_attachment(attachment, stored.get(key))
-        await self._records.sync_tmpfs_copies(current.keys())
+        await self._attachment_records.sync_tmpfs_copies(current.keys())
 
     def warnings(self) -> Iterator[Finding]:
         """Yield a warning with the remedy for each container whose labels are unknown."""
-        for _, attachment in sorted(self._records.attached.items()):
+        for _, attachment in sorted(self._attachment_records.attachments.items()):
             if LABELS_UNKNOWN in attachment.labels:
                 addresses = ", ".join(str(address.ip) for address in attachment.addresses)
                 yield codes.LABELS_UNKNOWN.finding(container=short_id(attachment.container), addresses=addresses)
@@ -104,13 +104,13 @@ class ContainerRecovery:
         for address in stored.addresses:
             if address.ip not in kept:
                 with suppress(NotFound):
-                    await self._address_manager.release(owner_id_of(*attachment_key(stored)), address.ip)
+                    await self._address_manager.release(ipam_owner_id(*attachment_key(stored)), address.ip)
                 await self._name_registrar.remove(stored.container, None, address.ip)
                 continue
             for fqdn in sorted(set(stored.fqdns).difference(current.fqdns)):
                 await self._name_registrar.remove(stored.container, fqdn, address.ip)
         addresses = tuple(address for address in stored.addresses if address.ip in kept)
-        self._records.attached[attachment_key(stored)] = replace(stored, addresses=addresses)
+        self._attachment_records.attachments[attachment_key(stored)] = replace(stored, addresses=addresses)
 
     async def _remove_exited_container(self, row: ContainerAttachment) -> None:
         """Clean up after a container that exited while the router was down. On failure, garbage collection retries."""
@@ -139,19 +139,19 @@ class ContainerRecovery:
                 labels="unknown" if LABELS_UNKNOWN in attachment.labels else "recovered",
             ),
         )
-        names = self._name_registration_rows(attachment)
-        await self._records.store_and_gossip(attachment, names)
+        names = self._prepare_dns_registration(attachment)
+        await self._attachment_records.store_and_gossip(attachment, names)
         self._name_registrar.publish_stored_changes(names)
         claims = tuple(address for address in unclaimed if address not in stolen)
         self._orphaned_attachments.append(replace(attachment, addresses=claims))
 
-    def _name_registration_rows(self, attachment: ContainerAttachment) -> list[Change]:
+    def _prepare_dns_registration(self, attachment: ContainerAttachment) -> list[Change]:
         """Return the rows that register a recovered container's DNS names."""
         if not self._name_registrar.is_enabled:
             return []
         addresses = [address.ip for address in attachment.addresses]
         try:
-            return self._name_registrar.registration_rows(attachment.container, attachment.fqdns, addresses)
+            return self._name_registrar.prepare_registration(attachment.container, attachment.fqdns, addresses)
         except LocalError as exc:  # the DNS domain has changed
             log.warning(
                 "cannot recover the DNS names of a container", extra=fields(container=attachment.container, reason=exc)
@@ -161,9 +161,9 @@ class ContainerRecovery:
     def _is_allocated_to_other_container(self, attachment: ContainerAttachment, address: IPInterface) -> bool:
         """Return whether IPAM or an attachment record assigns this IP to a different owner on this host."""
         key = attachment_key(attachment)
-        return self._address_manager.is_allocated_to_other_owner(owner_id_of(*key), address.ip) or any(
+        return self._address_manager.is_allocated_to_other_owner(ipam_owner_id(*key), address.ip) or any(
             address.ip == held.ip
-            for other, attachment in self._records.attached.items()
+            for other, attachment in self._attachment_records.attachments.items()
             if other != key
             for held in attachment.addresses
         )
@@ -202,7 +202,7 @@ class ContainerRecovery:
                     (
                         orphan,
                         address,
-                        self._address_manager.reserve(owner_id_of(*attachment_key(orphan)), SpecificAddress(address)),
+                        self._address_manager.reserve(ipam_owner_id(*attachment_key(orphan)), StaticIpRequest(address)),
                     )
                 )
             except WeaveError as exc:
@@ -210,7 +210,7 @@ class ContainerRecovery:
         for orphan, address, claim in claims:
             try:
                 await claim.settled()
-                self._remote_endpoints.refuse_duplicate_address(orphan.container, address.ip)
+                self._conflict_checker.check_address_unused(orphan.container, address.ip)
             except WeaveError as exc:
                 await self._handle_failed_claim(orphan, address, exc)
 
@@ -229,13 +229,13 @@ class ContainerRecovery:
     ) -> None:
         """Remove a conflicting IP address from a recovered container's interface and from its record."""
         async with self._container_locks.hold(orphan.container):
-            held = self._records.attached.get(attachment_key(orphan))
+            held = self._attachment_records.attachments.get(attachment_key(orphan))
             if held is None or address not in held.addresses:
                 return
             await self._remove_addresses(orphan, [address], reason)
             await self._name_registrar.remove(orphan.container, None, address.ip)
             kept = tuple(other for other in held.addresses if other != address)
-            await self._records.store_and_gossip(replace(held, addresses=kept))
+            await self._attachment_records.store_and_gossip(replace(held, addresses=kept))
 
 
 def _veth_to_attachment(veth: KernelAttachment) -> ContainerAttachment:

@@ -27,18 +27,18 @@ class RemoteConflictChecker:
         self, endpoints: Callable[[], Iterable[Endpoint]], nicknames: Callable[[], Mapping[PeerName, str]] = dict
     ) -> None:
         """The callback `endpoints` returns the reachable peers' endpoints, whose MACs and IPs count as in use."""
-        self._endpoints = endpoints
+        self._list_remote_endpoints = endpoints
         self._nicknames = nicknames
 
-    def refuse_duplicate_address(self, container: str, address: IPAddress) -> None:
+    def check_address_unused(self, container: str, address: IPAddress) -> None:
         """Raise `Conflict` if another container on another host has the address."""
-        for endpoint in self._endpoints():
+        for endpoint in self._list_remote_endpoints():
             if endpoint.container != container and any(address == held.ip for held in endpoint.addresses):
                 raise Conflict(f"{address} is in use by {self._describe_endpoint(endpoint)}; choose another address")
 
-    def refuse_duplicate_mac(self, mac: str) -> None:
+    def check_mac_unused(self, mac: str) -> None:
         """Raise `Conflict` if an interface on another host has the MAC."""
-        for endpoint in self._endpoints():
+        for endpoint in self._list_remote_endpoints():
             if endpoint.mac == mac:
                 raise Conflict(
                     f"{mac} is the MAC of {endpoint.interface or 'the bridge'} of "
@@ -56,9 +56,9 @@ class GossipedAddressTracker:
     def __init__(self, notify: Callable[[Announced], None]) -> None:
         self._on_addresses_changed = notify
         self._addresses_by_entry: dict[tuple[PeerName, bytes], frozenset[IPAddress]] = {}
-        self._entries: dict[IPAddress, set[tuple[PeerName, bytes]]] = {}
+        self._entries_by_address: dict[IPAddress, set[tuple[PeerName, bytes]]] = {}
 
-    def entries_changed(self, changes: Sequence[ChannelChange]) -> None:
+    def apply_endpoint_gossip(self, changes: Sequence[ChannelChange]) -> None:
         """Process changes of the channel `endpoints`. The cost depends only on the number of changes."""
         touched: dict[IPAddress, None] = {}
         for change in changes:
@@ -68,14 +68,14 @@ class GossipedAddressTracker:
             if now:
                 self._addresses_by_entry[entry] = now
             for address in before - now:
-                self._entries[address].remove(entry)
+                self._entries_by_address[address].remove(entry)
             for address in now - before:
-                self._entries.setdefault(address, set()).add(entry)
+                self._entries_by_address.setdefault(address, set()).add(entry)
             touched |= dict.fromkeys(before ^ now)
-        changed = [(address, frozenset(peer for peer, _ in self._entries[address])) for address in touched]
+        changed = [(address, frozenset(peer for peer, _ in self._entries_by_address[address])) for address in touched]
         for address, peers in changed:
             if not peers:
-                del self._entries[address]
+                del self._entries_by_address[address]
         if changed:
             self._on_addresses_changed(changed)
 

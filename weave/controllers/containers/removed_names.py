@@ -18,23 +18,25 @@ class DnsNameTombstones:
 
     def __init__(self, control_socket: Path) -> None:
         self._tmpfs_copies = ChecksummedFileStore(control_socket, "removed-names")
-        self.keys = [bytes.fromhex(word) for value in self._tmpfs_copies.read() for word in value.decode().split()]
+        self.removed_record_keys = [
+            bytes.fromhex(word) for value in self._tmpfs_copies.read() for word in value.decode().split()
+        ]
 
     def add(self, keys: Iterable[bytes]) -> None:
         """Record that these names were removed."""
-        self._write([*dict.fromkeys([*self.keys, *keys])][-MAX_TOMBSTONES:])
+        self._write([*dict.fromkeys([*self.removed_record_keys, *keys])][-MAX_TOMBSTONES:])
 
     def discard(self, key: bytes) -> None:
         """Record that a name was registered, possibly again."""
-        if key in self.keys:
-            self._write([other for other in self.keys if other != key])
+        if key in self.removed_record_keys:
+            self._write([other for other in self.removed_record_keys if other != key])
 
     def wipe(self) -> None:
         """Delete the directory of the tombstones."""
         self._tmpfs_copies.wipe()
 
     def _write(self, keys: list[bytes]) -> None:
-        self.keys = keys
+        self.removed_record_keys = keys
         if keys:
             self._tmpfs_copies.write(_FILE_KEY, " ".join(key.hex() for key in keys).encode())
         else:

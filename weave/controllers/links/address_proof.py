@@ -31,7 +31,7 @@ def verified_peer_addresses(
     advertised = {view.name: set(_parse_addresses(view.addresses)) for view in views}
     seen: dict[PeerName, dict[PeerName, IPAddress]] = {}
     for view in views:
-        seen.setdefault(view.name, {}).update(_links_without_nat(view, advertised))
+        seen.setdefault(view.name, {}).update(_peers_seen_without_nat(view, advertised))
     proved: dict[PeerName, set[IPAddress]] = {local_peer: advertised.get(local_peer, set())}
     queue = [local_peer]
     while queue:
@@ -47,7 +47,7 @@ def verified_peer_addresses(
     }
 
 
-def _links_without_nat(
+def _peers_seen_without_nat(
     view: PeerView, advertised: Mapping[PeerName, set[IPAddress]]
 ) -> Iterator[tuple[PeerName, IPAddress]]:
     """Yield the neighbours that a peer sees at an address that they advertise, each with that address."""

@@ -37,27 +37,27 @@ class AdoptedFdbEntries:
             **{peer: tuple(endpoints) for peer, endpoints in sleeve.items()},
         }
         self._expires_at = dict.fromkeys(self._entries, now + EXPIRY_S)
-        self._known_destinations: set[Destination] = set()
+        self._destinations_with_link: set[Destination] = set()
 
     def __bool__(self) -> bool:
         """Return whether any forwarding entries of the previous router process remain."""
         return bool(self._entries)
 
-    def reconcile(self, links: Iterable[LinkDecision], now: float) -> None:
+    def expire_entries(self, links: Iterable[LinkDecision], now: float) -> None:
         """Drop the expired FDB entries of the previous router process."""
         for link in links:
             for destination in (link.address, link.vtep, link.peer):
                 if (
                     destination is not None
                     and destination in self._entries
-                    and destination not in self._known_destinations
+                    and destination not in self._destinations_with_link
                 ):
-                    self._known_destinations.add(destination)
+                    self._destinations_with_link.add(destination)
                     self._expires_at[destination] = min(self._expires_at[destination], now + ANNOUNCE_S)
         for destination in [destination for destination in self._entries if self._expires_at[destination] <= now]:
             del self._entries[destination]
 
-    def remove_destinations(self, destinations: Iterable[Destination | None]) -> None:
+    def drop_entries_to(self, destinations: Iterable[Destination | None]) -> None:
         """Drop the previous router process's forwarding entries for these destinations."""
         for destination in destinations:
             if destination is not None:
@@ -68,11 +68,11 @@ class AdoptedFdbEntries:
 
         An entry may point to a link's peer, underlay address or VTEP.
         """
-        self.remove_destinations(
+        self.drop_entries_to(
             self._entries.keys() - {end for link in links for end in (link.address, link.vtep, link.peer)}
         )
 
-    def drop_outside_ranges(self, ranges: Sequence[IPNetwork]) -> None:
+    def drop_entries_outside_ranges(self, ranges: Sequence[IPNetwork]) -> None:
         """Drop the entries of each host that has no IP in these ranges.
 
         That includes a host without endpoints: leaving a cluster removes its endpoints before the links to its hosts.
@@ -82,11 +82,11 @@ class AdoptedFdbEntries:
             if not any(address in range_ for address in addresses for range_ in ranges):
                 del self._entries[destination]
 
-    def deadline(self) -> float:
+    def next_expiry_time(self) -> float:
         """Return the time at which the next forwarding entries of the previous router process expire."""
         return min((self._expires_at[destination] for destination in self._entries), default=float("inf"))
 
-    def remote_vteps(self, announced: Iterable[Remote]) -> list[Remote]:
+    def with_adopted_remotes(self, announced: Iterable[Remote]) -> list[Remote]:
         """Return the hosts in `announced`, plus those to which the previous router process's FDB entries point."""
         result = list(announced)
         known_vteps = {remote.vtep for remote in result}
@@ -97,7 +97,9 @@ class AdoptedFdbEntries:
             + [Remote(peer, None) for peer in self.sleeve_peers() if peer not in peers]
         )
 
-    def endpoints(self, announced: Iterable[Remote], is_announced: Callable[[Endpoint], bool]) -> list[Endpoint]:
+    def unannounced_endpoints(
+        self, announced: Iterable[Remote], is_announced: Callable[[Endpoint], bool]
+    ) -> list[Endpoint]:
         """Return the previous router process's FDB entries as endpoints; drop those whose MAC or IP a peer announces.
 
         An entry is attributed to the peer in `announced` that has the entry's VTEP, or else to a placeholder peer.

@@ -10,7 +10,7 @@ from dataclasses import replace
 
 from weave.addresses import IPNetwork, ip_network
 from weave.api import codes
-from weave.api.report import MODE_DIRECT, MODE_NONE, MODE_VXLAN, NOT_DIRECT, LinkCode
+from weave.api.report import MODE_DIRECT, MODE_NONE, MODE_VXLAN, NOT_DIRECT, LinkCondition
 from weave.controllers.component import Component
 from weave.controllers.links.underlay import LinkDecision
 from weave.mesh.views import PeerView
@@ -24,7 +24,7 @@ _SUBNETS = "subnets"
 _RANGES = "ranges"
 
 
-def encode_subnets(subnets: Sequence[IPNetwork], ranges: Sequence[IPNetwork]) -> Plain:
+def encode_direct_capability(subnets: Sequence[IPNetwork], ranges: Sequence[IPNetwork]) -> Plain:
     """Encode this host's `--direct-subnets` and container ranges, for advertising to peers."""
     return {_SUBNETS: [str(subnet) for subnet in subnets], _RANGES: [str(range_) for range_ in ranges]}
 
@@ -37,7 +37,7 @@ def evaluate_direct_peer(
     if link.mode != MODE_VXLAN or link.vtep is None:
         return (
             "that needs plain VXLAN"
-            if LinkCode.VXLAN_FAILED in link.reason_codes
+            if LinkCondition.VXLAN_FAILED in link.reason_codes
             else ("direct packets are not encrypted, and this link is; name the LAN in --trusted-subnets too")
         )
     if not isinstance(offered, Mapping):
@@ -58,7 +58,9 @@ def annotate_direct_routing(link: LinkDecision, state: str | None) -> LinkDecisi
     if not state:
         return replace(link, mode=MODE_DIRECT, reason="both hosts have this LAN in --direct-subnets")
     return replace(
-        link, reason=f"{link.reason}; {NOT_DIRECT}: {state}", reason_codes=(*link.reason_codes, LinkCode.NOT_DIRECT)
+        link,
+        reason=f"{link.reason}; {NOT_DIRECT}: {state}",
+        reason_codes=(*link.reason_codes, LinkCondition.NOT_DIRECT),
     )
 
 
@@ -66,9 +68,9 @@ class DirectRoutingController:
     """Chooses the peers to reach without encapsulation, and records why the other peers are ineligible."""
 
     def __init__(self, subnets: Sequence[IPNetwork], ranges: Sequence[IPNetwork], links: DirectLinks) -> None:
-        self.links = links
-        self._subnets = subnets
-        self._ranges = ranges
+        self.direct_links = links
+        self._direct_subnets = subnets
+        self._container_ranges = ranges
         self._ineligibility_reasons: dict[PeerName, str] = {}
 
     @property
@@ -76,10 +78,10 @@ class DirectRoutingController:
         """Return the tasks and handlers that the router runs for this controller."""
         return Component(
             name="direct links",
-            tasks=(self.links.run,),
-            on_graceful_shutdown=self.links.leave,
-            capabilities={DIRECT: encode_subnets(self._subnets, self._ranges)},
-            warnings=codes.DIRECT_ROUTING_FAILED.make_warnings_callback(lambda: [self.links.host_wide_error]),
+            tasks=(self.direct_links.run,),
+            on_graceful_shutdown=self.direct_links.leave,
+            capabilities={DIRECT: encode_direct_capability(self._direct_subnets, self._container_ranges)},
+            warnings=codes.DIRECT_ROUTING_FAILED.make_warnings_callback(lambda: [self.direct_links.host_wide_error]),
         )
 
     def choose_direct_peers(
@@ -88,7 +90,7 @@ class DirectRoutingController:
         """Choose again the peers to reach without encapsulation, after a change of peers, links or containers."""
         views = {peer.name: peer for peer in peers}
         candidates = {
-            link.peer: evaluate_direct_peer(views[link.peer], link, self._subnets, self._ranges)
+            link.peer: evaluate_direct_peer(views[link.peer], link, self._direct_subnets, self._container_ranges)
             for link in links
             if link.peer in views
         }
@@ -97,13 +99,13 @@ class DirectRoutingController:
         }
         # After a restart, the inherited endpoints of a host that is not known yet have a placeholder for a peer name.
         known = [endpoint for endpoint in endpoints if endpoint.peer in views]
-        self.links.want(
+        self.direct_links.want(
             {name: outcome for name, outcome in candidates.items() if isinstance(outcome, DirectPeer)}, known, mtu
         )
 
     def annotate_direct_routing(self, links: Sequence[LinkDecision]) -> list[LinkDecision]:
         """Return the links for the status report, each with the state of its direct (unencapsulated) path."""
-        states = {**self._ineligibility_reasons, **self.links.inactive_reasons()}
+        states = {**self._ineligibility_reasons, **self.direct_links.inactive_reasons()}
         return [annotate_direct_routing(link, states.get(link.peer)) for link in links]
 
 

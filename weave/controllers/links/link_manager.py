@@ -36,7 +36,7 @@ from weave.controllers.links.underlay import (
     degrade_to_sleeve,
     is_behind_nat,
     is_in_subnets,
-    sleeve_addresses,
+    sleeve_candidate_addresses,
     upgrade_to_tunnel,
     wants_encrypted_tunnel,
 )
@@ -108,13 +108,13 @@ class LinkManager:
         secure: "SecureLinks | None" = None,
         direct: "DirectRoutingController | None" = None,
     ) -> None:
-        self.rejection_counts: Counter[str] = Counter()
+        self.rejected_endpoint_counts: Counter[str] = Counter()
         self.links: list[LinkDecision] = []
-        self._mode_since: dict[PeerName, tuple[str, float]] = {}
+        self._mode_and_start_by_peer: dict[PeerName, tuple[str, float]] = {}
         """The mode of the link to each reachable peer, and since when."""
-        self.failure: str | None = None
+        self.datapath_error: str | None = None
         """Why the kernel could not be programmed for any peer. Errors of single devices are not included."""
-        self.on_links = Hook[[]]()
+        self.on_links_updated = Hook[[]]()
         self._settings = settings
         self._mesh = mesh
         self._datapath = datapath
@@ -127,20 +127,20 @@ class LinkManager:
         """Chooses the hosts that get packets without VXLAN; None if direct links are off."""
         self._vxlan_unreachable_peers: dict[PeerName, IPAddress] = {}
         """Peers that plain VXLAN does not reach, with the addresses to which its probes go."""
-        self._paths_to_probe: dict[PeerName, VxlanWay] = {}
+        self._vxlan_paths_to_probe: dict[PeerName, VxlanWay] = {}
         """The paths on which plain VXLAN must be probed."""
-        self._programming_duration_s = 0.0
+        self._last_reconcile_duration_s = 0.0
         """Duration of the last pass that programmed the kernel."""
         self._standby_relays = StandbyRelaySessions()
-        self.mtu = SegmentMtu(datapath.carries, present=datapath.mtu, floor=datapath.least_mtu)
+        self.segment_mtu = SegmentMtu(datapath.carries, present=datapath.mtu, floor=datapath.least_mtu)
         self._sleeve_capable_peers: set[PeerName] = set()
         """Peers to which the sleeve can be used."""
         self._tunnel_support: dict[PeerName, TunnelSupport] = {}
         """The encrypted tunnels that the peers' kernels support."""
-        self._sleeve_peers: dict[PeerName, PeerConfig] = {}
+        self._sleeve_peer_configs: dict[PeerName, PeerConfig] = {}
         """Key and addresses of each peer, for the sleeve."""
         self.endpoint_table = EndpointTable()
-        self.joined_endpoint_table = EndpointTable()
+        self.joined_cluster_endpoints = EndpointTable()
         """The endpoints of joined clusters. They are only programmed into the kernel, and `endpoints` omits them."""
         self._reconciler = Reconciler(
             "links",
@@ -156,26 +156,26 @@ class LinkManager:
             watch=self._watch_drift,
             resync_s=DRIFT_RESYNC_S,
         )
-        self._has_drifted = False
+        self._has_datapath_drifted = False
         self._adopted_fdb_entries = AdoptedFdbEntries({}, now=0.0)
-        self._needed_sleeve = True
+        self._was_sleeve_needed = True
         """Whether the last pass needed the sleeve. The previous router process may have needed it."""
-        self._sleeve_expiry = inf
-        self._underlay: tuple[IPAddress, ...] = ()
-        self._observed_addresses: frozenset[IPAddress] = frozenset()
+        self._stop_idle_sleeve_at = inf
+        self._last_underlay_addresses: tuple[IPAddress, ...] = ()
+        self._reflexive_addresses: frozenset[IPAddress] = frozenset()
         """Addresses of this host at which another host has seen it."""
         self._verified_addresses = VerifiedAddressStore(settings.socket)
         self._connected_peer_addresses: dict[PeerName, str] = {}
         """The addresses of the connected peers at the last decision."""
 
-    def reported_links(self) -> Sequence[LinkDecision]:
+    def links_for_status(self) -> Sequence[LinkDecision]:
         """Return the links to peers, for the status report."""
         return self.links if self.direct_routing is None else self.direct_routing.annotate_direct_routing(self.links)
 
     def peers_with_recent_mode_change(self) -> frozenset[PeerName]:
         """Return the peers whose link entered its current mode, such as VXLAN, within the last `STARTING_S`."""
         now = trio.current_time()
-        return frozenset(peer for peer, (_, since) in self._mode_since.items() if now < since + STARTING_S)
+        return frozenset(peer for peer, (_, since) in self._mode_and_start_by_peer.items() if now < since + STARTING_S)
 
     @property
     def component(self) -> Component:
@@ -183,9 +183,9 @@ class LinkManager:
         return Component(
             name="links",
             tasks=(self.run, self._drift_reconciler.run),
-            channel_handlers={CHANNEL: self.endpoints_changed},
-            peers_changed=lambda _: self.peers_changed(),
-            message_handlers={STANDBY_KIND: lambda peer, _: self.accept_standby_request(peer)},
+            gossip_handlers={CHANNEL: self.apply_endpoint_gossip},
+            on_peers_changed=lambda _: self.schedule_reconcile(),
+            message_handlers={STANDBY_KIND: lambda peer, _: self.accept_relay_request(peer)},
         )
 
     def endpoints(self) -> Sequence[Endpoint]:
@@ -193,15 +193,15 @@ class LinkManager:
 
         If several peers announce the same MAC, a reachable peer takes precedence over an unreachable peer.
         """
-        self.endpoint_table.set_reachable_peers(self._mesh.reachable())
+        self.endpoint_table.set_reachable_peers(self._mesh.reachable_peers())
         return self.endpoint_table.endpoints()
 
     def reachable_endpoints(self) -> list[Endpoint]:
         """Return the remote endpoints of reachable peers."""
-        reachable = self._mesh.reachable()
+        reachable = self._mesh.reachable_peers()
         return [endpoint for endpoint in self.endpoints() if endpoint.peer in reachable]
 
-    def endpoints_changed(self, changes: Sequence[ChannelChange]) -> None:
+    def apply_endpoint_gossip(self, changes: Sequence[ChannelChange]) -> None:
         """Apply the container endpoints that other peers have announced. Count and ignore invalid announcements."""
         for change in changes:
             endpoint = None
@@ -209,22 +209,22 @@ class LinkManager:
                 try:
                     endpoint = decode_endpoint(change.owner, change.key, change.value)
                 except RemoteError as exc:
-                    self.rejection_counts["bad endpoint"] += 1
+                    self.rejected_endpoint_counts["bad endpoint"] += 1
                     log.warning("endpoint refused", extra=fields(peer=change.owner, reason=exc))
                     continue
             self.endpoint_table.put(change.owner, key_to_mac(change.key), endpoint)
-        self.rejection_counts["MAC announced by two peers"] = self.endpoint_table.conflicts
+        self.rejected_endpoint_counts["MAC announced by two peers"] = self.endpoint_table.mac_conflict_count
         self._reconciler.trigger()
 
-    def peers_changed(self) -> None:
+    def schedule_reconcile(self) -> None:
         """Reselect the link modes after a change of peers or underlay addresses."""
         self._reconciler.trigger()
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Program the kernel after each change of peers, links or remote endpoints, until cancelled."""
         await self._adopt_fdb_entries()
-        self._verified_addresses.recover(self._settings.trusted_subnets)
-        self._decide_links()
+        self._verified_addresses.load_stored_addresses(self._settings.trusted_subnets)
+        self._choose_link_modes()
         task_status.started()
         await self._reconciler.run()
 
@@ -234,10 +234,10 @@ class LinkManager:
         if self._secure_links is not None:
             self._secure_links.set_psks(psks)
 
-    async def remove_unknown_peers(self) -> None:
+    async def remove_links_to_unknown_peers(self) -> None:
         """Remove all links to peers that the mesh does not know, even links made by the previous router process."""
-        self._sleeve_peers = {}  # `_decide_links` records the known peers again
-        self._decide_links()
+        self._sleeve_peer_configs = {}  # `_choose_link_modes` records the known peers again
+        self._choose_link_modes()
         self._adopted_fdb_entries.drop_entries_without_link(self.links)
         if self._secure_links is not None:
             await self._secure_links.remove_leftover_tunnels()
@@ -246,55 +246,61 @@ class LinkManager:
 
     async def remove_links_outside_ranges(self, ranges: Sequence[IPNetwork]) -> None:
         """Remove the previous router process's links to hosts whose IPs are outside the local cluster's `ranges`."""
-        self._adopted_fdb_entries.drop_outside_ranges(ranges)
+        self._adopted_fdb_entries.drop_entries_outside_ranges(ranges)
         await self._reconciler.reconcile_now()
         await self._sleeve.take_over()
 
-    def _deadline(self) -> float:
+    def _next_reconcile_time(self) -> float:
         """Return the time of the next timer-driven reconciliation of the kernel state."""
         return min(
-            self._sleeve_expiry,
-            self._adopted_fdb_entries.deadline(),
-            self.mtu.deadline(),
-            self._multicast.groups.deadline(),
+            self._stop_idle_sleeve_at,
+            self._adopted_fdb_entries.next_expiry_time(),
+            self.segment_mtu.deadline(),
+            self._multicast.groups.next_flood_expiry(),
             self._standby_relays.deadline(),
         )
 
     async def _watch_drift(self) -> None:
         await self._datapath.wait_for_drift()
-        self._has_drifted = True
+        self._has_datapath_drifted = True
 
     async def _repair_drift(self) -> None:
         """Repair drift: restore the kernel state that other processes changed."""
-        await self._datapath.reconcile(listing=self._has_drifted, entries=False)
-        self._has_drifted = False
+        await self._datapath.reconcile(listing=self._has_datapath_drifted, entries=False)
+        self._has_datapath_drifted = False
         if self.direct_routing is not None:
-            self.direct_routing.links.check()
-        if (self._underlay, self._connected_peer_addresses) != (self._underlay_addresses(), self._connected_peers()):
+            self.direct_routing.direct_links.check()
+        if (self._last_underlay_addresses, self._connected_peer_addresses) != (
+            self._underlay_addresses(),
+            self._read_connected_addresses(),
+        ):
             self._reconciler.trigger()
 
     async def _adopt_fdb_entries(self) -> None:
         """Load the previous router process's forwarding entries from the kernel's FDB and from the sleeve process."""
         previous = await self._sleeve.find()
-        self._sleeve_peers = {PeerName(config.name): config for config in previous.peers if not config.standby}
-        self._prober.mark_broken(self._sleeve_peers)
-        behind: dict[PeerName, list[Endpoint]] = {name: [] for name in self._sleeve_peers}
+        self._sleeve_peer_configs = {PeerName(config.name): config for config in previous.peers if not config.standby}
+        self._prober.mark_broken(self._sleeve_peer_configs)
+        behind: dict[PeerName, list[Endpoint]] = {name: [] for name in self._sleeve_peer_configs}
         for endpoint in self._datapath.adopted_endpoints_via_sleeve():
-            name = PeerName(previous.macs.get(mac_bytes(endpoint.mac), ""))
+            name = PeerName(previous.peer_by_mac.get(mac_bytes(endpoint.mac), ""))
             if name in behind:
                 behind[name].append(endpoint)
         self._adopted_fdb_entries = AdoptedFdbEntries(self._datapath.adopted(), trio.current_time(), behind)
 
     async def _program_datapath(self) -> None:
         started = trio.current_time()
-        self._decide_links()
+        self._choose_link_modes()
         self._prune_adopted_entries()
         open_links = {link.peer: link.vtep for link in self.links if link.mode != MODE_NONE}
         named = [Remote(peer, address) for peer, address in sorted(open_links.items())]
-        remotes = self._adopted_fdb_entries.remote_vteps(named)
+        remotes = self._adopted_fdb_entries.with_adopted_remotes(named)
         endpoints = self._add_joined_cluster_endpoints(self.endpoints())
         if self._adopted_fdb_entries:
-            endpoints = (*endpoints, *self._adopted_fdb_entries.endpoints(named, self._is_mac_or_ip_announced))
+            endpoints = (
+                *endpoints,
+                *self._adopted_fdb_entries.unannounced_endpoints(named, self._is_mac_or_ip_announced),
+            )
         try:
             accepted = await self._update_vxlan_source_filter(remotes) | frozenset(
                 self._vxlan_unreachable_peers.values()
@@ -309,24 +315,24 @@ class LinkManager:
             await self._datapath.set_endpoints(endpoints)
             has_peers = self._configure_sleeve(remotes, endpoints)
             await self._stop_idle_sleeve(is_needed=has_peers or any(remote.vtep is None for remote in remotes))
-            self._prober.set_paths(self._paths_to_probe, self._datapath.mtu)
+            self._prober.set_paths(self._vxlan_paths_to_probe, self._datapath.mtu)
             if self.direct_routing is not None:
                 self.direct_routing.choose_direct_peers(self._mesh.peers(), self.links, endpoints, self._datapath.mtu)
         except EnvironmentFailure as exc:
-            self.failure = str(exc)
+            self.datapath_error = str(exc)
             raise
-        self.failure = None
-        self._programming_duration_s = trio.current_time() - started
-        self._reconciler.trigger_at(self._deadline())
+        self.datapath_error = None
+        self._last_reconcile_duration_s = trio.current_time() - started
+        self._reconciler.trigger_at(self._next_reconcile_time())
         if self._datapath.device_error is not None:
             raise EnvironmentFailure(self._datapath.device_error)
 
     def _add_joined_cluster_endpoints(self, endpoints: Sequence[Endpoint]) -> Sequence[Endpoint]:
         """Add the endpoints of joined clusters, except those with a MAC or an IP of another host in this cluster."""
-        self.joined_endpoint_table.set_reachable_peers(self._mesh.reachable())
+        self.joined_cluster_endpoints.set_reachable_peers(self._mesh.reachable_peers())
         joined = [
             endpoint
-            for endpoint in self.joined_endpoint_table.endpoints()
+            for endpoint in self.joined_cluster_endpoints.endpoints()
             if not self.endpoint_table.has_mac_or_ip_conflict(endpoint)
         ]
         return (*endpoints, *joined) if joined else endpoints
@@ -335,7 +341,7 @@ class LinkManager:
         """Return whether any peer announces the MAC or an address of an endpoint."""
         return self.endpoint_table.has_mac_or_ip_conflict(
             endpoint
-        ) or self.joined_endpoint_table.has_mac_or_ip_conflict(endpoint)
+        ) or self.joined_cluster_endpoints.has_mac_or_ip_conflict(endpoint)
 
     async def _update_mtu(self) -> None:
         """Set the overlay network's MTU to the largest value that every reachable host supports."""
@@ -344,11 +350,13 @@ class LinkManager:
             for peer in self._mesh.peers()
             if peer.reachable and not peer.is_self
         }
-        mtu = self.mtu.update({peer: claim for peer, claim in claims.items() if claim is not None}, trio.current_time())
+        mtu = self.segment_mtu.update(
+            {peer: claim for peer, claim in claims.items() if claim is not None}, trio.current_time()
+        )
         if mtu != self._datapath.mtu:
             log.info(
                 "MTU of the overlay network changed",
-                extra=fields(mtu=mtu, before=self._datapath.mtu, weakest=self.mtu.weakest),
+                extra=fields(mtu=mtu, before=self._datapath.mtu, weakest=self.segment_mtu.weakest),
             )
             await self._datapath.set_mtu(mtu)
             if self._secure_links is not None:
@@ -365,16 +373,16 @@ class LinkManager:
 
     def _configure_sleeve(self, remotes: Sequence[Remote], endpoints: Sequence[Endpoint]) -> bool:
         """Send the sleeve process its peers and the MACs reachable through each peer; return whether it has peers."""
-        peers = {remote.peer for remote in remotes if remote.vtep is None and remote.peer in self._sleeve_peers}
+        peers = {remote.peer for remote in remotes if remote.vtep is None and remote.peer in self._sleeve_peer_configs}
         macs = {mac_bytes(endpoint.mac): str(endpoint.peer) for endpoint in endpoints if endpoint.peer in peers}
-        standby = self._request_standby_sessions() & self._sleeve_peers.keys()
-        on_demand = self._mesh.on_demand_peers - standby
+        standby = self._request_relay_sessions() & self._sleeve_peer_configs.keys()
+        on_demand = self._mesh.on_demand_link_peers - standby
         desired = [
             replace(
-                self._sleeve_peers[peer],
+                self._sleeve_peer_configs[peer],
                 standby=peer not in peers,
                 on_demand=peer in on_demand,
-                other_cluster=peer in self._mesh.joined_peers,
+                other_cluster=peer in self._mesh.joined_cluster_peers,
                 rendezvous=peer in self._mesh.rendezvous_relays,
             )
             for peer in sorted(peers | standby)
@@ -386,16 +394,16 @@ class LinkManager:
         """End the sleeve process and remove its device, once no peer has needed them for `SLEEVE_UNUSED_S`."""
         now = trio.current_time()
         if is_needed:
-            self._sleeve_expiry = inf
-        elif self._needed_sleeve:
-            self._sleeve_expiry = now + SLEEVE_UNUSED_S
-        self._needed_sleeve = is_needed
-        if now >= self._sleeve_expiry:
+            self._stop_idle_sleeve_at = inf
+        elif self._was_sleeve_needed:
+            self._stop_idle_sleeve_at = now + SLEEVE_UNUSED_S
+        self._was_sleeve_needed = is_needed
+        if now >= self._stop_idle_sleeve_at:
             if await self._sleeve.stop():
                 await self._datapath.remove_sleeve()
-            self._sleeve_expiry = inf
+            self._stop_idle_sleeve_at = inf
 
-    def _request_standby_sessions(self) -> frozenset[PeerName]:
+    def _request_relay_sessions(self) -> frozenset[PeerName]:
         """Ask the chosen relay hosts to keep a sleeve session open, in case this host needs a relay.
 
         Return those relay hosts, and the peers that have asked the same of this host.
@@ -422,38 +430,38 @@ class LinkManager:
             self._mesh.send(helper, STANDBY_KIND, b"")
         return self._standby_relays.relays_and_clients(now)
 
-    def accept_standby_request(self, client: PeerName) -> None:
+    def accept_relay_request(self, client: PeerName) -> None:
         """Accept a peer's request to keep a sleeve session open, so that this host can relay the peer's traffic."""
         self._standby_relays.record_session_request(client, trio.current_time())
         self._reconciler.trigger()
 
     def _prune_adopted_entries(self) -> None:
         """Drop the previous router process's FDB entries that are stale or would leak unencrypted traffic."""
-        self._adopted_fdb_entries.reconcile(self.links, trio.current_time())
+        self._adopted_fdb_entries.expire_entries(self.links, trio.current_time())
         if not self._adopted_fdb_entries:
             self._verified_addresses.drop_pre_restart_entries()
         if self._secure_links is None:
-            self._adopted_fdb_entries.remove_destinations(
+            self._adopted_fdb_entries.drop_entries_to(
                 vtep for vtep in self._adopted_fdb_entries.vteps() if is_in_subnets(vtep, (INNER_NETWORK,))
             )
         for link in self.links:
-            self._adopted_fdb_entries.remove_destinations({link.address, inner_address(link.peer)} - {link.vtep})
-        self._adopted_fdb_entries.remove_destinations(link.peer for link in self.links if link.mode != MODE_SLEEVE)
+            self._adopted_fdb_entries.drop_entries_to({link.address, inner_address(link.peer)} - {link.vtep})
+        self._adopted_fdb_entries.drop_entries_to(link.peer for link in self.links if link.mode != MODE_SLEEVE)
         if self._settings.passwords:
             trusted = self._settings.trusted_subnets
             sealed = frozenset() if self._secure_links is None else self._secure_links.adopted_vteps()
-            self._adopted_fdb_entries.remove_destinations(
+            self._adopted_fdb_entries.drop_entries_to(
                 vtep
                 for vtep in self._adopted_fdb_entries.vteps()
                 if vtep not in sealed and not is_in_subnets(vtep, trusted)
             )
 
-    def _decide_links(self) -> None:
-        self._underlay = self._underlay_addresses()
-        self._connected_peer_addresses = self._connected_peers()
+    def _choose_link_modes(self) -> None:
+        self._last_underlay_addresses = self._underlay_addresses()
+        self._connected_peer_addresses = self._read_connected_addresses()
         self._advertise_addresses()
         if self._settings.trusted_subnets:
-            self._verified_addresses.update(self._mesh.topology(), self._settings.trusted_subnets)
+            self._verified_addresses.update(self._mesh.peers_of_both_meshes(), self._settings.trusted_subnets)
         peers = self._collect_peer_underlays()
         links = self._upgrade_to_tunnels(
             peers,
@@ -461,7 +469,7 @@ class LinkManager:
                 choose_link_mode(
                     peer,
                     encrypts=bool(self._settings.passwords),
-                    own_addresses=self._underlay,
+                    own_addresses=self._last_underlay_addresses,
                     trusted_subnets=self._settings.trusted_subnets,
                     capabilities=self._capabilities,
                 )
@@ -485,40 +493,40 @@ class LinkManager:
                         ),
                     )
             self.links = links
-            self.on_links()
+            self.on_links_updated()
 
     def _record_mode_changes(self, links: Sequence[LinkDecision]) -> None:
         """Record the time at which each reachable peer's link entered its current mode."""
-        reachable = self._mesh.reachable()
+        reachable = self._mesh.reachable_peers()
         now = trio.current_time()
         modes = {link.peer: link.mode for link in links if link.peer in reachable}
-        kept = {peer: start for peer, start in self._mode_since.items() if modes.get(peer) == start[0]}
-        self._mode_since = {peer: kept.get(peer, (mode, now)) for peer, mode in modes.items()}
+        kept = {peer: start for peer, start in self._mode_and_start_by_peer.items() if modes.get(peer) == start[0]}
+        self._mode_and_start_by_peer = {peer: kept.get(peer, (mode, now)) for peer, mode in modes.items()}
 
     def _underlay_addresses(self) -> tuple[IPAddress, ...]:
         """Return this host's underlay addresses, from `--advertise-address` or else from auto-detection."""
         if self._settings.advertise_address:
             return self._settings.advertise_address
         reported = (
-            _observed_address(view.features.get(OBSERVED_ADDRESS))
+            _parse_reflexive_address(view.features.get(OBSERVED_ADDRESS))
             for view in self._mesh.connections()
             if view.established
         )
-        seen = self._observed_addresses.union(address for address in reported if address is not None)
+        seen = self._reflexive_addresses.union(address for address in reported if address is not None)
         addresses = self._datapath.underlay_addresses(seen)
-        self._observed_addresses = seen & frozenset(addresses)
+        self._reflexive_addresses = seen & frozenset(addresses)
         return addresses
 
-    def _connected_peers(self) -> dict[PeerName, str]:
+    def _read_connected_addresses(self) -> dict[PeerName, str]:
         """Return the addresses of the connected peers. The caller polls this method to detect new connections."""
         return {view.peer: view.address for view in self._mesh.connections() if view.established}
 
     def _advertise_addresses(self) -> None:
         """Publish the underlay addresses of this host if they have changed."""
-        addresses = tuple(map(str, self._underlay[:MAX_ADDRESSES]))
-        if addresses != self._mesh.addresses():
+        addresses = tuple(map(str, self._last_underlay_addresses[:MAX_ADDRESSES]))
+        if addresses != self._mesh.underlay_addresses():
             log.info("underlay addresses", extra=fields(addresses=",".join(addresses)))
-            self._mesh.advertise(addresses)
+            self._mesh.advertise_addresses(addresses)
 
     def _fall_back_from_broken_vxlan(
         self, peers: Sequence[PeerUnderlay], links: Sequence[LinkDecision]
@@ -531,7 +539,7 @@ class LinkManager:
         rtts = {view.peer: view.rtt_s for view in self._mesh.connections() if view.established}
         # Expect answers no faster than this: a peer answers only after it has programmed its kernel for this host.
         slow_s = max(
-            self._programming_duration_s, min((rtt_s for rtt_s in rtts.values() if rtt_s is not None), default=0.0)
+            self._last_reconcile_duration_s, min((rtt_s for rtt_s in rtts.values() if rtt_s is not None), default=0.0)
         )
         to_prove = {
             link.peer: VxlanWay(
@@ -545,10 +553,10 @@ class LinkManager:
             and link.address is not None
             and link.peer in self._sleeve_capable_peers & provers
         }
-        self._paths_to_probe = to_prove
+        self._vxlan_paths_to_probe = to_prove
         broken = self._prober.broken()
         self._vxlan_unreachable_peers = {peer: way.address for peer, way in to_prove.items() if peer in broken}
-        translated = {peer.name for peer in peers if is_behind_nat(peer, self._underlay)}
+        translated = {peer.name for peer in peers if is_behind_nat(peer, self._last_underlay_addresses)}
         return [
             degrade_to_sleeve(link, BEHIND_NAT if link.peer in translated else broken[link.peer])
             if link.peer in self._vxlan_unreachable_peers
@@ -589,7 +597,7 @@ class LinkManager:
             static_key_of(identity),
             self._tunnel_support.get(peer.name, TunnelSupport()),
             way,
-            is_behind_nat(peer, self._underlay),
+            is_behind_nat(peer, self._last_underlay_addresses),
             self._mesh.is_reachable(peer.name),
         )
 
@@ -627,7 +635,7 @@ class LinkManager:
                     trusts_local_host=trusts if isinstance(trusts, bool) else None,
                     trusted_subnets=_parse_skipping_invalid(peer.trusted_subnets, ip_network),
                     verified_address=self._verified_addresses.addresses.get(peer.name),
-                    observed_address=_observed_address(reported.get(OBSERVED_ADDRESS)),
+                    local_reflexive_address=_parse_reflexive_address(reported.get(OBSERVED_ADDRESS)),
                 )
             )
         return result
@@ -639,8 +647,8 @@ class LinkManager:
         identity = self._mesh.identity_of(peer.name)
         if identity is None:
             return
-        addresses = sleeve_addresses(connection, advertised, peer.control_port)
-        self._sleeve_peers[peer.name] = PeerConfig(peer.name, Key(static_key_of(identity)), addresses)
+        addresses = sleeve_candidate_addresses(connection, advertised, peer.control_port)
+        self._sleeve_peer_configs[peer.name] = PeerConfig(peer.name, Key(static_key_of(identity)), addresses)
 
 
 def _parse_skipping_invalid(texts: Sequence[str], parse: Callable[[str], T]) -> tuple[T, ...]:
@@ -652,6 +660,6 @@ def _parse_skipping_invalid(texts: Sequence[str], parse: Callable[[str], T]) -> 
     return tuple(parsed)
 
 
-def _observed_address(value: object) -> IPAddress | None:
+def _parse_reflexive_address(value: object) -> IPAddress | None:
     """Parse this host's address as observed by a peer; None if it is missing or invalid."""
     return ip_address(value) if isinstance(value, bytes) and len(value) in (4, 16) else None

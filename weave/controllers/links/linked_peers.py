@@ -15,28 +15,28 @@ class MultiClusterMeshView:
     """A combined view of the local cluster's mesh and, if clusters are joined, of the inter-cluster mesh."""
 
     def __init__(self, mesh: MeshService) -> None:
-        self.joined_peers: frozenset[PeerName] = frozenset()
+        self.joined_cluster_peers: frozenset[PeerName] = frozenset()
         """The known peers of the joined clusters, reachable or not."""
         self.rendezvous_relays: frozenset[PeerName] = frozenset()
         """The rendezvous relays of the joined clusters (`weave.features.clusters.rendezvous`)."""
-        self.on_demand_peers: frozenset[PeerName] = frozenset()
+        self.on_demand_link_peers: frozenset[PeerName] = frozenset()
         """The peers to which the sleeve link may become idle."""
-        self.tunnelled_peers: frozenset[PeerName] = frozenset()
+        self.tunnel_only_peers: frozenset[PeerName] = frozenset()
         """The hosts of unreachable clusters whose tunnel still answers, for example while the relay is down."""
         self._mesh = mesh
 
-    def set_joined_peers(self, peers: frozenset[PeerName]) -> None:
+    def set_joined_cluster_peers(self, peers: frozenset[PeerName]) -> None:
         """Set the known peers of the joined clusters."""
-        self.joined_peers = peers
+        self.joined_cluster_peers = peers
 
-    def set_tunnelled_peers(self, peers: frozenset[PeerName]) -> None:
+    def set_tunnel_only_peers(self, peers: frozenset[PeerName]) -> None:
         """Set the hosts of unreachable clusters whose tunnel still answers."""
-        self.tunnelled_peers = peers
+        self.tunnel_only_peers = peers
 
-    def set_nat_traversal_peers(self, relays: frozenset[PeerName], on_demand: frozenset[PeerName]) -> None:
+    def set_relays_and_on_demand_peers(self, relays: frozenset[PeerName], on_demand: frozenset[PeerName]) -> None:
         """Set the rendezvous relays, and the peers to which the sleeve link may therefore become idle."""
         self.rendezvous_relays = relays
-        self.on_demand_peers = on_demand
+        self.on_demand_link_peers = on_demand
 
     def peers(self) -> list[PeerView]:
         """Return all known peers, reachable or not, sorted by name."""
@@ -45,23 +45,24 @@ class MultiClusterMeshView:
         if inter is None:
             return own
         return sorted(
-            [*own, *(peer for peer in inter.core.peers() if peer.name in self.joined_peers)], key=lambda peer: peer.name
+            [*own, *(peer for peer in inter.core.peers() if peer.name in self.joined_cluster_peers)],
+            key=lambda peer: peer.name,
         )
 
-    def topology(self) -> list[PeerView]:
+    def peers_of_both_meshes(self) -> list[PeerView]:
         """Return the peers of both meshes. A peer that is in both meshes is listed twice, with different links."""
         inter = self._inter_cluster_mesh()
         return [*self._mesh.core.peers(), *(() if inter is None else inter.core.peers())]
 
-    def reachable(self) -> frozenset[PeerName]:
+    def reachable_peers(self) -> frozenset[PeerName]:
         """Return the reachable peers, including this one."""
         own = self._mesh.core.reachable_peers()
         inter = self._inter_cluster_mesh()
-        return own if inter is None else own | (inter.core.reachable_peers() & self.joined_peers)
+        return own if inter is None else own | (inter.core.reachable_peers() & self.joined_cluster_peers)
 
     def live_peers(self) -> frozenset[PeerName]:
-        """Return the peers whose names and backends are valid: the reachable peers and `tunnelled_peers`."""
-        return self.reachable() | self.tunnelled_peers
+        """Return the peers whose names and backends are valid: the reachable peers and `tunnel_only_peers`."""
+        return self.reachable_peers() | self.tunnel_only_peers
 
     def connections(self) -> list[ConnectionView]:
         """Return the control connections of this peer."""
@@ -70,7 +71,7 @@ class MultiClusterMeshView:
         return (
             own
             if inter is None
-            else [*own, *(view for view in inter.core.connections() if view.peer in self.joined_peers)]
+            else [*own, *(view for view in inter.core.connections() if view.peer in self.joined_cluster_peers)]
         )
 
     def is_reachable(self, peer: PeerName) -> bool:
@@ -85,19 +86,19 @@ class MultiClusterMeshView:
         """Send a best-effort unicast message."""
         self._mesh_of(peer).send(peer, kind, payload)
 
-    def addresses(self) -> tuple[str, ...]:
+    def underlay_addresses(self) -> tuple[str, ...]:
         """Return the underlay addresses that this peer publishes."""
         return self._mesh.core.underlay_addresses()
 
-    def advertise(self, addresses: Sequence[str]) -> None:
+    def advertise_addresses(self, addresses: Sequence[str]) -> None:
         """Publish this peer's underlay addresses in the local cluster's mesh and in the inter-cluster mesh, if any."""
         self._mesh.advertise(addresses)
-        if self._mesh.inter_cluster is not None:
-            self._mesh.inter_cluster.advertise(addresses)
+        if self._mesh.inter_cluster_mesh is not None:
+            self._mesh.inter_cluster_mesh.advertise(addresses)
 
     def _inter_cluster_mesh(self) -> MeshService | None:
-        return self._mesh.inter_cluster if self.joined_peers else None
+        return self._mesh.inter_cluster_mesh if self.joined_cluster_peers else None
 
     def _mesh_of(self, peer: PeerName) -> MeshService:
         inter = self._inter_cluster_mesh()
-        return inter if inter is not None and peer in self.joined_peers else self._mesh
+        return inter if inter is not None and peer in self.joined_cluster_peers else self._mesh

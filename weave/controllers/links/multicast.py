@@ -65,9 +65,9 @@ class GroupMembershipTable:
     def __init__(self) -> None:
         self.local_membership = MulticastMembership(frozenset(), everything=False)
         self._groups_by_peer: dict[PeerName, set[bytes]] = {}
-        self._reporting_since: dict[PeerName, float] = {}
-        self._known_since: dict[Mac, float] = {}
-        self._deadline = inf
+        self._multicast_aware_since: dict[PeerName, float] = {}
+        self._group_first_seen_at: dict[Mac, float] = {}
+        self._next_flood_expiry = inf
 
     def set_local_groups(self, membership: MulticastMembership) -> None:
         """Set the groups that this host's containers have joined."""
@@ -87,32 +87,34 @@ class GroupMembershipTable:
 
     def set_multicast_aware_peers(self, peers: Collection[PeerName], now: float) -> None:
         """Set the reachable peers that report multicast membership. All other peers receive every multicast group."""
-        self._reporting_since = {peer: self._reporting_since.get(peer, now) for peer in peers}
+        self._multicast_aware_since = {peer: self._multicast_aware_since.get(peer, now) for peer in peers}
         self._groups_by_peer = {peer: keys for peer, keys in self._groups_by_peer.items() if keys}
 
     def receivers_by_group(self, remotes: Collection[PeerName], now: float) -> Receivers:
         """Map each multicast group that is not flooded to the peers in `remotes` that must receive its traffic."""
         peers = frozenset(remotes)
-        reporting = {peer for peer in peers if self._reporting_since.get(peer, now) + SETTLE_S <= now}
+        reporting = {peer for peer in peers if self._multicast_aware_since.get(peer, now) + SETTLE_S <= now}
         unfiltered = {
             peer for peer in peers if peer not in reporting or ALL_GROUPS in self._groups_by_peer.get(peer, ())
         }
         claimed = {Mac(key) for keys in self._groups_by_peer.values() for key in keys if key != ALL_GROUPS}
-        self._known_since = {
-            mac: self._known_since.get(mac, now) for mac in sorted(claimed | self.local_membership.macs)
+        self._group_first_seen_at = {
+            mac: self._group_first_seen_at.get(mac, now) for mac in sorted(claimed | self.local_membership.macs)
         }
-        waits = [since + SETTLE_S for since in (*self._known_since.values(), *self._reporting_since.values())]
-        self._deadline = min((until for until in waits if until > now), default=inf)
+        waits = [
+            since + SETTLE_S for since in (*self._group_first_seen_at.values(), *self._multicast_aware_since.values())
+        ]
+        self._next_flood_expiry = min((until for until in waits if until > now), default=inf)
         by_mac = {
             mac: frozenset(unfiltered | {peer for peer in reporting if mac in self._groups_by_peer.get(peer, ())})
-            for mac, since in self._known_since.items()
+            for mac, since in self._group_first_seen_at.items()
             if since + SETTLE_S <= now
         }
         return {mac: chosen for mac, chosen in by_mac.items() if chosen != peers}
 
-    def deadline(self) -> float:
+    def next_flood_expiry(self) -> float:
         """Return the next time at which flooding may stop, because a group or peer has been known for `SETTLE_S`."""
-        return self._deadline
+        return self._next_flood_expiry
 
 
 class MulticastController:
@@ -120,9 +122,9 @@ class MulticastController:
 
     def __init__(self, own_name: PeerName, mesh: MeshService, datapath: Datapath) -> None:
         self.groups = GroupMembershipTable()
-        self.rejection_counts = 0
+        self.invalid_entry_count = 0
         self.on_changed = Hook[[]]()
-        self._own_name = own_name
+        self._local_peer = own_name
         self._mesh = mesh
         self._datapath = datapath
         self._published_groups: set[bytes] = set()
@@ -140,14 +142,14 @@ class MulticastController:
         return Component(
             name="multicast groups",
             tasks=(self.run,),
-            channel_handlers={CHANNEL: self.entries_changed},
+            gossip_handlers={CHANNEL: self.apply_membership_gossip},
             capabilities={PUBLISHES_GROUPS: True},
         )
 
-    def entries_changed(self, changes: Sequence[ChannelChange]) -> None:
+    def apply_membership_gossip(self, changes: Sequence[ChannelChange]) -> None:
         """Apply gossiped changes to the multicast group memberships of other peers."""
         for change in changes:
-            self.rejection_counts += not self.groups.set_membership(
+            self.invalid_entry_count += not self.groups.set_membership(
                 change.owner, change.key, is_member=change.value is not None
             )
         self.on_changed()
@@ -173,7 +175,7 @@ class MulticastController:
 
     async def _run_querier(self) -> None:
         for interval_s in chain([SECOND_QUERY_AFTER_S], repeat(QUERY_INTERVAL_S)):
-            if self._own_name == min(self._mesh.core.reachable_peers()):
+            if self._local_peer == min(self._mesh.core.reachable_peers()):
                 try:
                     await self._datapath.send_membership_queries()
                 except EnvironmentFailure as exc:

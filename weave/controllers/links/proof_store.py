@@ -27,7 +27,7 @@ class VerifiedAddressStore:
         """The previous router process's proofs of the peers that gossip has not delivered yet."""
         self._stored_addresses: dict[PeerName, IPAddress] = {}
 
-    def recover(self, trusted_subnets: Sequence[IPNetwork]) -> None:
+    def load_stored_addresses(self, trusted_subnets: Sequence[IPNetwork]) -> None:
         """Load the proofs of the previous router process; delete them if `--trusted-subnets` is no longer set."""
         if not trusted_subnets:
             self._tmpfs_copies.wipe()

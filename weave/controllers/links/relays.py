@@ -25,14 +25,14 @@ class StandbyRelaySessions:
     """Tracks the sleeve sessions that stay open in case a relay is needed: requested by this host, or by its peers."""
 
     def __init__(self) -> None:
-        self._client_deadlines: dict[PeerName, float] = {}
-        self._relays: frozenset[PeerName] = frozenset()
+        self._request_expiry_by_client: dict[PeerName, float] = {}
+        self._chosen_relays: frozenset[PeerName] = frozenset()
         self._requested_relays: frozenset[PeerName] = frozenset()
         self._repeat_request_at = inf
 
     def record_session_request(self, client: PeerName, now: float) -> None:
         """Record a peer's request to keep a sleeve session open, so that this host can act as the peer's relay."""
-        self._client_deadlines[client] = now + REQUEST_TTL_S
+        self._request_expiry_by_client[client] = now + REQUEST_TTL_S
 
     def choose_relays(
         self, unreachable: Mapping[PeerName, frozenset[PeerName]], candidates: Collection[PeerName], now: float
@@ -42,27 +42,29 @@ class StandbyRelaySessions:
         `unreachable` maps each peer that may need a relay to the hosts that are connected to both that peer and this
         host. Those hosts are preferred among `candidates`, the hosts that can relay.
         """
-        self._relays = frozenset(
+        self._chosen_relays = frozenset(
             helper for between in unreachable.values() for helper in _best_relays(candidates, between)
         )
-        if not self._relays:
+        if not self._chosen_relays:
             self._repeat_request_at = inf
             return []
         if not now < self._repeat_request_at < inf:
             self._repeat_request_at = now + REFRESH_S
             self._requested_relays = frozenset()
-        fresh = self._relays - self._requested_relays
+        fresh = self._chosen_relays - self._requested_relays
         self._requested_relays |= fresh
         return sorted(fresh)
 
     def relays_and_clients(self, now: float) -> frozenset[PeerName]:
         """Return the relays that this host has chosen, and the peers that have asked this host to be their relay."""
-        self._client_deadlines = {client: until for client, until in self._client_deadlines.items() if until > now}
-        return self._relays | self._client_deadlines.keys()
+        self._request_expiry_by_client = {
+            client: until for client, until in self._request_expiry_by_client.items() if until > now
+        }
+        return self._chosen_relays | self._request_expiry_by_client.keys()
 
     def deadline(self) -> float:
         """Return the time at which the next request for a standby relay session expires or must be repeated."""
-        return min(self._repeat_request_at, *self._client_deadlines.values(), inf)
+        return min(self._repeat_request_at, *self._request_expiry_by_client.values(), inf)
 
 
 def peers_needing_relay(by_sleeve: Iterable[PeerName], statuses: Mapping[str, PeerStatus]) -> frozenset[PeerName]:

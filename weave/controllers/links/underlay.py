@@ -12,7 +12,7 @@ from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 
 from weave.addresses import IPAddress, IPNetwork, parse_host_ip
-from weave.api.report import BEHIND_NAT, MODE_NONE, MODE_SLEEVE, MODE_VXLAN, VXLAN_FAILED, LinkCode
+from weave.api.report import BEHIND_NAT, MODE_NONE, MODE_SLEEVE, MODE_VXLAN, VXLAN_FAILED, LinkCondition
 from weave.mesh.views import ConnectionView
 from weave.names import PeerName
 from weave.net.crypt.probing import LARGE_DROPPED, NEVER_ANSWERED, NO_LONGER_ANSWERED
@@ -41,7 +41,7 @@ class PeerUnderlay:
     """The peer allows plain VXLAN."""
     answers_vxlan_probes: bool = False
     """The peer answers probes of plain VXLAN."""
-    observed_address: IPAddress | None = None
+    local_reflexive_address: IPAddress | None = None
     """This host's address as the peer observes it; None without a direct connection."""
     verified_address: IPAddress | None = None
     """The advertised, trusted address at which the peer has proved to be (`address_proof`)."""
@@ -67,7 +67,7 @@ class LinkDecision:
     reason: str
     vtep: IPAddress | None = None
     """The destination address of VXLAN; None if VXLAN is not used."""
-    reason_codes: tuple[LinkCode, ...] = ()
+    reason_codes: tuple[LinkCondition, ...] = ()
     """The conditions that `reason` describes."""
 
 
@@ -105,12 +105,12 @@ def choose_link_mode(
 def degrade_to_sleeve(decision: LinkDecision, reason: str) -> LinkDecision:
     """Switch a link to the user-space tunnel (sleeve), because its plain VXLAN probes fail."""
     causes = {
-        BEHIND_NAT: (LinkCode.BEHIND_NAT,),
-        NEVER_ANSWERED: (LinkCode.PROBES_UNANSWERED,),
-        NO_LONGER_ANSWERED: (LinkCode.PROBES_UNANSWERED,),
-        LARGE_DROPPED: (LinkCode.LARGE_PROBES_LOST,),
+        BEHIND_NAT: (LinkCondition.BEHIND_NAT,),
+        NEVER_ANSWERED: (LinkCondition.PROBES_UNANSWERED,),
+        NO_LONGER_ANSWERED: (LinkCondition.PROBES_UNANSWERED,),
+        LARGE_DROPPED: (LinkCondition.LARGE_PROBES_LOST,),
     }
-    codes = (LinkCode.VXLAN_FAILED, *causes.get(reason, ()))
+    codes = (LinkCondition.VXLAN_FAILED, *causes.get(reason, ()))
     return replace(decision, mode=MODE_SLEEVE, vtep=None, reason=f"{VXLAN_FAILED}: {reason}", reason_codes=codes)
 
 
@@ -128,7 +128,7 @@ def wants_encrypted_tunnel(
     )
 
 
-def sleeve_addresses(
+def sleeve_candidate_addresses(
     connection: ConnectionView | None, advertised: Sequence[IPAddress], port: int
 ) -> tuple[tuple[str, int], ...]:
     """Return the UDP addresses at which the sleeve tries a peer that listens on `port`, the most likely one first.
@@ -146,7 +146,7 @@ def sleeve_addresses(
 def is_behind_nat(peer: PeerUnderlay, own_addresses: Sequence[IPAddress]) -> bool:
     """Return whether there is NAT between the hosts: one host's observed source IP is not among its own IPs."""
     return _is_translated_address(peer.control_connection_address, peer.advertised_addresses) or _is_translated_address(
-        peer.observed_address, own_addresses
+        peer.local_reflexive_address, own_addresses
     )
 
 

@@ -19,7 +19,7 @@ DIRECTORY = "dns-addresses"
 
 def build_stale_address_cleanup(settings: Settings) -> Component:
     """Return the start-up step that removes the former IPs. List it before the components that read the bridge."""
-    return Component(name="former DNS addresses", recover=partial(_remove_stale_dns_addresses, settings))
+    return Component(name="former DNS addresses", restore_state=partial(_remove_stale_dns_addresses, settings))
 
 
 async def _remove_stale_dns_addresses(settings: Settings) -> None:

@@ -29,7 +29,7 @@ from weave.logs import fields
 from weave.mesh.service import MeshService
 from weave.names import PeerName
 from weave.net import Endpoint
-from weave.net.bridge.dns_address import DnsAddresses
+from weave.net.bridge.dns_address import DnsAddressManager
 from weave.net.bridge.dns_port import LISTEN_PORT, DnsPortRewriter
 
 log = logging.getLogger("weave.router")
@@ -54,20 +54,20 @@ class RecentlyReachablePeers:
     """Tracks which peers were reachable until recently."""
 
     def __init__(self) -> None:
-        self.reachable: frozenset[PeerName] = frozenset()
+        self.currently_reachable: frozenset[PeerName] = frozenset()
         self._unreachable_since: dict[PeerName, float] = {}
         self._reconnected_at: dict[PeerName, float] = {}
 
     def update(self, reachable: frozenset[PeerName], now: float) -> frozenset[PeerName]:
         """Set the reachable peers; return the peers that became unreachable within the last `RESTART_S`."""
-        self._unreachable_since.update(dict.fromkeys(self.reachable - reachable, now))
+        self._unreachable_since.update(dict.fromkeys(self.currently_reachable - reachable, now))
         self._reconnected_at.update(dict.fromkeys(reachable & self._unreachable_since.keys(), now))
         self._unreachable_since = {
             peer: since
             for peer, since in self._unreachable_since.items()
             if peer not in reachable and now < since + RESTART_S
         }
-        self.reachable = reachable
+        self.currently_reachable = reachable
         return frozenset(self._unreachable_since)
 
     def reconnected_peers(self, now: float) -> frozenset[PeerName]:
@@ -103,13 +103,13 @@ class DnsServerController:
         )
         self._port_rewriter = DnsPortRewriter()
         self._port_rewriter.table.on_applied.subscribe(lambda: self.server.set_port_redirected(True))
-        self._port_rewriter.table.on_diverged.subscribe(lambda: self.server.set_port_redirected(False))
+        self._port_rewriter.table.on_out_of_sync.subscribe(lambda: self.server.set_port_redirected(False))
         self._record_store = record_store
-        self._dns_addresses = DnsAddresses(settings.bridge, settings.dns_addresses)
+        self._dns_addresses = DnsAddressManager(settings.bridge, settings.dns_addresses)
         self._mesh = mesh
         self._local_peer = local_peer
         self._endpoints = endpoints
-        self._recent_peers = RecentlyReachablePeers()
+        self._recently_reachable = RecentlyReachablePeers()
         self._restarting_peers: set[PeerName] = set()
         self._bridge_addresses: tuple[IPAddress, ...] = ()
         """Addresses of the bridge, without the shared ones."""
@@ -122,8 +122,8 @@ class DnsServerController:
         return Component(
             name="name servers",
             tasks=(self.run,),
-            peers_changed=self.set_reachable_peers,
-            channel_handlers={CHANNEL: lambda _: self.endpoints_changed()},
+            on_peers_changed=self.set_reachable_peers,
+            gossip_handlers={CHANNEL: lambda _: self.schedule_fallback_update()},
             message_handlers={RESTART_MESSAGE: lambda peer, _payload: self._restarting_peers.add(peer)},
             warnings=codes.DNS_NOT_LISTENING.make_warnings_callback(lambda: self.server.problems),
         )
@@ -133,14 +133,14 @@ class DnsServerController:
         self._bridge_addresses = tuple(address.ip for address in addresses)
         self._update_listen_addresses()
 
-    def endpoints_changed(self) -> None:
+    def schedule_fallback_update(self) -> None:
         """Schedule a new selection of the remote DNS servers to which queries for `--dns-address` are forwarded."""
         self._listen_addresses_changed.set()
 
     def set_reachable_peers(self, peers: frozenset[PeerName]) -> None:
         """Set the reachable peers."""
-        self._restarting_peers -= peers - self._recent_peers.reachable  # these peers are back
-        recent = self._recent_peers.update(peers, trio.current_time())
+        self._restarting_peers -= peers - self._recently_reachable.currently_reachable  # these peers are back
+        recent = self._recently_reachable.update(peers, trio.current_time())
         self._record_store.reachable(
             peers, recent if self._dns_addresses.addresses else recent & self._restarting_peers
         )
@@ -148,7 +148,7 @@ class DnsServerController:
 
     def announce_restart(self) -> None:
         """Make other hosts resolve the names of this host for `RESTART_S` after its router has stopped."""
-        for peer in sorted(self._recent_peers.reachable - {self._local_peer}):
+        for peer in sorted(self._recently_reachable.currently_reachable - {self._local_peer}):
             self._mesh.send(peer, RESTART_MESSAGE, b"")
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
@@ -156,13 +156,13 @@ class DnsServerController:
         async with trio.open_nursery() as nursery:
             await nursery.start(self._port_rewriter.run)
             await nursery.start(self.server.run)
-            nursery.start_soon(self._expire_recent_peers)
+            nursery.start_soon(self._expire_unreachable_peers)
             if self._dns_addresses.addresses:
-                nursery.start_soon(self._dns_addresses.table.run)
-                nursery.start_soon(self._serve_dns_addresses_after_sync)
+                nursery.start_soon(self._dns_addresses.failover_table.run)
+                nursery.start_soon(self._serve_shared_dns_ips_after_sync)
             task_status.started()
 
-    async def _serve_dns_addresses_after_sync(self) -> None:
+    async def _serve_shared_dns_ips_after_sync(self) -> None:
         """Wait for the other peers' DNS records, then serve DNS on the `--dns-address` IPs, which all hosts share."""
         await self._initial_sync.wait()
         while True:
@@ -173,25 +173,25 @@ class DnsServerController:
             except EnvironmentFailure as exc:
                 log.warning("cannot serve DNS at the --dns-address IPs; trying again", extra=fields(reason=exc))
             with trio.move_on_after(
-                RETURNED_S if self._recent_peers.reconnected_peers(trio.current_time()) else RESYNC_S
+                RETURNED_S if self._recently_reachable.reconnected_peers(trio.current_time()) else RESYNC_S
             ):
                 await self._listen_addresses_changed.wait()
             await trio.sleep(DEBOUNCE_S)
 
     def _update_listen_addresses(self) -> None:
-        shared = self._dns_addresses.addresses if self._initial_sync.is_set() else ()
+        shared = self._dns_addresses.addresses if self._initial_sync.is_finished() else ()
         self._port_rewriter.set_addresses((*self._bridge_addresses, *shared))
         self.server.listen(self._bridge_addresses, shared=shared)
 
-    async def _expire_recent_peers(self) -> None:
+    async def _expire_unreachable_peers(self) -> None:
         while True:
-            await trio.sleep_until(self._recent_peers.next_expiry_time(trio.current_time()))
-            self.set_reachable_peers(self._recent_peers.reachable)
+            await trio.sleep_until(self._recently_reachable.next_expiry_time(trio.current_time()))
+            self.set_reachable_peers(self._recently_reachable.currently_reachable)
 
     def _remote_dns_servers(self) -> list[IPAddress]:
         """Return the addresses of DNS servers on other hosts."""
         silent = {peer.name for peer in self._mesh.core.peers() if peer.features.get(ANSWERS_NAMES) is False}
-        silent |= self._recent_peers.reconnected_peers(trio.current_time())
+        silent |= self._recently_reachable.reconnected_peers(trio.current_time())
         version = self._dns_addresses.addresses[-1].version
         servers: dict[PeerName, IPAddress] = {}
         for endpoint in self._endpoints():

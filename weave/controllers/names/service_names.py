@@ -12,7 +12,7 @@ from store.changes import Change, Delete, Put
 from weave.api.errors import FeatureDisabled
 from weave.controllers.component import Component
 from weave.dns import RecordStore
-from weave.dns.cluster.services import ClusterService, InvalidServiceJson, parse_service_changes, read_service
+from weave.dns.cluster.services import ClusterService, InvalidServiceJson, parse_service, parse_service_changes
 from weave.dns.cluster.zone import ClusterZone
 from weave.errors import LocalError
 from weave.logs import fields
@@ -31,15 +31,15 @@ class KubernetesDnsController:
         self._record_store = record_store
         self._zone = zone
         self._stored_services: dict[str, bytes] = {}
-        self._unlisted_services: set[str] | None = None
+        self._services_unseen_in_resync: set[str] | None = None
         """During a complete update: the stored services that the update has not listed yet. Otherwise None."""
 
     @property
     def component(self) -> Component:
         """Return the tasks and handlers that the router runs for this controller."""
-        return Component(name="names of Kubernetes services", recover=self.recover)
+        return Component(name="names of Kubernetes services", restore_state=self.load_stored_services)
 
-    async def recover(self) -> None:
+    async def load_stored_services(self) -> None:
         """Load the stored Kubernetes services. Delete them if this router no longer serves the cluster domain."""
         rows = await self._store.read(TABLE)
         if self._zone is None:
@@ -48,7 +48,7 @@ class KubernetesDnsController:
             return
         for key, document in sorted(rows.items()):
             with suppress(InvalidServiceJson, ValueError):  # written by another version; the agent sends it again
-                self._apply_service(key.decode(), read_service(json.loads(document)), document)
+                self._apply_service(key.decode(), parse_service(json.loads(document)), document)
         self._notify_record_store()
 
     async def update(self, data: bytes) -> None:
@@ -60,15 +60,15 @@ class KubernetesDnsController:
         except InvalidServiceJson as exc:
             raise LocalError(str(exc)) from exc
         if message.begins_resync:
-            self._unlisted_services = set(self._stored_services)
+            self._services_unseen_in_resync = set(self._stored_services)
         for key, reason in message.rejected.items():
             log.warning("cannot serve the DNS names of a service", extra=fields(service=key, reason=reason))
         gone = {key for key in (*message.deleted, *message.rejected) if key in self._stored_services}
-        if self._unlisted_services is not None:
-            self._unlisted_services -= message.changed.keys()
+        if self._services_unseen_in_resync is not None:
+            self._services_unseen_in_resync -= message.changed.keys()
             if message.ends_resync:
-                gone |= self._unlisted_services & self._stored_services.keys()
-                self._unlisted_services = None
+                gone |= self._services_unseen_in_resync & self._stored_services.keys()
+                self._services_unseen_in_resync = None
         changed = {key: value for key, value in message.changed.items() if self._stored_services.get(key) != value[1]}
         rows: list[Change] = [Put(TABLE, key.encode(), document) for key, (_, document) in sorted(changed.items())]
         rows += [Delete(TABLE, key.encode()) for key in sorted(gone)]

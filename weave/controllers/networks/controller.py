@@ -9,8 +9,8 @@ from weave.controllers.component import Component
 from weave.controllers.containers.addresses import AddressManager
 from weave.controllers.containers.endpoint_publisher import EndpointPublisher
 from weave.controllers.containers.names import NameRegistrar
-from weave.controllers.networks.dns_standby import DnsStandby
-from weave.controllers.networks.dns_views import DnsViews
+from weave.controllers.networks.dns_standby import StandbyDnsProcess
+from weave.controllers.networks.dns_views import DnsInterceptor
 from weave.controllers.networks.isolation import NetworkIsolation
 from weave.controllers.networks.previous_addresses import PreviousAddressStore
 from weave.controllers.networks.registry import NetworkRegistry
@@ -18,7 +18,7 @@ from weave.controllers.networks.subnet_allocator import SubnetAllocator
 from weave.controllers.synced import InitialGossipSync
 
 
-class Networks:
+class NetworkController:
     """Owns everything about networks that does not depend on the container runtime."""
 
     def __init__(
@@ -32,15 +32,15 @@ class Networks:
         endpoint_publisher: EndpointPublisher,
         ranges: tuple[IPNetwork, ...],
         used_addresses: Callable[[], Collection[IPInterface]],
-        dns_standby: DnsStandby,
+        dns_standby: StandbyDnsProcess,
         synced: InitialGossipSync,
     ) -> None:
         """`used_addresses` returns the addresses that are in use on any host."""
         self.registry = registry
         self.isolation = isolation
-        self.subnets = SubnetAllocator(registry, address_manager, ranges, used_addresses)
-        self.previous_addresses = PreviousAddressStore(store, address_manager, registry, self.subnets)
-        self.dns_views = DnsViews(name_registrar, registry, endpoint_publisher, dns_standby, synced)
+        self.subnet_allocator = SubnetAllocator(registry, address_manager, ranges, used_addresses)
+        self.previous_addresses = PreviousAddressStore(store, address_manager, registry, self.subnet_allocator)
+        self.dns_interceptor = DnsInterceptor(name_registrar, registry, endpoint_publisher, dns_standby, synced)
         self._endpoint_publisher = endpoint_publisher
         self._unhealthy_containers: dict[str, frozenset[str]] = {}
         """The ids of the containers that fail their health check, by runtime."""
@@ -54,11 +54,11 @@ class Networks:
         """Return the startup step, the task and the warnings of networks, besides the registry and the isolation."""
         return Component(
             name="networks",
-            recover=self.previous_addresses.recover,
-            tasks=(self.dns_views.run,),
-            on_graceful_shutdown=self.dns_views.hand_over,
-            warnings=self.subnets.list_conflicts,
-            containers_changed=self._handle_containers_changed,
+            restore_state=self.previous_addresses.load_stored_addresses,
+            tasks=(self.dns_interceptor.run,),
+            on_graceful_shutdown=self.dns_interceptor.hand_over_to_standby,
+            warnings=self.subnet_allocator.subnet_overlap_findings,
+            on_containers_changed=self._handle_containers_changed,
         )
 
     def reports(self) -> list[NetworkReport]:
@@ -71,7 +71,7 @@ class Networks:
         self._publish_unhealthy_ips()
 
     def _handle_containers_changed(self) -> None:
-        self.dns_views.invalidate_container_networks()
+        self.dns_interceptor.invalidate_container_networks()
         self._publish_unhealthy_ips()
 
     def _publish_unhealthy_ips(self) -> None:

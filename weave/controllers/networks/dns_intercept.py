@@ -22,10 +22,10 @@ from weave.controllers.networks.dns_ruleset import (
     build_reply_packet,
     dns_intercept_transaction,
     extract_query,
-    is_unroutable,
+    is_from_loopback_to_remote_ip,
 )
 from weave.dns.message import BadQuery, NotAQuery, parse_query
-from weave.dns.relay import servfail
+from weave.dns.relay import build_servfail
 from weave.net.containers.veth import LOOPBACK
 from weave.net.host import sysctl
 from weave.net.host.namespace import run_in_netns_async
@@ -33,8 +33,8 @@ from weave.netlink import policy_routing
 from weave.netlink.codec import encode_message, read_error, split_datagram
 from weave.netlink.connection import Netlink, NetlinkFailure
 from weave.netlink.constants import AF_NETLINK, NETLINK_NETFILTER, NLMSG_ERROR
-from weave.netlink.messages import set_up
-from weave.netlink.packet_queue import accept_packet, bind_queue, queued_packets, replace_packet
+from weave.netlink.messages import set_link_up
+from weave.netlink.packet_queue import accept_packet, bind_queue, read_queued_packets, replace_packet
 
 COPIED_BYTES = 2048
 """The copy range of the queue, which exceeds the size of any DNS query."""
@@ -55,7 +55,9 @@ Answer = Callable[[bytes], bytes | None]
 """Returns the reply to a query, or None to pass the query on to the name server."""
 
 
-async def open_queue(namespace: int, name_server: IPAddress | None, *, is_handover: bool = False) -> socket.socket:
+async def open_dns_nfqueue(
+    namespace: int, name_server: IPAddress | None, *, is_handover: bool = False
+) -> socket.socket:
     """Queue a namespace's queries to `name_server` (None: any server); raise `EnvironmentFailure` on failure.
 
     `is_handover` means that the standby has answered the queries so far.
@@ -63,7 +65,7 @@ async def open_queue(namespace: int, name_server: IPAddress | None, *, is_handov
 
     def intercept(_cleanup: ExitStack) -> socket.socket:
         with ExitStack() as on_failure:
-            queue_socket = on_failure.enter_context(_bind_queue(QUEUE))  # first, so that no query bypasses the queue
+            queue_socket = on_failure.enter_context(_bind_nfqueue(QUEUE))  # first, so that no query bypasses the queue
             _redirect_queries(name_server, QUEUE, is_handover=is_handover)
             on_failure.pop_all()
         return queue_socket
@@ -71,14 +73,14 @@ async def open_queue(namespace: int, name_server: IPAddress | None, *, is_handov
     return await run_in_netns_async(namespace, intercept)
 
 
-async def bind_standby_queues(namespaces: Sequence[int], stack: ExitStack) -> list[socket.socket]:
+async def bind_standby_nfqueues(namespaces: Sequence[int], stack: ExitStack) -> list[socket.socket]:
     """Bind the standby's queue in each namespace, until `stack` is closed; raise `EnvironmentFailure` on failure."""
     deadline = time.monotonic() + BUSY_QUEUE_TIMEOUT_S
 
     def bind_when_free(_cleanup: ExitStack) -> socket.socket:
         while True:
             try:
-                return stack.enter_context(_bind_queue(STANDBY_QUEUE))
+                return stack.enter_context(_bind_nfqueue(STANDBY_QUEUE))
             except NetlinkFailure as exc:
                 if exc.code != errno.EPERM or time.monotonic() > deadline:  # EPERM: another socket has the queue
                     raise
@@ -114,10 +116,10 @@ def _raise_netlink_error(datagram: bytes) -> None:
 def _send_verdicts(queue_socket: socket.socket, datagram: bytes, answer: Answer, queue: int) -> None:
     """Send an NFQUEUE verdict for each packet in a netlink datagram: accept it, or replace it with a DNS reply."""
     _raise_netlink_error(datagram)
-    for packet in queued_packets(datagram):
+    for packet in read_queued_packets(datagram):
         query = extract_query(packet.data)
         reply = answer(query) if query else None
-        if reply is None and query and is_unroutable(packet.data):
+        if reply is None and query and is_from_loopback_to_remote_ip(packet.data):
             reply = _build_servfail(query)
         verdict = (
             accept_packet(queue, packet)
@@ -129,7 +131,7 @@ def _send_verdicts(queue_socket: socket.socket, datagram: bytes, answer: Answer,
 
 def _build_servfail(query: bytes) -> bytes | None:
     try:
-        return servfail(parse_query(query))
+        return build_servfail(parse_query(query))
     except (NotAQuery, BadQuery):
         return None
 
@@ -154,7 +156,7 @@ def _add_dns_fallback_route(version: int) -> None:
     with Netlink() as netlink:
         for error in netlink.run_collecting_errors(
             [
-                set_up(LOOPBACK),
+                set_link_up(LOOPBACK),
                 policy_routing.set_local_default_route(version, FALLBACK_TABLE, LOOPBACK),
                 policy_routing.add_udp_port_rule(version, FALLBACK_PRIORITY, FALLBACK_TABLE, DNS_PORT),
             ]
@@ -168,12 +170,12 @@ def _redirect_queries(name_server: IPAddress | None, queue: int, *, is_handover:
     if name_server is not None:
         _load_rules(name_server.version, name_server, queue, is_handover=is_handover)
     else:
-        for version in (4, 6) if sysctl.has_ipv6() else (4,):
+        for version in (4, 6) if sysctl.kernel_supports_ipv6() else (4,):
             _load_rules(version, None, queue, is_handover=is_handover)
             _add_dns_fallback_route(version)
 
 
-def _bind_queue(queue: int) -> socket.socket:
+def _bind_nfqueue(queue: int) -> socket.socket:
     """Return a socket that is bound to an NFQUEUE of the current namespace."""
     opened = socket.socket(AF_NETLINK, socket.SOCK_RAW | socket.SOCK_CLOEXEC | socket.SOCK_NONBLOCK, NETLINK_NETFILTER)
     try:

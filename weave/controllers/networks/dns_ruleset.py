@@ -81,20 +81,20 @@ def dns_intercept_transaction(
         attribute(_NFTA_HOOK_PRIORITY, _SIGNED.pack(hook_of(QUERIES[version], CHAIN)[1].priority)),
     )
     chain = table + string_attribute(NFTA_CHAIN_NAME, CHAIN) + hook + string_attribute(_NFTA_CHAIN_TYPE, "filter")
-    replies = [*_match_dns(name_server, _SOURCE_AT[version], 0), _pack_expression("notrack")]
+    replies = [*_dns_match_expressions(name_server, _SOURCE_AT[version], 0), _pack_expression("notrack")]
     queries = [
-        *_match_dns(name_server, _DESTINATION_AT[version], 2),
+        *_dns_match_expressions(name_server, _DESTINATION_AT[version], 2),
         _nfqueue_target(queue) if by_iptables else _queue_expression(queue),
     ]
     return [
         Message(NFNL_MSG_BATCH_BEGIN, 0, edge),
-        Message(_message_type(_NFT_MSG_NEWTABLE), NLM_F_CREATE, table),
-        Message(_message_type(NFT_MSG_DELRULE if is_handover else _NFT_MSG_DELTABLE), 0, table),
-        Message(_message_type(_NFT_MSG_NEWTABLE), NLM_F_CREATE, table),
-        Message(_message_type(NFT_MSG_NEWCHAIN), NLM_F_CREATE, chain),
+        Message(_nft_message_type(_NFT_MSG_NEWTABLE), NLM_F_CREATE, table),
+        Message(_nft_message_type(NFT_MSG_DELRULE if is_handover else _NFT_MSG_DELTABLE), 0, table),
+        Message(_nft_message_type(_NFT_MSG_NEWTABLE), NLM_F_CREATE, table),
+        Message(_nft_message_type(NFT_MSG_NEWCHAIN), NLM_F_CREATE, chain),
         *(
             Message(
-                _message_type(NFT_MSG_NEWRULE),
+                _nft_message_type(NFT_MSG_NEWRULE),
                 NLM_F_CREATE | NLM_F_APPEND,
                 table + string_attribute(NFTA_RULE_CHAIN, CHAIN) + nested(_NFTA_RULE_EXPRESSIONS, *expressions),
             )
@@ -104,27 +104,27 @@ def dns_intercept_transaction(
     ]
 
 
-def _message_type(message: int) -> int:
+def _nft_message_type(message: int) -> int:
     return NFNL_SUBSYS_NFTABLES << 8 | message
 
 
-def _match_dns(name_server: IPAddress | None, address_offset: int, port_offset: int) -> list[bytes]:
+def _dns_match_expressions(name_server: IPAddress | None, address_offset: int, port_offset: int) -> list[bytes]:
     """Return nftables expressions that match UDP packets from or to a name server, depending on the header offsets."""
     expressions = [
         _pack_expression("meta", attribute(1, _BE32.pack(_REGISTER)), attribute(2, _BE32.pack(_META_L4PROTO))),
         _cmp_eq_expression(bytes([_UDP])),
-        _load_payload(_TRANSPORT_HEADER, port_offset, 2),
+        _payload_expression(_TRANSPORT_HEADER, port_offset, 2),
         _cmp_eq_expression(_PORT.pack(DNS_PORT)),
     ]
     if name_server is not None:
         expressions += [
-            _load_payload(_NETWORK_HEADER, address_offset, len(name_server.packed)),
+            _payload_expression(_NETWORK_HEADER, address_offset, len(name_server.packed)),
             _cmp_eq_expression(name_server.packed),
         ]
     return expressions
 
 
-def _load_payload(base: int, offset: int, length: int) -> bytes:
+def _payload_expression(base: int, offset: int, length: int) -> bytes:
     return _pack_expression(
         "payload",
         *(attribute(number, _BE32.pack(value)) for number, value in enumerate((_REGISTER, base, offset, length), 1)),
@@ -182,7 +182,7 @@ def extract_query(packet: bytes) -> bytes:
     return b"" if offset is None else packet[offset + _UDP_HEADER.size :]
 
 
-def is_unroutable(packet: bytes) -> bool:
+def is_from_loopback_to_remote_ip(packet: bytes) -> bool:
     """Return whether an IPv4 packet goes from a loopback address to a remote address, for lack of another route."""
     return packet[0] >> 4 == 4 and packet[_SOURCE_AT[4]] == _LOOPBACK_NET != packet[_DESTINATION_AT[4]]
 

@@ -22,7 +22,7 @@ from typing import TypedDict
 import trio
 
 from weave.addresses import IPAddress
-from weave.controllers.networks.dns_intercept import bind_standby_queues, redirect_to_standby, serve_queries
+from weave.controllers.networks.dns_intercept import bind_standby_nfqueues, redirect_to_standby, serve_queries
 from weave.controllers.networks.dns_ruleset import STANDBY_QUEUE
 from weave.controllers.networks.dns_snapshot import DnsSnapshot, restore_snapshot
 from weave.dns.container_view import ContainerDnsView
@@ -41,16 +41,16 @@ MODULE = "weave.controllers.networks.dns_standby"
 
 
 @dataclass(frozen=True, slots=True)
-class StandbyClient:
+class InterceptedContainer:
     """A container whose DNS queries the standby is to answer."""
 
-    namespace: int
+    netns_fd: int
     """A descriptor of the container's network namespace."""
     name_server: IPAddress | None
     networks: frozenset[str]
 
 
-class _InheritedQueue(TypedDict):
+class _InheritedNfqueue(TypedDict):
     """A container's queue as the standby gets it. As in the snapshot, keys may only be added."""
 
     socket_fd: int
@@ -59,43 +59,43 @@ class _InheritedQueue(TypedDict):
     networks: list[str]
 
 
-class DnsStandby:
+class StandbyDnsProcess:
     """Starts the standby process, and takes containers over from the previous router's standby."""
 
     def __init__(self, api_socket: Path) -> None:
         self._api_socket = api_socket
 
-    def is_serving(self, namespace: int) -> bool:
+    def is_serving_netns(self, namespace: int) -> bool:
         """Return whether a standby has been started for a network namespace, and has not been released."""
-        return self._marker(namespace).exists()
+        return self._marker_path(namespace).exists()
 
-    def release(self, namespace: int) -> None:
+    def stop_serving_netns(self, namespace: int) -> None:
         """Make the standby close its queue in a network namespace."""
-        self._marker(namespace).unlink(missing_ok=True)
+        self._marker_path(namespace).unlink(missing_ok=True)
 
-    def release_all(self) -> None:
+    def stop_serving_all(self) -> None:
         """Make the standby exit."""
         for marker in self._api_socket.parent.glob(f"{self._api_socket.stem}-dns-standby.*"):
             marker.unlink(missing_ok=True)
 
-    async def start(self, clients: Sequence[StandbyClient], snapshot: DnsSnapshot) -> None:
+    async def start(self, clients: Sequence[InterceptedContainer], snapshot: DnsSnapshot) -> None:
         """Start the standby, and send it the DNS queries of `clients`; raise `EnvironmentFailure` on failure."""
         with ExitStack() as stack:
-            sockets = await bind_standby_queues([client.namespace for client in clients], stack)
+            sockets = await bind_standby_nfqueues([client.netns_fd for client in clients], stack)
             try:
-                queues = [self._create_queue_marker(*pair, stack) for pair in zip(clients, sockets, strict=True)]
-                await _spawn(queues, snapshot)
+                queues = [self._create_marker_file(*pair, stack) for pair in zip(clients, sockets, strict=True)]
+                await _spawn_standby(queues, snapshot)
             except OSError as exc:
                 raise EnvironmentFailure(f"cannot start the DNS standby: {exc}") from exc
         for client in clients:
-            await redirect_to_standby(client.namespace, client.name_server)
+            await redirect_to_standby(client.netns_fd, client.name_server)
         log.info("the DNS standby answers queries until the router is back", extra=fields(containers=len(clients)))
 
-    def _create_queue_marker(
-        self, client: StandbyClient, queue_socket: socket.socket, stack: ExitStack
-    ) -> _InheritedQueue:
+    def _create_marker_file(
+        self, client: InterceptedContainer, queue_socket: socket.socket, stack: ExitStack
+    ) -> _InheritedNfqueue:
         """Create a container's marker file, which stays open until `stack` is closed."""
-        marker = self._marker(client.namespace)
+        marker = self._marker_path(client.netns_fd)
         return {
             "socket_fd": queue_socket.fileno(),
             "marker_fd": stack.enter_context(marker.open("wb")).fileno(),
@@ -103,12 +103,12 @@ class DnsStandby:
             "networks": sorted(client.networks),
         }
 
-    def _marker(self, namespace: int) -> Path:
+    def _marker_path(self, namespace: int) -> Path:
         _, inode = namespace_identity(namespace)
         return self._api_socket.with_name(f"{self._api_socket.stem}-dns-standby.{inode}")
 
 
-async def _spawn(queues: Sequence[_InheritedQueue], snapshot: DnsSnapshot) -> None:
+async def _spawn_standby(queues: Sequence[_InheritedNfqueue], snapshot: DnsSnapshot) -> None:
     """Start the standby process, and wait until it is ready."""
     launcher = await trio.run_process(
         [sys.executable, "-P", "-m", MODULE],
@@ -125,7 +125,7 @@ async def _spawn(queues: Sequence[_InheritedQueue], snapshot: DnsSnapshot) -> No
 # --- the standby process ----------------------------------------------------------------------------------------------
 
 
-async def serve_until_released(queue: _InheritedQueue, view: ContainerDnsView) -> None:
+async def serve_while_marker_exists(queue: _InheritedNfqueue, view: ContainerDnsView) -> None:
     """Answer a container's queries until its marker file is deleted, for at most `MAX_STANDBY_S`."""
 
     def has_marker() -> bool:
@@ -146,17 +146,17 @@ async def serve_until_released(queue: _InheritedQueue, view: ContainerDnsView) -
         remove_marker()
 
 
-async def _serve_all(queues: Sequence[_InheritedQueue], view: ContainerDnsView) -> None:
+async def _serve_all_queues(queues: Sequence[_InheritedNfqueue], view: ContainerDnsView) -> None:
     async with trio.open_nursery() as nursery:
         for queue in queues:
-            nursery.start_soon(serve_until_released, queue, view)
+            nursery.start_soon(serve_while_marker_exists, queue, view)
 
 
 def _run_standby() -> None:
     handover = json.load(sys.stdin)
     view = ContainerDnsView(restore_snapshot(handover["snapshot"]))
     if os.fork() == 0:  # the exit of the parent reports readiness to the router
-        trio.run(_serve_all, handover["queues"], view)
+        trio.run(_serve_all_queues, handover["queues"], view)
 
 
 if __name__ == "__main__":

@@ -18,9 +18,9 @@ import trio
 from weave.addresses import IPAddress
 from weave.controllers.containers.endpoint_publisher import EndpointPublisher
 from weave.controllers.containers.names import NameRegistrar
-from weave.controllers.networks.dns_intercept import open_queue, serve_queries
+from weave.controllers.networks.dns_intercept import open_dns_nfqueue, serve_queries
 from weave.controllers.networks.dns_snapshot import take_snapshot
-from weave.controllers.networks.dns_standby import DnsStandby, StandbyClient
+from weave.controllers.networks.dns_standby import InterceptedContainer, StandbyDnsProcess
 from weave.controllers.networks.registry import NetworkRegistry
 from weave.controllers.synced import InitialGossipSync
 from weave.dns.container_view import ContainerDnsView
@@ -46,7 +46,7 @@ class _InterceptedNamespace:
     """Whether this router answers the queries. Until it has synced, the previous router's standby may answer them."""
 
 
-class DnsViews:
+class DnsInterceptor:
     """Owns the tasks that answer DNS queries, one for each network namespace."""
 
     def __init__(
@@ -54,7 +54,7 @@ class DnsViews:
         name_registrar: NameRegistrar,
         registry: NetworkRegistry,
         endpoint_publisher: EndpointPublisher,
-        standby: DnsStandby,
+        standby: StandbyDnsProcess,
         synced: InitialGossipSync,
     ) -> None:
         self._name_registrar = name_registrar
@@ -63,7 +63,7 @@ class DnsViews:
         self._dns_standby = standby
         self._initial_sync = synced
         self._is_restarting = False
-        self._namespaces: dict[tuple[int, int], _InterceptedNamespace] = {}
+        self._intercepted_namespaces: dict[tuple[int, int], _InterceptedNamespace] = {}
         self._nursery: trio.Nursery | None = None
         self._start_lock = trio.Lock()
         registry.on_changed.subscribe(self.invalidate_container_networks)
@@ -74,20 +74,20 @@ class DnsViews:
             task_status.started()
             await trio.sleep_forever()
 
-    def prepare_restart(self) -> bool:
-        """Make `hand_over` start the standby. Return whether the queries of any container are intercepted."""
+    def enable_standby_handover(self) -> bool:
+        """Make `hand_over_to_standby` start the standby. Return whether any container's queries are intercepted."""
         self._is_restarting = True
-        return bool(self._namespaces)
+        return bool(self._intercepted_namespaces)
 
-    async def hand_over(self) -> None:
+    async def hand_over_to_standby(self) -> None:
         """Before a restart, pass the queries of all containers to the standby. A failure is logged."""
         if not self._is_restarting:
             return
         async with self._start_lock:
             with ExitStack() as descriptors:
                 clients = [
-                    self._build_standby_client(namespace, descriptors)
-                    for namespace in self._namespaces.values()
+                    self._export_for_standby(namespace, descriptors)
+                    for namespace in self._intercepted_namespaces.values()
                     if namespace.is_answered_by_router
                 ]
                 try:
@@ -96,10 +96,10 @@ class DnsViews:
                 except WeaveError as exc:
                     log.warning("containers may not resolve weave's names during the restart", extra=fields(reason=exc))
 
-    def _build_standby_client(self, namespace: _InterceptedNamespace, descriptors: ExitStack) -> StandbyClient:
+    def _export_for_standby(self, namespace: _InterceptedNamespace, descriptors: ExitStack) -> InterceptedContainer:
         descriptor = os.dup(namespace.netns_fd)  # the container may be detached during the handover
         descriptors.callback(os.close, descriptor)
-        return StandbyClient(descriptor, namespace.name_server, self._find_container_networks(namespace))
+        return InterceptedContainer(descriptor, namespace.name_server, self._find_container_networks(namespace))
 
     def names_to_fqdns(self, names: Iterable[str]) -> tuple[str, ...]:
         """Return the FQDNs in weave's domain for a container's names, omitting names that are not valid in DNS."""
@@ -129,21 +129,21 @@ class DnsViews:
             async with self._start_lock:
                 await self._nursery.start(self._serve_namespace, mac, netns, name_server)
         except WeaveError as exc:
-            _log_failure(netns, exc)
+            _log_intercept_failure(netns, exc)
             return False
         return True
 
     def remove_interface(self, mac: str) -> None:
         """Stop answering a container's queries if this was its last interface, and release its network namespace."""
-        for key, namespace in list(self._namespaces.items()):
+        for key, namespace in list(self._intercepted_namespaces.items()):
             namespace.macs.discard(mac)
             if not namespace.macs:
                 namespace.cancel_scope.cancel()
-                del self._namespaces[key]
+                del self._intercepted_namespaces[key]
 
     def invalidate_container_networks(self) -> None:
         """Look up each container's networks again at its next query, because networks or interfaces have changed."""
-        for namespace in self._namespaces.values():
+        for namespace in self._intercepted_namespaces.values():
             namespace.network_names = None
 
     async def _serve_namespace(
@@ -152,36 +152,36 @@ class DnsViews:
         descriptor = open_namespace(netns)
         try:
             key = namespace_identity(descriptor)
-            if key in self._namespaces:  # the container has another network, whose task answers for both
-                self._namespaces[key].macs.add(mac)
-                self._namespaces[key].network_names = None
+            if key in self._intercepted_namespaces:  # the container has another network, whose task answers for both
+                self._intercepted_namespaces[key].macs.add(mac)
+                self._intercepted_namespaces[key].network_names = None
                 task_status.started()
                 return
-            namespace = self._namespaces[key] = _InterceptedNamespace(
+            namespace = self._intercepted_namespaces[key] = _InterceptedNamespace(
                 descriptor, name_server, trio.CancelScope(), {mac}
             )
             try:
-                if self._initial_sync.is_set() or not self._dns_standby.is_serving(descriptor):
+                if self._initial_sync.is_finished() or not self._dns_standby.is_serving_netns(descriptor):
                     queue = await self._open_queue(namespace)
                     task_status.started()
                     await self._answer_queries(namespace, queue)
                 else:
                     task_status.started()
-                    await self._take_over_after_sync(namespace)
+                    await self._take_over_from_standby(namespace)
             finally:
-                if self._namespaces.get(key) is namespace:
-                    del self._namespaces[key]
+                if self._intercepted_namespaces.get(key) is namespace:
+                    del self._intercepted_namespaces[key]
         finally:
             os.close(descriptor)
 
     async def _open_queue(self, namespace: _InterceptedNamespace) -> socket.socket:
-        is_handover = self._dns_standby.is_serving(namespace.netns_fd)
-        queue = await open_queue(namespace.netns_fd, namespace.name_server, is_handover=is_handover)
+        is_handover = self._dns_standby.is_serving_netns(namespace.netns_fd)
+        queue = await open_dns_nfqueue(namespace.netns_fd, namespace.name_server, is_handover=is_handover)
         namespace.is_answered_by_router = True
-        self._dns_standby.release(namespace.netns_fd)
+        self._dns_standby.stop_serving_netns(namespace.netns_fd)
         return queue
 
-    async def _take_over_after_sync(self, namespace: _InterceptedNamespace) -> None:
+    async def _take_over_from_standby(self, namespace: _InterceptedNamespace) -> None:
         """Leave a container's queries to the standby until this router has the names of the other hosts."""
         await self._initial_sync.wait()
         try:
@@ -190,7 +190,7 @@ class DnsViews:
                     return
                 queue = await self._open_queue(namespace)
         except WeaveError as exc:
-            _log_failure(", ".join(sorted(namespace.macs)), exc)
+            _log_intercept_failure(", ".join(sorted(namespace.macs)), exc)
         else:
             await self._answer_queries(namespace, queue)
 
@@ -202,7 +202,7 @@ class DnsViews:
                     queue, lambda query: view.answer_query(query, self._find_container_networks(namespace))
                 )
             except WeaveError as exc:
-                _log_failure(", ".join(sorted(namespace.macs)), exc)
+                _log_intercept_failure(", ".join(sorted(namespace.macs)), exc)
 
     def _find_container_networks(self, namespace: _InterceptedNamespace) -> frozenset[str]:
         """Return the networks of all of a container's interfaces, including those from `weave attach`."""
@@ -218,7 +218,7 @@ class DnsViews:
         return namespace.network_names
 
 
-def _log_failure(container: object, reason: WeaveError) -> None:
+def _log_intercept_failure(container: object, reason: WeaveError) -> None:
     log.warning(
         "cannot intercept a container's DNS queries, so the container may not resolve the names of other containers",
         extra=fields(container=container, reason=reason),

@@ -18,12 +18,12 @@ from weave.api.report import EndpointReport
 from weave.api.text.hosts import EXPOSE
 from weave.controllers.component import Component
 from weave.controllers.containers.exposure import HostExposure
-from weave.controllers.containers.lifecycle import Containers
+from weave.controllers.containers.lifecycle import AttachmentManager
 from weave.controllers.networks.isolation_ruleset import (
     DOCKER_BRIDGES,
     HostIsolationConfig,
     Ports,
-    is_isolated,
+    is_blocked_by_isolation,
     isolation_tables,
 )
 from weave.controllers.networks.registry import NetworkRegistry
@@ -46,19 +46,19 @@ class NetworkIsolation:
     def __init__(
         self,
         networks: NetworkRegistry,
-        containers: Containers,
+        containers: AttachmentManager,
         bridge: str,
         mac: str,
         exposure: HostExposure,
         ranges: tuple[IPNetwork, ...],
     ) -> None:
         """`mac` is the MAC of the bridge."""
-        self._networks = networks
-        self._containers = containers
+        self._registry = networks
+        self._attachment_manager = containers
         self._bridge = bridge
-        self._mac = mac
-        self._exposure = exposure
-        self._ranges = ranges
+        self._bridge_mac = mac
+        self._host_exposure = exposure
+        self._container_ranges = ranges
         self._table = ManagedTable(
             "docker-isolation",
             (BRIDGED_ISOLATION, ROUTED_ISOLATION),
@@ -66,13 +66,13 @@ class NetworkIsolation:
             impact="containers of different networks may reach each other",
             debounce_s=DEBOUNCE_S,
         )
-        self._subnets: frozenset[IPNetwork] = frozenset()
+        self._isolated_subnets: frozenset[IPNetwork] = frozenset()
         """The isolated subnets as of the latest reconciliation."""
         self._lan_blocked_ranges: tuple[IPNetwork, ...] = ()
         self._uplink_bridges: frozenset[str] | None = None
         self._resync_at = 0.0
-        networks.on_changed.subscribe(self.trigger)
-        exposure.on_addresses.subscribe(lambda _addresses: self.trigger())
+        networks.on_changed.subscribe(self.schedule_reconcile)
+        exposure.on_bridge_addresses_published.subscribe(lambda _addresses: self.schedule_reconcile())
 
     @property
     def component(self) -> Component:
@@ -81,33 +81,37 @@ class NetworkIsolation:
             name="network isolation",
             tasks=(self._table.run,),
             explain_unreachable=self._explain_unreachable,
-            containers_changed=self.trigger,
+            on_containers_changed=self.schedule_reconcile,
         )
 
-    def trigger(self) -> None:
+    def schedule_reconcile(self) -> None:
         """Reconcile the isolation rules, because networks, containers or exposed subnets may have changed."""
         self._table.trigger()
 
-    async def isolate(self) -> None:
+    async def ensure_rules_loaded(self) -> None:
         """Wait until all networks are isolated; raise `EnvironmentFailure` if the rules cannot be loaded."""
         if (
             self._table.loaded_table(ROUTED_ISOLATION) is None
-            or not self._networks.isolated_subnets() <= self._subnets
-            or self._ranges_blocked_from_lan() != self._lan_blocked_ranges
+            or not self._registry.isolated_subnets() <= self._isolated_subnets
+            or self._desired_lan_blocked_ranges() != self._lan_blocked_ranges
         ):
             await self._table.apply()
 
-    def _ranges_blocked_from_lan(self) -> tuple[IPNetwork, ...]:
+    def _desired_lan_blocked_ranges(self) -> tuple[IPNetwork, ...]:
         """Return the ranges to close to the LAN. A Podman host forwards packets without `weave expose`."""
-        return self._ranges if self._networks.podman_entries or self._exposure.outbound_subnets else ()
+        return (
+            self._container_ranges
+            if self._registry.local_podman_networks or self._host_exposure.outbound_gateway_subnets
+            else ()
+        )
 
     def _explain_unreachable(self, client: EndpointReport | None, destination: IPAddress) -> Iterator[Finding]:
         if client is None or client["ContainerID"] == EXPOSE:
             return
         sources = [ip_interface(text).ip for text in client["Addresses"]]
-        if is_isolated(self._networks.isolated_subnets(), sources, destination):
-            client_network = self._networks.network_of(sources[0])
-            server_network = self._networks.network_of(destination)
+        if is_blocked_by_isolation(self._registry.isolated_subnets(), sources, destination):
+            client_network = self._registry.network_of(sources[0])
+            server_network = self._registry.network_of(destination)
             yield codes.NETWORKS_ISOLATED.finding(
                 destination=destination,
                 network=server_network,
@@ -120,22 +124,26 @@ class NetworkIsolation:
             self._uplink_bridges = _list_uplink_bridges() if _has_docker() else None
             self._resync_at = ceil(now + RESYNC_S)
         self._table.reconciler.trigger_at(self._resync_at)
-        self._subnets = self._networks.isolated_subnets()
-        self._lan_blocked_ranges = self._ranges_blocked_from_lan()
+        self._isolated_subnets = self._registry.isolated_subnets()
+        self._lan_blocked_ranges = self._desired_lan_blocked_ranges()
         return isolation_tables(
-            self._subnets,
+            self._isolated_subnets,
             self._list_bridge_ports(),
             HostIsolationConfig(
-                self._bridge, self._mac, self._exposure.exposed_subnets, self._uplink_bridges, self._lan_blocked_ranges
+                self._bridge,
+                self._bridge_mac,
+                self._host_exposure.exposed_subnets,
+                self._uplink_bridges,
+                self._lan_blocked_ranges,
             ),
         )
 
     def _list_bridge_ports(self) -> Ports:
         """Return the bridge ports of the local containers in each isolated subnet."""
         by_subnet: dict[IPNetwork, list[str]] = {}
-        for attachment in self._containers.attachments() if self._subnets else ():
+        for attachment in self._attachment_manager.attachments() if self._isolated_subnets else ():
             for address in attachment.addresses:
-                if address.network in self._subnets:
+                if address.network in self._isolated_subnets:
                     by_subnet.setdefault(address.network, []).append(
                         host_veth_name(attachment.container, attachment.interface)
                     )

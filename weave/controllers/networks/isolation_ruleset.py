@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from weave.addresses import IPAddress, IPNetwork, is_subnet_of
 from weave.net.naming import HOST_PREFIX
 from weave.nft.hooks import BRIDGED_ISOLATION, ROUTED_ISOLATION, VIA_PUBLISHED_PORT
-from weave.nft.table import IP, Chain, Table, base_chain, rule
+from weave.nft.table import IP, Chain, Table, base_chain, commented_rule
 
 DOCKER_GATEWAY = "docker_gwbridge"
 """The Docker bridge that provides external connectivity for containers in plugin networks."""
@@ -35,7 +35,7 @@ class HostIsolationConfig:
     """The settings of a host that determine which routed packets may reach weave's bridge."""
 
     bridge: str
-    mac: str
+    bridge_mac: str
     """The MAC of the bridge."""
     exposed_subnets: frozenset[IPNetwork] = frozenset()
     uplink_bridges: frozenset[str] | None = None
@@ -53,7 +53,9 @@ def outermost_subnets(subnets: Iterable[IPNetwork]) -> list[IPNetwork]:
     return outer
 
 
-def is_isolated(subnets: Iterable[IPNetwork], sources: Collection[IPAddress], destination: IPAddress) -> bool:
+def is_blocked_by_isolation(
+    subnets: Iterable[IPNetwork], sources: Collection[IPAddress], destination: IPAddress
+) -> bool:
     """Return whether `destination` is in an isolated subnet that contains none of the sender's IPs, `sources`."""
     return any(
         destination in subnet and not any(source in subnet for source in sources)
@@ -64,7 +66,9 @@ def is_isolated(subnets: Iterable[IPNetwork], sources: Collection[IPAddress], de
 def isolation_tables(subnets: Iterable[IPNetwork], ports: Ports, host: HostIsolationConfig) -> list[Table]:
     """Return the nftables tables that isolate these subnets and Docker's bridges; empty if nothing needs isolation."""
     isolated = outermost_subnets(subnets)
-    routed = Table(ROUTED_ISOLATION, [], [base_chain(ROUTED_ISOLATION, "forward", _routed_rules(isolated, host))])
+    routed = Table(
+        ROUTED_ISOLATION, [], [base_chain(ROUTED_ISOLATION, "forward", _routed_isolation_rules(isolated, host))]
+    )
     if not isolated:
         return [] if host.uplink_bridges is None and not host.lan_blocked_ranges else [routed]
     ports_of = {
@@ -87,7 +91,7 @@ def isolation_tables(subnets: Iterable[IPNetwork], ports: Ports, host: HostIsola
 
 def _bridge_isolation_rules(ports_of: Ports) -> Iterator[str]:
     """Yield the network isolation rules for frames that the bridge forwards."""
-    yield rule(f"meta mark & {VIA_PUBLISHED_PORT:#x} != 0 accept", "through a published port")
+    yield commented_rule(f"meta mark & {VIA_PUBLISHED_PORT:#x} != 0 accept", "through a published port")
     for version, family in IP.items():
         of_family = [subnet for subnet in ports_of if subnet.version == version]
         if not of_family:
@@ -103,7 +107,7 @@ def _bridge_isolation_rules(ports_of: Ports) -> Iterator[str]:
             yield from _link_local_rules(of_family, ports_of, local)
         if local:
             yield (
-                f"{family} daddr {_MULTICAST[version]} oifname {_quote_ports(local)} drop "
+                f"{family} daddr {_MULTICAST[version]} oifname {_format_ifname_set(local)} drop "
                 'comment "multicast of another network"'
             )
 
@@ -114,7 +118,7 @@ def _subnet_egress_rules(subnet: IPNetwork, ports: Collection[str]) -> Iterator[
     yield f"{family} daddr {subnet} accept"
     yield f'{family} daddr {multicast} oifname != "{HOST_PREFIX}*" accept comment "multicast to other hosts"'
     if ports:
-        yield f"{family} daddr {multicast} oifname {_quote_ports(ports)} accept"
+        yield f"{family} daddr {multicast} oifname {_format_ifname_set(ports)} accept"
     yield f'counter drop comment "from the network {subnet} to another network"'
 
 
@@ -123,35 +127,40 @@ def _link_local_rules(isolated: Collection[IPNetwork], ports_of: Ports, local: C
     yield f"ip6 saddr fe80::/10 {_NEIGHBOURS}"
     for subnet in isolated:
         if ports_of[subnet]:
-            ports = _quote_ports(ports_of[subnet])
+            ports = _format_ifname_set(ports_of[subnet])
             yield f"ip6 saddr fe80::/10 iifname {ports} oifname {ports} accept"
     for direction in ("iifname", "oifname"):
-        yield rule(
-            f"ip6 saddr fe80::/10 {direction} {_quote_ports(local)} drop", "between networks, by link-local addresses"
+        yield commented_rule(
+            f"ip6 saddr fe80::/10 {direction} {_format_ifname_set(local)} drop",
+            "between networks, by link-local addresses",
         )
 
 
-def _routed_rules(isolated: Collection[IPNetwork], host: HostIsolationConfig) -> Iterator[str]:
+def _routed_isolation_rules(isolated: Collection[IPNetwork], host: HostIsolationConfig) -> Iterator[str]:
     """Yield the isolation rules for routed packets. With br_netfilter, bridged packets traverse these rules too."""
     yield f'oifname != "{host.bridge}" accept'
-    yield rule(f'iifname "{host.bridge}" ether daddr != {host.mac} accept', "bridged, not routed")
+    yield commented_rule(f'iifname "{host.bridge}" ether daddr != {host.bridge_mac} accept', "bridged, not routed")
     yield "ct state established,related accept"
-    yield rule(f'iifname "{DOCKER_GATEWAY}" counter drop', "from a Docker container that is not in this network")
+    yield commented_rule(
+        f'iifname "{DOCKER_GATEWAY}" counter drop', "from a Docker container that is not in this network"
+    )
     closed = [
         subnet for subnet in isolated if not any(is_subnet_of(exposed, subnet) for exposed in host.exposed_subnets)
     ]
     for destination in _daddr_matches(closed):
-        yield rule(f"ct original {destination} counter drop", "to an isolated network or its service IPs")
+        yield commented_rule(f"ct original {destination} counter drop", "to an isolated network or its service IPs")
     yield from _lan_block_rules(host, "ct original ")
-    yield rule("ct status dnat accept", "to an external IP or a published port")
+    yield commented_rule("ct status dnat accept", "to an external IP or a published port")
     for destination in _daddr_matches(closed):
-        yield rule(f"{destination} counter drop", "to an isolated network, untracked")
+        yield commented_rule(f"{destination} counter drop", "to an isolated network, untracked")
     yield from _lan_block_rules(host, "")
     if host.uplink_bridges is not None:
         for destination in _daddr_matches(outermost_subnets(host.exposed_subnets)):
-            yield rule(f"{destination} accept", "to an exposed subnet")
-        others = _quote_ports(sorted({host.bridge, *host.uplink_bridges}))
-        yield rule(f'meta iifkind "bridge" iifname != {others} counter drop', "from a bridge of other containers")
+            yield commented_rule(f"{destination} accept", "to an exposed subnet")
+        others = _format_ifname_set(sorted({host.bridge, *host.uplink_bridges}))
+        yield commented_rule(
+            f'meta iifkind "bridge" iifname != {others} counter drop', "from a bridge of other containers"
+        )
 
 
 def _lan_block_rules(host: HostIsolationConfig, direction: str) -> Iterator[str]:
@@ -160,7 +169,7 @@ def _lan_block_rules(host: HostIsolationConfig, direction: str) -> Iterator[str]
         daddr = f"{direction}{IP[range_.version]} daddr"
         exposed = [subnet for subnet in outermost_subnets(host.exposed_subnets) if subnet.version == range_.version]
         matches = " ".join([f"{daddr} {range_}", *(f"{daddr} != {subnet}" for subnet in exposed)])
-        yield rule(f'iifname != "{host.bridge}" {matches} counter drop', "to an unpublished port")
+        yield commented_rule(f'iifname != "{host.bridge}" {matches} counter drop', "to an unpublished port")
 
 
 def _daddr_matches(subnets: Collection[IPNetwork]) -> Iterator[str]:
@@ -174,5 +183,5 @@ def _subnet_to_chain_name(subnet: IPNetwork) -> str:
     return f"from_{subnet}".replace("/", "_").replace(":", "-").replace(".", "-")
 
 
-def _quote_ports(ports: Collection[str]) -> str:
+def _format_ifname_set(ports: Collection[str]) -> str:
     return "{ " + ", ".join(f'"{port}"' for port in ports) + " }"

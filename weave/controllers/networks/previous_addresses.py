@@ -11,8 +11,8 @@ import trio
 
 from store import Store
 from store.changes import Change, Delete, Put
-from weave.addresses import IPAddress, IPInterface, IPNetwork, parse_address, parse_interface, without_zone
-from weave.api.address_request import SpecificAddress
+from weave.addresses import IPAddress, IPInterface, IPNetwork, parse_address, parse_ip_interface, strip_zone_id
+from weave.api.address_request import StaticIpRequest
 from weave.api.errors import Conflict
 from weave.controllers.containers.addresses import AddressManager
 from weave.controllers.networks.registry import NetworkRegistry
@@ -41,10 +41,10 @@ class PreviousAddressStore:
         self._store = store
         self._address_manager = address_manager
         self._registry = registry
-        self._subnets = subnets
+        self._subnet_allocator = subnets
         registry.on_changed.subscribe(self._update_ipam_exclusions)
 
-    async def recover(self) -> None:
+    async def load_stored_addresses(self) -> None:
         """Load the previous IPs after a restart of the router."""
         self.reserved_addresses = _decode_rows(await self._store.read(RESERVED_TABLE))
         self.preferred_addresses = _decode_rows(await self._store.read(PREFERRED_TABLE))
@@ -67,8 +67,8 @@ class PreviousAddressStore:
     async def prefer_addresses(self, name: str, addresses: Sequence[IPAddress]) -> None:
         """Prefer these IPs for the next container of this name. Its IPs in other subnets stay preferred."""
         before = self.preferred_addresses.pop(name, ())
-        replaced = {None, *map(self._subnets.find_subnet, addresses)}
-        kept = [address for address in before if self._subnets.find_subnet(address) not in replaced]
+        replaced = {None, *map(self._subnet_allocator.find_subnet, addresses)}
+        kept = [address for address in before if self._subnet_allocator.find_subnet(address) not in replaced]
         after = self.preferred_addresses[name] = (*kept, *addresses)
         changes: list[Change] = [] if set(after) == set(before) else [_encode_row(PREFERRED_TABLE, name, after)]
         for oldest in list(self.preferred_addresses)[:-MAX_PREFERRED]:
@@ -77,20 +77,20 @@ class PreviousAddressStore:
         if changes:
             await self._store.commit(changes)
 
-    def find_preferred(self, subnet: IPNetwork, names: Collection[str]) -> dict[str, IPAddress]:
+    def find_preferred_addresses(self, subnet: IPNetwork, names: Collection[str]) -> dict[str, IPAddress]:
         """Return the preferred IP in a subnet of each named container, unless another container has reserved it."""
         taken = self._list_reserved_ips()
         return {
             name: address
             for name in names
             for address in self.preferred_addresses.get(name, ())
-            if address not in taken and self._subnets.find_subnet(address) == subnet
+            if address not in taken and self._subnet_allocator.find_subnet(address) == subnet
         }
 
     async def claim_address(self, owner_id: str, address: IPAddress, subnet: IPNetwork) -> IPInterface | None:
         """Allocate a previous IP again; return None if the IP is in use."""
         with trio.move_on_after(CLAIM_TIMEOUT_S), suppress(Conflict):
-            request = SpecificAddress(parse_interface(f"{address}/{subnet.prefixlen}"))
+            request = StaticIpRequest(parse_ip_interface(f"{address}/{subnet.prefixlen}"))
             return await self._address_manager.allocate(owner_id, request)
         return None
 
@@ -110,7 +110,7 @@ def _encode_row(table: str, name: str, addresses: Sequence[IPAddress]) -> Put:
 def _decode_rows(rows: Mapping[bytes, bytes]) -> AddressesByName:
     return {
         key.decode(): tuple(
-            parse_address(without_zone(expect_str(address, "an address")))
+            parse_address(strip_zone_id(expect_str(address, "an address")))
             for address in expect_list(unpack(row), "addresses")
         )
         for key, row in rows.items()

@@ -82,7 +82,9 @@ class NetworkRegistry:
         self._local_peer = local_peer
         self._mesh = mesh
         self._entries_by_peer = PerPeerMap[str, NetworkEntry]()
-        self._gossip = GossipTable(mesh, local_peer, CODEC, self._entries_by_peer, lambda _keys: self._handle_change())
+        self._gossip = GossipTable(
+            mesh, local_peer, CODEC, self._entries_by_peer, lambda _keys: self._on_networks_changed()
+        )
         self._logged_conflicts: frozenset[str] = frozenset()
         """The conflicts that have already been logged."""
         self._unpersisted_networks: set[str] = set()
@@ -93,17 +95,17 @@ class NetworkRegistry:
         """Return the gossip channel and the warnings that the router registers for networks."""
         return Component(
             name="network registry",
-            recover=self.recover,
-            channel_handlers={CHANNEL: self.entries_changed},
+            restore_state=self.republish_stored_networks,
+            gossip_handlers={CHANNEL: self.apply_network_gossip},
             warnings=self._list_warnings,
         )
 
     @property
     def invalid_entry_count(self) -> int:
         """Return the number of invalid gossip entries received in the channel `networks`."""
-        return self._gossip.rejection_counts
+        return self._gossip.invalid_entry_count
 
-    async def recover(self) -> None:
+    async def republish_stored_networks(self) -> None:
         """Gossip this host's stored networks again after a router restart."""
         for key, value in sorted((await self._store.read(TABLE)).items()):
             try:
@@ -114,26 +116,26 @@ class NetworkRegistry:
     # --- networks of this host -----------------------------------------------------------------------------------
 
     @property
-    def docker_entries(self) -> Mapping[str, NetworkEntry]:
+    def local_docker_networks(self) -> Mapping[str, NetworkEntry]:
         """Return the Docker networks of this host by their id, and the entry `STATIC_IPS`."""
         return {
             key: network
-            for key, network in sorted(self._local_entries.items())
+            for key, network in sorted(self._local_networks.items())
             if not key.startswith(PODMAN_PREFIX) and key != UNHEALTHY_IPS
         }
 
     @property
-    def podman_entries(self) -> Mapping[str, NetworkEntry]:
+    def local_podman_networks(self) -> Mapping[str, NetworkEntry]:
         """Return the Podman networks of this host by their key."""
-        return {key: network for key, network in sorted(self._local_entries.items()) if key.startswith(PODMAN_PREFIX)}
+        return {key: network for key, network in sorted(self._local_networks.items()) if key.startswith(PODMAN_PREFIX)}
 
     @property
-    def _local_entries(self) -> Mapping[str, NetworkEntry]:
+    def _local_networks(self) -> Mapping[str, NetworkEntry]:
         return self._entries_by_peer.published_by(self._local_peer)
 
     def docker_network_names(self) -> list[str]:
         """Return the names of this host's Docker networks."""
-        entries = self.docker_entries.values()
+        entries = self.local_docker_networks.values()
         return sorted(self._display_name(network.name, self._local_peer) for network in entries if network.name)
 
     def cluster_wide_network_name(self, name: str, options: NetworkOptions) -> str:
@@ -143,12 +145,12 @@ class NetworkRegistry:
     def publish_unhealthy_ips(self, addresses: Sequence[IPAddress]) -> None:
         """Gossip the IPs of this host's unhealthy containers."""
         entry = NetworkEntry("", (), unhealthy_ips=tuple(addresses[:MAX_IPS])) if addresses else None
-        if entry != self._local_entries.get(UNHEALTHY_IPS):
+        if entry != self._local_networks.get(UNHEALTHY_IPS):
             self._gossip.publish(UNHEALTHY_IPS, entry)
 
     async def put(self, network_id: str, network: NetworkEntry) -> None:
         """Store and publish a network of this host, if it is new or has changed."""
-        is_published = self._local_entries.get(network_id) == self._gossip.validate(network_id, network)
+        is_published = self._local_networks.get(network_id) == self._gossip.validate(network_id, network)
         if is_published and network_id not in self._unpersisted_networks:
             return
         await self._store.commit([Put(TABLE, network_id.encode(), encode_network(network))])
@@ -162,7 +164,7 @@ class NetworkRegistry:
 
     async def remove(self, network_id: str) -> None:
         """Remove a network of this host, if it exists."""
-        if network_id not in self._local_entries:
+        if network_id not in self._local_networks:
             return
         await self._store.commit([Delete(TABLE, network_id.encode())])
         self._unpersisted_networks.discard(network_id)
@@ -174,17 +176,19 @@ class NetworkRegistry:
 
     def _list_warnings(self) -> list[Finding]:
         """Return the conflicts as findings. A Compose digest also differs between directories and during an update."""
-        return sorted(self.subnet_conflicts() | self._find_service_conflicts(), key=lambda warning: warning.cause)
+        return sorted(
+            self.subnet_mismatch_findings() | self._find_compose_conflicts(), key=lambda warning: warning.cause
+        )
 
-    def _find_service_conflicts(self) -> frozenset[Finding]:
+    def _find_compose_conflicts(self) -> frozenset[Finding]:
         """Return a warning for each Compose service that another host runs with a different configuration."""
         local = {
             network.name: network.compose_service_digests
-            for network in self._local_entries.values()
+            for network in self._local_networks.values()
             if network.compose_service_digests
         }
         warnings = set()
-        for peer, remote in self._list_networks_with_peer() if local else ():
+        for peer, remote in self._list_peer_network_pairs() if local else ():
             digests = local.get(remote.name, ())
             names = {name for name, _ in digests}
             different = sorted(
@@ -202,10 +206,10 @@ class NetworkRegistry:
                 )
         return frozenset(warnings)
 
-    def subnet_conflicts(self) -> frozenset[Finding]:
+    def subnet_mismatch_findings(self) -> frozenset[Finding]:
         """Return a warning for each local network that has a different subnet on other hosts."""
         warnings = set()
-        for network in self._local_entries.values():
+        for network in self._local_networks.values():
             others = self.subnets(network.name) if network.name else ()
             for version in {subnet.version for subnet in others}:
                 remote = next(subnet for subnet in others if subnet.version == version)
@@ -220,7 +224,7 @@ class NetworkRegistry:
 
     # --- networks of all hosts -----------------------------------------------------------------------------------
 
-    def entries_changed(self, changes: Sequence[ChannelChange]) -> None:
+    def apply_network_gossip(self, changes: Sequence[ChannelChange]) -> None:
         """Apply the changes to networks that other peers have gossiped."""
         self._gossip.receive(changes)
 
@@ -228,7 +232,7 @@ class NetworkRegistry:
         """Return the name of the network that contains an address; empty if no dedicated subnet contains it."""
         matches = [
             (subnet.prefixlen, network.name)
-            for network in self._list_networks()
+            for network in self._networks_of_all_hosts()
             for subnet in network.subnets
             if address.version == subnet.version and address in subnet
         ]
@@ -238,20 +242,20 @@ class NetworkRegistry:
     def subnets(self, name: str) -> tuple[IPNetwork, ...]:
         """Return a network's subnets on all hosts, by address family. The subnet that most hosts use comes first."""
         counts = Counter(
-            subnet for network in self._list_networks() if network.name == name for subnet in network.subnets
+            subnet for network in self._networks_of_all_hosts() if network.name == name for subnet in network.subnets
         )
         return tuple(sorted(counts, key=lambda subnet: (subnet.version, -counts[subnet], subnet)))
 
     def isolated_subnets(self) -> frozenset[IPNetwork]:
         """Return the dedicated subnets of all networks, which are isolated from each other."""
-        return frozenset(subnet for network in self._list_networks() for subnet in network.subnets)
+        return frozenset(subnet for network in self._networks_of_all_hosts() for subnet in network.subnets)
 
-    def find_overlaps(self, subnet: IPNetwork) -> list[tuple[str, IPNetwork]]:
+    def find_overlapping_networks(self, subnet: IPNetwork) -> list[tuple[str, IPNetwork]]:
         """Return the name and the subnet of each network whose dedicated subnet overlaps `subnet`."""
         return sorted(
             {
                 (network.name, other)
-                for network in self._list_networks()
+                for network in self._networks_of_all_hosts()
                 for other in network.subnets
                 if is_subnet_of(subnet, other) or is_subnet_of(other, subnet)
             }
@@ -259,7 +263,7 @@ class NetworkRegistry:
 
     def static_ips(self) -> frozenset[IPAddress]:
         """Return the static IPs of the containers on all hosts."""
-        return frozenset(address for network in self._list_networks() for address in network.static_ips)
+        return frozenset(address for network in self._networks_of_all_hosts() for address in network.static_ips)
 
     def unhealthy_ips(self) -> frozenset[IPAddress]:
         """Return the IPs of the containers on all hosts that fail their runtime's health check."""
@@ -268,7 +272,7 @@ class NetworkRegistry:
     def reports(self) -> list[NetworkReport]:
         """Return the networks of all hosts, with one report per distinct name and set of subnets."""
         hosts: dict[tuple[str, tuple[str, ...]], set[PeerName]] = {}
-        for peer, network in self._list_networks_with_peer():
+        for peer, network in self._list_peer_network_pairs():
             if network.name:
                 hosts.setdefault((network.name, tuple(map(str, network.subnets))), set()).add(peer)
         return [
@@ -288,17 +292,19 @@ class NetworkRegistry:
     def _find_nickname(self, peer: PeerName) -> str:
         return self._mesh.core.nicknames().get(peer) or peer
 
-    def _list_networks_with_peer(self) -> list[tuple[PeerName, NetworkEntry]]:
+    def _list_peer_network_pairs(self) -> list[tuple[PeerName, NetworkEntry]]:
         return [
-            entry for key in self._entries_by_peer.all_keys() for entry in self._entries_by_peer.entries(key).items()
+            entry
+            for key in self._entries_by_peer.all_keys()
+            for entry in self._entries_by_peer.entries_by_peer(key).items()
         ]
 
-    def _list_networks(self) -> list[NetworkEntry]:
-        return [network for _, network in self._list_networks_with_peer()]
+    def _networks_of_all_hosts(self) -> list[NetworkEntry]:
+        return [network for _, network in self._list_peer_network_pairs()]
 
-    def _handle_change(self) -> None:
+    def _on_networks_changed(self) -> None:
         self._unhealthy_ips = frozenset(
-            address for network in self._list_networks() for address in network.unhealthy_ips
+            address for network in self._networks_of_all_hosts() for address in network.unhealthy_ips
         )
         conflicts = self.conflict_warnings()
         for text in sorted(conflicts - self._logged_conflicts):
@@ -332,7 +338,9 @@ def decode_network(value: bytes) -> NetworkEntry:
                 for subnet in expect_list(body.get("s"), "subnets", max_len=MAX_SUBNETS)
             ),
             _decode_addresses(body.get("f", []), "static IPs"),
-            tuple(map(_decode_service, expect_list(body.get("c", []), "Compose services", max_len=MAX_SERVICES))),
+            tuple(
+                map(_decode_compose_service, expect_list(body.get("c", []), "Compose services", max_len=MAX_SERVICES))
+            ),
             _decode_addresses(body.get("u", []), "unhealthy IPs"),
         )
     except LocalError as exc:
@@ -344,7 +352,7 @@ def _decode_addresses(value: object, subject: str) -> tuple[IPAddress, ...]:
     return tuple(parse_address(expect_str(text, "an address")) for text in texts)
 
 
-def _decode_service(value: object) -> tuple[str, str]:
+def _decode_compose_service(value: object) -> tuple[str, str]:
     texts = [
         expect_str(text, "a Compose service", max_len=MAX_SERVICE_CHARACTERS)
         for text in expect_list(value, "a Compose service", max_len=2)

@@ -4,7 +4,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 
 from weave.api.networks import REMOVAL_DEADLINE_S, NetworkReport, render_networks
-from weave.api.server.operations import ApiCall, ArgumentSpec, FieldType, Operation
+from weave.api.server.operations import ApiCall, ArgumentSpec, ArgumentType, Operation
 from weave.api.server.replies import ApiReply
 
 ListNetworks = Callable[[], list[NetworkReport]]
@@ -21,7 +21,7 @@ async def _remove_networks(remove: RemoveNetworks, call: ApiCall) -> ApiReply:
     return ApiReply("".join(f"{line}\n" for line in lines), lines)
 
 
-def operations(reports: ListNetworks, remove: RemoveNetworks) -> tuple[Operation, ...]:
+def api_operations(reports: ListNetworks, remove: RemoveNetworks) -> tuple[Operation, ...]:
     """Return the API operations of this feature."""
     return (
         Operation(
@@ -39,7 +39,9 @@ def operations(reports: ListNetworks, remove: RemoveNetworks) -> tuple[Operation
             partial(_remove_networks, remove),
             "one line for each network",
             openapi_tag="networks",
-            deadline_s=REMOVAL_DEADLINE_S,
-            fields=(ArgumentSpec("force", FieldType.FLAG, "Disconnect the containers that use the networks.", True),),
+            timeout_s=REMOVAL_DEADLINE_S,
+            argument_specs=(
+                ArgumentSpec("force", ArgumentType.FLAG, "Disconnect the containers that use the networks.", True),
+            ),
         ),
     )

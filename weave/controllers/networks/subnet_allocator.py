@@ -32,7 +32,7 @@ class SubnetAllocator:
         used_addresses: Callable[[], Collection[IPInterface]],
     ) -> None:
         """`used_addresses` returns the addresses that are in use on any host."""
-        self.ranges = tuple(ranges)
+        self.ipam_ranges = tuple(ranges)
         self.default_subnets = address_manager.default_subnets
         self._registry = registry
         self._address_manager = address_manager
@@ -40,35 +40,35 @@ class SubnetAllocator:
         self._reserved_subnets: dict[str, tuple[IPNetwork, ...]] = {}
         """The dedicated subnets of the networks that are being created, by gossiped name."""
 
-    def is_in_range(self, subnet: IPNetwork) -> bool:
+    def is_in_ipam_range(self, subnet: IPNetwork) -> bool:
         """Return whether a subnet is within one of weave's ranges."""
-        return any(is_subnet_of(subnet, range_) for range_ in self.ranges)
+        return any(is_subnet_of(subnet, range_) for range_ in self.ipam_ranges)
 
-    def check_subnet(self, subnet: IPNetwork) -> None:
+    def check_subnet_in_range(self, subnet: IPNetwork) -> None:
         """Raise `LocalError` for a subnet outside weave's ranges."""
-        if not self.is_in_range(subnet):
+        if not self.is_in_ipam_range(subnet):
             raise LocalError(
-                f"{subnet} is not part of weave's range {', '.join(map(str, self.ranges)) or '(none)'}; choose a "
+                f"{subnet} is not part of weave's range {', '.join(map(str, self.ipam_ranges)) or '(none)'}; choose a "
                 "subnet within that range, or omit --subnet"
             )
 
     def check_ip_version(self, version: int) -> None:
         """Raise `LocalError` if weave has no range of this IP version."""
-        if all(range_.version != version for range_ in self.ranges):
+        if all(range_.version != version for range_ in self.ipam_ranges):
             raise LocalError(
                 f"weave has no IPv{version} range; omit --ipv{version}, or add an "
                 f"IPv{version} range to `weave launch --ipalloc-range`"
             )
 
-    def check_host_scope(self, options: NetworkOptions, subnets: Sequence[IPNetwork]) -> None:
+    def check_host_subnets_dedicated(self, options: NetworkOptions, subnets: Sequence[IPNetwork]) -> None:
         """Raise `LocalError` if a network with `scope=host` would share a subnet with another network."""
         if not options.is_host_scoped:
             return
-        requested = [subnet for subnet in subnets if self.is_in_range(subnet)]
+        requested = [subnet for subnet in subnets if self.is_in_ipam_range(subnet)]
         if (
             options.wants_dedicated_subnet is False
             or len(self.filter_dedicated_subnets(requested)) < len(requested)
-            or any(map(self._registry.find_overlaps, requested))
+            or any(map(self._registry.find_overlapping_networks, requested))
         ):
             raise LocalError(
                 f"a network with {SCOPE_OPTION}={HOST} cannot share its subnet with another network; "
@@ -79,10 +79,10 @@ class SubnetAllocator:
         """Raise `LocalError` if a new network's subnet overlaps another network or covers an address in use.
 
         `name` is the gossiped name. If it is None, a global network with exactly the same subnet counts as the same
-        network, until `check_subnet_owner` has compared the names.
+        network, until `check_not_owned_by_other` has compared the names.
         """
-        for subnet in filter(self.is_in_range, self.filter_dedicated_subnets(subnets)):
-            overlaps = self._registry.find_overlaps(subnet)
+        for subnet in filter(self.is_in_ipam_range, self.filter_dedicated_subnets(subnets)):
+            overlaps = self._registry.find_overlapping_networks(subnet)
             if any(other == subnet and _may_be_same_network(name, owner) for owner, other in overlaps):
                 continue
             if overlaps:
@@ -93,10 +93,12 @@ class SubnetAllocator:
                     "an unused subnet, or omit --subnet"
                 )
 
-    def check_subnet_owner(self, subnets: Sequence[IPNetwork], name: str) -> None:
+    def check_not_owned_by_other(self, subnets: Sequence[IPNetwork], name: str) -> None:
         """Raise `LocalError` if a subnet belongs to another network, and on no host to the network `name`."""
         for subnet in subnets:
-            owners = {owner for owner, other in self._registry.find_overlaps(subnet) if owner and other == subnet}
+            owners = {
+                owner for owner, other in self._registry.find_overlapping_networks(subnet) if owner and other == subnet
+            }
             if owners and name not in owners:
                 raise LocalError(
                     f"the subnet {subnet} of the network {name} belongs to the network {min(owners)}; remove the "
@@ -105,21 +107,21 @@ class SubnetAllocator:
 
     def check_static_ip(self, address: IPAddress, subnet: IPNetwork) -> None:
         """Raise `LocalError` if a static IP of `subnet` is in the smaller, dedicated subnet of another network."""
-        for owner, other in self._registry.find_overlaps(subnet):
+        for owner, other in self._registry.find_overlapping_networks(subnet):
             if other.prefixlen > subnet.prefixlen and address in other:
                 raise LocalError(
                     f"the static IP {address} is in the subnet {other} of the network {owner}; choose an address "
                     "outside that subnet"
                 )
 
-    def list_conflicts(self) -> list[Finding]:
+    def subnet_overlap_findings(self) -> list[Finding]:
         """Return the conflicts of this host's subnets that no check at creation could prevent, as in a partition."""
-        entries = (*self._registry.docker_entries.values(), *self._registry.podman_entries.values())
+        entries = (*self._registry.local_docker_networks.values(), *self._registry.local_podman_networks.values())
         local = [(entry.name, subnet) for entry in entries if entry.name for subnet in entry.subnets]
         used = self._used_addresses() if local else ()
         findings = []
         for name, subnet in local:
-            others = [owner for owner, _ in self._registry.find_overlaps(subnet) if owner not in (name, "")]
+            others = [owner for owner, _ in self._registry.find_overlapping_networks(subnet) if owner not in (name, "")]
             if others:
                 findings.append(codes.NETWORK_SUBNETS_OVERLAP.finding(network=name, subnet=subnet, other=others[0]))
             elif address := find_used_address_in_subnet(subnet, used):
@@ -145,7 +147,9 @@ class SubnetAllocator:
         if not spec.needs_dedicated_subnet(has_one_elsewhere=bool(self._registry.subnets(name))):
             return tuple(subnet for subnet in self.default_subnets if subnet.version in spec.ip_versions)
         return tuple(
-            self._choose_dedicated_subnet(name, range_) for range_ in self.ranges if range_.version in spec.ip_versions
+            self._choose_dedicated_subnet(name, range_)
+            for range_ in self.ipam_ranges
+            if range_.version in spec.ip_versions
         )
 
     @contextmanager
@@ -158,7 +162,7 @@ class SubnetAllocator:
         finally:
             self._reserved_subnets.pop(name, None)  # Docker may have two networks of one name
 
-    def find_reserving_network(self, subnets: Sequence[IPNetwork]) -> str:
+    def find_reservation_owner(self, subnets: Sequence[IPNetwork]) -> str:
         """Return the gossiped name of the network for which these subnets are reserved; empty if there is none."""
         return next((name for name, reserved in self._reserved_subnets.items() if set(reserved) == set(subnets)), "")
 

@@ -22,7 +22,7 @@ SMALLEST = {4: 29, 6: 120}
 MAX_TRIES = 4096
 
 
-def subnet_prefix_length(range_: IPNetwork) -> int | None:
+def dedicated_subnet_prefix_length(range_: IPNetwork) -> int | None:
     """Return the prefix length of the subnets into which an IPAM range is split; None if the range is too small."""
     length = range_.prefixlen + BLOCK_BITS[range_.version]
     if range_.version == 4:
@@ -67,7 +67,7 @@ def find_used_address_in_subnet(subnet: IPNetwork, used: Collection[IPInterface]
 
 def _candidate_subnets(name: str, range_: IPNetwork) -> Iterator[IPNetwork]:
     """Yield the candidate subnets of a range, in an order derived from the hash of the network name."""
-    length = subnet_prefix_length(range_)
+    length = dedicated_subnet_prefix_length(range_)
     if length is None:
         return
     count = 1 << (length - range_.prefixlen)

@@ -83,7 +83,7 @@ def parse_service_changes(data: bytes) -> ServiceChanges:
         key = _service_key(document)
         kept = json.dumps(document, sort_keys=True, separators=(",", ":")).encode()
         try:
-            changed[key] = read_service(document), kept
+            changed[key] = parse_service(document), kept
         except InvalidServiceJson as exc:
             refused[key] = str(exc)
     gone = tuple(map(str, _expect_list(fields.get("gone"), "a message about services")))
@@ -100,7 +100,7 @@ def _service_key(document: object) -> str:
     return "/".join([*words, *([str(part)] if isinstance(part, int) and part else [])])
 
 
-def read_service(document: object) -> ClusterService:
+def parse_service(document: object) -> ClusterService:
     """Parse the JSON description of a Kubernetes service; raise `InvalidServiceJson` if it is invalid."""
     fields = _expect_map(document, "a service")
     what = f"the service {str(fields.get('namespace'))[:64]}/{str(fields.get('name'))[:64]}"

@@ -44,13 +44,13 @@ class ClusterZone:
     def __init__(self, domain: str, ranges: Sequence[IPNetwork], *, is_clusterset: bool = False) -> None:
         """Create the zone for `domain`. `ranges` are the pod subnets."""
         self.apex = labels_of(domain)
-        self._ranges = tuple(ranges)
+        self._pod_ranges = tuple(ranges)
         self._is_clusterset = is_clusterset
         version = CLUSTERSET_SCHEMA_VERSION if is_clusterset else SCHEMA_VERSION
-        self._records: dict[str, tuple[Record, ...]] = {}
+        self._records_by_service: dict[str, tuple[Record, ...]] = {}
         """Records by service."""
         self._rrsets: defaultdict[tuple[Labels, int], Counter[bytes]] = defaultdict(Counter)
-        self._subtree_counts: Counter[Labels] = Counter()
+        self._subtree_record_counts: Counter[Labels] = Counter()
         """The number of records at or below each name."""
         for record in (
             (self.apex, 0, b""),
@@ -63,15 +63,15 @@ class ClusterZone:
     @property
     def service_count(self) -> int:
         """Return the number of Kubernetes services. A large service that was sent in several parts counts once."""
-        return sum(1 for key in self._records if key.count("/") < 2)
+        return sum(1 for key in self._records_by_service if key.count("/") < 2)
 
     def put(self, key: str, service: ClusterService | None) -> None:
         """Replace the records of a service; None deletes them."""
-        for record in self._records.pop(key, ()):
+        for record in self._records_by_service.pop(key, ()):
             self._remove(record)
         if service is not None:
-            self._records[key] = tuple(_records_of(service, self.apex, is_clusterset=self._is_clusterset))
-            for record in self._records[key]:
+            self._records_by_service[key] = tuple(_records_of(service, self.apex, is_clusterset=self._is_clusterset))
+            for record in self._records_by_service[key]:
                 self._add(record)
 
     def lookup(self, name: Labels, qtype: int) -> LookupResult:
@@ -91,7 +91,7 @@ class ClusterZone:
             rrset = self._rrsets.get((name, rtype))
             if rrset and rtype:
                 return LookupResult(LookupOutcome.RECORDS, self.apex, rtype, tuple(sorted(rrset)))
-        if name in self._subtree_counts:
+        if name in self._subtree_record_counts:
             return LookupResult(LookupOutcome.NODATA, self.apex)
         return self._lookup_pod(name, qtype)
 
@@ -101,7 +101,7 @@ class ClusterZone:
         if len(rest) != 2 or rest[1] != b"pod":
             return LookupResult(LookupOutcome.NXDOMAIN, self.apex)
         address = _address_in_label(label)
-        if address is None or not any(address in net for net in self._ranges):
+        if address is None or not any(address in net for net in self._pod_ranges):
             return LookupResult(LookupOutcome.NXDOMAIN, self.apex)
         if qtype not in (_TYPE_OF[address.version], rtypes.ANY):
             return LookupResult(LookupOutcome.NODATA, self.apex)
@@ -111,7 +111,7 @@ class ClusterZone:
         name, rtype, data = record
         self._rrsets[name, rtype][data] += 1
         for depth in range(len(name)):
-            self._subtree_counts[name[depth:]] += 1
+            self._subtree_record_counts[name[depth:]] += 1
 
     def _remove(self, record: Record) -> None:
         name, rtype, data = record
@@ -119,7 +119,7 @@ class ClusterZone:
         if not self._rrsets[name, rtype]:
             del self._rrsets[name, rtype]
         for depth in range(len(name)):
-            _decrement(self._subtree_counts, name[depth:])
+            _decrement(self._subtree_record_counts, name[depth:])
 
 
 def _decrement(counter: Counter[T], key: T) -> None:

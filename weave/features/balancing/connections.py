@@ -34,20 +34,20 @@ class BackendPoolSnapshot:
     """The backends that have just left a pool."""
     deleted_container_backends: Collection[IPAddress] = ()
     """The former backends whose containers have just been removed."""
-    has_all_backends: bool = True
+    are_all_backends_known: bool = True
     """False after a restart, while the backends of some hosts may be unknown."""
     removed_vips: Collection[IPAddress] = ()
     """The addresses of frontends that have just been removed."""
 
-    def must_rebalance(self, entry: NatEntry) -> bool:
+    def must_change_backend(self, entry: NatEntry) -> bool:
         """Return whether to delete a conntrack entry, so that its flow is rebalanced to another backend."""
         pool, target = self._find_pool_and_backend(entry)
-        if pool is None or entry.is_answered_tcp:
+        if pool is None or entry.is_tcp_with_reply:
             return False
         if not entry.has_seen_reply:
             return target not in pool.backends
         is_known = (
-            self.has_all_backends
+            self.are_all_backends_known
             or target in pool.draining_backends
             or entry.server_address in self.backends_removed_from_pool
         )
@@ -58,9 +58,9 @@ class BackendPoolSnapshot:
         pool, target = self._find_pool_and_backend(entry)
         return (
             pool is not None
-            and entry.is_answered_tcp
+            and entry.is_tcp_with_reply
             and entry.server_address not in self.container_ips
-            and (self.has_all_backends or entry.server_address in self.deleted_container_backends)
+            and (self.are_all_backends_known or entry.server_address in self.deleted_container_backends)
             and target not in pool.all_backends
         )
 
@@ -68,14 +68,14 @@ class BackendPoolSnapshot:
         """Return the pool and backend of a conntrack entry. The pool is None if another program did the DNAT."""
         protocol = PROTOCOLS.get(entry.protocol, "")
         for frontend in self.port_range_frontends:
-            if frontend.port <= entry.port <= frontend.last_port and (frontend.address, frontend.protocol) == (
-                entry.original_destination,
-                protocol,
-            ):
+            if frontend.port <= entry.original_destination_port <= frontend.last_port and (
+                frontend.address,
+                frontend.protocol,
+            ) == (entry.original_destination, protocol):
                 return self.pools[frontend], BackendAddress(entry.server_address, frontend.port)
         default = NO_POOL if entry.original_destination in self.removed_vips else None
         return (
-            self.pools.get(Frontend(entry.original_destination, protocol, entry.port), default),
+            self.pools.get(Frontend(entry.original_destination, protocol, entry.original_destination_port), default),
             BackendAddress(entry.server_address, entry.server_port),
         )
 
@@ -88,10 +88,10 @@ def build_missing_dnat_predicate(frontends: Iterable[Frontend]) -> Callable[[Nat
         ports.setdefault((frontend.address, frontend.protocol), []).append(range(frontend.port, last + 1))
 
     def is_untranslated(entry: NatEntry) -> bool:
-        if entry.is_dnat or entry.is_answered_tcp:
+        if entry.is_dnat or entry.is_tcp_with_reply:
             return False
         port_ranges = ports.get((entry.original_destination, PROTOCOLS.get(entry.protocol, "")), ())
-        return any(entry.port in port_range for port_range in port_ranges)
+        return any(entry.original_destination_port in port_range for port_range in port_ranges)
 
     return is_untranslated
 
@@ -135,7 +135,7 @@ class BackendTracker:
                 {*old.backends} <= {*new.backends} and old.standby_backends <= new.standby_backends | {*new.backends}
             )
 
-    def prune_removed_containers(self, containers: Collection[IPAddress]) -> None:
+    def forget_deleted_containers(self, containers: Collection[IPAddress]) -> None:
         """Forget the former backends whose containers no longer exist."""
         for frontend, targets in list(self._former_backends.items()):
             if gone := {target for target in targets if target.address not in containers}:

@@ -5,7 +5,7 @@ from collections.abc import Collection
 from weave.features.balancing.connections import BackendPoolSnapshot, build_missing_dnat_predicate
 from weave.features.balancing.pools import Frontend
 from weave.netlink.connection import Netlink
-from weave.netlink.conntrack import NETLINK_SOCK_DIAG, destroy_socket
+from weave.netlink.conntrack import NETLINK_SOCK_DIAG, destroy_client_socket
 from weave.nft.conntrack import StaleEntryFilter, delete_entries, read_entries
 
 
@@ -24,9 +24,9 @@ def end_stale_connections(netlink: Netlink, snapshot: BackendPoolSnapshot) -> No
     entries = [
         entry
         for entry in read_entries(netlink, has_dnat=True)
-        if snapshot.needs_tcp_reset(entry) or snapshot.must_rebalance(entry)
+        if snapshot.needs_tcp_reset(entry) or snapshot.must_change_backend(entry)
     ]
     if reset := [entry for entry in entries if snapshot.needs_tcp_reset(entry)]:
         with Netlink(NETLINK_SOCK_DIAG) as sockets:
-            sockets.run_collecting_errors([destroy_socket(entry) for entry in reset])
+            sockets.run_collecting_errors([destroy_client_socket(entry) for entry in reset])
     delete_entries(netlink, entries)

@@ -11,10 +11,10 @@ from struct import Struct
 
 from weave.addresses import IPAddress, ip_address
 from weave.features.balancing.pools import PROTOCOL_NUMBERS, PROTOCOLS, Frontend
-from weave.features.balancing.ruleset import RANGE_PREFIX, Assignments, needs_dedicated_rules, range_map_name
+from weave.features.balancing.ruleset import RANGE_PREFIX, Assignments, needs_dedicated_rules, port_range_map_name
 from weave.features.balancing.slots import SlotAssignment
 from weave.netlink.codec import Message
-from weave.netlink.nftables import NFPROTO_INET, Element, add_elements, as_batch, delete_elements
+from weave.netlink.nftables import NFPROTO_INET, Element, add_elements, delete_elements, wrap_in_batch
 from weave.nft.hooks import TableName
 from weave.nft.table import IP
 
@@ -38,11 +38,11 @@ class FrontendTable:
     """The frontends of one load balancer table, with their backends."""
 
     def __init__(self, name: TableName, frontends: Assignments | None = None) -> None:
-        self._table = name.name
+        self._table_name = name.name
         self.frontends = dict(frontends or {})
-        self._vips = Counter(frontend.address for frontend in self.frontends)
+        self._frontend_count_by_vip = Counter(frontend.address for frontend in self.frontends)
 
-    def replacement_changes(self, frontends: Changes) -> Changes:
+    def changes_to_replace_all(self, frontends: Changes) -> Changes:
         """Return the changes that replace the table's content: set the given frontends, and remove all others."""
         return {**dict.fromkeys(self.frontends), **frontends}
 
@@ -60,26 +60,28 @@ class FrontendTable:
 
     def apply(self, changes: Changes) -> Iterator[list[Message]]:
         """Update the in-memory frontends, and return the netlink transactions that update the kernel."""
-        had_vip = {frontend.address: frontend.address in self._vips for frontend in changes}
+        had_vip = {frontend.address: frontend.address in self._frontend_count_by_vip for frontend in changes}
         updates = []
         for frontend, new in changes.items():
             old = self.frontends.pop(frontend, None)
             if new is not None:
                 self.frontends[frontend] = new
-            self._vips[frontend.address] += (new is not None) - (old is not None)
+            self._frontend_count_by_vip[frontend.address] += (new is not None) - (old is not None)
             if old != new:
                 updates.append((frontend, old or EMPTY, new or EMPTY))
         for vip in had_vip:
-            if not self._vips[vip]:
-                del self._vips[vip]
-        added = [vip for vip, had in had_vip.items() if not had and vip in self._vips]
-        removed = [vip for vip, had in had_vip.items() if had and vip not in self._vips]
-        return _steps_to_transactions(self._build_netlink_steps(updates, added, removed))
+            if not self._frontend_count_by_vip[vip]:
+                del self._frontend_count_by_vip[vip]
+        added = [vip for vip, had in had_vip.items() if not had and vip in self._frontend_count_by_vip]
+        removed = [vip for vip, had in had_vip.items() if had and vip not in self._frontend_count_by_vip]
+        return _batch_into_transactions(self._build_netlink_steps(updates, added, removed))
 
     def initial_fill_transactions(self) -> Iterator[list[Message]]:
         """Return the netlink transactions that add the elements of all frontends to an empty nftables table."""
-        return _steps_to_transactions(
-            self._build_netlink_steps([(key, EMPTY, new) for key, new in self.frontends.items()], [*self._vips], [])
+        return _batch_into_transactions(
+            self._build_netlink_steps(
+                [(key, EMPTY, new) for key, new in self.frontends.items()], [*self._frontend_count_by_vip], []
+            )
         )
 
     def _build_netlink_steps(
@@ -89,34 +91,36 @@ class FrontendTable:
         removed: Iterable[IPAddress],
     ) -> Iterator[Step]:
         for update in updates:
-            yield from _update_steps(self._table, *update)
+            yield from _build_update_steps(self._table_name, *update)
         for change, vips in ((add_elements, added), (delete_elements, removed)):
             keys = sorted((f"vips{vip.version}", vip.packed) for vip in vips)
-            yield from ([message] for message in change([Element(NFPROTO_INET, self._table, *key) for key in keys]))
+            yield from (
+                [message] for message in change([Element(NFPROTO_INET, self._table_name, *key) for key in keys])
+            )
 
 
-def _steps_to_transactions(steps: Iterable[Step]) -> Iterator[list[Message]]:
+def _batch_into_transactions(steps: Iterable[Step]) -> Iterator[list[Message]]:
     batch = list[Message]()
     size = 0
     for step in steps:
         batch += step
         size += sum(len(message.body) for message in step)
         if size > MAX_TRANSACTION_BYTES:
-            yield as_batch(batch)
+            yield wrap_in_batch(batch)
             batch = []
             size = 0
     if batch:
-        yield as_batch(batch)
+        yield wrap_in_batch(batch)
 
 
 @lru_cache(maxsize=CACHED_UPDATES)
-def _update_steps(table: str, frontend: Frontend, old: SlotAssignment, new: SlotAssignment) -> Sequence[Step]:
+def _build_update_steps(table: str, frontend: Frontend, old: SlotAssignment, new: SlotAssignment) -> Sequence[Step]:
     """Return the netlink steps that change a frontend's map elements from the backends in `old` to those in `new`.
 
     New elements are added before old elements are removed, so that the frontend has a backend after every step.
     """
-    before = _map_elements(frontend, old)
-    after = _map_elements(frontend, new)
+    before = _build_map_elements(frontend, old)
+    after = _build_map_elements(frontend, new)
     keys = [key for key in after if after[key] != before.get(key)] + [key for key in before if key not in after]
     chunks = (keys[start : start + ELEMENTS_PER_STEP] for start in range(0, len(keys), ELEMENTS_PER_STEP))
     return [
@@ -128,13 +132,13 @@ def _update_steps(table: str, frontend: Frontend, old: SlotAssignment, new: Slot
     ]
 
 
-def _map_elements(frontend: Frontend, assignment: SlotAssignment) -> dict[tuple[str, bytes], bytes]:
+def _build_map_elements(frontend: Frontend, assignment: SlotAssignment) -> dict[tuple[str, bytes], bytes]:
     """Return a frontend's nftables map elements as {(map name, key): value}. Key fields are padded to four bytes."""
     slots = {
         number.to_bytes(4, sys.byteorder): slot for number, slot in enumerate(assignment.slots, assignment.first_slot)
     }
     if frontend.last_port:
-        name = range_map_name(frontend)
+        name = port_range_map_name(frontend)
         return {(name, number): slot[:-2] for number, slot in slots.items()}
     version = frontend.address.version
     ports = {slot[-2:] for slot in assignment.slots}

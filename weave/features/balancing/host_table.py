@@ -13,7 +13,7 @@ from weave.features.balancing.pools import Frontend
 from weave.features.balancing.ruleset import Assignments, build_table
 from weave.features.balancing.slots import SlotAssignment
 from weave.logs import fields
-from weave.netlink.nftables import NFPROTO_INET, Element, transaction
+from weave.netlink.nftables import NFPROTO_INET, Element, element_transaction
 from weave.nft.conntrack import ConntrackCleaner, StaleEntryFilter
 from weave.nft.hooks import TableName
 from weave.nft.kernel import Nftables
@@ -35,13 +35,13 @@ class LoadBalancerTable:
         self._frontend_table = FrontendTable(name)
         self._pending_changes: dict[Frontend, SlotAssignment | None] = {}
         """The changes that wait for `nft` to load the table."""
-        self._is_adopted = False
-        self._has_update = False
-        self._is_deleting = False
+        self._has_adopted_kernel_table = False
+        self._has_received_update = False
+        self._is_table_deletion_pending = False
         """Whether the last frontend has been removed, but `nft` has not deleted the table yet."""
-        self._conntrack = ConntrackCleaner(label, self._build_conntrack_filter)
+        self._conntrack_cleaner = ConntrackCleaner(label, self._build_conntrack_filter)
         self._managed_table = ManagedTable(
-            label, (name,), self._desired_tables, impact=impact, conntrack=self._conntrack
+            label, (name,), self._desired_tables, impact=impact, conntrack=self._conntrack_cleaner
         )
         self._managed_table.on_applied.subscribe(self._on_applied)
         self.reconciler = self._managed_table.reconciler
@@ -54,7 +54,7 @@ class LoadBalancerTable:
     @property
     def is_applied(self) -> bool:
         """Return whether the kernel's table includes all changes that were passed to `update`."""
-        if self._pending_changes or self._is_deleting:
+        if self._pending_changes or self._is_table_deletion_pending:
             return False
         return not self.frontends or self._managed_table.loaded_table(self._name) is not None
 
@@ -67,7 +67,7 @@ class LoadBalancerTable:
             if any(slot[:-2] in packed for slot in {*assignment.slots})
         )
 
-    def exists(self) -> bool:
+    def exists_in_kernel(self) -> bool:
         """Return whether this load balancer table exists in the kernel."""
         return self._managed_table.nft_client.table_schema(self._name) is not None
 
@@ -77,22 +77,22 @@ class LoadBalancerTable:
         keys = sorted((f"incoming{address.version}", address.packed) for address in own)
         if keys:
             self._managed_table.update_elements(
-                transaction([], [Element(NFPROTO_INET, self._name.name, *key) for key in keys])
+                element_transaction([], [Element(NFPROTO_INET, self._name.name, *key) for key in keys])
             )
 
-    def restore_after(self, other: ManagedTable) -> None:
+    def add_restore_dependency(self, other: ManagedTable) -> None:
         """After `nft flush ruleset`, restore `other` before this table."""
         self._managed_table.add_restore_dependency(other)
 
     def adopt_existing_table(self) -> None:
         """Adopt the nftables table of the previous router process. Call this before `run`."""
         try:
-            frontends = read_table(self._managed_table.nft_client, self._name)
+            frontends = read_frontends(self._managed_table.nft_client, self._name)
         except WeaveError as exc:
             log.warning("cannot adopt an nftables table; replacing it", extra=fields(table=self._name, reason=exc))
             return
         self._frontend_table = FrontendTable(self._name, frontends)
-        self._is_adopted = frontends is not None
+        self._has_adopted_kernel_table = frontends is not None
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Keep the load balancer table loaded in the kernel until cancelled."""
@@ -104,9 +104,9 @@ class LoadBalancerTable:
         Changes to map elements are applied synchronously. If the whole table must be loaded, `nft` loads it in the
         background.
         """
-        if not self._has_update:
-            self._has_update = True
-            changes = self._frontend_table.replacement_changes(changes)
+        if not self._has_received_update:
+            self._has_received_update = True
+            changes = self._frontend_table.changes_to_replace_all(changes)
             self._managed_table.trigger()
         self._pending_changes |= changes
         self._write_pending_changes()
@@ -132,7 +132,7 @@ class LoadBalancerTable:
         )
 
     def _on_applied(self) -> None:
-        self._is_deleting = False
+        self._is_table_deletion_pending = False
         self._write_pending_changes()
 
     def _write_pending_changes(self) -> None:
@@ -144,27 +144,27 @@ class LoadBalancerTable:
         changes = self._pending_changes
         self._pending_changes = {}
         if not changes.keys() <= self.frontends.keys():
-            self._conntrack.trigger()
+            self._conntrack_cleaner.trigger()
         for messages in self._frontend_table.apply(changes):
             self._managed_table.update_elements(messages)
 
     def _desired_tables(self) -> list[Table] | None:
-        if not self._has_update and not self._is_adopted:
+        if not self._has_received_update and not self._has_adopted_kernel_table:
             return None
         if self._needs_full_reload():
             had_frontends = bool(self.frontends)
             self._frontend_table.apply(self._pending_changes)
             self._pending_changes = {}
-            self._is_deleting |= had_frontends and not self.frontends
+            self._is_table_deletion_pending |= had_frontends and not self.frontends
         return [build_table(self._name, self.frontends, is_rootless=is_in_user_namespace())] if self.frontends else []
 
 
-def read_table(kernel: Nftables, name: TableName) -> Assignments | None:
+def read_frontends(kernel: Nftables, name: TableName) -> Assignments | None:
     """Read the frontends of a load balancer table; return None if the table is missing or inconsistent."""
     with kernel.keep_socket_open():
         outline = kernel.table_schema(name)
         return (
             None
             if outline is None
-            else decode_frontends(outline.sets, lambda set_name: kernel.raw_elements(name, set_name))
+            else decode_frontends(outline.set_names, lambda set_name: kernel.raw_elements(name, set_name))
         )

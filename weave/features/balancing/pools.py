@@ -73,8 +73,8 @@ class PoolRegistry:
 
     def __init__(self) -> None:
         self.pools: dict[Frontend, Pool] = {}
-        self._by_service: dict[str, Pools] = {}
-        self._by_frontend: dict[Frontend, dict[str, Pool]] = {}
+        self._pools_by_service: dict[str, Pools] = {}
+        self._service_pools_by_frontend: dict[Frontend, dict[str, Pool]] = {}
         self._changed_frontends: set[Frontend] = set()
 
     @property
@@ -84,17 +84,17 @@ class PoolRegistry:
 
     def set_pools(self, service: str, pools: Pools) -> None:
         """Replace the frontends of one service."""
-        before = self._by_service.pop(service, {})
+        before = self._pools_by_service.pop(service, {})
         if pools:
-            self._by_service[service] = pools
+            self._pools_by_service[service] = pools
         for frontend in {*before, *pools}:
-            claims = self._by_frontend.pop(frontend, {})
+            claims = self._service_pools_by_frontend.pop(frontend, {})
             claims.pop(service, None)
             if frontend in pools:
                 claims[service] = pools[frontend]
             old = self.pools.pop(frontend, None)
             if claims:
-                self._by_frontend[frontend] = claims
+                self._service_pools_by_frontend[frontend] = claims
                 self.pools[frontend] = claims[min(claims)]
             if old != self.pools.get(frontend):
                 self._changed_frontends.add(frontend)

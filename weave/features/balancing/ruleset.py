@@ -53,7 +53,7 @@ def needs_dedicated_rules(frontend: Frontend, assignment: SlotAssignment) -> boo
     return bool(frontend.last_port) or assignment.source_ranges is not None
 
 
-def range_map_name(frontend: Frontend) -> str:
+def port_range_map_name(frontend: Frontend) -> str:
     """Return the name of the nftables map that holds the backends of a frontend with a port range."""
     return f"{RANGE_PREFIX}{frontend.address.packed.hex()}_{frontend.protocol}_{frontend.port}_{frontend.last_port}"
 
@@ -77,7 +77,7 @@ def build_table(
         for frontend, assignment in frontends.items()
         if needs_dedicated_rules(frontend, assignment)
     }
-    special = {frontend: special[frontend] for frontend in sorted(special, key=range_map_name)}
+    special = {frontend: special[frontend] for frontend in sorted(special, key=port_range_map_name)}
     elements: dict[str, list[str]] = {}
     for frontend, assignment in frontends.items() if is_filled else ():
         for set_name, text in _format_set_elements(frontend, assignment):
@@ -217,7 +217,7 @@ def _nft_set_types(special: Assignments) -> Iterator[tuple[str, str]]:
         yield f"ports{version}", f"{frontend} : inet_service"
         yield f"slot_ports{version}", f"{frontend} . classid : inet_service"
     yield from (
-        (range_map_name(frontend), f"classid : ipv{frontend.address.version}_addr")
+        (port_range_map_name(frontend), f"classid : ipv{frontend.address.version}_addr")
         for frontend in special
         if frontend.last_port
     )
@@ -242,12 +242,12 @@ def _slot_selection_rules(*, is_local: bool) -> Iterator[str]:
 
     For a forwarded connection, the rules hash the packet's source, so that all hosts select the same backend.
     """
-    yield f"meta priority set {_format_slot_priority(ONLY)} jump translate"
+    yield f"meta priority set {_format_slot_as_classid(ONLY)} jump translate"
     yield f"ct mark set ct mark | {MAY_RETRY}"
     if is_local:
-        yield f"meta priority set {_format_slot_priority(PINNED)} jump translate"
+        yield f"meta priority set {_format_slot_as_classid(PINNED)} jump translate"
     else:
-        yield from _hash_rules("{ip} saddr", STICKY)
+        yield from _jhash_slot_rules("{ip} saddr", STICKY)
     yield from _expand_for_ip_versions("{ip} saddr . tcp sport @retrying{v} goto balance_again")
     if is_local:
         yield from (
@@ -255,10 +255,10 @@ def _slot_selection_rules(*, is_local: bool) -> Iterator[str]:
             for size, first in SPREAD.items()
         )
     else:
-        yield from _hash_rules("{ip} saddr . th sport", SPREAD)
+        yield from _jhash_slot_rules("{ip} saddr . th sport", SPREAD)
 
 
-def _hash_rules(fields: str, first_slots: Mapping[int, int]) -> list[str]:
+def _jhash_slot_rules(fields: str, first_slots: Mapping[int, int]) -> list[str]:
     return _expand_for_ip_versions(
         *(
             f"meta priority set jhash {fields} mod {size} seed {SEED} offset {first} jump translate"
@@ -275,7 +275,7 @@ def _dnat_rules(special: Assignments) -> Iterator[str]:
     )
     yield from (
         f"{_frontend_match(port_range)} dnat {IP[port_range.address.version]} "
-        f"to meta priority map @{range_map_name(port_range)}"
+        f"to meta priority map @{port_range_map_name(port_range)}"
         for port_range in special
         if port_range.last_port
     )
@@ -291,13 +291,13 @@ def _format_set_elements(frontend: Frontend, assignment: SlotAssignment) -> Iter
         yield f"ports{version}", f"{key} : {min(ports)}"
     for number, slot in enumerate(assignment.slots, assignment.first_slot):
         if frontend.last_port:
-            yield range_map_name(frontend), f"{_format_slot_priority(number)} : {addresses[slot]}"
+            yield port_range_map_name(frontend), f"{_format_slot_as_classid(number)} : {addresses[slot]}"
             continue
-        yield f"slots{version}", f"{key} . {_format_slot_priority(number)} : {addresses[slot]}"
+        yield f"slots{version}", f"{key} . {_format_slot_as_classid(number)} : {addresses[slot]}"
         if len(ports) > 1:
-            yield f"slot_ports{version}", f"{key} . {_format_slot_priority(number)} : {int.from_bytes(slot[-2:])}"
+            yield f"slot_ports{version}", f"{key} . {_format_slot_as_classid(number)} : {int.from_bytes(slot[-2:])}"
 
 
-def _format_slot_priority(number: int) -> str:
+def _format_slot_as_classid(number: int) -> str:
     """Format a backend slot number as a `meta priority` value, in nft's tc class id syntax."""
     return f'"0:{number:x}"'

@@ -49,15 +49,15 @@ def assign_slots(pool: Pool, client: IPAddress | None = None) -> SlotAssignment:
 
     Pass `client` if the nftables table serves only that IP. A pool with session affinity then uses a single backend.
     """
-    return _assign_backends({target.packed for target in pool.backends}, pool, client)
+    return _assign_backends_to_slots({target.packed for target in pool.backends}, pool, client)
 
 
-def assign_changed_pools(changes: PoolChanges) -> dict[Frontend, SlotAssignment | None]:
+def assign_slots_for_changes(changes: PoolChanges) -> dict[Frontend, SlotAssignment | None]:
     """Assign the backends of each changed pool to hash table slots, for an nftables table that serves many clients."""
     return {frontend: None if pool is None else assign_slots(pool) for frontend, pool in changes.items()}
 
 
-def keep_unreported_backends(
+def keep_backends_pending_gossip(
     pool: Pool, client: IPAddress, before: SlotAssignment, reported: Collection[bytes]
 ) -> SlotAssignment:
     """Assign hash slots to the backends in `before` that no host has gossiped since this router restarted.
@@ -65,10 +65,10 @@ def keep_unreported_backends(
     This keeps a frontend working while its pool is still empty. `before` is the frontend's previous assignment, and
     `reported` has the backend addresses that have been gossiped so far. The backends in `pool` are ignored.
     """
-    return _assign_backends({slot for slot in before.slots if slot[:-2] not in reported}, pool, client)
+    return _assign_backends_to_slots({slot for slot in before.slots if slot[:-2] not in reported}, pool, client)
 
 
-def _assign_backends(backends: Collection[bytes], pool: Pool, client: IPAddress | None) -> SlotAssignment:
+def _assign_backends_to_slots(backends: Collection[bytes], pool: Pool, client: IPAddress | None) -> SlotAssignment:
     if len(backends) <= 1:
         return SlotAssignment(tuple(backends), ONLY if backends else 0, pool.source_ranges)
     if pool.is_sticky and client is not None:
@@ -123,7 +123,7 @@ def _grow_hash_table(slots: Slots, backends: Slots) -> Slots:
         for backend in backends:
             if max(counts.values()) <= limit:
                 break
-            for slot in _permutation(backend, len(table)):
+            for slot in _maglev_preference_list(backend, len(table)):
                 if counts[backend] >= limit:
                     break
                 if counts[table[slot]] > limit:
@@ -133,7 +133,7 @@ def _grow_hash_table(slots: Slots, backends: Slots) -> Slots:
     return tuple(table)
 
 
-def _permutation(backend: bytes, size: int) -> Iterator[int]:
+def _maglev_preference_list(backend: bytes, size: int) -> Iterator[int]:
     """Yield a backend's Maglev preference list: a permutation of all slots."""
     step, start = divmod(_stable_hash(backend), size)
     return ((start + number * (step % size | 1)) % size for number in range(size))

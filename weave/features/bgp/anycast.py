@@ -55,14 +55,14 @@ class AnycastAddressTracker:
         self._mesh = mesh
         self._local_peer = me
         self._exchange_conntrack = exchange
-        self._table = PerPeerMap[IPAddress, bool]()
+        self._advertisers_by_address = PerPeerMap[IPAddress, bool]()
         self._published_addresses: frozenset[IPAddress] = frozenset()
-        self.replica = GossipTable(mesh, me, ADVERTISED, self._table, lambda _addresses: None)
+        self.gossip_table = GossipTable(mesh, me, ADVERTISED, self._advertisers_by_address, lambda _addresses: None)
 
     def publish(self, addresses: Set[IPAddress]) -> None:
         """Gossip the service IPs and VIPs that this host now advertises in an established BGP session."""
         for address in sorted(self._published_addresses ^ addresses, key=lambda address: address.packed):
-            self.replica.publish(address, address in addresses or None)
+            self.gossip_table.publish(address, address in addresses or None)
         self._published_addresses = frozenset(addresses)
 
     @asynccontextmanager
@@ -72,7 +72,9 @@ class AnycastAddressTracker:
         if not addresses:
             yield
             return
-        others = {peer for address in addresses for peer in self._table.entries(address)} - {self._local_peer}
+        others = {peer for address in addresses for peer in self._advertisers_by_address.entries_by_peer(address)} - {
+            self._local_peer
+        }
         senders = others if addresses.isdisjoint(withdrawn) else others | {self._local_peer}
         receivers = others if addresses.isdisjoint(added) else others | {self._local_peer}
         await self._exchange_conntrack(addresses, senders, receivers, is_first=True)
@@ -84,5 +86,7 @@ class AnycastAddressTracker:
         """Return the service IPs and VIPs that another reachable host advertises by BGP."""
         others = {*self._mesh.core.reachable_peers()} - {self._local_peer}
         return frozenset(
-            address for address in self._table.all_keys() if not others.isdisjoint(self._table.entries(address))
+            address
+            for address in self._advertisers_by_address.all_keys()
+            if not others.isdisjoint(self._advertisers_by_address.entries_by_peer(address))
         )

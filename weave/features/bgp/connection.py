@@ -38,7 +38,7 @@ async def connect(router: BgpPeerConfig) -> trio.SocketStream:
             sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_UNICAST_HOPS, TTL)
             sock.setsockopt(socket.IPPROTO_IPV6, _IPV6_ADDR_PREFERENCES, _IPV6_PREFER_SRC_PUBLIC)
         if router.password:
-            sock.setsockopt(socket.IPPROTO_TCP, _TCP_MD5SIG, _md5_key(router.address, router.password.encode()))
+            sock.setsockopt(socket.IPPROTO_TCP, _TCP_MD5SIG, _pack_tcp_md5sig(router.address, router.password.encode()))
         with trio.fail_after(CONNECT_TIMEOUT_S):
             await sock.connect((str(router.address), router.port))
     except trio.TooSlowError:
@@ -65,7 +65,7 @@ def local_address(stream: trio.SocketStream) -> IPAddress:
     return parse_address(str(stream.socket.getsockname()[0]).partition("%")[0])
 
 
-def _md5_key(address: IPAddress, password: bytes) -> bytes:
+def _pack_tcp_md5sig(address: IPAddress, password: bytes) -> bytes:
     """Return `struct tcp_md5sig`: the remote address, and the key."""
     if address.version == 4:
         remote = struct.pack("=HH4s", socket.AF_INET, 0, address.packed)

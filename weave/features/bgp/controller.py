@@ -24,7 +24,7 @@ from weave.controllers.component import Component
 from weave.errors import EnvironmentFailure, RemoteError, WeaveError
 from weave.features.bgp.anycast import ADVERTISED, AnycastAddressTracker
 from weave.features.bgp.connection import connect, local_address
-from weave.features.bgp.prefixes import AdvertisedPrefixes, next_hops
+from weave.features.bgp.prefixes import AdvertisedPrefixes, next_hops_by_ip_version
 from weave.features.bgp.session import Session, SessionConfig, SessionState
 from weave.logs import fields
 from weave.names import PeerName
@@ -89,18 +89,18 @@ class BgpSpeaker:
         self._neighbours = [_Neighbour(router) for router in routers]
         self._asn = asn
         self._local_peer = me
-        self._read_routes = routes
+        self._read_prefixes = routes
         self._host_addresses = host_addresses
         self._rng = rng
-        self._wait_until_ready = ready
+        self._wait_for_route_sources = ready
         self._anycast_tracker = anycast
         self._is_drained = False
         self._is_restarting = False
-        self._has_joined = False
+        self._has_ever_connected = False
         """Whether this process has connected to a neighbour."""
         self._anycast_addresses: frozenset[IPAddress] = frozenset()
         """The service IPs and VIPs among the routes."""
-        self._withdrawn_at_stop: frozenset[IPNetwork] | None = None
+        self._routes_withdrawn_at_stop: frozenset[IPNetwork] | None = None
         """The routes that the orderly stop withdraws; None while the router runs."""
         self._advertised_prefixes: AdvertisedPrefixes | None = None
         self._routes: frozenset[IPNetwork] = frozenset()
@@ -115,8 +115,10 @@ class BgpSpeaker:
             name="BGP",
             tasks=(self.run,) if self._neighbours else (),
             on_graceful_shutdown=self._withdraw_at_shutdown,
-            channel_handlers={ADVERTISED.channel: self._anycast_tracker.replica.receive},
-            refusal_counts=lambda: +Counter({"malformed BGP address": self._anycast_tracker.replica.rejection_counts}),
+            gossip_handlers={ADVERTISED.channel: self._anycast_tracker.gossip_table.receive},
+            rejected_message_counts=lambda: (
+                +Counter({"malformed BGP address": self._anycast_tracker.gossip_table.invalid_entry_count})
+            ),
             metrics=self._metrics,
             warnings=self._warnings,
         )
@@ -129,11 +131,11 @@ class BgpSpeaker:
             await self._nursery.start(self._route_reconciler.run)
             task_status.started()
             for neighbour in self._neighbours:
-                self._nursery.start_soon(self._reconnect, neighbour)
+                self._nursery.start_soon(self._maintain_session, neighbour)
 
     async def withdraw_all_routes(self) -> None:
         """Withdraw all routes, because this host is leaving the network permanently."""
-        self._read_routes = lambda: None
+        self._read_prefixes = lambda: None
         await self._flush_updates()
 
     def set_drained(self, is_drained: bool) -> None:
@@ -145,24 +147,24 @@ class BgpSpeaker:
         """Leave all routes with the neighbours after the shutdown, because the router restarts."""
         self._is_restarting = True
 
-    async def update_routes(self) -> None:
+    async def reconcile_routes_now(self) -> None:
         """Advertise and withdraw routes now, and wait until their connections are handed over."""
         await self._route_reconciler.reconcile_now()
 
     async def _withdraw_at_shutdown(self) -> None:
         """On shutdown, withdraw the anycast addresses that another host also advertises."""
         shared = frozenset() if self._is_restarting else self._anycast_tracker.addresses_advertised_by_peers()
-        self._withdrawn_at_stop = frozenset(map(ip_network, shared))
+        self._routes_withdrawn_at_stop = frozenset(map(ip_network, shared))
         await self._flush_updates()
 
     async def _flush_updates(self) -> None:
         """Recompute the routes to advertise, and give the BGP sessions time to send any changes."""
         before = self._routes
-        await self.update_routes()
+        await self.reconcile_routes_now()
         if self._routes != before and any(neighbour.session for neighbour in self._neighbours):
             await trio.sleep(FLUSH_S)
 
-    def reports(self) -> list[BgpReport]:
+    def session_reports(self) -> list[BgpReport]:
         """Return the state of each session."""
         now = trio.current_time()
         return [self._report_session(neighbour, now) for neighbour in self._neighbours]
@@ -188,7 +190,7 @@ class BgpSpeaker:
             return [DRAINED]
         if session is None:
             return []
-        missing = sorted({route.version for route in self._routes} - session.families)
+        missing = sorted({route.version for route in self._routes} - session.negotiated_ip_versions)
         return [
             *self._advertised_prefixes.unadvertised_reasons,
             *(
@@ -200,21 +202,21 @@ class BgpSpeaker:
 
     async def _update_routes(self) -> None:
         """Pass changed routes on to the sessions, and publish the advertised anycast addresses."""
-        self._advertised_prefixes = self._read_routes()
+        self._advertised_prefixes = self._read_prefixes()
         selected = (
             AdvertisedPrefixes(frozenset())
             if self._advertised_prefixes is None or self._is_drained
             else self._advertised_prefixes
         )
         # No other host may rely on the routes of a host that shuts down.
-        is_stopping = self._withdrawn_at_stop is not None and not self._is_restarting
+        is_stopping = self._routes_withdrawn_at_stop is not None and not self._is_restarting
         families = {
             version
             for neighbour in self._neighbours
             if neighbour.session is not None and not is_stopping
-            for version in neighbour.session.families
+            for version in neighbour.session.negotiated_ip_versions
         }
-        routes = selected.networks.difference(self._withdrawn_at_stop or ())
+        routes = selected.networks.difference(self._routes_withdrawn_at_stop or ())
         if (
             selected.draining_addresses
         ):  # open connections need the route; keep it until another host can take the new clients
@@ -244,9 +246,9 @@ class BgpSpeaker:
             if neighbour.wakeup_scope is not None:
                 neighbour.wakeup_scope.cancel()
 
-    async def _reconnect(self, neighbour: _Neighbour) -> None:
+    async def _maintain_session(self, neighbour: _Neighbour) -> None:
         """Run sessions with a neighbour, and reconnect after each failure."""
-        await self._wait_until_ready()
+        await self._wait_for_route_sources()
         while True:
             try:
                 await self._run_session(neighbour)
@@ -273,10 +275,10 @@ class BgpSpeaker:
     async def _run_session(self, neighbour: _Neighbour) -> None:
         """Run one session until it ends with an error."""
         async with await connect(neighbour.peer_config) as stream:
-            await self.update_routes()
-            if not self._has_joined:
-                self._has_joined = True
-                await self._nursery.start(self._import_connections_for_ecmp)
+            await self.reconcile_routes_now()
+            if not self._has_ever_connected:
+                self._has_ever_connected = True
+                await self._nursery.start(self._import_conntrack_for_ecmp)
             session = Session(
                 self._session_config(neighbour.peer_config, local_address(stream)),
                 self._routes,
@@ -291,7 +293,7 @@ class BgpSpeaker:
                 await stream.send_all(session.take_output())
             raise end
 
-    async def _import_connections_for_ecmp(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+    async def _import_conntrack_for_ecmp(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Take over connections from the other hosts, because the first session adds this host to the ECMP paths."""
         async with self._anycast_tracker.connection_handover(self._anycast_addresses, frozenset()):
             task_status.started()
@@ -314,7 +316,7 @@ class BgpSpeaker:
             session.run_timers(now)
             if now >= next_hop_check:
                 next_hop_check = now + NEXT_HOP_CHECK_S
-                self._check_next_hops(session.config, local_address(stream))
+                self._fail_if_next_hops_changed(session.config, local_address(stream))
             if neighbour.session is None and session.state is SessionState.ESTABLISHED:
                 neighbour.session = session
                 neighbour.state_changed_at = now
@@ -329,7 +331,7 @@ class BgpSpeaker:
 
     def _session_config(self, router: BgpPeerConfig, local: IPAddress) -> SessionConfig:
         """Return the session configuration. The next hops are this host's addresses on the outgoing interface."""
-        hops = next_hops(local, self._host_addresses())
+        hops = next_hops_by_ip_version(local, self._host_addresses())
         router_id = hops.get(4)
         return SessionConfig(
             self._asn,
@@ -338,13 +340,13 @@ class BgpSpeaker:
             hops,
         )
 
-    def _check_next_hops(self, config: SessionConfig, local: IPAddress) -> None:
+    def _fail_if_next_hops_changed(self, config: SessionConfig, local: IPAddress) -> None:
         """Restart a BGP session if its next hop address was removed, or if another address family became usable."""
         addresses = self._host_addresses()
-        for version, hop in next_hops(local, addresses).items():
-            if version not in config.next_hops and any(route.version == version for route in self._routes):
+        for version, hop in next_hops_by_ip_version(local, addresses).items():
+            if version not in config.next_hop_by_ip_version and any(route.version == version for route in self._routes):
                 raise EnvironmentFailure(f"this host has a new IPv{version} next hop, {hop}; reconnecting to use it")
-        for hop in config.next_hops.values():
+        for hop in config.next_hop_by_ip_version.values():
             if hop != local and local in addresses and hop not in addresses:
                 raise EnvironmentFailure(f"the next hop {hop} is no longer an address of this host; reconnecting")
 

@@ -85,7 +85,7 @@ class OpenMessage:
     asn: int
     hold_time_s: int
     router_id: IPv4Address
-    families: frozenset[int] = field(default=frozenset({4}))
+    ip_versions: frozenset[int] = field(default=frozenset({4}))
     """The IP versions: 4, 6 or both."""
     has_route_refresh: bool = False
     restart_time_s: int | None = None
@@ -129,7 +129,7 @@ class MessageReader:
 
 def encode_open(local: OpenMessage) -> bytes:
     """Encode an OPEN message."""
-    families = [AFI[version] for version in sorted(local.families)]
+    families = [AFI[version] for version in sorted(local.ip_versions)]
     capabilities = [(_Capability.MULTIPROTOCOL, struct.pack(">HBB", afi, 0, UNICAST)) for afi in families]
     if local.has_route_refresh:
         capabilities.append((_Capability.ROUTE_REFRESH, b""))

@@ -64,7 +64,7 @@ def prefixes_to_advertise(
     )
 
 
-def next_hops(local: IPAddress, addresses: Mapping[IPAddress, str]) -> dict[int, IPAddress]:
+def next_hops_by_ip_version(local: IPAddress, addresses: Mapping[IPAddress, str]) -> dict[int, IPAddress]:
     """Return the next hop for each IP version, for a BGP session whose source address is `local`.
 
     `local` is the next hop for its own IP version. For the other version, the next hop is the most stable address on

@@ -91,7 +91,7 @@ class SessionConfig:
     asn: int
     neighbour_asn: int
     router_id: IPv4Address
-    next_hops: Mapping[int, IPAddress]
+    next_hop_by_ip_version: Mapping[int, IPAddress]
     """This host's address in the neighbour's subnet, by IP version. Routes of other versions are not advertised."""
 
 
@@ -101,22 +101,22 @@ class Session:
     def __init__(self, config: SessionConfig, routes: Iterable[IPNetwork], now: float, *, is_restarting: bool) -> None:
         self.state = SessionState.OPEN_SENT
         self.announced_prefixes: frozenset[IPNetwork] = frozenset()
-        self.families: frozenset[int] = frozenset()
+        self.negotiated_ip_versions: frozenset[int] = frozenset()
         """The negotiated IP versions."""
         self.config = config
-        self._routes = frozenset(routes)
+        self._desired_routes = frozenset(routes)
         self._reader = MessageReader()
-        self._hold_s = float(HOLD_S)
+        self._hold_time_s = float(HOLD_S)
         self._has_four_octet_as = True
         self._hold_deadline = now + OPEN_TIMEOUT_S
-        self._keepalive_due = inf
+        self._next_keepalive_at = inf
         self._outgoing_messages = [
             encode_open(
                 OpenMessage(
                     config.asn,
                     HOLD_S,
                     config.router_id,
-                    frozenset(config.next_hops),
+                    frozenset(config.next_hop_by_ip_version),
                     has_route_refresh=True,
                     restart_time_s=RESTART_S,
                     is_restarting=is_restarting,
@@ -132,34 +132,34 @@ class Session:
 
     def deadline(self) -> float:
         """Return the time at which the caller must next call `run_timers`."""
-        return min(self._hold_deadline, self._keepalive_due)
+        return min(self._hold_deadline, self._next_keepalive_at)
 
     def run_timers(self, now: float) -> None:
         """Send a KEEPALIVE if one is due, and end the session if the hold timer has expired."""
         if now >= self._hold_deadline:
             self._outgoing_messages.append(encode_notification(4, 0))
             raise RemoteError(
-                f"the neighbour has sent nothing for {self._hold_s:.0f} s; check that it is reachable"
+                f"the neighbour has sent nothing for {self._hold_time_s:.0f} s; check that it is reachable"
                 if self.state is SessionState.ESTABLISHED
                 else "the neighbour accepts the connection but sends no OPEN; restart its BGP daemon"
             )
-        if now >= self._keepalive_due:
+        if now >= self._next_keepalive_at:
             self._outgoing_messages.append(encode_message(MessageType.KEEPALIVE))
-            self._keepalive_due = now + self._hold_s / KEEPALIVES
+            self._next_keepalive_at = now + self._hold_time_s / KEEPALIVES
 
     def announce(self, routes: Iterable[IPNetwork]) -> None:
         """Replace the advertised routes."""
-        self._routes = frozenset(routes)
+        self._desired_routes = frozenset(routes)
         if self.state is SessionState.ESTABLISHED:
-            self._send_changes()
+            self._queue_route_updates()
 
     def receive(self, data: bytes, now: float) -> None:
         """Process bytes from the neighbour."""
         try:
             for kind, body in self._reader.feed(data):
                 self._handle_message(kind, body, now)
-                if self._hold_s:
-                    self._hold_deadline = now + self._hold_s
+                if self._hold_time_s:
+                    self._hold_deadline = now + self._hold_time_s
         except BgpError as exc:
             self._outgoing_messages.append(exc.notification)
             raise
@@ -172,11 +172,13 @@ class Session:
                 self._handle_open(decode_open(body), now)
             case SessionState.OPEN_CONFIRM, MessageType.KEEPALIVE:
                 self.state = SessionState.ESTABLISHED
-                self._send_changes()
-                self._outgoing_messages += [encode_end_of_rib(version) for version in sorted(self.families)]
+                self._queue_route_updates()
+                self._outgoing_messages += [
+                    encode_end_of_rib(version) for version in sorted(self.negotiated_ip_versions)
+                ]
             case SessionState.ESTABLISHED, MessageType.ROUTE_REFRESH:
                 self.announced_prefixes = frozenset()
-                self._send_changes()
+                self._queue_route_updates()
             case SessionState.ESTABLISHED, MessageType.UPDATE | MessageType.KEEPALIVE:
                 pass
             case _:
@@ -192,19 +194,19 @@ class Session:
             )
         if router.router_id == self.config.router_id and router.asn == self.config.asn:
             raise BgpError(2, 3, f"the neighbour uses this host's router ID {router.router_id}; IDs must be unique")
-        self.families = router.families & self.config.next_hops.keys()
+        self.negotiated_ip_versions = router.ip_versions & self.config.next_hop_by_ip_version.keys()
         self._has_four_octet_as = router.has_four_octet_as
-        self._hold_s = float(min(HOLD_S, router.hold_time_s))
-        self._hold_deadline = self._keepalive_due = inf
-        if self._hold_s:
-            self._keepalive_due = now + self._hold_s / KEEPALIVES
+        self._hold_time_s = float(min(HOLD_S, router.hold_time_s))
+        self._hold_deadline = self._next_keepalive_at = inf
+        if self._hold_time_s:
+            self._next_keepalive_at = now + self._hold_time_s / KEEPALIVES
         self.state = SessionState.OPEN_CONFIRM
         self._outgoing_messages.append(encode_message(MessageType.KEEPALIVE))
 
-    def _send_changes(self) -> None:
+    def _queue_route_updates(self) -> None:
         """Send UPDATE messages for the difference between the advertised and the desired routes."""
-        desired = frozenset(route for route in self._routes if route.version in self.families)
-        for version in sorted(self.families):
+        desired = frozenset(route for route in self._desired_routes if route.version in self.negotiated_ip_versions)
+        for version in sorted(self.negotiated_ip_versions):
             withdrawn = sorted(route for route in self.announced_prefixes - desired if route.version == version)
             new = sorted(route for route in desired - self.announced_prefixes if route.version == version)
             self._outgoing_messages += encode_withdrawal(withdrawn, version)
@@ -213,7 +215,7 @@ class Session:
                 PathAttributes(
                     self.config.asn,
                     self.config.asn == self.config.neighbour_asn,
-                    self.config.next_hops[version],
+                    self.config.next_hop_by_ip_version[version],
                     self._has_four_octet_as,
                 ),
             )

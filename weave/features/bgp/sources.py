@@ -45,28 +45,28 @@ class RouteSources:
 
     ipam: Allocators | None
     endpoint_publisher: EndpointPublisher
-    exposure: HostExposure
-    services: ServiceIpSource
-    vips: VipSource
+    host_exposure: HostExposure
+    service_ip_source: ServiceIpSource
+    vip_source: VipSource
 
     def prefixes_to_advertise(self) -> AdvertisedPrefixes | None:
         """Return the prefixes to advertise; None while this host has no overlay address (`weave expose`)."""
-        if not self.exposure.is_exposed:
+        if not self.host_exposure.is_exposed:
             return None
         containers = [
             address.ip for endpoint in self.endpoint_publisher.local_endpoints() for address in endpoint.addresses
         ]
-        service_ips, idle = self.services.advertised_ips()
+        service_ips, idle = self.service_ip_source.advertised_ips()
         routes = prefixes_to_advertise(
             [] if self.ipam is None else self.ipam.owned_blocks(),
             containers,
-            {*service_ips, *self.vips.advertised_vips({*containers})},
+            {*service_ips, *self.vip_source.advertised_vips({*containers})},
             idle,
         )
-        return replace(routes, draining_addresses=self.services.draining_addresses())
+        return replace(routes, draining_addresses=self.service_ip_source.draining_addresses())
 
     async def wait_until_ready(self) -> None:
         """Wait until the result of `prefixes_to_advertise` is complete after a router start."""
-        await self.services.wait_until_ready()
+        await self.service_ip_source.wait_until_ready()
         with trio.move_on_after(VIP_TIMEOUT_S):
-            await self.vips.wait_until_ready()
+            await self.vip_source.wait_until_ready()

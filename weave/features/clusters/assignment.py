@@ -56,7 +56,7 @@ def apply_assignment(settings: Settings, assignment: ClusterNameAssignment) -> S
     return replace(settings, cluster=cluster, network_range=network_range)
 
 
-def assignment_of(peer: PeerView) -> ClusterNameAssignment:
+def read_peer_assignment(peer: PeerView) -> ClusterNameAssignment:
     """Return the assignment in a peer's record. A malformed assignment counts as none."""
     data = peer.features.get(FEATURE)
     try:
@@ -67,4 +67,4 @@ def assignment_of(peer: PeerView) -> ClusterNameAssignment:
 
 def newest_assignment(stored: ClusterNameAssignment, peers: Iterable[PeerView]) -> ClusterNameAssignment:
     """Return the winner among the stored assignment and the assignments of the peers."""
-    return max([stored, *(assignment_of(peer) for peer in peers if FEATURE in peer.features)])
+    return max([stored, *(read_peer_assignment(peer) for peer in peers if FEATURE in peer.features)])

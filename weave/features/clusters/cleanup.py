@@ -14,7 +14,7 @@ from weave.mesh.inter_cluster import InterClusterStore
 from weave.system.reconciler import Reconciler
 
 
-def cleanup_component(
+def build_cluster_cleanup(
     routes: ClusterRoutes, store: Store, stored: Tables, remove_links: Callable[[], Awaitable[None]]
 ) -> Component:
     """Return the task that removes the links and routes to other clusters, and then the stored inter-cluster state."""

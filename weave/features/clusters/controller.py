@@ -23,15 +23,15 @@ from weave.clusters import CLUSTER, CLUSTER_ID, FREE_RANGES, JOIN_VERSION, Clust
 from weave.connection_failures import FailureCode
 from weave.controllers.component import Component
 from weave.controllers.containers.addresses import EXPOSE_OWNER_ID
-from weave.controllers.containers.endpoints import endpoint_report
-from weave.controllers.containers.range_watch import is_inside_range
+from weave.controllers.containers.endpoints import endpoint_to_report
+from weave.controllers.containers.range_watch import is_route_inside_range
 from weave.controllers.disk import BackgroundWriter
 from weave.controllers.links.linked_peers import MultiClusterMeshView
 from weave.controllers.replicated import COMPACT_INTERVAL_S, ReplicatedMap
 from weave.errors import WeaveError
 from weave.features.clusters import known_hosts
 from weave.features.clusters.exchange import ImportTargets, InterClusterExporter, JoinedClusterImporter
-from weave.features.clusters.findings import ClusterHealth, explain_unjoined_subnet
+from weave.features.clusters.findings import ClusterHealth, explain_non_default_subnet
 from weave.features.clusters.gossip import (
     MAX_VERSION,
     REGISTRY,
@@ -41,8 +41,8 @@ from weave.features.clusters.gossip import (
     decode_cluster,
 )
 from weave.features.clusters.kernel_routes import ClusterRoutes
-from weave.features.clusters.known_hosts import KnownHost
-from weave.features.clusters.rendezvous import on_demand_peers, rendezvous_relays
+from weave.features.clusters.known_hosts import JoinedClusterHost
+from weave.features.clusters.rendezvous import on_demand_link_peers, rendezvous_relays
 from weave.features.clusters.state import ClusterState
 from weave.hooks import Hook
 from weave.labels import UNKNOWN_LABELS, Labels, PodLabels
@@ -55,7 +55,7 @@ from weave.mesh.inter_cluster import (
     SHARED_CHANNELS,
     InterClusterService,
     InterClusterStore,
-    with_table_prefix,
+    prefix_inter_cluster_tables,
 )
 from weave.mesh.link import LinkClosed
 from weave.mesh.service import INTER_CLUSTER, AuthenticatedPeer, MeshService
@@ -84,11 +84,11 @@ class ClusterDependencies:
 
     local_peer: PeerName
     mesh: MeshService
-    inter_cluster: InterClusterService
+    inter_cluster_mesh: InterClusterService
     store: Store
-    persister: BackgroundWriter
+    background_writer: BackgroundWriter
     multi_cluster_view: MultiClusterMeshView
-    imports: ImportTargets
+    import_targets: ImportTargets
     routes: ClusterRoutes
     network_name_of: Callable[[IPAddress], str]
     """Returns the name of an address's Docker network."""
@@ -97,8 +97,8 @@ class ClusterDependencies:
     peers_with_link_down: Callable[[], Collection[PeerName]] = tuple
     """Returns the peers to which container traffic does not pass."""
     peers_with_live_tunnel: Callable[[], Collection[PeerName]] = tuple
-    """Returns the peers that answer the probes of a tunnel. Call `ClusterController.tunnels_changed` after a change."""
-    joined_subnets: Sequence[IPNetwork] = ()
+    """Returns the peers that answer the probes of a tunnel. Call `refresh_tunnel_only_peers` after a change."""
+    inter_cluster_subnets: Sequence[IPNetwork] = ()
     """The only local subnets that reach other clusters; empty if this host routes between subnets."""
     pod_labels: Callable[[Labels], PodLabels] = lambda _endpoint_labels: UNKNOWN_LABELS
     """Returns the labels of a local endpoint's pod and namespace."""
@@ -116,30 +116,30 @@ class ClusterController:
     ) -> None:
         self.state = ClusterState(local, network_ranges)
         self.exporter = InterClusterExporter(
-            host.local_peer, host.mesh, host.inter_cluster, host.network_name_of, host.pod_labels
+            host.local_peer, host.mesh, host.inter_cluster_mesh, host.network_name_of, host.pod_labels
         )
         self.on_members_changed = Hook[[]]()
-        self.known_hosts: dict[PeerName, KnownHost] = {}
+        self.joined_cluster_hosts: dict[PeerName, JoinedClusterHost] = {}
         """The hosts of the joined clusters, including those that the mesh has forgotten."""
         self._dependencies = host
-        self._inter_cluster = host.inter_cluster
-        self._cluster_peers = tuple(cluster_peers)
-        self._importer = JoinedClusterImporter(self._inter_cluster, host.imports)
+        self._inter_cluster_mesh = host.inter_cluster_mesh
+        self._cluster_peer_addresses = tuple(cluster_peers)
+        self._importer = JoinedClusterImporter(self._inter_cluster_mesh, host.import_targets)
         self._cluster_registry = ReplicatedMap(
-            self._inter_cluster,
+            self._inter_cluster_mesh,
             host.local_peer,
             InterClusterStore(host.store),
             REGISTRY,
             self.state.registry,
             lambda _clusters: self._update_membership(),
         )
-        self._stored_cluster: Cluster | None = None
+        self._stored_local_cluster: Cluster | None = None
         self._admission_lock = trio.Lock()
         self._dial_targets: frozenset[str] = frozenset()
-        self._disconnect_at: dict[PeerName, float] = {}
+        self._disconnect_time_by_peer: dict[PeerName, float] = {}
         """The connected peers of clusters that have left, each with the time at which to disconnect."""
         self._route_conflicts: dict[IPNetwork, Finding] = {}
-        self._warning_since: dict[Finding, float] = {}
+        self._warning_first_seen_at: dict[Finding, float] = {}
         """The warnings about disconnected clusters and hosts, each with the time at which it first applied."""
         self._reconciler = Reconciler(
             "clusters",
@@ -165,27 +165,29 @@ class ClusterController:
 
     def _subscribe_hooks(self) -> None:
         mesh = self._dependencies.mesh
-        inter = self._inter_cluster
-        features = {CLUSTER: str(self.state.local)}
-        mesh.hello_features.subscribe(lambda: {**features, CLUSTER_ID: self.state.local_id})
-        mesh.hello_features.subscribe(self._free_range_hello_features)
-        mesh.on_invited.subscribe(self._register_invited_cluster)
-        mesh.on_published.subscribe(self.exporter.schedule_channel_export)
+        inter = self._inter_cluster_mesh
+        features = {CLUSTER: str(self.state.local_cluster)}
+        mesh.hello_features_hook.subscribe(lambda: {**features, CLUSTER_ID: self.state.local_cluster_id})
+        mesh.hello_features_hook.subscribe(self._free_range_hello_features)
+        mesh.on_invitation_redeemed.subscribe(self._register_invited_cluster)
+        mesh.on_entry_published.subscribe(self.exporter.schedule_channel_export)
         mesh.on_connections_changed.subscribe(self._reconciler.trigger)
         inter.core.add_features(features)
-        inter.on_changed.subscribe(self._entries_changed)
+        inter.on_channel_changed.subscribe(self._dispatch_gossip)
         inter.on_peers_changed.subscribe(self._update_membership)
         inter.on_connections_changed.subscribe(self._cleanup_reconciler.trigger)
-        inter.on_persist.subscribe(lambda changes: self._dependencies.persister.enqueue(with_table_prefix(changes)))
+        inter.on_commit_to_store.subscribe(
+            lambda changes: self._dependencies.background_writer.enqueue(prefix_inter_cluster_tables(changes))
+        )
 
     @property
     def inter_cluster_mesh_component(self) -> Component:
         """Return the task that runs the inter-cluster mesh. Start it before the local mesh accepts connections."""
         return Component(
             name="inter-cluster mesh",
-            recover=self._recover,
-            tasks=(self._inter_cluster.run,),
-            admit_peer=self._admit_peer,
+            restore_state=self._load_stored_state,
+            tasks=(self._inter_cluster_mesh.run,),
+            peer_refusal_reason=self._admit_peer,
         )
 
     @property
@@ -194,12 +196,12 @@ class ClusterController:
         return Component(
             name="clusters",
             warnings=self._warnings,
-            refusal_counts=self._refusal_counts,
+            rejected_message_counts=self._refusal_counts,
             findings=lambda: self._health_snapshot().findings(),
             explain_unreachable=self._explain_unreachable,
             resolve_name=self._resolve_name,
             find_endpoint=self._locate_endpoint,
-            peers_changed=lambda _reachable: self._reconciler.trigger(),
+            on_peers_changed=lambda _reachable: self._reconciler.trigger(),
             tasks=(
                 self._reconciler.run,
                 self.exporter.reconciler.run,
@@ -209,14 +211,14 @@ class ClusterController:
             ),
         )
 
-    async def _recover(self) -> None:
+    async def _load_stored_state(self) -> None:
         store = self._dependencies.store
         try:
             if (row := (await store.read(LOCAL_CLUSTER_TABLE)).get(LOCAL_CLUSTER_KEY)) is not None:
-                self._stored_cluster = decode_cluster(row.decode())
-                self.state.set_former_cluster(self._stored_cluster)
+                self._stored_local_cluster = decode_cluster(row.decode())
+                self.state.set_stored_local_cluster(self._stored_local_cluster)
             for key, row in (await store.read(known_hosts.TABLE)).items():
-                self.known_hosts[PeerName(key.decode())] = KnownHost.decode(row)
+                self.joined_cluster_hosts[PeerName(key.decode())] = JoinedClusterHost.decode(row)
         except (WireError, UnicodeDecodeError) as exc:
             log.warning("ignoring an invalid cluster in the state file", extra=fields(reason=exc))
 
@@ -224,13 +226,15 @@ class ClusterController:
 
     def reports(self) -> list[ClusterReport]:
         """Return the name, IP ranges, state and host counts of each cluster, the local cluster first."""
-        return self.state.reports(self._inter_cluster.core.reachable_peers(), self._dependencies.peers_with_link_down())
+        return self.state.reports(
+            self._inter_cluster_mesh.core.reachable_peers(), self._dependencies.peers_with_link_down()
+        )
 
-    def endpoints(self) -> list[JoinedClusterEndpointReport]:
+    def joined_cluster_endpoints(self) -> list[JoinedClusterEndpointReport]:
         """Return the endpoints of the joined clusters. An endpoint's cluster is the cluster of its host's router."""
-        table = self._dependencies.imports.endpoints
+        table = self._dependencies.import_targets.endpoints
         peers = self.state.joined_peers()
-        table.set_reachable_peers(self._dependencies.multi_cluster_view.reachable())
+        table.set_reachable_peers(self._dependencies.multi_cluster_view.reachable_peers())
         return [
             {
                 "cluster": peers[endpoint.peer].name,
@@ -246,7 +250,10 @@ class ClusterController:
 
     def hosts_of(self, name: str) -> list[PeerName]:
         """Return the known peers of a cluster, reachable or not, sorted."""
-        clusters = {**{peer: host.cluster for peer, host in self.known_hosts.items()}, **self.state.peers}
+        clusters = {
+            **{peer: host.cluster for peer, host in self.joined_cluster_hosts.items()},
+            **self.state.clusters_by_peer,
+        }
         return sorted(peer for peer, cluster in clusters.items() if cluster.name == name)
 
     def departed_hosts(self) -> set[PeerName]:
@@ -257,47 +264,47 @@ class ClusterController:
         """Map each known peer of the local and joined clusters to its cluster. Omit peers that announce no cluster."""
         own = self._dependencies.mesh.core.nicknames()
         return {
-            self._dependencies.local_peer: self.state.local,
+            self._dependencies.local_peer: self.state.local_cluster,
             **{
                 peer: cluster
-                for peer, cluster in self.state.peers.items()
-                if peer in self._dependencies.multi_cluster_view.joined_peers
-                or (peer in own and cluster == self.state.local)
+                for peer, cluster in self.state.clusters_by_peer.items()
+                if peer in self._dependencies.multi_cluster_view.joined_cluster_peers
+                or (peer in own and cluster == self.state.local_cluster)
             },
         }
 
     def require_local_cluster_joined(self) -> None:
         """Raise `Conflict` if the local cluster has left the network."""
-        if self.state.has_left(self.state.local):
-            raise Conflict(codes.CLUSTER_LEFT.finding(cluster=self.state.local.name).text)
+        if self.state.has_left(self.state.local_cluster):
+            raise Conflict(codes.CLUSTER_LEFT.finding(cluster=self.state.local_cluster.name).text)
 
     async def leave(self, name: str | None) -> list[str]:
         """Remove a cluster (None: the local one) from the network; return the other clusters that are unreachable."""
         self.require_local_cluster_joined()
-        cluster = self.state.local if name is None else self.state.find_by_name(name)
+        cluster = self.state.local_cluster if name is None else self.state.find_by_name(name)
         if cluster is None:
             raise NotFound(f"no cluster {name} has joined; `weave cluster ls` lists the clusters")
         if not self.state.registered_clusters():
             raise Conflict(f"the cluster {cluster.name} has not joined any other cluster")
         unreachable = [row["Name"] for row in self.reports() if row["State"] == UNREACHABLE and row["Name"] != name]
-        for version in self.state.registered_versions(cluster):
+        for version in self.state.registered_revisions(cluster):
             entry = replace(self.state.registry.get(version) or ClusterRegistration(is_joined=True), is_joined=False)
             await self._cluster_registry.put(
                 version, entry, above_version=1
             )  # every host of a cluster may register it with version 1
         return unreachable
 
-    async def readmit(self, cluster: Cluster) -> None:
+    async def readmit_cluster(self, cluster: Cluster) -> None:
         """Register a cluster that has left again, because its host has invited the local cluster."""
-        if cluster == self.state.local or not self.state.has_left(cluster):
+        if cluster == self.state.local_cluster or not self.state.has_left(cluster):
             return
         if (refusal := self.state.check_invited_cluster(cluster)) is not None:
             raise Conflict(f"cannot readmit the cluster {cluster.name}: {refusal[1]}")
-        await self._cluster_registry.put(cluster, self.state.registration_for(cluster))
+        await self._cluster_registry.put(cluster, self.state.build_join_registration(cluster))
 
-    def tunnels_changed(self) -> None:
+    def refresh_tunnel_only_peers(self) -> None:
         """Reconcile, if a tunnel to a host of an unreachable cluster has started or stopped answering."""
-        if self._tunnelled_peers() != self._dependencies.multi_cluster_view.tunnelled_peers:
+        if self._tunnel_only_peers() != self._dependencies.multi_cluster_view.tunnel_only_peers:
             self._update_membership()
 
     # --- handshakes ----------------------------------------------------------------------------------------------
@@ -307,13 +314,13 @@ class ClusterController:
         return {FREE_RANGES: self.state.ipalloc_range_for_new_site()} if is_inviting else None
 
     def _admit_peer(self, peer: AuthenticatedPeer) -> Refusal | None:
-        if peer.is_inter_cluster_responder:
+        if peer.is_inter_cluster_dial:
             return self.state.check_outbound_connection(
                 cluster_from_features(peer.hello.features), cluster_id_from_features(peer.hello.features)
             )
-        return self._check_peer(peer.hello)
+        return self._check_peer_hello(peer.hello)
 
-    def _check_peer(self, hello: Hello) -> Refusal | None:
+    def _check_peer_hello(self, hello: Hello) -> Refusal | None:
         remote = cluster_from_features(hello.features)
         claimed_id = cluster_id_from_features(hello.features)
         if CLUSTER in hello.features and remote is None:
@@ -331,7 +338,7 @@ class ClusterController:
         if remote is None or not isinstance(version, int):
             return  # the invitation admits a host of the local cluster
         async with self._admission_lock:
-            refusal = self._check_peer(hello)  # a concurrent request may have taken the range
+            refusal = self._check_peer_hello(hello)  # a concurrent request may have taken the range
             if refusal is not None:
                 raise LinkClosed(refusal[1])
             cluster = remote.restrict_to_families(self.state.network_ranges)
@@ -340,18 +347,18 @@ class ClusterController:
             above_version = 0 if keeps_own_entry else min(version, MAX_VERSION // 2)
             try:
                 await self._cluster_registry.put(
-                    cluster, self.state.registration_for(cluster), above_version=above_version
+                    cluster, self.state.build_join_registration(cluster), above_version=above_version
                 )
             except WeaveError as exc:
                 raise LinkClosed(f"cannot register the cluster {remote.name}: {exc}") from exc
 
     # --- reconciliation ------------------------------------------------------------------------------------------
 
-    def _entries_changed(self, channel: str, changes: Sequence[ChannelChange]) -> None:
+    def _dispatch_gossip(self, channel: str, changes: Sequence[ChannelChange]) -> None:
         if channel == REGISTRY_CHANNEL:
             self._cluster_registry.receive(changes)
         elif channel in SHARED_CHANNELS:
-            self._importer.entries_changed(channel, changes)
+            self._importer.import_gossip(channel, changes)
 
     def _update_membership(self) -> None:
         """Select the joined clusters again, because the peers have changed or a cluster has joined or left."""
@@ -360,7 +367,7 @@ class ClusterController:
         state.update(
             {
                 peer.name: cluster
-                for peer in self._inter_cluster.core.peers()
+                for peer in self._inter_cluster_mesh.core.peers()
                 if (cluster := cluster_from_features(peer.features)) is not None
             }
         )
@@ -368,11 +375,14 @@ class ClusterController:
             log.info("cluster removed" if cluster in before else "cluster joined", extra=fields(cluster=cluster))
         own = self._dependencies.mesh.core.nicknames()
         peers = {peer: cluster for peer, cluster in state.joined_peers().items() if peer not in own}
-        self._dependencies.multi_cluster_view.set_joined_peers(frozenset(peers))
-        self._dependencies.multi_cluster_view.set_tunnelled_peers(self._tunnelled_peers())
-        self._inter_cluster.core.set_alive_unreachable_peers(self._dependencies.multi_cluster_view.tunnelled_peers)
+        self._dependencies.multi_cluster_view.set_joined_cluster_peers(frozenset(peers))
+        self._dependencies.multi_cluster_view.set_tunnel_only_peers(self._tunnel_only_peers())
+        self._inter_cluster_mesh.core.set_alive_unreachable_peers(
+            self._dependencies.multi_cluster_view.tunnel_only_peers
+        )
         self._importer.set_peers(
-            peers, self._inter_cluster.core.reachable_peers() | self._dependencies.multi_cluster_view.tunnelled_peers
+            peers,
+            self._inter_cluster_mesh.core.reachable_peers() | self._dependencies.multi_cluster_view.tunnel_only_peers,
         )
         self._update_known_hosts(peers)
         self.on_members_changed()
@@ -381,12 +391,12 @@ class ClusterController:
         self._rendezvous_reconciler.trigger()
 
     def _unreachable_clusters(self) -> set[Cluster]:
-        reachable = self._inter_cluster.core.reachable_peers()
+        reachable = self._inter_cluster_mesh.core.reachable_peers()
         return set(self.state.joined_clusters) - {
-            cluster for peer, cluster in self.state.peers.items() if peer in reachable
+            cluster for peer, cluster in self.state.clusters_by_peer.items() if peer in reachable
         }
 
-    def _tunnelled_peers(self) -> frozenset[PeerName]:
+    def _tunnel_only_peers(self) -> frozenset[PeerName]:
         """Return the hosts of unreachable clusters whose tunnel answers.
 
         If another host of a cluster is reachable, the control connections work, and so the host's router is down.
@@ -395,50 +405,52 @@ class ClusterController:
         if not unreachable:
             return frozenset()
         return frozenset(
-            peer for peer in self._dependencies.peers_with_live_tunnel() if self.state.peers.get(peer) in unreachable
+            peer
+            for peer in self._dependencies.peers_with_live_tunnel()
+            if self.state.clusters_by_peer.get(peer) in unreachable
         )
 
     def _update_known_hosts(self, peers: Mapping[PeerName, Cluster]) -> None:
-        core = self._inter_cluster.core
+        core = self._inter_cluster_mesh.core
         nicknames = core.nicknames()
         current = {
-            peer: KnownHost(cluster, nicknames[peer], identity)
+            peer: JoinedClusterHost(cluster, nicknames[peer], identity)
             for peer, cluster in peers.items()
             if (identity := core.identity_of(peer)) is not None
         }
-        hosts = known_hosts.merge_hosts(self.known_hosts, current, self._unreachable_clusters())
-        if hosts != self.known_hosts:
-            self._dependencies.persister.enqueue(known_hosts.changed_rows(self.known_hosts, hosts))
-            self.known_hosts = hosts
+        hosts = known_hosts.merge_hosts(self.joined_cluster_hosts, current, self._unreachable_clusters())
+        if hosts != self.joined_cluster_hosts:
+            self._dependencies.background_writer.enqueue(known_hosts.diff_host_rows(self.joined_cluster_hosts, hosts))
+            self.joined_cluster_hosts = hosts
 
     async def _select_rendezvous_relays(self) -> None:
         """Select the rendezvous relays, and the peers to which the sleeve link may become idle."""
         linked = self._dependencies.multi_cluster_view
-        relays = rendezvous_relays(self._inter_cluster.core.peers(), self.clusters_by_peer())
-        on_demand = on_demand_peers(self._dependencies.local_peer, linked.joined_peers, relays)
-        if (relays, on_demand) != (linked.rendezvous_relays, linked.on_demand_peers):
-            linked.set_nat_traversal_peers(relays, on_demand)
-            self._dependencies.imports.links_changed()
+        relays = rendezvous_relays(self._inter_cluster_mesh.core.peers(), self.clusters_by_peer())
+        on_demand = on_demand_link_peers(self._dependencies.local_peer, linked.joined_cluster_peers, relays)
+        if (relays, on_demand) != (linked.rendezvous_relays, linked.on_demand_link_peers):
+            linked.set_relays_and_on_demand_peers(relays, on_demand)
+            self._dependencies.import_targets.on_links_changed()
 
     async def _reconcile(self) -> None:
         self._update_dial_targets()
         self._update_routes()
         now = trio.current_time()
-        self._warning_since = {
-            problem: self._warning_since.get(problem, now) for problem in self._disconnection_warnings()
+        self._warning_first_seen_at = {
+            problem: self._warning_first_seen_at.get(problem, now) for problem in self._disconnection_warnings()
         }
         await self._register_local_cluster()
         await self._cluster_registry.compact()
 
     async def _register_local_cluster(self) -> None:
         """Register the local cluster, or the change of its name or ranges."""
-        local = self.state.local
-        if (entry := self.state.local_registration()) is not None:
+        local = self.state.local_cluster
+        if (entry := self.state.pending_local_registration()) is not None:
             await self._cluster_registry.put(local, entry, above_version=entry.generation)
-        if self._stored_cluster != local:
+        if self._stored_local_cluster != local:
             await self._dependencies.store.commit([Put(LOCAL_CLUSTER_TABLE, LOCAL_CLUSTER_KEY, str(local).encode())])
-            self._stored_cluster = local
-            self.state.set_former_cluster(local)
+            self._stored_local_cluster = local
+            self.state.set_stored_local_cluster(local)
 
     def _update_dial_targets(self) -> None:
         """Set the addresses that the inter-cluster mesh dials.
@@ -451,16 +463,18 @@ class ClusterController:
             for view in self._dependencies.mesh.core.connections()
             if view.outbound and CLUSTER in view.features
         )
-        targets = frozenset((*self._cluster_peers, *neighbours))
+        targets = frozenset((*self._cluster_peer_addresses, *neighbours))
         if targets != self._dial_targets:
-            self._inter_cluster.connect(sorted(targets), replace=True)
+            self._inter_cluster_mesh.connect(sorted(targets), replace=True)
             self._dial_targets = targets
 
     def _update_routes(self) -> None:
         """Route to the IP ranges of the joined clusters. Skip a range if another route of this host lies inside it."""
         overlaps = {
             (cluster.name, range_): [
-                route for route in self._dependencies.find_overlapping_routes(range_) if is_inside_range(route, range_)
+                route
+                for route in self._dependencies.find_overlapping_routes(range_)
+                if is_route_inside_range(route, range_)
             ]
             for cluster in self.state.joined_clusters
             for range_ in cluster.ranges
@@ -475,48 +489,50 @@ class ClusterController:
     async def _disconnect_departed_clusters(self) -> None:
         """Close each connection to a cluster that has left, `DISCONNECT_DELAY_S` after noticing the departure."""
         now = trio.current_time()
-        self._disconnect_at = {
-            view.peer: self._disconnect_at.get(view.peer, now + DISCONNECT_DELAY_S)
-            for view in self._inter_cluster.core.connections()
+        self._disconnect_time_by_peer = {
+            view.peer: self._disconnect_time_by_peer.get(view.peer, now + DISCONNECT_DELAY_S)
+            for view in self._inter_cluster_mesh.core.connections()
             if self.state.check_outbound_connection(
                 cluster_from_features(view.features), cluster_id_from_features(view.features)
             )
             is not None
         }
-        for peer, due in self._disconnect_at.items():
+        for peer, due in self._disconnect_time_by_peer.items():
             if now >= due:
-                self._inter_cluster.disconnect(peer, RefusalReason.CLUSTER_LEFT.message)
+                self._inter_cluster_mesh.disconnect(peer, RefusalReason.CLUSTER_LEFT.message)
             else:
                 self._cleanup_reconciler.trigger_at(due)
 
     # --- status --------------------------------------------------------------------------------------------------
 
     def _health_snapshot(self) -> ClusterHealth:
-        core = self._inter_cluster.core
+        core = self._inter_cluster_mesh.core
         return ClusterHealth(
             self.state,
             core.nicknames(),
             core.reachable_peers(),
             self._dependencies.peers_with_link_down(),
             self._route_conflicts,
-            tuple(self._cluster_peer_errors()),
+            tuple(self._cluster_peer_dial_errors()),
         )
 
     def _explain_unreachable(self, client: EndpointReport | None, destination: IPAddress) -> Iterator[Finding]:
         if client is not None:
-            owners = (endpoint.peer for endpoint in self._dependencies.imports.endpoints.by_address(destination))
+            owners = (
+                endpoint.peer for endpoint in self._dependencies.import_targets.endpoints.find_by_address(destination)
+            )
             yield from list(
                 self._health_snapshot().explain_unreachable_address(destination, next(owners, None))
-            ) or explain_unjoined_subnet(
-                client, destination, self.state.joined_clusters, self._dependencies.joined_subnets
+            ) or explain_non_default_subnet(
+                client, destination, self.state.joined_clusters, self._dependencies.inter_cluster_subnets
             )
 
     def _locate_endpoint(self, address: IPAddress) -> EndpointReport | None:
-        nicknames = self._inter_cluster.core.nicknames()
+        nicknames = self._inter_cluster_mesh.core.nicknames()
         return next(
             (
-                endpoint_report(endpoint, endpoint.peer, nicknames.get(endpoint.peer, ""), is_local=False)
-                for endpoint in self._dependencies.imports.endpoints.by_address(address)
+                endpoint_to_report(endpoint, endpoint.peer, nicknames.get(endpoint.peer, ""), is_local=False)
+                for endpoint in self._dependencies.import_targets.endpoints.find_by_address(address)
                 if endpoint.peer is not None
             ),
             None,
@@ -527,7 +543,7 @@ class ClusterController:
 
         If the name has no address, return the addresses that unreachable hosts of other clusters registered for it.
         """
-        record_store = self._dependencies.imports.record_store
+        record_store = self._dependencies.import_targets.record_store
         return (
             ()
             if record_store is None
@@ -541,32 +557,36 @@ class ClusterController:
             if row["State"] == UNREACHABLE
         )
         own = self._dependencies.mesh.core.reachable_peers()
-        core = self._inter_cluster.core
+        core = self._inter_cluster_mesh.core
         missing = [
             peer
-            for peer, cluster in self.state.peers.items()
-            if cluster == self.state.local and peer not in own and core.is_reachable(peer)
+            for peer, cluster in self.state.clusters_by_peer.items()
+            if cluster == self.state.local_cluster and peer not in own and core.is_reachable(peer)
         ]
         if missing:
             yield codes.CLUSTER_SPLIT.finding(peer=core.nicknames().get(min(missing)))
 
     def _warnings(self) -> Iterator[Finding]:
-        if self.state.has_left(self.state.local):
-            yield codes.CLUSTER_LEFT.finding(cluster=self.state.local.name)
+        if self.state.has_left(self.state.local_cluster):
+            yield codes.CLUSTER_LEFT.finding(cluster=self.state.local_cluster.name)
             return
-        for cluster, (_, detail) in self.state.conflicts.items():
+        for cluster, (_, detail) in self.state.conflicting_clusters.items():
             yield codes.CLUSTER_IGNORED.finding(subject="router", cluster=cluster.name, reason=detail)
         yield from self._route_conflicts.values()
         yield from (
-            problem for problem, since in self._warning_since.items() if trio.current_time() >= since + WARNING_DELAY_S
+            problem
+            for problem, since in self._warning_first_seen_at.items()
+            if trio.current_time() >= since + WARNING_DELAY_S
         )
-        if (failed := list(self._cluster_peer_errors())) and not self._health_snapshot().reaches_all_joined_clusters:
+        if (
+            failed := list(self._cluster_peer_dial_errors())
+        ) and not self._health_snapshot().reaches_all_joined_clusters:
             yield from failed
 
-    def _cluster_peer_errors(self) -> Iterator[Finding]:
-        for target in self._inter_cluster.core.targets():
+    def _cluster_peer_dial_errors(self) -> Iterator[Finding]:
+        for target in self._inter_cluster_mesh.core.dial_targets():
             failure = target.failure
-            is_configured = target.is_user_configured and target.address in self._cluster_peers
+            is_configured = target.is_user_configured and target.address in self._cluster_peer_addresses
             if is_configured and failure is not None and failure.code != FailureCode.SELF_CONNECTION:
                 yield codes.CLUSTER_PEER_FAILED.finding(
                     address=target.address, cause=failure.detailed_cause, remedy=failure.remedy
@@ -574,6 +594,13 @@ class ClusterController:
 
     def _refusal_counts(self) -> Counter[str]:
         counts = Counter(
-            {f"inter-cluster {reason}": count for reason, count in self._inter_cluster.core.rejection_counts.items()}
+            {
+                f"inter-cluster {reason}": count
+                for reason, count in self._inter_cluster_mesh.core.rejection_counts.items()
+            }
         )
-        return counts + self._importer.refused + Counter({"bad cluster": self._cluster_registry.rejection_counts})
+        return (
+            counts
+            + self._importer.rejection_counts
+            + Counter({"bad cluster": self._cluster_registry.invalid_entry_count})
+        )

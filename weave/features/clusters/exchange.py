@@ -46,11 +46,11 @@ class InterClusterExporter:
             debounce_s=DEBOUNCE_S,
             impact="other clusters do not receive this host's containers and names",
         )
-        self._pod_labels = pod_labels
+        self._find_pod_labels = pod_labels
         self._local_peer = local_peer
         self._mesh = mesh
-        self._inter_cluster = inter_cluster
-        self._network_of = network_of
+        self._inter_cluster_mesh = inter_cluster
+        self._network_name_of = network_of
         self._channels_to_export = set(SHARED_CHANNELS)
 
     def schedule_channel_export(self, channel: str) -> None:
@@ -63,23 +63,24 @@ class InterClusterExporter:
         for channel in sorted(self._channels_to_export):
             desired = {
                 entry.key: entry.value
-                for entry in self._mesh.core.entries_of(channel, self._local_peer)
+                for entry in self._mesh.core.gossip_entries_of(channel, self._local_peer)
                 if channel != names.CHANNEL or self._is_exportable(entry)
             }
             if channel == endpoints.CHANNEL:
-                desired = with_pod_labels(desired, self._pod_labels)
+                desired = with_pod_labels(desired, self._find_pod_labels)
             present = {
-                entry.key: entry.value for entry in self._inter_cluster.core.entries_of(channel, self._local_peer)
+                entry.key: entry.value
+                for entry in self._inter_cluster_mesh.core.gossip_entries_of(channel, self._local_peer)
             }
             for key in sorted(desired.keys() | present.keys()):
                 if desired.get(key) != present.get(key):
-                    self._inter_cluster.publish(channel, key, desired.get(key))
+                    self._inter_cluster_mesh.publish(channel, key, desired.get(key))
             self._channels_to_export.discard(channel)
 
     def _is_exportable(self, entry: ChannelChange) -> bool:
         """Return whether other clusters may receive a DNS entry. Names in isolated Docker networks are not exported."""
         try:
-            return self._network_of(decode_name_entry(entry.key, entry.value or b"").address) == COMMON
+            return self._network_name_of(decode_name_entry(entry.key, entry.value or b"").address) == COMMON
         except WireError:  # the record store counts invalid entries
             return False
 
@@ -90,18 +91,18 @@ class ImportTargets:
 
     endpoints: EndpointTable
     record_store: RecordStore | None
-    multicast_groups_changed: Callable[[Sequence[ChannelChange]], None]
-    links_changed: Callable[[], None]
+    on_multicast_groups_changed: Callable[[Sequence[ChannelChange]], None]
+    on_links_changed: Callable[[], None]
 
 
 class JoinedClusterImporter:
     """Imports the DNS names, endpoints and multicast groups of other clusters, for as long as they are joined."""
 
     def __init__(self, inter_cluster: MeshService, imports: ImportTargets) -> None:
-        self.refused: Counter[str] = Counter()
-        self._inter_cluster = inter_cluster
-        self._imports = imports
-        self._peers: Mapping[PeerName, Cluster] = {}
+        self.rejection_counts: Counter[str] = Counter()
+        self._inter_cluster_mesh = inter_cluster
+        self._import_targets = imports
+        self._clusters_by_peer: Mapping[PeerName, Cluster] = {}
         self._pod_labels: dict[tuple[PeerName, str], PodLabels] = {}
 
     def pod_labels(self, peer: PeerName, mac: str) -> PodLabels:
@@ -110,9 +111,9 @@ class JoinedClusterImporter:
 
     def set_peers(self, peers: Mapping[PeerName, Cluster], alive: frozenset[PeerName]) -> None:
         """Set the peers of the joined clusters, and the peers whose names are valid."""
-        before = self._peers
-        self._peers = peers
-        core = self._inter_cluster.core
+        before = self._clusters_by_peer
+        self._clusters_by_peer = peers
+        core = self._inter_cluster_mesh.core
         changed = sorted(peer for peer in before.keys() | peers.keys() if before.get(peer) != peers.get(peer))
         for channel in SHARED_CHANNELS if changed else ():
             self._import_changes(
@@ -120,28 +121,28 @@ class JoinedClusterImporter:
                 [
                     entry if peer in peers else replace(entry, value=None)
                     for peer in changed
-                    for entry in core.entries_of(channel, peer)
+                    for entry in core.gossip_entries_of(channel, peer)
                 ],
             )
-        if self._imports.record_store is not None:
-            self._imports.record_store.joined.set_reachable(alive)
-            self._imports.record_store.joined_clusters_changed()
-        self._imports.links_changed()
+        if self._import_targets.record_store is not None:
+            self._import_targets.record_store.joined.set_reachable_peers(alive)
+            self._import_targets.record_store.joined_clusters_changed()
+        self._import_targets.on_links_changed()
 
-    def entries_changed(self, channel: str, changes: Sequence[ChannelChange]) -> None:
+    def import_gossip(self, channel: str, changes: Sequence[ChannelChange]) -> None:
         """Import the gossip changes of joined clusters. Changes of the local cluster arrive through its own mesh."""
-        self._import_changes(channel, [change for change in changes if change.owner in self._peers])
+        self._import_changes(channel, [change for change in changes if change.owner in self._clusters_by_peer])
 
     def _import_changes(self, channel: str, changes: Sequence[ChannelChange]) -> None:
-        record_store = self._imports.record_store
+        record_store = self._import_targets.record_store
         if not changes:
             return
         if channel == multicast.CHANNEL:
-            self._imports.multicast_groups_changed(changes)
+            self._import_targets.on_multicast_groups_changed(changes)
         elif channel == endpoints.CHANNEL:
             for change in changes:
                 self._import_endpoint(change)
-            self._imports.links_changed()
+            self._import_targets.on_links_changed()
         elif channel == names.CHANNEL and record_store is not None:
             for change in changes:
                 self._import_dns_record(record_store, change)
@@ -155,7 +156,7 @@ class JoinedClusterImporter:
             try:
                 announced = endpoints.decode_endpoint(change.owner, change.key, change.value)
             except WireError:
-                self.refused["bad endpoint of another cluster"] += 1
+                self.rejection_counts["bad endpoint of another cluster"] += 1
             else:
                 addresses = tuple(
                     address
@@ -165,7 +166,7 @@ class JoinedClusterImporter:
                 endpoint = replace(announced, addresses=addresses) if addresses else None
                 if (labels := decode_pod_labels(change.value)) != UNKNOWN_LABELS:
                     self._pod_labels[change.owner, mac] = labels
-        self._imports.endpoints.put(change.owner, mac, endpoint)
+        self._import_targets.endpoints.put(change.owner, mac, endpoint)
 
     def _import_dns_record(self, record_store: RecordStore, change: ChannelChange) -> None:
         record_store.joined.remove(change.owner, change.key)
@@ -174,10 +175,10 @@ class JoinedClusterImporter:
         try:
             entry = decode_name_entry(change.key, change.value)
         except WireError:
-            self.refused["bad name of another cluster"] += 1
+            self.rejection_counts["bad name of another cluster"] += 1
             return
         if self._is_in_peer_cluster_range(change.owner, entry.address):
-            record_store.joined.put(change.owner, change.key, self._peers[change.owner].name, entry)
+            record_store.joined.put(change.owner, change.key, self._clusters_by_peer[change.owner].name, entry)
 
     def _is_in_peer_cluster_range(self, peer: PeerName, address: IPAddress) -> bool:
-        return any(address in range_ for range_ in self._peers[peer].ranges)
+        return any(address in range_ for range_ in self._clusters_by_peer[peer].ranges)

@@ -21,7 +21,7 @@ from weave.names import PeerName
 MAX_HOSTS_SHOWN = 3
 
 
-def explain_unjoined_subnet(
+def explain_non_default_subnet(
     client: EndpointReport, destination: IPAddress, joined: Iterable[Cluster], default_subnets: Collection[IPNetwork]
 ) -> Iterator[Finding]:
     """Yield a failed step if `destination` is in a joined cluster, and the client is outside the default subnet."""
@@ -46,7 +46,7 @@ class ClusterHealth:
     """The peers to which container traffic does not pass."""
     route_conflicts: Mapping[IPNetwork, Finding]
     """The ranges to which this host has no route, each with the cause and the fix."""
-    cluster_peer_errors: Sequence[Finding] = ()
+    cluster_peer_dial_errors: Sequence[Finding] = ()
     """For each `--cluster-peer` address that this host cannot connect to, the cause and the fix."""
 
     @property
@@ -66,7 +66,7 @@ class ClusterHealth:
                 hosts = [peer for peer, cluster in peers.items() if cluster.name == row["Name"]]
                 yield from self._host_findings(row["Name"], hosts)
         if self.reaches_all_joined_clusters:  # otherwise the router reports these failures as errors
-            yield from (replace(failure, host=THIS_HOST, severity=WARNING) for failure in self.cluster_peer_errors)
+            yield from (replace(failure, host=THIS_HOST, severity=WARNING) for failure in self.cluster_peer_dial_errors)
         working = [row for row in rows if row["State"] in (LOCAL, CONNECTED) and not row.get("HostsWithoutDataPath")]
         if len(working) > 1:
             yield codes.CLUSTERS_JOINED.finding(message=summarise_clusters(working))
@@ -77,7 +77,7 @@ class ClusterHealth:
         cluster, range_ = next(
             (
                 (cluster, range_)
-                for cluster in (state.local, *state.joined_clusters, *state.conflicts)
+                for cluster in (state.local_cluster, *state.joined_clusters, *state.conflicting_clusters)
                 for range_ in cluster.ranges
                 if destination in range_
             ),
@@ -86,13 +86,15 @@ class ClusterHealth:
         if cluster is None or range_ is None:
             if any(destination in network for network in state.network_ranges):
                 yield codes.ADDRESS_IN_NO_CLUSTER.finding(destination=destination)
-        elif cluster in state.conflicts:
-            yield codes.CLUSTER_IGNORED.finding(cluster=cluster.name, reason=state.conflicts[cluster][1])
+        elif cluster in state.conflicting_clusters:
+            yield codes.CLUSTER_IGNORED.finding(cluster=cluster.name, reason=state.conflicting_clusters[cluster][1])
         elif range_ in self.route_conflicts:
             yield replace(self.route_conflicts[range_], subject="clusters")
-        elif cluster == state.local:
+        elif cluster == state.local_cluster:
             return
-        elif not any(peer in self.reachable_peers for peer, member_of in state.peers.items() if member_of == cluster):
+        elif not any(
+            peer in self.reachable_peers for peer, member_of in state.clusters_by_peer.items() if member_of == cluster
+        ):
             yield codes.CLUSTER_UNREACHABLE.finding(subject="clusters", cluster=cluster.name)
         elif owner is None:
             yield codes.CLUSTER_ADDRESS_UNKNOWN.finding(cluster=cluster.name, destination=destination)

@@ -74,13 +74,13 @@ def _parse_cluster(text: str) -> Cluster | None:
         return None
 
 
-def encode_entry(entry: VersionedValue[ClusterRegistration]) -> bytes:
+def encode_registration(entry: VersionedValue[ClusterRegistration]) -> bytes:
     """Encode whether a cluster has joined or left, for the gossip channel `clusters`."""
     registration = entry.value or ClusterRegistration(is_joined=False)
     return pack({"g": registration.generation, "i": registration.id, "j": registration.is_joined, "v": entry.version})
 
 
-def decode_entry(_cluster: Cluster, value: bytes) -> VersionedValue[ClusterRegistration]:
+def decode_registration(_cluster: Cluster, value: bytes) -> VersionedValue[ClusterRegistration]:
     """Decode whether a cluster has joined or left, from the channel `clusters`; raise `WireError` if invalid."""
     body = expect_map(unpack(value), "a cluster")
     return VersionedValue(
@@ -97,6 +97,6 @@ REGISTRY: ChannelCodec[Cluster, VersionedValue[ClusterRegistration]] = ChannelCo
     REGISTRY_CHANNEL,
     lambda cluster: str(cluster).encode(),
     lambda key: decode_cluster(key.decode()),
-    encode_entry,
-    decode_entry,
+    encode_registration,
+    decode_registration,
 )

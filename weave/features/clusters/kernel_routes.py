@@ -49,7 +49,7 @@ class OverlayInterface:
     netns: Path = OWN
 
 
-def interfaces_of(attachments: Iterable[ContainerAttachment]) -> list[OverlayInterface]:
+def overlay_interfaces_of(attachments: Iterable[ContainerAttachment]) -> list[OverlayInterface]:
     """Return the interfaces of the containers whose network namespace is known."""
     return [
         OverlayInterface(
@@ -60,7 +60,7 @@ def interfaces_of(attachments: Iterable[ContainerAttachment]) -> list[OverlayInt
     ]
 
 
-def desired_routes(
+def source_ips_by_range(
     addresses: Iterable[IPInterface], default_subnets: Collection[IPNetwork], ranges: Iterable[IPNetwork]
 ) -> dict[IPNetwork, IPAddress]:
     """Map each IP range in `ranges` to the source IP for an interface's route to that range.
@@ -82,11 +82,11 @@ class ClusterRoutes:
     def __init__(
         self, interfaces: Callable[[], Iterable[OverlayInterface]], default_subnets: Sequence[IPNetwork]
     ) -> None:
-        self._interfaces = interfaces
+        self._list_interfaces = interfaces
         self._default_subnets = default_subnets
-        self._ranges: frozenset[IPNetwork] = frozenset()
+        self._joined_cluster_ranges: frozenset[IPNetwork] = frozenset()
         self._installed_routes: dict[OverlayInterface, frozenset[IPNetwork]] = {}
-        self._failing_since: dict[OverlayInterface, float] = {}
+        self._sync_failing_since: dict[OverlayInterface, float] = {}
         self._lock = trio.Lock()
         self.reconciler = Reconciler(
             "cluster-routes",
@@ -100,29 +100,29 @@ class ClusterRoutes:
     @property
     def are_all_interfaces_synced(self) -> bool:
         """Return whether the last reconcile has updated the routes of every interface."""
-        return not self._failing_since
+        return not self._sync_failing_since
 
     def set_ranges(self, ranges: Iterable[IPNetwork]) -> None:
         """Set the IP ranges of the joined clusters, and update the routes if the ranges have changed."""
-        before = self._ranges
-        self._ranges = frozenset(ranges)
-        if before != self._ranges:
+        before = self._joined_cluster_ranges
+        self._joined_cluster_ranges = frozenset(ranges)
+        if before != self._joined_cluster_ranges:
             self.reconciler.trigger()
 
     async def add_container_routes(self, attachment: ContainerAttachment) -> None:
         """Add the routes to other clusters in a new container. After a failure, the reconciler retries and reports."""
-        for interface in interfaces_of([attachment]) if self._ranges else ():
+        for interface in overlay_interfaces_of([attachment]) if self._joined_cluster_ranges else ():
             self._installed_routes.pop(interface, None)
             with suppress(WeaveError):
                 await self._sync_interface_routes(interface)
         self.reconciler.trigger()
 
     def _resync(self) -> None:
-        if self._ranges:
+        if self._joined_cluster_ranges:
             self._installed_routes.clear()
 
     async def _reconcile(self) -> None:
-        interfaces = list(self._interfaces())
+        interfaces = list(self._list_interfaces())
         now = trio.current_time()
         self._installed_routes = {
             interface: self._installed_routes[interface]
@@ -132,12 +132,12 @@ class ClusterRoutes:
         errors: dict[OverlayInterface, WeaveError] = {}
         for interface in interfaces:
             try:
-                if self._installed_routes.get(interface) != self._ranges:
+                if self._installed_routes.get(interface) != self._joined_cluster_ranges:
                     await self._sync_interface_routes(interface)
             except WeaveError as exc:
                 errors[interface] = exc
-        self._failing_since = {interface: self._failing_since.get(interface, now) for interface in errors}
-        for interface, since in self._failing_since.items():
+        self._sync_failing_since = {interface: self._sync_failing_since.get(interface, now) for interface in errors}
+        for interface, since in self._sync_failing_since.items():
             if now >= since + GRACE_S:
                 raise EnvironmentFailure(f"{short_id(interface.container_id) or 'this host'}: {errors[interface]}")
         if errors:
@@ -145,8 +145,8 @@ class ClusterRoutes:
 
     async def _sync_interface_routes(self, interface: OverlayInterface) -> None:
         async with self._lock:
-            ranges = self._ranges
-            desired = desired_routes(interface.addresses, self._default_subnets, ranges)
+            ranges = self._joined_cluster_ranges
+            desired = source_ips_by_range(interface.addresses, self._default_subnets, ranges)
             with namespace(interface.netns) as descriptor:
                 await run_in_netns_async(descriptor, lambda _: _write_routes(interface, desired))
             self._installed_routes[interface] = ranges
@@ -158,7 +158,7 @@ def _write_routes(interface: OverlayInterface, desired: dict[IPNetwork, IPAddres
         index = _find_ifindex(netlink, interface)
         present = {
             route.destination: body
-            for version in ((4, 6) if sysctl.has_ipv6() else (4,))
+            for version in ((4, 6) if sysctl.kernel_supports_ipv6() else (4,))
             for body in netlink.dump(messages.dump_routes(version), "list routes")
             if route_metric(body) == METRIC
             and (route := read_route(body)) is not None
@@ -188,7 +188,7 @@ def _find_ifindex(netlink: Netlink, interface: OverlayInterface) -> int:
     """
     links = [
         link
-        for link in inspection.links(netlink)
+        for link in inspection.list_links(netlink)
         if link.mac == interface.mac and (interface.container_id or link.name == interface.name)
     ]
     if not links:

@@ -17,20 +17,20 @@ TABLE = "router.cluster_hosts"
 
 
 @dataclass(frozen=True, slots=True)
-class KnownHost:
+class JoinedClusterHost:
     """A host of another cluster."""
 
     cluster: Cluster
     nickname: str
-    identity: bytes = field(repr=False)
+    public_keys: bytes = field(repr=False)
     """The host's encoded public keys."""
 
     def encode(self) -> bytes:
         """Encode the host for the state file."""
-        return pack({"c": str(self.cluster), "i": self.identity, "n": self.nickname})
+        return pack({"c": str(self.cluster), "i": self.public_keys, "n": self.nickname})
 
     @classmethod
-    def decode(cls, row: bytes) -> "KnownHost":
+    def decode(cls, row: bytes) -> "JoinedClusterHost":
         """Decode a row of the state file; raise `WireError` if the row is invalid."""
         body = expect_map(unpack(row), "a host")
         return cls(
@@ -41,13 +41,17 @@ class KnownHost:
 
 
 def merge_hosts(
-    stored: Mapping[PeerName, KnownHost], current: Mapping[PeerName, KnownHost], unreachable: Collection[Cluster]
-) -> dict[PeerName, KnownHost]:
+    stored: Mapping[PeerName, JoinedClusterHost],
+    current: Mapping[PeerName, JoinedClusterHost],
+    unreachable: Collection[Cluster],
+) -> dict[PeerName, JoinedClusterHost]:
     """Return the hosts that the mesh knows (`current`), and the stored hosts of the unreachable clusters."""
     return {**{peer: host for peer, host in stored.items() if host.cluster in unreachable}, **current}
 
 
-def changed_rows(before: Mapping[PeerName, KnownHost], after: Mapping[PeerName, KnownHost]) -> list[Change]:
+def diff_host_rows(
+    before: Mapping[PeerName, JoinedClusterHost], after: Mapping[PeerName, JoinedClusterHost]
+) -> list[Change]:
     """Return the state file writes that turn the hosts `before` into the hosts `after`."""
     return [
         *(Delete(TABLE, peer.encode()) for peer in sorted(before.keys() - after.keys())),

@@ -24,15 +24,15 @@ DEBOUNCE_S = 0.5
 RESYNC_S = 600.0
 
 
-class ClusterNameHistory:
+class LocalDnsNameHistory:
     """Tracks the current and the recent names of the local cluster. A restart of the router restarts their timers."""
 
     def __init__(self, record_store: RecordStore, store: Store, persister: BackgroundWriter) -> None:
         self._record_store = record_store
         self._store = store
-        self._persister = persister
+        self._background_writer = persister
         self._current_names: set[str] = set()
-        self._removed_at: dict[str, float] = {}
+        self._removal_time_by_name: dict[str, float] = {}
         self._reconciler = Reconciler(
             "local names",
             self._reconcile,
@@ -45,27 +45,27 @@ class ClusterNameHistory:
     @property
     def component(self) -> Component:
         """Return the recovery and the task. List the component before the DNS server."""
-        return Component(name="local names", recover=self._recover, tasks=(self._reconciler.run,))
+        return Component(name="local names", restore_state=self._load_stored_names, tasks=(self._reconciler.run,))
 
-    async def _recover(self) -> None:
+    async def _load_stored_names(self) -> None:
         stored = (key.decode(errors="replace") for key in await self._store.read(TABLE))
-        self._removed_at = dict.fromkeys(stored, trio.current_time())
-        self._record_store.joined.set_local_names(self._removed_at.keys())
+        self._removal_time_by_name = dict.fromkeys(stored, trio.current_time())
+        self._record_store.joined.set_local_names(self._removal_time_by_name.keys())
 
     async def _reconcile(self) -> None:
         now = trio.current_time()
-        before = self._current_names | self._removed_at.keys()
+        before = self._current_names | self._removal_time_by_name.keys()
         current = self._record_store.non_isolated_names()
-        removed_at = {name: self._removed_at.get(name, now) for name in before - current}
+        removed_at = {name: self._removal_time_by_name.get(name, now) for name in before - current}
         recent = nlargest(MAX_REMOVED_NAMES, removed_at.items(), key=lambda removal: (removal[1], removal[0]))
         self._current_names = current
-        self._removed_at = {name: since for name, since in recent if now < since + REMEMBER_S}
-        names = current | self._removed_at.keys()
+        self._removal_time_by_name = {name: since for name, since in recent if now < since + REMEMBER_S}
+        names = current | self._removal_time_by_name.keys()
         if names == before:
             return
         self._record_store.joined.set_local_names(names)
         self._record_store.joined_clusters_changed()
-        self._persister.enqueue(
+        self._background_writer.enqueue(
             [
                 *(Put(TABLE, name.encode(), b"") for name in sorted(names - before)),
                 *(Delete(TABLE, name.encode()) for name in sorted(before - names)),

@@ -23,8 +23,8 @@ from weave.features.clusters.assignment import (
     FEATURE,
     ClusterNameAssignment,
     apply_assignment,
-    assignment_of,
     newest_assignment,
+    read_peer_assignment,
 )
 from weave.features.clusters.gossip import cluster_from_features
 from weave.hooks import Hook
@@ -80,7 +80,7 @@ class ClusterNameController:
         self._mesh = mesh
         self._store = store
         self._host_addresses = host_addresses
-        self._clusters = clusters
+        self._cluster_state = clusters
         self._stored_assignment = ClusterNameAssignment()
         self._requested_assignment = ClusterNameAssignment()
         self._restart_at = 0.0
@@ -96,12 +96,12 @@ class ClusterNameController:
         """Return the task that follows the assignments of the peers."""
         return Component(
             name="cluster name",
-            recover=self._recover,
+            restore_state=self._load_stored_assignment,
             tasks=(self._reconciler.run,),
-            peers_changed=lambda _reachable: self._reconciler.trigger(),
+            on_peers_changed=lambda _reachable: self._reconciler.trigger(),
         )
 
-    async def assign(self, name: str, network_range: str | None) -> list[str]:
+    async def assign_name(self, name: str, network_range: str | None) -> list[str]:
         """Name the cluster on all hosts; return the nicknames of the known hosts that have not stored the name."""
         if self._settings.is_explicit_cluster or self._settings.expect_agent:
             raise Conflict("the options of this router set its cluster name; change --cluster-name on each host")
@@ -124,7 +124,7 @@ class ClusterNameController:
                 raise Conflict(f"{neighbour.nickname} has the --cluster-name {cluster.name}; use that name")
         return await self._distribute_assignment(assignment)
 
-    async def unassign(self) -> list[str]:
+    async def unassign_name(self) -> list[str]:
         """Remove the assigned name from all hosts; return the nicknames of the known hosts that still have it."""
         if not self._newest_assignment().name:
             raise Conflict("`weave cluster name` has not named this cluster; remove --cluster-name on each host")
@@ -135,21 +135,21 @@ class ClusterNameController:
         return apply_assignment(self._settings, self._stored_assignment) != self._settings
 
     async def _distribute_assignment(self, assignment: ClusterNameAssignment) -> list[str]:
-        self._check_joined_clusters(assignment)
+        self._check_clusters_stay_joined(assignment)
         self._requested_assignment = assignment
         try:
             await self._reconciler.reconcile_now()
         finally:
             self._requested_assignment = ClusterNameAssignment()  # a failed request must not take effect later
         with trio.move_on_after(CONFIRM_S):
-            while any(peer.reachable for peer in self._unconfirmed_peers(assignment)):  # noqa: ASYNC110 - bounded poll
+            while any(peer.reachable for peer in self._peers_without_assignment(assignment)):  # noqa: ASYNC110 - bounded poll
                 await trio.sleep(POLL_S)
         self._restart_at = trio.current_time() + REPLY_S
         self._reconciler.trigger()
-        return sorted(peer.nickname for peer in self._unconfirmed_peers(assignment))
+        return sorted(peer.nickname for peer in self._peers_without_assignment(assignment))
 
-    def _unconfirmed_peers(self, assignment: ClusterNameAssignment) -> list[PeerView]:
-        return [peer for peer in self._mesh.core.peers() if assignment_of(peer) != assignment]
+    def _peers_without_assignment(self, assignment: ClusterNameAssignment) -> list[PeerView]:
+        return [peer for peer in self._mesh.core.peers() if read_peer_assignment(peer) != assignment]
 
     def _newest_assignment(self) -> ClusterNameAssignment:
         return newest_assignment(max(self._stored_assignment, self._requested_assignment), self._mesh.core.peers())
@@ -159,19 +159,19 @@ class ClusterNameController:
         if settings.network_range != self._settings.network_range:
             refuse_host_ip_in_network_range(settings.network_range, self._host_addresses())
 
-    def _check_joined_clusters(self, assignment: ClusterNameAssignment) -> None:
+    def _check_clusters_stay_joined(self, assignment: ClusterNameAssignment) -> None:
         """Raise `Conflict` if the assignment would disconnect a joined cluster.
 
         Only the router that receives the request checks this. A host that was offline may have an outdated registry.
         """
-        if self._clusters is None:
+        if self._cluster_state is None:
             return
         settings = apply_assignment(self._settings, assignment)
         changed = settings.cluster if assignment.name else None  # also if this router has its own --cluster-name
-        if (reason := self._clusters.option_change_conflict(changed, settings.network_range)) is not None:
+        if (reason := self._cluster_state.reason_to_refuse_options(changed, settings.network_range)) is not None:
             raise Conflict(reason)
 
-    async def _recover(self) -> None:
+    async def _load_stored_assignment(self) -> None:
         self._stored_assignment = await read_assignment(self._store)
         if self._stored_assignment.version:
             self._mesh.set_feature(FEATURE, self._stored_assignment.encode())

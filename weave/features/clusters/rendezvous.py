@@ -31,7 +31,7 @@ def rendezvous_relays(peers: Iterable[PeerView], members: Mapping[PeerName, Clus
     return frozenset(sorted(accepted, key=lambda name: (-accepted[name], name))[:RENDEZVOUS_RELAYS])
 
 
-def on_demand_peers(
+def on_demand_link_peers(
     local_peer: PeerName, joined: frozenset[PeerName], relays: frozenset[PeerName]
 ) -> frozenset[PeerName]:
     """Return the hosts of other clusters (`joined`) to which the link may become idle: neither end is a relay."""

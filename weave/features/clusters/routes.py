@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 from weave.api.clusters import UNNAMED, render_clusters
 from weave.api.errors import FeatureDisabled
-from weave.api.server.operations import ApiCall, ArgumentSpec, FieldType, Operation
+from weave.api.server.operations import ApiCall, ArgumentSpec, ArgumentType, Operation
 from weave.api.server.replies import DONE, ApiReply
 from weave.config.options import DEFAULT_NETWORK_RANGE
 from weave.errors import LocalError
@@ -17,25 +17,25 @@ if TYPE_CHECKING:
     from weave.features.clusters.controller import ClusterController
 
 
-def _require_cluster_name(controller: "ClusterController | None") -> "ClusterController":
+def _require_controller(controller: "ClusterController | None") -> "ClusterController":
     if controller is None:
         raise FeatureDisabled(UNNAMED)
     return controller
 
 
 async def _list_clusters(controller: "ClusterController | None", _call: ApiCall) -> ApiReply:
-    clusters = _require_cluster_name(controller).reports()
+    clusters = _require_controller(controller).reports()
     return ApiReply(render_clusters(clusters), clusters)
 
 
 async def _invite_cluster(controller: "ClusterController | None", call: ApiCall) -> ApiReply:
-    _require_cluster_name(controller).require_local_cluster_joined()
+    _require_controller(controller).require_local_cluster_joined()
     invitation = call.control.invite()
     return ApiReply(invitation.token, asdict(invitation))
 
 
 async def _remove_cluster(controller: "ClusterController | None", call: ApiCall) -> ApiReply:
-    unreachable = await _require_cluster_name(controller).leave(call.text_argument("name"))
+    unreachable = await _require_controller(controller).leave(call.text_argument("name"))
     return ApiReply("\n".join(unreachable), {"unreachable": unreachable})
 
 
@@ -46,22 +46,22 @@ async def _readmit_cluster(controller: "ClusterController | None", call: ApiCall
         cluster = decode_cluster(call.text_argument("cluster"))
     except WireError as exc:
         raise LocalError(str(exc)) from exc
-    await _require_cluster_name(controller).readmit(cluster)
+    await _require_controller(controller).readmit_cluster(cluster)
     return DONE
 
 
-async def _name_status(names: ClusterNameController, _call: ApiCall) -> ApiReply:
+async def _get_cluster_name_status(names: ClusterNameController, _call: ApiCall) -> ApiReply:
     is_pending = names.is_restart_pending()
     return ApiReply("restart pending" if is_pending else "applied", {"restart_pending": is_pending})
 
 
-async def _assign_name(names: ClusterNameController, call: ApiCall) -> ApiReply:
-    unconfirmed = await names.assign(call.text_argument("name") or "", call.text_argument("network_range"))
+async def _assign_cluster_name(names: ClusterNameController, call: ApiCall) -> ApiReply:
+    unconfirmed = await names.assign_name(call.text_argument("name") or "", call.text_argument("network_range"))
     return ApiReply("\n".join(unconfirmed), {"unconfirmed": unconfirmed})
 
 
 async def _remove_cluster_name(names: ClusterNameController, _call: ApiCall) -> ApiReply:
-    unconfirmed = await names.unassign()
+    unconfirmed = await names.unassign_name()
     return ApiReply("\n".join(unconfirmed), {"unconfirmed": unconfirmed})
 
 
@@ -72,7 +72,7 @@ def _cluster_name_operations(names: ClusterNameController) -> tuple[Operation, .
             "GET",
             "/clusters/name",
             "Read whether the cluster name is applied",
-            partial(_name_status, names),
+            partial(_get_cluster_name_status, names),
             "whether this router has yet to restart",
             openapi_tag="clusters",
         ),
@@ -80,12 +80,12 @@ def _cluster_name_operations(names: ClusterNameController) -> tuple[Operation, .
             "PUT",
             "/clusters/name",
             "Name the local cluster on all its hosts",
-            partial(_assign_name, names),
+            partial(_assign_cluster_name, names),
             result,
             openapi_tag="clusters",
-            fields=(
-                ArgumentSpec("name", FieldType.TEXT, "The name of the cluster.", "west"),
-                ArgumentSpec("network_range", FieldType.TEXT, "The range of all clusters.", DEFAULT_NETWORK_RANGE),
+            argument_specs=(
+                ArgumentSpec("name", ArgumentType.TEXT, "The name of the cluster.", "west"),
+                ArgumentSpec("network_range", ArgumentType.TEXT, "The range of all clusters.", DEFAULT_NETWORK_RANGE),
             ),
         ),
         Operation(
@@ -99,7 +99,7 @@ def _cluster_name_operations(names: ClusterNameController) -> tuple[Operation, .
     )
 
 
-def operations(controller: "ClusterController | None", names: ClusterNameController) -> tuple[Operation, ...]:
+def api_operations(controller: "ClusterController | None", names: ClusterNameController) -> tuple[Operation, ...]:
     """Return the API operations of this feature. `controller` is None on a router without `--cluster-name`."""
     return (
         *_cluster_name_operations(names),
@@ -126,8 +126,8 @@ def operations(controller: "ClusterController | None", names: ClusterNameControl
             partial(_remove_cluster, controller),
             "the clusters that are unreachable, and so have not been notified yet",
             openapi_tag="clusters",
-            fields=(
-                ArgumentSpec("name", FieldType.TEXT, "The cluster to remove; by default the local cluster.", "east"),
+            argument_specs=(
+                ArgumentSpec("name", ArgumentType.TEXT, "The cluster to remove; by default the local cluster.", "east"),
             ),
         ),
         Operation(
@@ -137,6 +137,8 @@ def operations(controller: "ClusterController | None", names: ClusterNameControl
             partial(_readmit_cluster, controller),
             "nothing",
             openapi_tag="clusters",
-            fields=(ArgumentSpec("cluster", FieldType.TEXT, "The name and the ranges, separated by spaces.", "hub"),),
+            argument_specs=(
+                ArgumentSpec("cluster", ArgumentType.TEXT, "The name and the ranges, separated by spaces.", "hub"),
+            ),
         ),
     )

@@ -33,41 +33,40 @@ class ClusterState:
         network_ranges: Sequence[IPNetwork],
         registry: LwwMap[Cluster, ClusterRegistration] | None = None,
     ) -> None:
-        self.local = local
+        self.local_cluster = local
         self.network_ranges = tuple(network_ranges)
         self.registry = LwwMap[Cluster, ClusterRegistration]() if registry is None else registry
         self.joined_clusters: tuple[Cluster, ...] = ()
         """The other clusters whose containers this host routes to, reachable or not."""
-        self.conflicts: dict[Cluster, Refusal] = {}
+        self.conflicting_clusters: dict[Cluster, Refusal] = {}
         """The registered clusters that this host does not route to, each with the reason."""
-        self.peers: Mapping[PeerName, Cluster] = {}
+        self.clusters_by_peer: Mapping[PeerName, Cluster] = {}
         """The cluster of each known peer of the inter-cluster mesh."""
-        self.local_id = derive_cluster_id(local)
-        self.predecessor: Cluster | None = None
+        self.local_cluster_id = derive_cluster_id(local)
+        self.previous_local_revision: Cluster | None = None
         """The former name and ranges of the local cluster, until the change has been registered."""
-        self._former_cluster: Cluster | None = None
-        self._versions_by_cluster_id: dict[str, list[Cluster]] = {}
+        self._stored_local_cluster: Cluster | None = None
+        self._revisions_by_cluster_id: dict[str, list[Cluster]] = {}
         """The registered names and ranges of each cluster ID, the newest first."""
 
-    def set_former_cluster(self, former: Cluster | None) -> None:
+    def set_stored_local_cluster(self, former: Cluster | None) -> None:
         """Set the name and ranges with which this router last ran; None if they are unknown."""
-        self._former_cluster = former
+        self._stored_local_cluster = former
 
     def update(self, peers: Mapping[PeerName, Cluster]) -> None:
-        """Record the cluster to which each peer belongs, and recompute `joined_clusters` and `conflicts`.
+        """Record the cluster to which each peer belongs, and recompute `joined_clusters` and `conflicting_clusters`.
 
         Call this method also when a cluster joins or leaves.
         """
         self._index_registry()
-        current = {cluster: self._latest_name_and_ranges(cluster) for cluster in set(peers.values())}
-        self.peers = {
-            peer: current[cluster] or self._peer_cluster_until_registered(peer, cluster)
-            for peer, cluster in peers.items()
+        current = {cluster: self._latest_revision(cluster) for cluster in set(peers.values())}
+        self.clusters_by_peer = {
+            peer: current[cluster] or self._effective_peer_cluster(peer, cluster) for peer, cluster in peers.items()
         }
-        self.conflicts = {}
-        with_hosts = set(self.peers.values())
+        self.conflicting_clusters = {}
+        with_hosts = set(self.clusters_by_peer.values())
         joined: list[Cluster] = []
-        candidates = [] if self.has_left(self.local) else self.registered_clusters()
+        candidates = [] if self.has_left(self.local_cluster) else self.registered_clusters()
         for cluster in sorted(
             candidates, key=lambda other: (other not in with_hosts, other not in self.joined_clusters)
         ):
@@ -75,36 +74,40 @@ class ClusterState:
             if conflict is None:
                 joined.append(cluster)
             else:
-                self.conflicts[cluster] = conflict
+                self.conflicting_clusters[cluster] = conflict
         self.joined_clusters = tuple(sorted(joined, key=str))
 
     def _index_registry(self) -> None:
         entries = self.registry.live_values()
-        self._versions_by_cluster_id = {}
+        self._revisions_by_cluster_id = {}
         for cluster in sorted(entries, key=lambda cluster: (-entries[cluster].generation, str(cluster))):
-            self._versions_by_cluster_id.setdefault(self._registered_id(cluster), []).append(cluster)
-        self.predecessor = self._find_predecessor(entries)
-        self.local_id = self._registered_id(self.predecessor or self.local)
+            self._revisions_by_cluster_id.setdefault(self._registered_id(cluster), []).append(cluster)
+        self.previous_local_revision = self._find_previous_local_revision(entries)
+        self.local_cluster_id = self._registered_id(self.previous_local_revision or self.local_cluster)
 
-    def _find_predecessor(self, entries: Mapping[Cluster, ClusterRegistration]) -> Cluster | None:
+    def _find_previous_local_revision(self, entries: Mapping[Cluster, ClusterRegistration]) -> Cluster | None:
         """Return the joined cluster that the local options change. Earlier releases did not store that cluster."""
-        if self._former_cluster is not None:
+        if self._stored_local_cluster is not None:
             candidates = (
-                [self._former_cluster] if self._former_cluster in entries and self._former_cluster != self.local else []
+                [self._stored_local_cluster]
+                if self._stored_local_cluster in entries and self._stored_local_cluster != self.local_cluster
+                else []
             )
         else:
-            candidates = [] if self.local in entries else [old for old in entries if old.name == self.local.name]
+            candidates = (
+                [] if self.local_cluster in entries else [old for old in entries if old.name == self.local_cluster.name]
+            )
         for former in sorted(candidates, key=str):
-            versions = self._versions_by_cluster_id[self._registered_id(former)]
+            versions = self._revisions_by_cluster_id[self._registered_id(former)]
             if (
-                self.local.is_compatible_with_previous(former)
-                and versions[0] != self.local
-                and self._are_all_versions_joined(versions)
+                self.local_cluster.can_migrate_from(former)
+                and versions[0] != self.local_cluster
+                and self._are_all_revisions_joined(versions)
             ):
                 return former
         return None
 
-    def _are_all_versions_joined(self, versions: Iterable[Cluster]) -> bool:
+    def _are_all_revisions_joined(self, versions: Iterable[Cluster]) -> bool:
         return all(entry is None or entry.is_joined for entry in map(self.registry.get, versions))
 
     def _registered_id(self, cluster: Cluster) -> str:
@@ -113,38 +116,44 @@ class ClusterState:
 
     def id_of(self, cluster: Cluster, claimed_id: str = "") -> str:
         """Return a cluster's ID. `claimed_id`, from a hello, identifies a change that is not in the registry yet."""
-        if cluster == self.local:
-            return self.local_id
-        versions = [self.local] if claimed_id == self.local_id else self._versions_by_cluster_id.get(claimed_id, [])
-        if self.registry.get(cluster) is None and any(map(cluster.is_compatible_with_previous, versions)):
+        if cluster == self.local_cluster:
+            return self.local_cluster_id
+        versions = (
+            [self.local_cluster]
+            if claimed_id == self.local_cluster_id
+            else self._revisions_by_cluster_id.get(claimed_id, [])
+        )
+        if self.registry.get(cluster) is None and any(map(cluster.can_migrate_from, versions)):
             return claimed_id
         return self._registered_id(cluster)
 
-    def registered_versions(self, cluster: Cluster) -> list[Cluster]:
+    def registered_revisions(self, cluster: Cluster) -> list[Cluster]:
         """Return all registered names and ranges of a cluster, the newest first."""
-        return self._versions_by_cluster_id.get(self.id_of(cluster), [])
+        return self._revisions_by_cluster_id.get(self.id_of(cluster), [])
 
-    def _latest_name_and_ranges(self, cluster: Cluster) -> Cluster | None:
+    def _latest_revision(self, cluster: Cluster) -> Cluster | None:
         """Return the newest name and ranges of a cluster that fit `--network-range`; None if it is not registered."""
-        if self.id_of(cluster) == self.local_id:
-            return self.local
-        versions = self.registered_versions(cluster)
+        if self.id_of(cluster) == self.local_cluster_id:
+            return self.local_cluster
+        versions = self.registered_revisions(cluster)
         fitting = [version for version in versions if version == version.restrict_to_families(self.network_ranges)]
         return next(iter(fitting or versions), None)
 
-    def _peer_cluster_until_registered(self, peer: PeerName, cluster: Cluster) -> Cluster:
+    def _effective_peer_cluster(self, peer: PeerName, cluster: Cluster) -> Cluster:
         """Keep a peer in its cluster while the registry entry of the cluster's change is in transit."""
-        before = self.peers.get(peer)
+        before = self.clusters_by_peer.get(peer)
         return (
-            (self._latest_name_and_ranges(before) or cluster)
-            if before is not None and cluster.is_compatible_with_previous(before)
+            (self._latest_revision(before) or cluster)
+            if before is not None and cluster.can_migrate_from(before)
             else cluster
         )
 
     def _other_clusters(self) -> list[Cluster]:
         """Return the current name and ranges of each other cluster, joined or left, sorted."""
-        current = (self._latest_name_and_ranges(versions[0]) for versions in self._versions_by_cluster_id.values())
-        return sorted((cluster for cluster in current if cluster is not None and cluster != self.local), key=str)
+        current = (self._latest_revision(versions[0]) for versions in self._revisions_by_cluster_id.values())
+        return sorted(
+            (cluster for cluster in current if cluster is not None and cluster != self.local_cluster), key=str
+        )
 
     def registered_clusters(self) -> list[Cluster]:
         """Return the other clusters that have joined and not left, sorted."""
@@ -152,18 +161,18 @@ class ClusterState:
 
     def has_left(self, cluster: Cluster, claimed_id: str = "") -> bool:
         """Return whether a cluster has left the network."""
-        versions = self._versions_by_cluster_id.get(self.id_of(cluster, claimed_id), ())
-        return not self._are_all_versions_joined(versions)
+        versions = self._revisions_by_cluster_id.get(self.id_of(cluster, claimed_id), ())
+        return not self._are_all_revisions_joined(versions)
 
-    def local_registration(self) -> ClusterRegistration | None:
+    def pending_local_registration(self) -> ClusterRegistration | None:
         """Return the registry entry that the local cluster needs; None if the registry is up to date."""
-        if self.predecessor is None:
-            return ClusterRegistration(is_joined=True) if self.registry.get(self.local) is None else None
-        newest = self.registry.get(self.registered_versions(self.predecessor)[0])
-        assert newest is not None, "`registered_versions` lists only registered clusters"
-        return ClusterRegistration(is_joined=True, id=self.local_id, generation=newest.generation + 1)
+        if self.previous_local_revision is None:
+            return ClusterRegistration(is_joined=True) if self.registry.get(self.local_cluster) is None else None
+        newest = self.registry.get(self.registered_revisions(self.previous_local_revision)[0])
+        assert newest is not None, "`registered_revisions` lists only registered clusters"
+        return ClusterRegistration(is_joined=True, id=self.local_cluster_id, generation=newest.generation + 1)
 
-    def registration_for(self, cluster: Cluster) -> ClusterRegistration:
+    def build_join_registration(self, cluster: Cluster) -> ClusterRegistration:
         """Return the registry entry of a cluster that joins. It gets a new ID if its name and ranges were in use."""
         entry = self.registry.get(cluster)
         if entry is None or cluster in self.registered_clusters():
@@ -173,15 +182,19 @@ class ClusterState:
     def joined_peers(self) -> dict[PeerName, Cluster]:
         """Return the known peers of the joined clusters."""
         joined = set(self.joined_clusters)
-        return {peer: cluster for peer, cluster in self.peers.items() if cluster in joined}
+        return {peer: cluster for peer, cluster in self.clusters_by_peer.items() if cluster in joined}
 
     def departed_peers(self) -> set[PeerName]:
         """Return the known peers of the other clusters that have left."""
-        return {peer for peer, cluster in self.peers.items() if cluster != self.local and self.has_left(cluster)}
+        return {
+            peer
+            for peer, cluster in self.clusters_by_peer.items()
+            if cluster != self.local_cluster and self.has_left(cluster)
+        }
 
     def find_by_name(self, name: str) -> Cluster | None:
         """Return the cluster with this name, if any. If several have the name, prefer one rejected for a conflict."""
-        clusters = (*self.conflicts, *self.registered_clusters(), self.local)
+        clusters = (*self.conflicting_clusters, *self.registered_clusters(), self.local_cluster)
         return next((cluster for cluster in clusters if cluster.name == name), None)
 
     # --- handshakes ----------------------------------------------------------------------------------------------
@@ -190,7 +203,7 @@ class ClusterState:
         """Return a refusal if a peer in the local cluster's mesh announces a different cluster; otherwise None."""
         if remote is None or self._is_local_cluster(remote, claimed_id):
             return None
-        return RefusalReason.OTHER_CLUSTER, f"{self.local}, and {remote}"
+        return RefusalReason.OTHER_CLUSTER, f"{self.local_cluster}, and {remote}"
 
     def check_outbound_connection(self, remote: Cluster | None, claimed_id: str = "") -> Refusal | None:
         """Return the reason to refuse an outbound inter-cluster connection, or None.
@@ -213,12 +226,12 @@ class ClusterState:
             if self.registry.get(remote)
             else [other for other in self.registered_clusters() if self.id_of(other) != remote_id]
         )
-        has_changed = any(version != remote for version in self._versions_by_cluster_id.get(remote_id, ()))
+        has_changed = any(version != remote for version in self._revisions_by_cluster_id.get(remote_id, ()))
         # A cluster may have added an address family that this host's --network-range does not have yet.
         return self._find_conflict(remote.restrict_to_families(self.network_ranges) if has_changed else remote, others)
 
     def _is_local_cluster(self, remote: Cluster, claimed_id: str) -> bool:
-        return self.id_of(remote, claimed_id) == self.local_id
+        return self.id_of(remote, claimed_id) == self.local_cluster_id
 
     def check_invited_cluster(self, remote: Cluster, claimed_id: str = "") -> Refusal | None:
         """Return the reason to refuse a cluster that presents an invitation token, or None to accept the cluster.
@@ -243,7 +256,7 @@ class ClusterState:
 
     def ipalloc_range_for_new_site(self) -> str:
         """Return the `--ipalloc-range` for a new site; empty if `--network-range` is full."""
-        taken = [range_ for cluster in (self.local, *self.registered_clusters()) for range_ in cluster.ranges]
+        taken = [range_ for cluster in (self.local_cluster, *self.registered_clusters()) for range_ in cluster.ranges]
         ranges = [
             choose_free_cluster_range(network, taken, ip_network(DEFAULT_RANGE)) for network in self.network_ranges
         ]
@@ -251,7 +264,7 @@ class ClusterState:
 
     def _find_conflict(self, cluster: Cluster, others: Iterable[Cluster]) -> Refusal | None:
         """Return why `cluster` conflicts with the local cluster, `others` or `--network-range`; None if it does not."""
-        known = (self.local, *others)
+        known = (self.local_cluster, *others)
         for range_ in cluster.ranges:
             network = next((whole for whole in self.network_ranges if whole.version == range_.version), None)
             if network is None:
@@ -273,19 +286,19 @@ class ClusterState:
 
     # --- changes of the local cluster ----------------------------------------------------------------------------
 
-    def option_change_conflict(self, changed: Cluster | None, network_ranges: Sequence[IPNetwork]) -> str | None:
+    def reason_to_refuse_options(self, changed: Cluster | None, network_ranges: Sequence[IPNetwork]) -> str | None:
         """Return why new options would disconnect a joined cluster, or None. `changed` is None without a name."""
         if not self.joined_clusters:
             return None
-        if changed is None or not changed.is_compatible_with_previous(self.local):
+        if changed is None or not changed.can_migrate_from(self.local_cluster):
             return "this cluster is joined to other clusters; run `weave cluster leave` first"
-        if changed.name != self.local.name and self.find_by_name(changed.name) is not None:
+        if changed.name != self.local_cluster.name and self.find_by_name(changed.name) is not None:
             return f"another cluster is called {changed.name}; choose another name"
         restarted = ClusterState(changed, network_ranges, self.registry)
-        restarted.set_former_cluster(self.local)
+        restarted.set_stored_local_cluster(self.local_cluster)
         restarted.update({})
         for cluster in self.joined_clusters:
-            version = restarted._latest_name_and_ranges(cluster) or cluster
+            version = restarted._latest_revision(cluster) or cluster
             if restarted._find_conflict(version, ()) is not None:
                 return (
                     f"this change would disconnect the cluster {version.name}; the network range must contain "
@@ -302,34 +315,34 @@ class ClusterState:
 
         If the local cluster has left the network of clusters, return only its own status.
         """
-        hosts = Counter(self.peers.values())
-        up = Counter(cluster for peer, cluster in self.peers.items() if peer in reachable)
+        hosts = Counter(self.clusters_by_peer.values())
+        up = Counter(cluster for peer, cluster in self.clusters_by_peer.items() if peer in reachable)
         dead = Counter(
             cluster
             for peer, cluster in self.joined_peers().items()
             if peer in reachable and peer in peers_with_link_down
         )
-        others = [] if self.has_left(self.local) else self._other_clusters()
+        others = [] if self.has_left(self.local_cluster) else self._other_clusters()
         return [
             {
                 "Name": cluster.name,
                 "Ranges": list(map(str, cluster.ranges)),
-                "Local": cluster == self.local,
-                "State": self._cluster_state(cluster, up[cluster]),
+                "Local": cluster == self.local_cluster,
+                "State": self._reported_status(cluster, up[cluster]),
                 "Hosts": hosts[cluster],
                 "ReachableHosts": up[cluster],
                 "Version": self.registry.next_version(cluster) - 1,
                 "ID": self.id_of(cluster),
                 "HostsWithoutDataPath": dead[cluster],
             }
-            for cluster in (self.local, *others)
+            for cluster in (self.local_cluster, *others)
         ]
 
-    def _cluster_state(self, cluster: Cluster, reachable_hosts: int) -> str:
+    def _reported_status(self, cluster: Cluster, reachable_hosts: int) -> str:
         if self.has_left(cluster):
             return api.LEFT
-        if cluster == self.local:
+        if cluster == self.local_cluster:
             return api.LOCAL
-        if cluster in self.conflicts:
+        if cluster in self.conflicting_clusters:
             return api.CONFLICT
         return api.CONNECTED if reachable_hosts else api.UNREACHABLE

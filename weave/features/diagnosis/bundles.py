@@ -36,12 +36,12 @@ class BundleCollector:
     def __init__(self, settings: Settings, calls: RpcChannel, report: Callable[[], Report]) -> None:
         self._settings = settings
         self._rpc = calls
-        self._report = report
+        self._build_report = report
         self._bundle_chunks: list[bytes] = []
 
     async def collect_from_all_hosts(self) -> dict[str, Files]:
         """Return the files of this host and of all reachable hosts, by host."""
-        report = self._report()
+        report = self._build_report()
         me = report["Router"]["Name"]
         others = {
             peer["Name"]: peer["NickName"]
@@ -60,7 +60,7 @@ class BundleCollector:
 
     async def _collect_local_files(self) -> Files:
         files = await trio.to_thread.run_sync(partial(collect_bundle_files, self._settings.passwords))
-        return {"report.json": json.dumps(self._report(), indent=1), **files}
+        return {"report.json": json.dumps(self._build_report(), indent=1), **files}
 
     async def _fetch_remote_files(self, peer: PeerName) -> Files:
         first = await self._rpc.call(peer, {"o": "bundle", "i": 0})
@@ -70,7 +70,7 @@ class BundleCollector:
             chunks.append(expect_bytes(response.get("z"), "a piece", max_len=CHUNK_BYTES))
         return unpack_files(b"".join(chunks))
 
-    async def respond(self, request: Body) -> Mapping[str, Plain]:
+    async def serve_chunk(self, request: Body) -> Mapping[str, Plain]:
         """Respond to another router with one chunk of this host's files."""
         number = expect_int(request.get("i"), "the chunk index", high=MAX_CHUNKS)
         if number == 0:

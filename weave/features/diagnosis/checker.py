@@ -43,23 +43,27 @@ from weave.features.diagnosis.facts import ArpReplies, HostSettingsToCompare
 from weave.features.diagnosis.findings.host import EXTERNAL
 from weave.features.diagnosis.findings.mesh import unreachable_hosts
 from weave.features.diagnosis.findings.names import stale_record_findings
-from weave.features.diagnosis.findings.network import denial_findings, summarise_mesh_size, unique_peer_display_names
+from weave.features.diagnosis.findings.network import (
+    policy_denial_findings,
+    summarise_mesh_size,
+    unique_peer_display_names,
+)
 from weave.features.diagnosis.findings.underlay import (
     default_route_findings,
-    neighbour_findings,
+    duplicate_address_findings,
     proxy_arp_findings,
     setting_mismatch_findings,
 )
 from weave.features.diagnosis.findings.verdict import LINK, drop_unconfirmed_causes, merge_findings
 from weave.features.diagnosis.host_check import HostChecker
 from weave.features.diagnosis.lan_check import LanPathChecker
-from weave.features.diagnosis.link_quality import are_links_changing
+from weave.features.diagnosis.link_quality import are_link_modes_unstable
 from weave.features.diagnosis.path_check import (
     MAX_PROBES,
     MAX_SERVICES,
     PathChecker,
+    flows_for_service_ports,
     recently_used_flows,
-    service_flows,
 )
 from weave.features.diagnosis.prober import CaptureServer, ContainerProber
 from weave.features.diagnosis.results import CheckResult, PathResult
@@ -68,15 +72,20 @@ from weave.features.diagnosis.trace.endpoints import (
     LAN,
     TraceEndpoint,
     endpoint_at,
+    endpoint_with_display_name,
     find_endpoint_pairs,
     find_endpoints,
     is_known_endpoint,
     is_weave_dns_name,
-    named_endpoint_at,
     refers_to_container,
 )
 from weave.features.diagnosis.trace.kernel_reader import KernelReader
-from weave.features.diagnosis.trace.messages import decode_findings, decode_settings, encode_findings, encode_settings
+from weave.features.diagnosis.trace.messages import (
+    decode_findings,
+    decode_host_settings,
+    encode_findings,
+    encode_host_settings,
+)
 from weave.features.diagnosis.trace.path import PING, Flow
 from weave.features.diagnosis.trace.tracer import Tracer
 from weave.features.diagnosis.vip_check import probe_vips_and_egress_ips
@@ -113,7 +122,7 @@ class HostCheckResponse(NamedTuple):
     settings: HostSettingsToCompare | None
 
 
-class Checker:
+class NetworkChecker:
     """Runs checks for the local API and for other routers."""
 
     def __init__(
@@ -131,22 +140,22 @@ class Checker:
         components: ComponentRegistry,
         linked: MultiClusterMeshView,
     ) -> None:
-        self.calls = RpcChannel(mesh, CHECK, self._respond, 3 * MAX_PROBES)
-        self.captures = CaptureServer(linked, reader, status, tunnels)
-        prober = ContainerProber(linked, self.calls, reader, self.captures, components)
-        self._path_checker = PathChecker(tracer, prober, reader, self.calls, status, components)
-        self._lan_checker = LanPathChecker(mesh, self.calls, self._path_checker, prober, tracer, status)
+        self.rpc = RpcChannel(mesh, CHECK, self._handle_rpc_request, 3 * MAX_PROBES)
+        self.capture_server = CaptureServer(linked, reader, status, tunnels)
+        prober = ContainerProber(linked, self.rpc, reader, self.capture_server, components)
+        self._path_checker = PathChecker(tracer, prober, reader, self.rpc, status, components)
+        self._lan_checker = LanPathChecker(mesh, self.rpc, self._path_checker, prober, tracer, status)
         self._components = components
 
         self._host_checker = host_checker
-        self.bundles = BundleCollector(settings, self.calls, report)
-        self._flows = flows
-        self._status = status
+        self.bundle_collector = BundleCollector(settings, self.rpc, report)
+        self._query_flows = flows
+        self._cached_status = status
         self._mesh = mesh
 
     async def check_connectivity(self, source: str, destination: str, flow: Flow) -> CheckResult:
         """Check the path from the source to each address of the destination."""
-        status = add_dns_records(self._status(), destination, self._components.resolve_name)
+        status = with_dns_records_for(self._cached_status(), destination, self._components.resolve_name)
         not_found, pairs = None, []
         try:
             pairs = find_endpoint_pairs(status, source, destination, self._components.virtual_servers())
@@ -189,18 +198,18 @@ class Checker:
             or dst.virtual_server.backends
             or (dst.virtual_server.target_ports and dst.address.version == pairs[0][1].address.version)
         ] or pairs
-        result = await self._check_with_retry(pairs[:MAX_ADDRESSES], flow, is_thorough=True)
+        result = await self._check_paths_with_retry(pairs[:MAX_ADDRESSES], flow, is_thorough=True)
         gone = [
             arg
             for arg in (source, destination)
-            if is_known_endpoint(status, arg) and not is_known_endpoint(self._status(), arg)
+            if is_known_endpoint(status, arg) and not is_known_endpoint(self._cached_status(), arg)
         ]
         if (lost := await self._report_detached_containers(gone)) is not None:
             return lost
         is_open = all(is_path_working(path) or has_mixed_port_results(path) for path in result.path_results)
         return downgrade_denials_to_warnings(result) if is_open and not flow.is_explicit_port else result
 
-    async def _check_with_retry(
+    async def _check_paths_with_retry(
         self, pairs: Sequence[tuple[TraceEndpoint, TraceEndpoint]], flow: Flow, *, is_thorough: bool
     ) -> CheckResult:
         """Check paths, and check them again after an unexplained loss: links may have changed in the meantime."""
@@ -229,14 +238,14 @@ class Checker:
                 [path for paths in path_groups for path in paths] if all(map(is_path_working, first)) else first
             )
 
-        status = self._status()
+        status = self._cached_status()
         deadline = trio.current_time() + (THOROUGH_RETRY_DEADLINE_S if is_thorough else QUICK_RETRY_DEADLINE_S)
         result = await check_all()
         with trio.move_on_at(deadline):
             for delay_s in SETTLE_S:
-                before, status = status, self._status()
+                before, status = status, self._cached_status()
                 if not has_unexplained_loss(result) or (
-                    delay_s != SETTLE_S[0] and not are_links_changing(before, status)
+                    delay_s != SETTLE_S[0] and not are_link_modes_unstable(before, status)
                 ):
                     break
                 await trio.sleep(delay_s)
@@ -254,7 +263,7 @@ class Checker:
         listening_flows = [flow]
         untested: list[Finding] = []
         if flow.port and not flow.is_explicit_port:
-            listening_flows, untested = await self._choose_flows(src, dst)
+            listening_flows, untested = await self._choose_ports_to_probe(src, dst)
         if is_fallback:
             untested = [warning for warning in untested if not warning.has_code(codes.LISTENERS_ON_OTHER_ADDRESSES)]
         listening_flows = [
@@ -263,24 +272,24 @@ class Checker:
         flows = [
             replace(
                 listening,
-                reconciles_before_report=flow.reconciles_before_report,
+                should_repair_datapath=flow.should_repair_datapath,
                 includes_dns_lookup=flow.includes_dns_lookup and not is_fallback,
             )
             for listening in listening_flows or [flow]
         ]
-        if src.record is None:
+        if src.overlay_endpoint is None:
             path = await self._lan_checker.check(src, dst, flows)
         else:
             path = await self._path_checker.check(
                 src, dst, [*flows, PING] if flow.port and server is None else flows, listening_flows
             )
         untested = untested if is_path_working(path) else []
-        if src.record is not None and server is not None and not flow.is_explicit_port:
-            untested += server.untested_port_warnings()
+        if src.overlay_endpoint is not None and server is not None and not flow.is_explicit_port:
+            untested += server.port_range_probe_warnings()
         path = replace(path, dns_and_quality_findings=[*path.dns_and_quality_findings, *untested])
-        if src.record is None or server is None or path.trace.directions[0].steps:
+        if src.overlay_endpoint is None or server is None or path.trace.directions[0].steps:
             return [path]
-        if all(probes.is_answered for probes in path.probes) and (server.has_client_affinity or not is_thorough):
+        if all(probes.is_answered for probes in path.probe_results) and (server.has_client_affinity or not is_thorough):
             return [path]
         return [path, *await self._check_backends(path, server, flows, is_thorough=is_thorough)]
 
@@ -289,16 +298,16 @@ class Checker:
     ) -> list[PathResult]:
         """Check the paths to the backends of the service at the end of `path`, beginning with the failed ports."""
         src = path.trace.source
-        status, failed = self._status(), failed_flows(path)
+        status, failed = self._cached_status(), failed_flows(path)
         targets = [
             replace(flow, port=port, includes_dns_lookup=False)
             for flow in sorted(flows, key=lambda flow: flow.display_name not in failed)
             if (port := server.target_port(flow.protocol, flow.port))
         ][:MAX_SERVICES]
-        backends = server.backends_to_probe(src.address, src.network)
+        backends = server.backends_to_probe(src.address, src.subnet)
         tried = [*targets, PING] if is_thorough else targets
         paths = await gather(
-            lambda address: self._path_checker.check(src, named_endpoint_at(status, address), tried, targets),
+            lambda address: self._path_checker.check(src, endpoint_with_display_name(status, address), tried, targets),
             backends[:MAX_BACKENDS],
         )
         remaining = {backend for current in self._components.virtual_servers() for backend in current.backends}
@@ -316,7 +325,7 @@ class Checker:
                     probe_vips_and_egress_ips,
                     status,
                     servers,
-                    lambda src, dst, flow: self._check_with_retry([(src, dst)], flow, is_thorough=False),
+                    lambda src, dst, flow: self._check_paths_with_retry([(src, dst)], flow, is_thorough=False),
                 ),
             ],
         )
@@ -355,23 +364,23 @@ class Checker:
         causes = [replace(finding, severity=BROKEN, host=host) for finding in steps]
         return CheckResult(causes, [host])
 
-    async def _choose_flows(self, src: TraceEndpoint, dst: TraceEndpoint) -> tuple[list[Flow], list[Finding]]:
+    async def _choose_ports_to_probe(self, src: TraceEndpoint, dst: TraceEndpoint) -> tuple[list[Flow], list[Finding]]:
         """Return the ports to probe: those that `dst` serves, or else its TCP ports that `src` has used.
 
         Also return the warnings about ports that are not probed.
         """
-        if dst.virtual_server is not None and (flows := service_flows(dst.virtual_server)):
+        if dst.virtual_server is not None and (flows := flows_for_service_ports(dst.virtual_server)):
             return flows, []
-        flows, warnings = await self._path_checker.find_listening_flows(dst)
+        flows, warnings = await self._path_checker.flows_for_listening_ports(dst)
         if not flows and not any(warning.has_code(codes.PORTS_NOT_LISTED) for warning in warnings):
             with trio.move_on_after(FLOWS_S):
                 query = FlowQuery(source=str(src.address), destination=str(dst.address))
-                flows = recently_used_flows(await self._flows(query))
+                flows = recently_used_flows(await self._query_flows(query))
         return flows, warnings
 
     async def check_all_hosts(self) -> CheckResult:
         """Check all hosts and return the merged findings."""
-        status = self._status()
+        status = self._cached_status()
         local: list[Finding] = []
         settings: dict[str, HostSettingsToCompare] = {}
         arp_replies: dict[str, ArpReplies] = {}
@@ -381,10 +390,10 @@ class Checker:
             local.extend(await self._find_local_problems(status, is_initiator=True))
 
         async def check_network() -> None:
-            settings[host] = await self._host_checker.read_shared_settings(status)
-            arp_replies.update(await self._host_checker.scan_neighbours(status))
+            settings[host] = await self._host_checker.read_must_match_settings(status)
+            arp_replies.update(await self._host_checker.arp_scan_hosts(status))
             with trio.move_on_after(FLOWS_S):
-                local.extend(denial_findings(await self._flows(FlowQuery(only_denied=True))))
+                local.extend(policy_denial_findings(await self._query_flows(FlowQuery(only_denied=True))))
 
         targets = [peer for peer in self._mesh.core.peers() if peer.reachable and not peer.is_self]
         display_names = unique_peer_display_names({peer.name: peer.nickname for peer in targets})
@@ -406,7 +415,7 @@ class Checker:
         findings = [
             *reported,
             *setting_mismatch_findings(host, settings[host], remote_settings),
-            *neighbour_findings(host, arp_replies, all_settings, failing),
+            *duplicate_address_findings(host, arp_replies, all_settings, failing),
             *proxy_arp_findings(host, arp_replies, all_settings, failing),
             *default_route_findings(status.vip_owners, all_settings),
             *(codes.ROUTER_UNRESPONSIVE.finding(name, other_host=host, host=name) for name in unresponsive),
@@ -423,47 +432,49 @@ class Checker:
         """Request another host's findings. Extend the timeout if that host's router answers a liveness query."""
 
         async def extend_deadline() -> None:
-            await self.calls.call(peer, {"o": "alive"})
+            await self.rpc.call(peer, {"o": "alive"})
             scope.deadline += EXTRA_TIMEOUT_S
 
         async with trio.open_nursery() as nursery:
             with trio.fail_after(TIMEOUT_S) as scope:
                 nursery.start_soon(extend_deadline)
-                body = await self.calls.call(peer, {"o": "host", "v": STRUCTURED})
+                body = await self.rpc.call(peer, {"o": "host", "v": STRUCTURED})
             nursery.cancel_scope.cancel()
-        return HostCheckResponse(decode_findings(body, host), decode_settings(body))
+        return HostCheckResponse(decode_findings(body, host), decode_host_settings(body))
 
     async def _respond_with_findings(self, request: Body) -> Mapping[str, Plain]:
         """Respond to another router with the findings of this host."""
-        status = self._status()
+        status = self._cached_status()
         findings = merge_findings(await self._find_local_problems(status, is_initiator=False))
         structured = request.get("v") == STRUCTURED
         return {
             **encode_findings(findings if structured else drop_unconfirmed_causes(findings), structured=structured),
-            **encode_settings(await self._host_checker.read_shared_settings(status)),
+            **encode_host_settings(await self._host_checker.read_must_match_settings(status)),
         }
 
-    async def _respond(self, request: Body) -> Mapping[str, Plain]:
+    async def _handle_rpc_request(self, request: Body) -> Mapping[str, Plain]:
         if request.get("o") in ("host", "ports"):  # the first request of a check
-            self._status.invalidate()
+            self._cached_status.invalidate()
         match request.get("o"):
             case "host":
                 return await self._respond_with_findings(request)
             case "alive":
                 return {}
             case "path":
-                return await self._path_checker.respond(request)
+                return await self._path_checker.handle_probe_request(request)
             case "lan":
-                return await self._lan_checker.respond(request)
+                return await self._lan_checker.handle_probe_request(request)
             case "ports":
-                return await self._path_checker.report_listening_ports(request)
+                return await self._path_checker.handle_ports_request(request)
             case "bundle":
-                return await self.bundles.respond(request)
+                return await self.bundle_collector.serve_chunk(request)
             case _:
-                return await self.captures.respond(request)
+                return await self.capture_server.handle_capture_request(request)
 
 
-def add_dns_records(status: RouterStatus, name: str, resolve: Callable[[str], Sequence[IPAddress]]) -> RouterStatus:
+def with_dns_records_for(
+    status: RouterStatus, name: str, resolve: Callable[[str], Sequence[IPAddress]]
+) -> RouterStatus:
     """Return the status with the addresses that `resolve` has for `name`, unless weave DNS has a record for `name`.
 
     `name` may omit the weave domain.

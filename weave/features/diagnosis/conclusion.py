@@ -39,7 +39,7 @@ def build_check_result(paths: Sequence[PathResult]) -> CheckResult:
     source = paths[0].trace.source
     hosts = sorted({direction.host for path in paths for direction in path.trace.directions})
     findings = _merge_path_findings(paths)
-    if rules := _find_exceeded_connection_limits(paths, findings) or _find_mac_filters(paths, findings):
+    if rules := _find_exceeded_connection_limits(paths, findings) or _mac_filter_findings(paths, findings):
         return CheckResult(
             rules, hosts, f"{source.user_argument} may reach {_describe_destination(paths[0])}", path_results=paths
         )
@@ -54,13 +54,13 @@ def build_check_result(paths: Sequence[PathResult]) -> CheckResult:
     if not any(finding.is_broken for finding in findings):
         findings.insert(0, codes.CAUSE_UNKNOWN.finding(paths[0].trace.directions[0].host))
     summary = f"{source.user_argument} does not reach {', '.join(unreachable)}"
-    return CheckResult(findings, hosts, summary, path_results=paths, is_unreachable=True)
+    return CheckResult(findings, hosts, summary, path_results=paths, has_failed_path=True)
 
 
 def _merge_path_findings(paths: Sequence[PathResult]) -> list[Finding]:
     """Merge the findings of all paths. A failing backend explains the lost probes of its service IP."""
     findings = [
-        (path.trace.destination.record is not None, _name_failing_address(finding, path, paths))
+        (path.trace.destination.overlay_endpoint is not None, _prepend_failing_address(finding, path, paths))
         for path in paths
         for finding in _path_findings(path)
     ]
@@ -70,7 +70,7 @@ def _merge_path_findings(paths: Sequence[PathResult]) -> list[Finding]:
     )
 
 
-def _name_failing_address(finding: Finding, path: PathResult, paths: Sequence[PathResult]) -> Finding:
+def _prepend_failing_address(finding: Finding, path: PathResult, paths: Sequence[PathResult]) -> Finding:
     """Prefix an error with the address of its path, if another address of the same name works."""
     failing = path.trace.destination
     working = [
@@ -88,7 +88,7 @@ def _name_failing_address(finding: Finding, path: PathResult, paths: Sequence[Pa
 def _client_path_warnings(path: PathResult) -> list[Finding]:
     """Return a warning if a host sent the probes in place of the external client that the user specified."""
     source, host = path.trace.source, path.trace.directions[0].host
-    if source.record is not None or source.user_argument == LAN:
+    if source.overlay_endpoint is not None or source.user_argument == LAN:
         return []
     return [
         codes.CLIENT_PATH_NOT_TESTED.finding(
@@ -103,10 +103,10 @@ def _summarise_working_paths(paths: Sequence[PathResult], findings: Sequence[Fin
         _describe_destination(path) for path in paths if path.trace.destination.address.version == version
     )
     # An external client sends no probes itself, and a silent router cannot evaluate policy for that client.
-    is_evaluated = source.record is not None or not any(
+    is_evaluated = source.overlay_endpoint is not None or not any(
         finding.subject == "router" or finding.has_code(codes.CLIENT_PATH_NOT_TESTED) for finding in findings
     )
-    is_certain = is_evaluated and any(probes.verdict.severity == OK for probes in _select_verdict_probes(paths[0]))
+    is_certain = is_evaluated and any(probes.verdict.severity == OK for probes in _probes_for_verdict(paths[0]))
     return f"{source.user_argument} {'reaches' if is_certain else 'may reach'} {', '.join(reached)}"
 
 
@@ -115,23 +115,23 @@ def _find_exceeded_connection_limits(paths: Sequence[PathResult], findings: Sequ
     errors = [finding for finding in findings if finding.is_broken]
     if not errors or not all(error.subject == PACKETS or error.has_code(codes.LARGE_SEGMENTS_LOST) for error in errors):
         return []
-    return _steps_to_warnings(paths, codes.CONNECTION_LIMIT)
+    return _trace_steps_as_warnings(paths, codes.CONNECTION_LIMIT)
 
 
-def _find_mac_filters(paths: Sequence[PathResult], findings: Sequence[Finding]) -> list[Finding]:
+def _mac_filter_findings(paths: Sequence[PathResult], findings: Sequence[Finding]) -> list[Finding]:
     """Return the source MAC filters that can explain all errors. Probes from the LAN lack the gateway's MAC."""
     errors = [finding for finding in findings if finding.is_broken]
-    failed = [probes for path in paths for probes in path.probes if probes.verdict.is_broken]
+    failed = [probes for path in paths for probes in path.probe_results if probes.verdict.is_broken]
     is_stopped_at_ingress = bool(failed) and all(
         probes.hops and probes.hops[0].probe_count and not probes.hops[-1].probe_count for probes in failed
     )
     is_unexplained = all(error.subject == PACKETS or error.has_code(codes.FIREWALL_MAY_DROP) for error in errors)
-    if paths[0].trace.source.record is None and is_stopped_at_ingress and is_unexplained:
-        return _steps_to_warnings(paths, codes.FIREWALL_FILTERS_MAC)
+    if paths[0].trace.source.overlay_endpoint is None and is_stopped_at_ingress and is_unexplained:
+        return _trace_steps_as_warnings(paths, codes.FIREWALL_FILTERS_MAC)
     return []
 
 
-def _steps_to_warnings(paths: Sequence[PathResult], finding_type: FindingType) -> list[Finding]:
+def _trace_steps_as_warnings(paths: Sequence[PathResult], finding_type: FindingType) -> list[Finding]:
     return merge_findings(
         replace(step, severity=WARNING, host=direction.host)
         for path in paths
@@ -149,23 +149,23 @@ def compare_ping_with_ports(path: PathResult) -> list[Finding]:
     """
     steps, ports = (
         list(path.dns_and_quality_findings),
-        [probes for probes in _select_verdict_probes(path) if probes.protocol_and_port != "icmp"],
+        [probes for probes in _probes_for_verdict(path) if probes.flow_name != "icmp"],
     )
     size_steps = [step for step in steps if step.subject == SIZE]
     if lost := [step for step in size_steps if step.is_broken]:
         return [*(step for step in steps if step.subject not in (SIZE, QUALITY)), replace(lost[0], subject=QUALITY)]
     if not ports or any(probes.verdict.severity != OK for probes in ports):
         return steps
-    flows, target = ", ".join(probes.protocol_and_port for probes in ports), path.trace.destination.user_argument
+    flows, target = ", ".join(probes.flow_name for probes in ports), path.trace.destination.user_argument
     if not size_steps and any(
-        probes.protocol_and_port == "icmp" and not probes.answered_count for probes in path.probes
+        probes.flow_name == "icmp" and not probes.answered_count for probes in path.probe_results
     ):
         return [*steps, codes.LARGE_PACKETS_NOT_TESTED.finding(flows=flows, target=target)]
     if any(step.has_code(codes.SEGMENTS_CLAMPED) for step in steps):  # TCP sends no packet of the pings' size
         steps = [step for step in steps if not step.has_code(codes.LARGE_PINGS_LOST, codes.LARGE_REPLIES_NOT_TESTED)]
     if large_pings := next((step for step in steps if step.has_code(codes.LARGE_PINGS_LOST)), None):
         others = [step for step in steps if step is not large_pings]
-        if path.trace.destination.record is None:  # TCP probes test only the outbound direction
+        if path.trace.destination.overlay_endpoint is None:  # TCP probes test only the outbound direction
             return [*others, codes.MTU_BLACK_HOLE.finding(target=target, evidence=large_pings.evidence)]
         if not size_steps:  # no TCP segment contradicts the pings
             return steps
@@ -203,14 +203,14 @@ def _describe_destination(path: PathResult) -> str:
 
 def failed_flows(path: PathResult) -> list[str]:
     """Return the probed protocols and ports that failed. ICMP counts only if no port is served."""
-    return [probes.protocol_and_port for probes in _select_verdict_probes(path) if probes.verdict.is_broken]
+    return [probes.flow_name for probes in _probes_for_verdict(path) if probes.verdict.is_broken]
 
 
-def _select_verdict_probes(path: PathResult) -> list[ProbeResult]:
+def _probes_for_verdict(path: PathResult) -> list[ProbeResult]:
     """Return the probes of the served ports. If there are none, return those that a proxy answered, or else all."""
     if path.expected_open_flows:
-        return [probes for probes in path.probes if probes.protocol_and_port in path.expected_open_flows]
-    return [probes for probes in path.probes if probes.is_proxied] or list(path.probes)
+        return [probes for probes in path.probe_results if probes.flow_name in path.expected_open_flows]
+    return [probes for probes in path.probe_results if probes.is_proxied] or list(path.probe_results)
 
 
 def has_mixed_port_results(path: PathResult) -> bool:
@@ -223,8 +223,8 @@ def is_path_working(path: PathResult) -> bool:
 
     Unanswered UDP probes, or a single lost probe, count as a failure only if the trace found a fault or a dead host.
     """
-    deciding = _select_verdict_probes(path)
-    answered = {probes.protocol_and_port for probes in deciding if probes.is_answered}
+    deciding = _probes_for_verdict(path)
+    answered = {probes.flow_name for probes in deciding if probes.is_answered}
     if answered and answered.issuperset(path.expected_open_flows):
         return True
     steps = [step for step in path.trace.all_steps() if not step.has_code(codes.CONNTRACK_TIMEOUT_SHORT)]
@@ -235,7 +235,7 @@ def is_path_working(path: PathResult) -> bool:
 def _path_findings(path: PathResult) -> list[Finding]:
     """Return the findings for one path: root causes first, then unexplained symptoms."""
     has_passed = is_path_working(path)
-    causes = list(_trace_findings(path, has_passed=has_passed))
+    causes = list(_findings_from_trace(path, has_passed=has_passed))
     if not has_passed:
         causes = _merge_unresponsive_router_findings(causes)
     tests = list(_dns_and_quality_findings(path, causes))
@@ -265,7 +265,7 @@ def _lost_probe_findings(path: PathResult, *, has_passed: bool) -> list[Finding]
             severity=WARNING if has_passed else probes.verdict.severity,
             evidence=probes.verdict.evidence + egress_path,
         )
-        for probes in _select_verdict_probes(path)
+        for probes in _probes_for_verdict(path)
         if probes.verdict.severity != OK
     ][:1]
 
@@ -287,7 +287,7 @@ def _dns_and_quality_findings(path: PathResult, causes: Sequence[Finding]) -> It
 def _likeliest_cause(causes: Sequence[Finding]) -> Finding | None:
     """Return the first error, or else the first warning that is about a link or a fixable suspect."""
     errors = [cause for cause in causes if cause.is_broken and not cause.has_code(codes.CONNTRACK_TIMEOUT_SHORT)]
-    suspects = [cause for cause in causes if cause.subject == LINK or (cause.subject in SUSPECTS and cause.command)]
+    suspects = [cause for cause in causes if cause.subject == LINK or (cause.subject in SUSPECTS and cause.fix_command)]
     return next(iter(errors or suspects), None)
 
 
@@ -315,7 +315,7 @@ def _merge_unresponsive_router_findings(causes: list[Finding]) -> list[Finding]:
     return [merged if cause is unresponsive else cause for cause in causes if cause not in links]
 
 
-def _trace_findings(path: PathResult, *, has_passed: bool) -> Iterator[Finding]:
+def _findings_from_trace(path: PathResult, *, has_passed: bool) -> Iterator[Finding]:
     """Yield a finding for each trace step that reports a problem, on the source host and the destination host.
 
     If the path passed its probes, errors become warnings, and the warnings that the replies contradict are omitted. If
@@ -325,11 +325,11 @@ def _trace_findings(path: PathResult, *, has_passed: bool) -> Iterator[Finding]:
     directions = path.trace.directions
     for direction, opposite in zip(directions, reversed(directions), strict=True):
         for step in direction.steps:
-            is_disproved = has_passed and _is_tested_by_probes(step, path)
+            is_disproved = has_passed and _would_probes_detect_fault(step, path)
             is_suspect = is_lossy and step.subject in SUSPECTS and step.has_fix
             if step.severity == OK or step.subject == "names":  # real queries have tested DNS
                 continue
-            if is_disproved and step.has_code(*LISTENER_FAULTS) and path.trace.destination.record is not None:
+            if is_disproved and step.has_code(*LISTENER_FAULTS) and path.trace.destination.overlay_endpoint is not None:
                 continue  # a REDIRECT or TPROXY rule in the destination serves the port
             if step.is_broken or is_suspect or not (is_disproved and step.subject in DISPROVED_BY_REPLY):
                 yield replace(
@@ -340,10 +340,10 @@ def _trace_findings(path: PathResult, *, has_passed: bool) -> Iterator[Finding]:
                 )
 
 
-def _is_tested_by_probes(step: Finding, path: PathResult) -> bool:
+def _would_probes_detect_fault(step: Finding, path: PathResult) -> bool:
     """Return whether the probes of a path would have failed if the fault in a trace step affected that path."""
     if step.has_code(*LISTENER_FAULTS):
-        return not any(probes.is_proxied for probes in path.probes)
+        return not any(probes.is_proxied for probes in path.probe_results)
     if step.has_code(*MTU_FAULTS):
         return any(test.subject == SIZE for test in path.dns_and_quality_findings)
     # The kernel completes handshakes for a blocked server, and a reply does not show the source address after SNAT.

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from weave.features.diagnosis.service import DiagnosisService
 
 
-class LazyDiagnosis:
+class LazyDiagnosisService:
     """Creates the `DiagnosisService` on the first request of an API client or another router."""
 
     def __init__(self, build: Callable[[], "DiagnosisService"]) -> None:
@@ -33,7 +33,7 @@ class LazyDiagnosis:
             capabilities={CHECKS_FEATURE: True, LAN_PROBES_FEATURE: True},
             message_handlers={kind: partial(self._dispatch_message, kind) for kind in (TRACE, CHECK, CAPTURE)},
             metrics=lambda: () if self._service is None else self._service.metrics(),
-            refusal_counts=self._refusal_counts,
+            rejected_message_counts=self._refusal_counts,
         )
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
@@ -50,7 +50,7 @@ class LazyDiagnosis:
         return self._service
 
     def _dispatch_message(self, kind: str, peer: PeerName, payload: bytes) -> None:
-        self.service().calls[kind].receive_message(peer, payload)
+        self.service().rpc_channels[kind].receive_message(peer, payload)
 
     def _refusal_counts(self) -> Counter[str]:
-        return Counter() if self._service is None else self._service.refusal_counts()
+        return Counter() if self._service is None else self._service.rpc_rejection_counts()

@@ -5,7 +5,7 @@ from dataclasses import dataclass, field
 from shlex import quote
 
 from weave.addresses import IPAddress, IPInterface
-from weave.features.diagnosis.firewall.ruleset import ListedRuleset
+from weave.features.diagnosis.firewall.ruleset import FirewallRuleset
 
 DOCKER_DNS = "127.0.0.11"
 """The address at which Docker's embedded DNS server listens in each container."""
@@ -40,14 +40,14 @@ class RouteLookup:
 
 
 @dataclass(frozen=True, slots=True)
-class Listener:
+class ListeningSocket:
     """A listening TCP socket or an unconnected UDP socket."""
 
     protocol: str
     """The transport protocol: tcp or udp."""
     address: IPAddress
     port: int
-    queue_length: int = 0
+    recv_queue_length: int = 0
     """The length of the accept queue. For UDP, the bytes in the receive queue."""
     is_v6_only: bool = False
     """The socket is bound to `::` with IPV6_V6ONLY, so it accepts no IPv4 packets."""
@@ -59,19 +59,19 @@ class Listener:
             and (self.address.version == address.version or (self.address.version == 6 and not self.is_v6_only))
         )
 
-    def is_bound_elsewhere(self, address: IPAddress) -> bool:
+    def is_tcp_on_other_address(self, address: IPAddress) -> bool:
         """Return whether this is an application's TCP socket that does not receive packets for an address."""
         return self.protocol == "tcp" and not self.serves_address(address) and str(self.address) != DOCKER_DNS
 
     @property
-    def is_server(self) -> bool:
+    def is_non_loopback_server(self) -> bool:
         """Return whether the socket serves the network. A UDP client that never reads its replies does not."""
         return not self.address.is_loopback and (self.protocol == "tcp" or self.port < FIRST_EPHEMERAL_PORT)
 
     @property
     def has_stopped_reading(self) -> bool:
         """Return whether the process has stopped reading from the socket."""
-        return self.queue_length >= (STUCK_CONNECTIONS if self.protocol == "tcp" else STUCK_BYTES)
+        return self.recv_queue_length >= (STUCK_CONNECTIONS if self.protocol == "tcp" else STUCK_BYTES)
 
 
 @dataclass(frozen=True, slots=True)
@@ -88,8 +88,8 @@ class NetnsPathFacts:
     """The state of a network namespace that affects packets to one address."""
 
     route: RouteLookup = field(default_factory=RouteLookup)
-    rules: ListedRuleset = field(default_factory=ListedRuleset)
-    listeners: tuple[Listener, ...] = ()
+    firewall_ruleset: FirewallRuleset = field(default_factory=FirewallRuleset)
+    listeners: tuple[ListeningSocket, ...] = ()
     neighbours: tuple[PermanentNeighbour, ...] = ()
     default_ttl: int = 0
     """The default TTL of IPv4 packets; 0 if unknown."""
@@ -113,7 +113,7 @@ class BridgePort:
 class HostNetnsFacts:
     """The state of the host's network namespace that affects container traffic."""
 
-    rules: ListedRuleset = field(default_factory=ListedRuleset)
+    firewall_ruleset: FirewallRuleset = field(default_factory=FirewallRuleset)
     sysctls: Mapping[str, str] = field(default_factory=dict)
     """The sysctls below `net`, such as `ipv4.ip_forward`."""
     bridge_ports: Mapping[str, BridgePort] = field(default_factory=dict)
@@ -123,9 +123,9 @@ class HostNetnsFacts:
     """The route for container packets to an external address; None if the address is on the weave network."""
     devices_without_carrier: frozenset[str] = frozenset()
     """The interfaces without a carrier, and the bridges without ports."""
-    container_bridges: frozenset[str] = frozenset()
+    third_party_veth_bridges: frozenset[str] = frozenset()
     """The bridges of other programs whose ports are all veths."""
-    vip_devices: frozenset[str] = frozenset()
+    vip_on_link_devices: frozenset[str] = frozenset()
     """The interfaces whose subnet contains the traced VIP; empty for a routed VIP."""
 
     def is_sysctl_enabled(self, setting: str) -> bool:
@@ -143,9 +143,9 @@ class InterfaceState:
     addresses: frozenset[IPInterface]
     uses_temporary_addresses: bool = False
     """The kernel creates temporary IPv6 addresses, and prefers them as source addresses (RFC 8981)."""
-    stuck_listeners: tuple[Listener, ...] = ()
+    stuck_listeners: tuple[ListeningSocket, ...] = ()
     """The listening sockets whose queue is not being drained."""
-    has_arp: bool = True
+    is_arp_enabled: bool = True
     has_ipv6: bool = True
 
 
@@ -187,16 +187,16 @@ class ProbeBurstResult:
     """The result of a probe burst: probe and reply counts for small, MTU-sized and back-to-back probes."""
 
     small_probe_count: int = 0
-    small_replies: int = 0
-    large_probes: int = 0
+    small_reply_count: int = 0
+    large_probe_count: int = 0
     """The number of MTU-sized probes that were sent one at a time."""
-    large_replies: int = 0
-    back_to_back_probes: int = 0
+    large_reply_count: int = 0
+    back_to_back_probe_count: int = 0
     """The number of MTU-sized probes that were sent back to back."""
-    burst_replies: int = 0
-    rtt_s: float = 0.0
+    back_to_back_reply_count: int = 0
+    min_rtt_s: float = 0.0
     """The minimum round-trip time."""
-    bits_per_s: float = 0.0
+    reply_bits_per_s: float = 0.0
     """The rate of the replies to the burst; 0 if unknown."""
     is_flapping: bool = False
     """The link is flapping: many consecutive probes were lost, although other probes were answered."""
@@ -204,7 +204,9 @@ class ProbeBurstResult:
     @property
     def has_replies(self) -> bool:
         """Return whether any probe was answered."""
-        return bool(self.small_replies or self.large_replies or self.burst_replies or self.is_flapping)
+        return bool(
+            self.small_reply_count or self.large_reply_count or self.back_to_back_reply_count or self.is_flapping
+        )
 
 
 @dataclass(frozen=True, slots=True)
@@ -213,7 +215,7 @@ class ArpReplies:
 
     address: IPAddress
     macs: tuple[str, ...]
-    proxy_macs: tuple[str, ...] = ()
+    proxy_arp_macs: tuple[str, ...] = ()
     """The MACs on the same LAN that answer ARP requests for an address that no machine has."""
 
 
@@ -225,7 +227,7 @@ class VipArpReplies:
     device: str
     vip_macs: frozenset[str] = frozenset()
     owner_macs: frozenset[str] = frozenset()
-    is_lan_resolvable: bool = False
+    is_owner_on_link: bool = False
     """The owner answers for its own IP, or shares the link with another host that does."""
 
 
@@ -239,7 +241,7 @@ class TcAndXfrmState:
     """The interface and kind of each non-default qdisc."""
     ipsec_policies: tuple[tuple[str, str, str], ...] = ()
     """IPsec policies: selector, direction, action."""
-    small_tbf_bursts: Mapping[str, int] = field(default_factory=dict)
+    tbf_bursts_below_mtu: Mapping[str, int] = field(default_factory=dict)
     """The burst in bytes of each interface whose tbf qdisc has a burst below the MTU."""
 
 
@@ -251,7 +253,7 @@ class ProcessFacts:
     state: str
     """R, S, D, T or Z as in proc(5); empty if the process has exited."""
     open_files: int = 0
-    file_limit: int = 0
+    open_file_limit: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -267,18 +269,18 @@ class DiskFacts:
 class HostFacts:
     """The kernel and process state of one host, which supplements the router's status report."""
 
-    network: HostNetnsFacts = field(default_factory=HostNetnsFacts)
+    host_netns: HostNetnsFacts = field(default_factory=HostNetnsFacts)
     router_process: ProcessFacts | None = None
     sleeve_process: ProcessFacts | None = None
     disk: DiskFacts | None = None
-    scheduling_delay_s: float = 0.0
+    router_scheduling_delay_s: float = 0.0
     """The scheduling latency of the router."""
     is_npc_stopped: bool = False
-    routes: Mapping[IPAddress, RouteLookup] = field(default_factory=dict)
+    routes_by_destination: Mapping[IPAddress, RouteLookup] = field(default_factory=dict)
     """The routes to other hosts, and to containers on them."""
     mtu_by_device: Mapping[str, int] = field(default_factory=dict)
     """The MTU of each network device."""
-    containers_by_port: Mapping[str, str] = field(default_factory=dict)
+    containers_by_bridge_port: Mapping[str, str] = field(default_factory=dict)
     """The container's name for each port of the bridge."""
 
 
@@ -293,7 +295,7 @@ class HostSettingsToCompare:
     """The MACs of the underlay interfaces."""
     nic_macs: tuple[str, ...] = ()
     """The MACs of all NICs. Linux answers ARP for a local address on each of them, even on one without an address."""
-    default_route_versions: frozenset[int] | None = None
+    default_route_ip_versions: frozenset[int] | None = None
     """The IP versions for which the host has a default route; None if its router is too old to report them."""
 
 

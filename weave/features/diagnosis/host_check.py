@@ -16,18 +16,23 @@ from weave.features.diagnosis.facts import ArpReplies, ContainerFacts, HostFacts
 from weave.features.diagnosis.findings.containers import (
     container_findings,
     containers_by_ip,
-    is_source_configured,
+    is_spoofed_source_configured,
     spoofing_findings,
 )
-from weave.features.diagnosis.findings.host import EXTERNAL, host_findings, local_underlay_ips, peer_underlay_ips
+from weave.features.diagnosis.findings.host import (
+    EXTERNAL,
+    host_findings,
+    local_underlay_ips,
+    peer_nicknames_by_underlay_ip,
+)
 from weave.features.diagnosis.findings.mesh import mesh_findings
 from weave.features.diagnosis.findings.names import DnsResponse, upstream_findings
-from weave.features.diagnosis.findings.quality import link_findings
-from weave.features.diagnosis.findings.underlay import loss_cause_findings
+from weave.features.diagnosis.findings.quality import link_quality_findings
+from weave.features.diagnosis.findings.underlay import tc_and_xfrm_findings
 from weave.features.diagnosis.gather import frames, kernel
 from weave.features.diagnosis.gather.names import probe_upstream
-from weave.features.diagnosis.gather.process import find_process, read_disk, read_process
-from weave.features.diagnosis.gather.underlay import arp_scan, nic_macs, read_tc_and_xfrm_state, underlay_macs
+from weave.features.diagnosis.gather.process import find_process, read_disk_facts, read_process_facts
+from weave.features.diagnosis.gather.underlay import arp_scan, local_underlay_macs, nic_macs, read_tc_and_xfrm_state
 from weave.features.diagnosis.link_quality import LinkQualityMeter
 from weave.features.diagnosis.status import DnsStatus, RouterStatus
 from weave.features.diagnosis.trace.kernel_reader import KernelReader
@@ -60,8 +65,8 @@ class HostChecker:
         is_gateway: Callable[[], bool],
     ) -> None:
         self._settings = settings
-        self._reader = reader
-        self._policy = policy
+        self._kernel_reader = reader
+        self._npc_client = policy
         self._is_gateway = is_gateway
         self._link_quality_meter = LinkQualityMeter(status)
         self._last_spoofed_drop_count = 0
@@ -82,8 +87,10 @@ class HostChecker:
         async def check_host() -> None:
             try:
                 facts.append(await self._gather_facts_after_repair(status))
-                findings.extend(replace(warning, host=host) for warning in await self._policy.list_policy_findings())
-                containers.extend(await self._reader.read_containers())
+                findings.extend(
+                    replace(warning, host=host) for warning in await self._npc_client.list_policy_findings()
+                )
+                containers.extend(await self._kernel_reader.read_all_container_facts())
             except WeaveError as exc:
                 findings.append(codes.HOST_NOT_CHECKED.finding(host, error=exc))
             findings.extend(upstream_findings(host, await _probe_upstream_servers(status.dns)))
@@ -101,17 +108,21 @@ class HostChecker:
             host, containers, containers_by_ip(status), mtu=status.bridge.mtu, is_guarded=is_guarded
         )
         new = [
-            source for source in spoofed if not any(is_source_configured(source, container) for container in containers)
+            source
+            for source in spoofed
+            if not any(is_spoofed_source_configured(source, container) for container in containers)
         ]
-        findings += spoofing_findings(host, new, self._reader.container_ports(), containers_by_ip(status))
+        findings += spoofing_findings(
+            host, new, self._kernel_reader.container_names_by_veth(), containers_by_ip(status)
+        )
         alive = [name for name, quality in measured.items() if quality.has_replies]
         reported = [
             finding for finding in mesh_findings(status, alive) if is_initiator or finding.subject in LOCAL_SUBJECTS
         ]
-        findings += loss_cause_findings(
-            host, await trio.to_thread.run_sync(read_tc_and_xfrm_state, list(peer_underlay_ips(status)))
+        findings += tc_and_xfrm_findings(
+            host, await trio.to_thread.run_sync(read_tc_and_xfrm_state, list(peer_nicknames_by_underlay_ip(status)))
         )
-        return [*findings, *link_findings(host, measured), *reported]
+        return [*findings, *link_quality_findings(host, measured), *reported]
 
     async def _find_spoofed_sources(self) -> list[SpoofedSource]:
         """Return the spoofed sources on this host. Capture packets only if the source guard has dropped any."""
@@ -120,17 +131,19 @@ class HostChecker:
             self._last_spoofed_drop_count = 0 if self._settings.no_source_guard else host_nftables().packet_count(PORTS)
         if self._last_spoofed_drop_count <= before:
             return []
-        return await trio.to_thread.run_sync(frames.capture_spoofed_sources, self._reader.addresses_by_port())
+        return await trio.to_thread.run_sync(
+            frames.capture_spoofed_sources, self._kernel_reader.mac_and_ips_by_bridge_port()
+        )
 
-    async def scan_neighbours(self, status: RouterStatus) -> Mapping[str, ArpReplies]:
+    async def arp_scan_hosts(self, status: RouterStatus) -> Mapping[str, ArpReplies]:
         """Return the MACs that answer ARP for the address of each host, including this host, by host name."""
-        hosts = {name: address for address, name in peer_underlay_ips(status).items() if name}
+        hosts = {name: address for address, name in peer_nicknames_by_underlay_ip(status).items() if name}
         return await trio.to_thread.run_sync(arp_scan, hosts, status.nickname, EXTERNAL[4])
 
-    async def read_shared_settings(self, status: RouterStatus) -> HostSettingsToCompare:
+    async def read_must_match_settings(self, status: RouterStatus) -> HostSettingsToCompare:
         """Return the settings that must match those of other hosts."""
         settings = self._settings
-        macs = await trio.to_thread.run_sync(underlay_macs, list(peer_underlay_ips(status)))
+        macs = await trio.to_thread.run_sync(local_underlay_macs, list(peer_nicknames_by_underlay_ip(status)))
         spare_macs = await trio.to_thread.run_sync(nic_macs)
         defaults = frozenset(version for version, address in EXTERNAL.items() if kernel.find_route(address).device)
         domain = "" if settings.no_dns else settings.dns_domain
@@ -141,7 +154,7 @@ class HostChecker:
         facts = await self._gather_facts(status)
         if not any(finding.subject == REPAIRABLE for finding in self._evaluate_facts(status, facts)):
             return facts
-        await self._reader.repair_datapath()
+        await self._kernel_reader.repair_datapath()
         return await self._gather_facts(status)
 
     async def _gather_facts(self, status: RouterStatus) -> HostFacts:
@@ -152,9 +165,9 @@ class HostChecker:
         await trio.sleep(SLEEP_S)
         return replace(
             facts,
-            scheduling_delay_s=trio.current_time() - started - SLEEP_S,
-            is_npc_stopped=await self._policy.is_stopped(),
-            containers_by_port=self._reader.container_ports(),
+            router_scheduling_delay_s=trio.current_time() - started - SLEEP_S,
+            is_npc_stopped=await self._npc_client.has_rules_but_is_stopped(),
+            containers_by_bridge_port=self._kernel_reader.container_names_by_veth(),
         )
 
     def _evaluate_facts(self, status: RouterStatus, facts: HostFacts) -> list[Finding]:
@@ -163,7 +176,7 @@ class HostChecker:
 
 async def _probe_upstream_servers(dns: DnsStatus | None) -> list[DnsResponse]:
     """Probe this host's upstream DNS servers. Skip the probes if no client has looked up an external name."""
-    if dns is None or not dns.has_forwarded_address_queries:
+    if dns is None or not dns.is_upstream_in_use:
         return []
     responses = await gather(
         lambda server: trio.to_thread.run_sync(probe_upstream, server, PUBLIC_NAME), dns.upstream_servers
@@ -173,18 +186,18 @@ async def _probe_upstream_servers(dns: DnsStatus | None) -> list[DnsResponse]:
 
 def _read_host_facts(settings: Settings, bridge: str, addresses: list[IPAddress]) -> HostFacts:
     return HostFacts(
-        kernel.read_host_network(bridge, external=EXTERNAL[4]),
-        read_process(getpid()),
+        kernel.read_host_netns_facts(bridge, external=EXTERNAL[4]),
+        read_process_facts(getpid()),
         find_process(str(settings.sleeve_socket)),
-        read_disk(settings.state_dir),
-        routes=kernel.find_routes(addresses),
+        read_disk_facts(settings.state_dir),
+        routes_by_destination=kernel.find_routes(addresses),
         mtu_by_device=kernel.device_mtus(),
     )
 
 
 def _ips_for_route_check(status: RouterStatus) -> Iterator[IPAddress]:
     """Yield the IPs whose routes are checked: the hosts' underlay IPs, and a sample of remote container IPs."""
-    yield from {*peer_underlay_ips(status), *local_underlay_ips(status).values()}
+    yield from {*peer_nicknames_by_underlay_ip(status), *local_underlay_ips(status).values()}
     subnets = [address.network for address in status.bridge.addresses]
     remote = (address.ip for endpoint in status.endpoints if not endpoint.is_local for address in endpoint.addresses)
     on_link = (

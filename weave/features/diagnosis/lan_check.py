@@ -17,12 +17,17 @@ from weave.api import codes
 from weave.api.findings import BROKEN, WARNING, Finding
 from weave.controllers.rpc import LAN_PROBES_FEATURE, Body, RpcChannel
 from weave.errors import LocalError
-from weave.features.diagnosis.path_check import TIMEOUT_S, PathChecker, empty_trace, is_denied
+from weave.features.diagnosis.path_check import TIMEOUT_S, PathChecker, empty_trace, is_denied_by_policy
 from weave.features.diagnosis.prober import ContainerProber
-from weave.features.diagnosis.results import DirectionTrace, PathResult, ProbeResult, Trace
+from weave.features.diagnosis.results import OneWayTrace, PathResult, ProbeResult, Trace
 from weave.features.diagnosis.status import RouterStatus
 from weave.features.diagnosis.trace import messages
-from weave.features.diagnosis.trace.endpoints import TraceEndpoint, endpoint_at, find_bridge_endpoint, named_endpoint_at
+from weave.features.diagnosis.trace.endpoints import (
+    TraceEndpoint,
+    endpoint_at,
+    endpoint_with_display_name,
+    find_bridge_endpoint,
+)
 from weave.features.diagnosis.trace.path import Flow
 from weave.features.diagnosis.trace.tracer import HOST_STEPS, Tracer
 from weave.mesh.service import MeshService
@@ -61,7 +66,7 @@ class LanPathChecker:
         backends = (
             [dst]
             if dst.virtual_server is None
-            else [named_endpoint_at(status, address) for address in dst.virtual_server.backends]
+            else [endpoint_with_display_name(status, address) for address in dst.virtual_server.backends]
         )
         owner = status.vip_owners.get(dst.address, "")
         ingress = (find_bridge_endpoint(status, owner, backends[0] if backends else dst) if owner else None) or dst
@@ -74,7 +79,7 @@ class LanPathChecker:
             and peer.nickname not in ({owner} if owner else hosts)
         ]  # these would receive their own probes
         for peer in sorted(senders, key=lambda peer: (peer.nickname in hosts, not peer.is_self))[:MAX_SENDERS]:
-            send = partial(self._request_probes, peer, dst, ingress)  # the first flow alone resolves the VIP's MAC
+            send = partial(self._probe_from_peer, peer, dst, ingress)  # the first flow alone resolves the VIP's MAC
             sent = [
                 await send(flows[0]),
                 *await gather(send, [replace(flow, includes_dns_lookup=False) for flow in flows[1:]]),
@@ -86,10 +91,10 @@ class LanPathChecker:
                 path = PathResult(
                     empty_trace(sender, dst, peer.nickname), packets, expected_open_flows=expected_open_flows
                 )
-                return await self._trace_failures_for_client(sender, src, dst, ingress, backends, flows, path)
+                return await self._trace_failed_flows(sender, src, dst, ingress, backends, flows, path)
         candidates = [owner] if owner else [*sorted(hosts), status.nickname]
         bridge, path = await self._probe_from_bridge(candidates, dst, flows)
-        return await self._trace_failures_for_client(bridge, src, dst, ingress, backends, flows, path)
+        return await self._trace_failed_flows(bridge, src, dst, ingress, backends, flows, path)
 
     async def _probe_from_bridge(
         self, hosts: Sequence[str], dst: TraceEndpoint, flows: Sequence[Flow]
@@ -97,12 +102,12 @@ class LanPathChecker:
         """Probe `dst` from the bridge of the first of `hosts` that has a route to `dst`. Also return that bridge."""
         for local in filter(None, (find_bridge_endpoint(self._status(), host, dst) for host in hosts[:MAX_SENDERS])):
             path = await self._paths.probe(local, dst, flows, flows)
-            if not any(probes.verdict.has_code(codes.PROBES_NO_ROUTE) for probes in path.probes):
+            if not any(probes.verdict.has_code(codes.PROBES_NO_ROUTE) for probes in path.probe_results):
                 untested = codes.LAN_NOT_TESTED.finding(address=dst.address, host=local.host)
                 return local, replace(path, dns_and_quality_findings=[*path.dns_and_quality_findings, untested])
         raise LocalError(f"no host can send probes to {dst.address}; test from an external machine")
 
-    async def _trace_failures_for_client(
+    async def _trace_failed_flows(
         self,
         sender: TraceEndpoint,
         client: TraceEndpoint,
@@ -114,12 +119,12 @@ class LanPathChecker:
     ) -> PathResult:
         """Trace failed flows. Change a flow's verdict if the hosts treat `client` and the prober `sender` unequally."""
         is_named = not client.address.is_unspecified
-        results = {probes.protocol_and_port: probes for probes in path.probes}
+        results = {probes.flow_name: probes for probes in path.probe_results}
 
         async def trace(flow: Flow, source: TraceEndpoint = client if is_named else sender) -> Trace:
             directions = (
                 []
-                if flow.has_passed_probes and not is_named
+                if flow.all_probes_succeeded and not is_named
                 else await self._trace_owner_and_backends(source, dst, ingress, backends, flow)
             )
             return replace(path.trace, directions=[path.trace.directions[0], *directions])
@@ -129,23 +134,25 @@ class LanPathChecker:
             result = results[flow.display_name]
             verdict = result.verdict
             traced = await trace(
-                replace(flow, has_passed_probes=True)
+                replace(flow, all_probes_succeeded=True)
             )  # policy first: a slow firewall must not hide a denial
             warnings += unevaluated_policy_warnings(traced, flow, client.display_name)
-            if is_denied(traced):
+            if is_denied_by_policy(traced):
                 verdict = codes.CLIENT_DENIED.finding(flow=flow.display_name, client=client.display_name)
             elif (blocked := find_blocking_steps(await trace(flow))) or not result.is_answered:
                 sender_blocks = find_blocking_steps(await trace(flow, sender))
-                verdict = client_verdict(result, client.display_name, sender.display_name, blocked, sender_blocks)
+                verdict = infer_client_verdict(result, client.display_name, sender.display_name, blocked, sender_blocks)
             results[flow.display_name] = replace(result, verdict=verdict)
         evaluated = replace(
-            path, probes=[*results.values()], dns_and_quality_findings=[*path.dns_and_quality_findings, *warnings]
+            path,
+            probe_results=[*results.values()],
+            dns_and_quality_findings=[*path.dns_and_quality_findings, *warnings],
         )
-        return await self._paths.explain_failure(
+        return await self._paths.add_failure_cause(
             sender,
             dst,
             flows,
-            lambda flow: trace(replace(flow, has_passed_probes=flow.has_passed_probes and not is_named)),
+            lambda flow: trace(replace(flow, all_probes_succeeded=flow.all_probes_succeeded and not is_named)),
             evaluated,
         )  # a firewall may drop only the client
 
@@ -156,14 +163,14 @@ class LanPathChecker:
         ingress: TraceEndpoint,
         backends: Sequence[TraceEndpoint],
         flow: Flow,
-    ) -> list[DirectionTrace]:
+    ) -> list[OneWayTrace]:
         """Trace the firewall and the return route of the VIP's owner, and the settings of the backends."""
         status, server, frontend = self._status(), dst.virtual_server, (dst.address, flow.port)
         flow = replace(
             flow, is_return_path=True, port=(server and server.target_port(flow.protocol, flow.port)) or flow.port
         )
 
-        async def follow(endpoint: TraceEndpoint) -> DirectionTrace:
+        async def follow(endpoint: TraceEndpoint) -> OneWayTrace:
             # Policy sees the client on the host at which the connection enters, even if that host masquerades it.
             is_masqueraded = (
                 server and endpoint.address in server.masqueraded_backends and ingress.host not in ("", endpoint.host)
@@ -182,7 +189,7 @@ class LanPathChecker:
             )
             steps = [step for step in direction.steps if step.subject in (HOST_STEPS if is_owner else BACKEND_STEPS)]
             if server and not is_owner and endpoint.address not in server.masqueraded_backends:
-                steps += return_route_steps(direction.steps, endpoint.display_name, source.address)
+                steps += broken_return_route_steps(direction.steps, endpoint.display_name, source.address)
             is_entry = server and endpoint.host == ingress.host  # other hosts may only bridge the connection
             return replace(
                 direction,
@@ -195,9 +202,9 @@ class LanPathChecker:
             )
 
         traced = [ingress, *backends[:MAX_TRACED]] if server else [dst]
-        return await gather(follow, [endpoint for endpoint in traced if endpoint.record])
+        return await gather(follow, [endpoint for endpoint in traced if endpoint.overlay_endpoint])
 
-    async def _request_probes(
+    async def _probe_from_peer(
         self, peer: PeerView, dst: TraceEndpoint, ingress: TraceEndpoint, flow: Flow
     ) -> tuple[ProbeResult, IPAddress] | None:
         """Have a host probe one flow. Return None if the host cannot, or does not respond."""
@@ -209,18 +216,20 @@ class LanPathChecker:
         }
         async with self._paths.probe_limiter:
             with trio.move_on_after(TIMEOUT_S), suppress(WireError):
-                body = await (self.respond(request) if peer.is_self else self._calls.call(peer.name, request))
+                body = await (
+                    self.handle_probe_request(request) if peer.is_self else self._calls.call(peer.name, request)
+                )
                 for packets in messages.decode_probe_results(body):
                     return packets, messages.decode_address(body.get("f"))
         return None
 
-    async def respond(self, request: Body) -> Mapping[str, Plain]:
+    async def handle_probe_request(self, request: Body) -> Mapping[str, Plain]:
         """Send probes from this host's LAN interface."""
         decoded, status = messages.decode_request(request), self._status()
         with suppress(OSError):  # the caller then uses another host, or reports that the LAN was not tested
             if probed := await self._prober.probe_from_lan(
                 status,
-                self._paths.find_destination(status, decoded),
+                self._paths.resolve_request_destination(status, decoded),
                 endpoint_at(status, decoded.source, decoded.endpoint_args[0]),
                 decoded.flow,
             ):
@@ -228,7 +237,7 @@ class LanPathChecker:
         return {}
 
 
-def return_route_steps(steps: Sequence[Finding], backend: str, client: IPAddress) -> list[Finding]:
+def broken_return_route_steps(steps: Sequence[Finding], backend: str, client: IPAddress) -> list[Finding]:
     """Return a failed step if a backend that sees its clients' addresses does not route its replies through weave."""
     if any(step.has_code(codes.ROUTE_OUTSIDE_WEAVE) for step in steps):
         return [codes.RETURN_ROUTE_BYPASSES_WEAVE.finding(backend=backend, client=client)]
@@ -246,7 +255,7 @@ def find_blocking_steps(trace: Trace) -> Blocks:
     }
 
 
-def client_verdict(
+def infer_client_verdict(
     probes: ProbeResult, client: str, sender: str, client_blocks: Blocks, sender_blocks: Blocks
 ) -> Finding:
     """Return the verdict for a client: that of the sender's probes, unless something blocks only one of the two."""
@@ -257,16 +266,11 @@ def client_verdict(
         host, _ = only_client[0]
         block = client_blocks[only_client[0]]
         return codes.CLIENT_BLOCKED.finding(
-            severity=block.severity,
-            flow=probes.protocol_and_port,
-            sender=sender,
-            client=client,
-            host=host,
-            text=block.text,
+            severity=block.severity, flow=probes.flow_name, sender=sender, client=client, host=host, text=block.text
         )
     if probes.verdict.is_broken and sender_blocks.keys() > client_blocks.keys():
         host, _ = min(sender_blocks)
-        return codes.ONLY_PROBES_BLOCKED.finding(flow=probes.protocol_and_port, sender=sender, client=client, host=host)
+        return codes.ONLY_PROBES_BLOCKED.finding(flow=probes.flow_name, sender=sender, client=client, host=host)
     return probes.verdict
 
 
@@ -275,6 +279,6 @@ def unevaluated_policy_warnings(trace: Trace, flow: Flow, client: str) -> list[F
     return [
         codes.CLIENT_POLICY_NOT_EVALUATED.finding(flow=flow.display_name, client=client, peer=direction.host)
         for direction in trace.directions
-        if not is_denied(trace)
+        if not is_denied_by_policy(trace)
         and any(step.subject in ("router", "policy") and step.severity != "ok" for step in direction.steps)
     ]

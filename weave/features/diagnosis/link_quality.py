@@ -6,7 +6,7 @@ from contextlib import closing, suppress
 import trio
 
 from weave.addresses import IPAddress
-from weave.api.report import LinkCode
+from weave.api.report import LinkCondition
 from weave.features.diagnosis.facts import ProbeBurstResult
 from weave.features.diagnosis.gather.bursts import MAX_TARGETS, EchoBurst
 from weave.features.diagnosis.status import RouterStatus
@@ -27,8 +27,8 @@ class LinkQualityMeter:
         status: Callable[[], RouterStatus],
         measure: Callable[..., Awaitable[Mapping[str, ProbeBurstResult]]] | None = None,
     ) -> None:
-        self._status = status
-        self._measure = measure or measure_links
+        self._get_status = status
+        self._measure_links = measure or measure_links
         self._hosts_ignoring_ping: set[str] = set()
         """Hosts that do not answer echo requests, although their links work."""
 
@@ -36,12 +36,12 @@ class LinkQualityMeter:
         self, status: RouterStatus, *, is_initiator: bool
     ) -> tuple[RouterStatus, Mapping[str, ProbeBurstResult]]:
         """Return the router's status report at the time of the measurement, and the quality of each link."""
-        bursts = await self._measure(status, is_initiator=is_initiator)
+        bursts = await self._measure_links(status, is_initiator=is_initiator)
         if any(burst.is_flapping for burst in bursts.values()):
             await trio.sleep(SETTLE_S)
-            before, status = status, self._status()
-            if are_links_changing(before, status) or not any(burst.small_replies for burst in bursts.values()):
-                bursts = await self._measure(status, is_initiator=is_initiator)
+            before, status = status, self._get_status()
+            if are_link_modes_unstable(before, status) or not any(burst.small_reply_count for burst in bursts.values()):
+                bursts = await self._measure_links(status, is_initiator=is_initiator)
         unresponsive = {name for name, burst in bursts.items() if not burst.has_replies}
         self._hosts_ignoring_ping &= unresponsive
         if unresponsive - self._hosts_ignoring_ping:
@@ -58,25 +58,31 @@ class LinkQualityMeter:
         with trio.move_on_after(DEAD_LINK_DETECTION_S):
             while True:
                 await trio.sleep(POLL_S)
-                now = self._status()
-                if _link_modes(now) != _link_modes(status) and not _is_sleeve_starting(now):
+                now = self._get_status()
+                if _link_modes_and_reachability(now) != _link_modes_and_reachability(
+                    status
+                ) and not _is_sleeve_starting(now):
                     break
-            return now, await self._measure(now, is_initiator=is_initiator)
+            return now, await self._measure_links(now, is_initiator=is_initiator)
         self._hosts_ignoring_ping |= {name for name, burst in bursts.items() if not burst.has_replies}
-        return self._status(), bursts
+        return self._get_status(), bursts
 
 
-def are_links_changing(before: RouterStatus, now: RouterStatus) -> bool:
+def are_link_modes_unstable(before: RouterStatus, now: RouterStatus) -> bool:
     """Return whether any link is starting, or changed its mode between two reports. No I/O."""
-    return _link_modes(before) != _link_modes(now) or _is_sleeve_starting(before) or _is_sleeve_starting(now)
+    return (
+        _link_modes_and_reachability(before) != _link_modes_and_reachability(now)
+        or _is_sleeve_starting(before)
+        or _is_sleeve_starting(now)
+    )
 
 
-def _link_modes(status: RouterStatus) -> tuple[dict[str, str], dict[str, bool]]:
+def _link_modes_and_reachability(status: RouterStatus) -> tuple[dict[str, str], dict[str, bool]]:
     return ({link.peer: link.mode for link in status.links}, {peer.name: peer.is_reachable for peer in status.peers})
 
 
 def _is_sleeve_starting(status: RouterStatus) -> bool:
-    return any(LinkCode.SLEEVE_STARTING in link.condition_codes for link in status.links)
+    return any(LinkCondition.SLEEVE_STARTING in link.condition_codes for link in status.links)
 
 
 async def measure_links(status: RouterStatus, *, is_initiator: bool) -> Mapping[str, ProbeBurstResult]:
@@ -101,7 +107,7 @@ def choose_ping_targets(status: RouterStatus, *, is_initiator: bool) -> dict[IPA
     remaining = {
         peer.name: peer.display_name
         for peer in status.peers
-        if peer.is_reachable and peer.name != status.name and (is_initiator or status.name < peer.name)
+        if peer.is_reachable and peer.name != status.peer_name and (is_initiator or status.peer_name < peer.name)
     }
     targets: dict[IPAddress, str] = {}
     for endpoint in status.endpoints:

@@ -23,19 +23,24 @@ from weave.controllers.component import ComponentRegistry
 from weave.controllers.rpc import Body, RpcChannel
 from weave.errors import WeaveError
 from weave.features.diagnosis.conclusion import QUALITY, compare_ping_with_ports
-from weave.features.diagnosis.facts import Listener
+from weave.features.diagnosis.facts import ListeningSocket
 from weave.features.diagnosis.findings.names import (
-    dns_resolution_steps,
-    escalate_shared_dns_failure,
-    resolver_file_steps,
+    dns_resolution_findings,
+    escalate_host_dns_outage,
+    resolver_file_findings,
 )
 from weave.features.diagnosis.findings.packets import explain_send_error
 from weave.features.diagnosis.gather import kernel, names
 from weave.features.diagnosis.prober import ContainerProber
-from weave.features.diagnosis.results import DirectionTrace, PathResult, ProbeResult, Trace
+from weave.features.diagnosis.results import OneWayTrace, PathResult, ProbeResult, Trace
 from weave.features.diagnosis.status import Endpoint, RouterStatus
 from weave.features.diagnosis.trace import messages
-from weave.features.diagnosis.trace.endpoints import TraceEndpoint, endpoint_at, name_variants, named_endpoint_at
+from weave.features.diagnosis.trace.endpoints import (
+    TraceEndpoint,
+    bare_and_qualified_names,
+    endpoint_at,
+    endpoint_with_display_name,
+)
 from weave.features.diagnosis.trace.kernel_reader import KernelReader
 from weave.features.diagnosis.trace.path import Flow
 from weave.features.diagnosis.trace.tracer import Tracer
@@ -83,7 +88,7 @@ class PathChecker:
         self._prober = prober
         self._reader = reader
         self._rpc = calls
-        self._status = status
+        self._get_status = status
 
     async def check(
         self, src: TraceEndpoint, dst: TraceEndpoint, flows: Sequence[Flow], listening_flows: Sequence[Flow]
@@ -97,8 +102,8 @@ class PathChecker:
                 else await self._tracer.trace_both_directions(status, src, dst, flow)
             )
 
-        status = self._status()
-        return await self.explain_failure(src, dst, flows, trace, await self.probe(src, dst, flows, listening_flows))
+        status = self._get_status()
+        return await self.add_failure_cause(src, dst, flows, trace, await self.probe(src, dst, flows, listening_flows))
 
     async def probe(
         self, src: TraceEndpoint, dst: TraceEndpoint, flows: Sequence[Flow], listening_flows: Sequence[Flow]
@@ -111,7 +116,7 @@ class PathChecker:
                     status, src, dst, replace(flow, includes_dns_lookup=flow.includes_dns_lookup and flow is flows[0])
                 )
 
-        status = self._status()
+        status = self._get_status()
         sent = await gather(send, flows)
         path = PathResult(
             empty_trace(src, dst, src.host),
@@ -121,7 +126,7 @@ class PathChecker:
         )
         return replace(path, dns_and_quality_findings=compare_ping_with_ports(path))
 
-    async def explain_failure(
+    async def add_failure_cause(
         self,
         src: TraceEndpoint,
         dst: TraceEndpoint,
@@ -133,7 +138,7 @@ class PathChecker:
 
         A flow that policy denies is reported last: the denial may be intended and must not hide a fault.
         """
-        answered = [probes.protocol_and_port for probes in path.probes if probes.is_answered]
+        answered = [probes.flow_name for probes in path.probe_results if probes.is_answered]
         failed = [
             flow
             for flow in flows
@@ -141,7 +146,7 @@ class PathChecker:
             and (flow.display_name in path.expected_open_flows or not (path.expected_open_flows or answered))
         ]
         if failed and (
-            reasons := _unforwarded_port_steps(dst, failed[0]) or self._collect_unreachable_reasons(src, dst)
+            reasons := _port_not_forwarded_steps(dst, failed[0]) or self._collect_unreachable_reasons(src, dst)
         ):
             forward = replace(path.trace.directions[0], steps=reasons)
             return replace(path, trace=replace(path.trace, directions=[forward]))
@@ -149,29 +154,31 @@ class PathChecker:
             step.subject != QUALITY for step in path.dns_and_quality_findings
         )
         traces: dict[str, Trace] = {}
-        for flow in failed or [replace(flows[0], has_passed_probes=is_healthy)]:
+        for flow in failed or [replace(flows[0], all_probes_succeeded=is_healthy)]:
             traces[flow.display_name] = await trace(flow)
-            if not is_denied(traces[flow.display_name]):
+            if not is_denied_by_policy(traces[flow.display_name]):
                 break
-        display_name = min(traces, key=lambda display_name: is_denied(traces[display_name]))
-        traced_first = sorted(path.probes, key=lambda probes: probes.protocol_and_port != display_name)
-        return replace(path, trace=traces[display_name], probes=traced_first)
+        display_name = min(traces, key=lambda display_name: is_denied_by_policy(traces[display_name]))
+        traced_first = sorted(path.probe_results, key=lambda probes: probes.flow_name != display_name)
+        return replace(path, trace=traces[display_name], probe_results=traced_first)
 
     def _collect_unreachable_reasons(self, src: TraceEndpoint, dst: TraceEndpoint) -> list[Finding]:
-        return self._components.explain_unreachable(None if src.record is None else src.record.to_json(), dst.address)
+        return self._components.explain_unreachable(
+            None if src.overlay_endpoint is None else src.overlay_endpoint.to_json(), dst.address
+        )
 
-    async def find_listening_flows(self, endpoint: TraceEndpoint) -> tuple[list[Flow], list[Finding]]:
+    async def flows_for_listening_ports(self, endpoint: TraceEndpoint) -> tuple[list[Flow], list[Finding]]:
         """Return an endpoint's listening TCP ports, or else its UDP ports. Also warn if no server can be probed."""
-        if endpoint.record is None:
+        if endpoint.overlay_endpoint is None:
             return [], []
         request: Mapping[str, Plain] = {"o": "ports", "t": endpoint.address.packed}
         with trio.move_on_after(PORTS_S), suppress(WireError):
-            peer = PeerName(endpoint.record.peer)
+            peer = PeerName(endpoint.overlay_endpoint.peer)
             response = await (
-                self.report_listening_ports(request) if endpoint.is_local else self._rpc.call(peer, request)
+                self.handle_ports_request(request) if endpoint.is_local else self._rpc.call(peer, request)
             )
-            flows = _ports_to_flows(messages.decode_ports(response.get("l")))
-            bound_elsewhere = _ports_to_flows(messages.decode_ports(response.get("b", [])))
+            flows = _ports_to_flows(messages.decode_listening_ports(response.get("l")))
+            bound_elsewhere = _ports_to_flows(messages.decode_listening_ports(response.get("b", [])))
             if flows or not bound_elsewhere:
                 return flows, []
             warning = codes.LISTENERS_ON_OTHER_ADDRESSES.finding(
@@ -183,9 +190,9 @@ class PathChecker:
             return [], [warning]
         return [], [codes.PORTS_NOT_LISTED.finding(destination=endpoint.display_name, host=endpoint.host)]
 
-    async def report_listening_ports(self, request: Body) -> Mapping[str, Plain]:
+    async def handle_ports_request(self, request: Body) -> Mapping[str, Plain]:
         """Respond to a router with the listening ports of a local endpoint."""
-        endpoint = endpoint_at(self._status(), messages.decode_address(request.get("t")))
+        endpoint = endpoint_at(self._get_status(), messages.decode_address(request.get("t")))
         if not endpoint.is_local:
             raise WireError(f"the endpoint {endpoint.address} is not on this host")
         try:
@@ -193,16 +200,16 @@ class PathChecker:
         except WeaveError:
             listeners = ()
         serving = [listener for listener in listeners if listener.serves_address(endpoint.address)]
-        bound_elsewhere = [listener for listener in listeners if listener.is_bound_elsewhere(endpoint.address)]
+        bound_elsewhere = [listener for listener in listeners if listener.is_tcp_on_other_address(endpoint.address)]
         return {"l": _encode_ports(serving), "b": [] if endpoint.is_host else _encode_ports(bound_elsewhere)}
 
     async def _probe_flow(
         self, status: RouterStatus, src: TraceEndpoint, dst: TraceEndpoint, flow: Flow
     ) -> tuple[list[ProbeResult], list[Finding]]:
-        assert src.record is not None
+        assert src.overlay_endpoint is not None
         if src.is_local:
             return await self._probe_locally(status, src, dst, flow)
-        peer, display_name = PeerName(src.record.peer), src.record.nickname
+        peer, display_name = PeerName(src.overlay_endpoint.peer), src.overlay_endpoint.nickname
         decoded = messages.TraceRequest(src.address, dst.address, flow, (src.user_argument, dst.user_argument))
         request = {**messages.encode_request(decoded), "o": "path"}
         with trio.move_on_after(TIMEOUT_S):
@@ -227,7 +234,7 @@ class PathChecker:
             return steps
 
         async def resolve() -> list[Finding]:
-            if flow.includes_dns_lookup and not src.is_host and (name := _choose_dns_name(status, dst)):
+            if flow.includes_dns_lookup and not src.is_host and (name := _dns_name_of_endpoint(status, dst)):
                 with suppress(WeaveError):  # the probes report that the network namespace is unknown
                     return (await self.resolve_name(status, src, name, dst))[0]
             return []
@@ -241,35 +248,37 @@ class PathChecker:
 
         Skip containers that may not query weave DNS: network policy or subnet isolation may be intended.
         """
-        weave_dns = {*map(str, status.bridge.ips), *(status.dns.shared_ips if status.dns else ())}
+        weave_dns = {*map(str, status.bridge.ips), *(status.dns.shared_server_ips if status.dns else ())}
 
         async def check(endpoint: Endpoint) -> list[Finding] | None:
-            src = named_endpoint_at(status, min(endpoint.addresses, key=lambda address: address.version).ip)
+            src = endpoint_with_display_name(status, min(endpoint.addresses, key=lambda address: address.version).ip)
             name = next((record.hostname for record in status.dns_records if record.ip == str(src.address)), "")
-            if not name or not any(ip in (src.network or ()) for ip in status.bridge.ips):
+            if not name or not any(ip in (src.subnet or ()) for ip in status.bridge.ips):
                 return None
             if weave_dns.isdisjoint((await self._reader.resolv_conf(src)).servers):
                 return None
             with suppress(WeaveError):  # the container has been detached in the meantime
                 steps, _ = await self.resolve_name(status, src, name, src)
-                self._reader.namespace_of(src)
+                self._reader.netns_path_of(src)
                 return [replace(step, host=status.nickname) for step in steps if step.has_code(*RESOLVER_FAULTS)]
             return None
 
         local = [endpoint for endpoint in status.endpoints if endpoint.is_local and endpoint.addresses]
         containers = [endpoint for endpoint in local if not endpoint.is_host][:MAX_RESOLVERS]
-        return escalate_shared_dns_failure([faults for faults in await gather(check, containers) if faults is not None])
+        return escalate_host_dns_outage([faults for faults in await gather(check, containers) if faults is not None])
 
-    async def respond(self, request: Body) -> Mapping[str, Plain]:
+    async def handle_probe_request(self, request: Body) -> Mapping[str, Plain]:
         """Check a path for another router."""
-        decoded, status = messages.decode_request(request), self._status()
+        decoded, status = messages.decode_request(request), self._get_status()
         src = endpoint_at(status, decoded.source, decoded.endpoint_args[0])
-        if src.record is None or not src.is_local:
+        if src.overlay_endpoint is None or not src.is_local:
             raise WireError(f"the probe source {src.address} is not on this host")
-        packets, steps = await self._probe_locally(status, src, self.find_destination(status, decoded), decoded.flow)
+        packets, steps = await self._probe_locally(
+            status, src, self.resolve_request_destination(status, decoded), decoded.flow
+        )
         return {**messages.encode_steps(steps), **messages.encode_probe_results(packets)}
 
-    def find_destination(self, status: RouterStatus, request: messages.TraceRequest) -> TraceEndpoint:
+    def resolve_request_destination(self, status: RouterStatus, request: messages.TraceRequest) -> TraceEndpoint:
         """Return the destination of another router's request, which may be a service IP or a VIP."""
         return replace(
             endpoint_at(status, request.destination, request.endpoint_args[1]),
@@ -282,27 +291,27 @@ class PathChecker:
         """Resolve the name of `dst`, or else an external name, as a local container would. Also return its IPs."""
         dns, is_requested = status.dns, dst is None or name == dst.user_argument
         assert dns is not None, "without weave DNS, a destination has no name"
-        full = name_variants(dns, name)
-        files = await trio.to_thread.run_sync(names.find_resolver_files, self._reader.namespace_of(src), [name, *full])
+        full = bare_and_qualified_names(dns, name)
+        files = await trio.to_thread.run_sync(names.find_resolver_files, self._reader.netns_path_of(src), [name, *full])
         if files is None:
             return [codes.DNS_NOT_CHECKED.finding(source=src.display_name)], []
         rows = [record for record in dns.records if record.hostname.rstrip(".") in full]
         known = [record.ip for record in rows]
-        if file_steps := resolver_file_steps(src.display_name, name, files, known, is_requested=is_requested):
+        if file_steps := resolver_file_findings(src.display_name, name, files, known, is_requested=is_requested):
             return file_steps, [
                 address for address in map(ip_address, files.hosts_file_ips) if address.version == src.address.version
             ]
         responses = await gather(
             lambda server: self._reader.run_in_endpoint_netns(
-                src, partial(names.resolve_as_client, server, files.resolv_conf, name, src.address.version)
+                src, partial(names.resolve_as_stub_resolver, server, files.resolv_conf, name, src.address.version)
             ),
             files.resolv_conf.servers,
         )
         lost = dst.host if dst and rows and not any(record.is_reachable for record in rows) else ""
-        weave_dns = [*map(str, status.bridge.ips), *dns.shared_ips]
+        weave_dns = [*map(str, status.bridge.ips), *dns.shared_server_ips]
         upstream = () if dst else dns.upstream_servers
         has_servfail = any(response.failure == "SERVFAIL" for response in responses)
-        steps = dns_resolution_steps(
+        steps = dns_resolution_findings(
             src.display_name,
             name,
             files.resolv_conf,
@@ -312,8 +321,10 @@ class PathChecker:
             is_requested=is_requested,
             lost=lost,
             upstream=upstream,
-            tcp_blocked=await _find_servers_without_tcp(upstream, name, src.address.version) if has_servfail else (),
-            denial=await self._tracer.policy.find_dns_denial(status, src),
+            tcp_blocked=await _find_tcp_blocked_dns_servers(upstream, name, src.address.version)
+            if has_servfail
+            else (),
+            denial=await self._tracer.npc_client.find_dns_denial(status, src),
         )
         if any(step.has_code(codes.DNS_SERVER_ORDER) for step in steps):
             return steps, []
@@ -321,7 +332,7 @@ class PathChecker:
         return steps, [*map(ip_address, answer)]
 
 
-async def _find_servers_without_tcp(servers: Sequence[str], name: str, version: int) -> list[str]:
+async def _find_tcp_blocked_dns_servers(servers: Sequence[str], name: str, version: int) -> list[str]:
     """Return the upstream DNS servers whose answer for a name needs TCP, but that this host cannot reach over TCP."""
     results = await gather(
         lambda server: trio.to_thread.run_sync(names.is_tcp_fallback_blocked, server, name, version), servers
@@ -331,15 +342,15 @@ async def _find_servers_without_tcp(servers: Sequence[str], name: str, version: 
 
 def empty_trace(src: TraceEndpoint, dst: TraceEndpoint, host: str) -> Trace:
     """Return a trace that has no steps yet. `host` sends the probes."""
-    return Trace(src, dst, [DirectionTrace(src.peer, host)])
+    return Trace(src, dst, [OneWayTrace(src.peer, host)])
 
 
-def is_denied(trace: Trace) -> bool:
+def is_denied_by_policy(trace: Trace) -> bool:
     """Return whether network policy denies the traced packet."""
     return any(step.has_code(codes.POLICY_DENIES) for step in trace.all_steps())
 
 
-def _unforwarded_port_steps(dst: TraceEndpoint, flow: Flow) -> list[Finding]:
+def _port_not_forwarded_steps(dst: TraceEndpoint, flow: Flow) -> list[Finding]:
     """Return a step if the destination is a service IP or VIP that does not forward the flow."""
     if dst.virtual_server is None or dst.virtual_server.target_port(flow.protocol, flow.port) is not None:
         return []
@@ -352,7 +363,7 @@ def _unforwarded_port_steps(dst: TraceEndpoint, flow: Flow) -> list[Finding]:
     ]
 
 
-def _encode_ports(listeners: Iterable[Listener]) -> list[Plain]:
+def _encode_ports(listeners: Iterable[ListeningSocket]) -> list[Plain]:
     ports = sorted({(listener.protocol, listener.port) for listener in listeners})
     return [[protocol, port] for protocol, port in ports[: messages.MAX_PORTS]]
 
@@ -363,7 +374,7 @@ def _ports_to_flows(ports: Sequence[tuple[str, int]]) -> list[Flow]:
     return ([flow for flow in flows if flow.protocol == "tcp"] or flows)[:MAX_SERVICES]
 
 
-def service_flows(server: VirtualServer) -> list[Flow]:
+def flows_for_service_ports(server: VirtualServer) -> list[Flow]:
     """Return a flow to probe for each port of a service. A server may bind the ports of a range only on demand."""
     ranges = {(protocol, ports[0]) for protocol, ports in server.port_ranges}
     return [
@@ -378,7 +389,7 @@ def recently_used_flows(connections: Iterable[FlowReport]) -> list[Flow]:
     )
 
 
-def _choose_dns_name(status: RouterStatus, endpoint: TraceEndpoint) -> str:
+def _dns_name_of_endpoint(status: RouterStatus, endpoint: TraceEndpoint) -> str:
     """Return the DNS name that the user specified for an endpoint, or else its first registered name, if any."""
     dns = status.dns
     if dns is None:

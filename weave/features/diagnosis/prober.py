@@ -30,25 +30,25 @@ from weave.controllers.rpc import CAPTURE, Body, RpcChannel
 from weave.defaults import MAX_PORT
 from weave.features.diagnosis.conclusion import QUALITY
 from weave.features.diagnosis.facts import ProbeBurstResult
-from weave.features.diagnosis.findings.host import EXTERNAL, hosts_by_underlay_ip, peer_underlay_ips
+from weave.features.diagnosis.findings.host import EXTERNAL, hosts_by_underlay_ip, peer_nicknames_by_underlay_ip
 from weave.features.diagnosis.findings.packets import (
     ANSWERED,
     ANSWERS,
     REFUSED,
     SIZE,
-    confirm_vip_fault,
-    dnat_verdict,
+    confirm_vip_fault_by_arp,
     evaluate_probes,
-    explain_lan_probes,
+    explain_lan_probe_loss,
+    foreign_dnat_finding,
     large_segment_loss_finding,
 )
-from weave.features.diagnosis.findings.quality import quality_findings
+from weave.features.diagnosis.findings.quality import path_quality_findings
 from weave.features.diagnosis.gather import kernel
 from weave.features.diagnosis.gather.bursts import HEADERS, EchoBurst
 from weave.features.diagnosis.gather.frames import PacketCounter, ProbeFilter
 from weave.features.diagnosis.gather.probes import Probe, ProbeOutcome, are_large_segments_answered, open_probes
 from weave.features.diagnosis.gather.process import run_command
-from weave.features.diagnosis.gather.underlay import resolve_vip_and_owner
+from weave.features.diagnosis.gather.underlay import resolve_vip_and_owner_macs
 from weave.features.diagnosis.results import HTTP_PROXY_PORT, CapturePoint, Hop, ProbeResult
 from weave.features.diagnosis.status import RouterStatus, parse_endpoint
 from weave.features.diagnosis.trace.endpoints import (
@@ -92,9 +92,9 @@ NatTarget = tuple[IPAddress, int]
 class ProbeCapture(NamedTuple):
     """A packet capture for another router."""
 
-    counter: PacketCounter
+    packet_counter: PacketCounter
     expires_at: float
-    connections: Sequence[FiveTuple]
+    probe_five_tuples: Sequence[FiveTuple]
     """The TCP or UDP probes whose conntrack entries show a DNAT."""
 
 
@@ -103,9 +103,9 @@ class ProbeObservations(NamedTuple):
 
     outcomes: list[ProbeOutcome]
     hops: list[Hop]
-    remote_mtu: int
+    destination_veth_mtu: int
     """The MTU of the destination's veth; 0 if unknown."""
-    remote_nat_target: NatTarget | None
+    remote_dnat_target: NatTarget | None
 
 
 class CaptureServer:
@@ -119,24 +119,24 @@ class CaptureServer:
         devices: Sequence[str],
     ) -> None:
         """`devices` are the tunnel interfaces to other hosts."""
-        self.calls = RpcChannel(peers, CAPTURE, self.respond, MAX_CAPTURES)
+        self.rpc = RpcChannel(peers, CAPTURE, self.handle_capture_request, MAX_CAPTURES)
         self._reader = reader
-        self._status = status
-        self._devices = devices
-        self._counters: dict[int, ProbeCapture] = {}
+        self._get_status = status
+        self._tunnel_devices = devices
+        self._captures_by_id: dict[int, ProbeCapture] = {}
         self._last_capture_id = 0
 
     def capture_points_in_order(self, endpoint: TraceEndpoint, *, is_first: bool) -> dict[CapturePoint, str]:
         """Return the local interfaces that a probe passes, in order."""
-        port = self._reader.capture_point(endpoint)
-        tunnels = {CapturePoint(HopKind.TUNNEL, device): device for device in self._devices}
+        port = self._reader.port_by_capture_point(endpoint)
+        tunnels = {CapturePoint(HopKind.TUNNEL, device): device for device in self._tunnel_devices}
         return (
             {**port, HTTP_PROXY_PORT: HTTP_PROXY, **tunnels}
             if is_first
             else {**tunnels, HTTP_PROXY_PORT: HTTP_PROXY, **port}
         )
 
-    async def respond(self, request: Body) -> Mapping[str, Plain]:
+    async def handle_capture_request(self, request: Body) -> Mapping[str, Plain]:
         """Start or stop a packet capture; raise `WireError` for any other operation."""
         if request.get("o") not in ("watch", "count"):
             raise WireError("invalid diagnosis request: unknown operation")
@@ -144,10 +144,10 @@ class CaptureServer:
 
     def _start_capture(self, request: Body) -> Mapping[str, Plain]:
         """Start a packet capture that counts another router's probes on this host."""
-        probe, status = _decode_probe_filter(request), self._status()
+        probe, status = _decode_probe_filter(request), self._get_status()
         endpoint = endpoint_at(status, probe.destination)
         is_egress = any(egress.address == endpoint.address for egress in status.egress_ips)
-        if not (endpoint.is_local or is_egress) or len(self._counters) >= MAX_CAPTURES:
+        if not (endpoint.is_local or is_egress) or len(self._captures_by_id) >= MAX_CAPTURES:
             raise WireError(
                 f"cannot count packets for {probe.destination}: it is not an endpoint on this host, or too "
                 "many packet captures are running"
@@ -166,7 +166,9 @@ class CaptureServer:
             for mark in probe.probe_ids
             if protocol and endpoint.is_local and not endpoint.is_host
         ]
-        self._counters[self._last_capture_id] = ProbeCapture(counter, trio.current_time() + CAPTURE_S, connections)
+        self._captures_by_id[self._last_capture_id] = ProbeCapture(
+            counter, trio.current_time() + CAPTURE_S, connections
+        )
         return {
             "w": self._last_capture_id,
             "u": 0 if is_egress else kernel.device_mtus().get(self._reader.bridge_port_of(endpoint), 0),
@@ -174,12 +176,12 @@ class CaptureServer:
 
     def _finish_capture(self, request: Body) -> Mapping[str, Plain]:
         """Stop a packet capture that another router started, and return its probe counts."""
-        capture = self._counters.pop(expect_int(request.get("w"), "a watch"), None)
+        capture = self._captures_by_id.pop(expect_int(request.get("w"), "a watch"), None)
         if capture is None:
             raise WireError("the packet capture does not exist or has expired")
-        with closing(capture.counter):
-            hops = capture.counter.counts_per_hop("")
-        target = _find_dnat_target(capture.connections) if hops and not hops[-1].probe_count else None
+        with closing(capture.packet_counter):
+            hops = capture.packet_counter.counts_per_hop("")
+        target = _find_dnat_target(capture.probe_five_tuples) if hops and not hops[-1].probe_count else None
         return {"c": [*map(encode_hop_counters, hops)], "d": None if target is None else [target[0].packed, target[1]]}
 
     async def expire_captures(self) -> None:
@@ -187,13 +189,13 @@ class CaptureServer:
         try:
             while True:
                 await sleep_aligned_to_second(CAPTURE_S)
-                for number, capture in list(self._counters.items()):
+                for number, capture in list(self._captures_by_id.items()):
                     if capture.expires_at < trio.current_time():
-                        capture.counter.close()
-                        del self._counters[number]
+                        capture.packet_counter.close()
+                        del self._captures_by_id[number]
         finally:
-            for capture in self._counters.values():
-                capture.counter.close()
+            for capture in self._captures_by_id.values():
+                capture.packet_counter.close()
 
 
 class ContainerProber:
@@ -216,10 +218,10 @@ class ContainerProber:
         self, status: RouterStatus, src: TraceEndpoint, dst: TraceEndpoint, flow: Flow
     ) -> tuple[ProbeResult, list[Finding]]:
         """Send probes from a local endpoint. If they are answered, also test large packets and the path's quality."""
-        source = src.address if is_address(src.user_argument) and dst.record is not None else None
-        if dst.record is None and dst.virtual_server is None:  # the address may be in a joined cluster
+        source = src.address if is_address(src.user_argument) and dst.overlay_endpoint is not None else None
+        if dst.overlay_endpoint is None and dst.virtual_server is None:  # the address may be in a joined cluster
             located = self._components.find_endpoint(dst.address)
-            dst = replace(dst, record=None if located is None else parse_endpoint(located))
+            dst = replace(dst, overlay_endpoint=None if located is None else parse_endpoint(located))
         hop_devices, watched = await self._choose_capture_points(status, src, dst)
 
         async def send(padding: int = 0) -> ProbeObservations:
@@ -235,47 +237,49 @@ class ContainerProber:
         result = _summarise_probes(flow, names, sent.outcomes, sent.hops, src.host if dst.virtual_server else dst.host)
         if result.answered_count and dst.virtual_server is None and not result.is_proxied:
             result = replace(
-                result, verdict=await self._find_foreign_nat(status, src, dst, flow, sent) or result.verdict
+                result, verdict=await self._detect_third_party_dnat(status, src, dst, flow, sent) or result.verdict
             )
         is_ping = flow.protocol == "icmp" and flow.is_explicit_port and result.answered_count
         if not (is_ping or (flow.protocol == "tcp" and dst.virtual_server is None and result.is_answered)):
             return result, []
         mtus = kernel.device_mtus()  # a container may be attached with a smaller MTU
-        mtu = min(filter(None, (status.bridge.mtu, sent.remote_mtu, *map(mtus.get, hop_devices.values()))))
+        mtu = min(filter(None, (status.bridge.mtu, sent.destination_veth_mtu, *map(mtus.get, hop_devices.values()))))
         if is_ping:
             return result, await self._measure_path_quality(src, dst, source, mtu, send)
         mss = min(outcome.mss for outcome in sent.outcomes)
-        return result, await self._test_large_segments(src, dst, flow, source, mss=mss, mtu=mtu)
+        return result, await self._probe_full_size_segments(src, dst, flow, source, mss=mss, mtu=mtu)
 
     async def _choose_capture_points(
         self, status: RouterStatus, src: TraceEndpoint, dst: TraceEndpoint
     ) -> tuple[dict[CapturePoint, str], TraceEndpoint | None]:
         """Return the local interfaces at which probes are counted, and the endpoint whose host also counts them."""
-        if dst.record is not None and not dst.is_local:
+        if dst.overlay_endpoint is not None and not dst.is_local:
             return self._capture_server.capture_points_in_order(src, is_first=True), dst
-        hop_devices = self._reader.capture_point(src)
+        hop_devices = self._reader.port_by_capture_point(src)
         if dst.virtual_server is None:  # a service's backends are probed one by one
             hop_devices[HTTP_PROXY_PORT] = HTTP_PROXY
         if dst.is_local:
-            return hop_devices | self._reader.capture_point(dst), None
+            return hop_devices | self._reader.port_by_capture_point(dst), None
         if await self._bypasses_bridge(src, dst):
             return {}, None
         is_host = dst.address in hosts_by_underlay_ip(status)  # hosts are exempt from egress rules
         uses_egress_rules = dst.virtual_server is None and is_external(status, dst) and not is_host
         return hop_devices, _egress_ip_owner(status, src) if uses_egress_rules else None
 
-    async def _find_foreign_nat(
+    async def _detect_third_party_dnat(
         self, status: RouterStatus, src: TraceEndpoint, dst: TraceEndpoint, flow: Flow, sent: ProbeObservations
     ) -> Finding | None:
         """Return a verdict if another machine than `dst` answered the probes, because of another program's NAT rule."""
-        if status.dns is not None and str(dst.address) in status.dns.shared_ips:
+        if status.dns is not None and str(dst.address) in status.dns.shared_server_ips:
             return None
-        if sent.remote_nat_target is not None:
-            return dnat_verdict(status, flow.display_name, dst, dst.host, *sent.remote_nat_target)
+        if sent.remote_dnat_target is not None:
+            return foreign_dnat_finding(status, flow.display_name, dst, dst.host, *sent.remote_dnat_target)
         find_target = partial(_find_dnat_target, [outcome.five_tuple for outcome in sent.outcomes])
         if (target := find_target()) is not None:
             is_own_port = kernel.find_route(dst.address).device == "lo"  # a host may forward its own ports
-            return None if is_own_port else dnat_verdict(status, flow.display_name, dst, status.nickname, *target)
+            return (
+                None if is_own_port else foreign_dnat_finding(status, flow.display_name, dst, status.nickname, *target)
+            )
         if (
             sent.hops
             and not sent.hops[-1].probe_count
@@ -299,14 +303,16 @@ class ContainerProber:
         send_padded: Callable[[int], Awaitable[ProbeObservations]],
     ) -> list[Finding]:
         """Measure loss, latency and the path MTU with bursts of pings."""
-        quality = await self._measure_burst(src, dst, source, mtu)
-        if dst.record is None and not quality.large_replies:  # an ICMP error may have reported a smaller path MTU
+        quality = await self._measure_ping_burst(src, dst, source, mtu)
+        if (
+            dst.overlay_endpoint is None and not quality.large_reply_count
+        ):  # an ICMP error may have reported a smaller path MTU
             path_mtu = await self._reader.run_in_endpoint_netns(src, partial(kernel.path_mtu, dst.address))
             if path_mtu < mtu:
                 mtu = path_mtu
-                quality = await self._measure_burst(src, dst, source, mtu)
+                quality = await self._measure_ping_burst(src, dst, source, mtu)
         pair = f"{src.display_name} and {dst.display_name}"
-        findings = [replace(finding, subject=QUALITY) for finding in quality_findings(quality, pair)]
+        findings = [replace(finding, subject=QUALITY) for finding in path_quality_findings(quality, pair)]
         return [
             await _explain_large_ping_loss(finding, src, dst, mtu, send_padded)
             if finding.has_code(codes.LARGE_PINGS_LOST)
@@ -314,7 +320,7 @@ class ContainerProber:
             for finding in findings
         ]
 
-    async def _test_large_segments(
+    async def _probe_full_size_segments(
         self, src: TraceEndpoint, dst: TraceEndpoint, flow: Flow, source: IPAddress | None, *, mss: int, mtu: int
     ) -> list[Finding]:
         """Send full-sized TCP segments. `mss` is that of the probes' connections; 0 if they were refused."""
@@ -335,7 +341,7 @@ class ContainerProber:
             return [codes.SEGMENTS_CLAMPED.finding(flow=flow.display_name, size=size)]
         return [codes.LARGE_SEGMENTS_OK.finding(flow=flow.display_name, size=size)]
 
-    async def _measure_burst(
+    async def _measure_ping_burst(
         self, src: TraceEndpoint, dst: TraceEndpoint, source: IPAddress | None, mtu: int
     ) -> ProbeBurstResult:
         with closing(
@@ -348,7 +354,7 @@ class ContainerProber:
         if dst.virtual_server is not None:
             return src.address in dst.virtual_server.backends
         route = await self._reader.run_in_endpoint_netns(src, partial(kernel.find_route, dst.address))
-        return src.record is not None and route.device not in ("", src.record.interface)
+        return src.overlay_endpoint is not None and route.device not in ("", src.overlay_endpoint.interface)
 
     async def probe_from_lan(
         self, status: RouterStatus, dst: TraceEndpoint, ingress: TraceEndpoint, flow: Flow
@@ -384,14 +390,17 @@ class ContainerProber:
         hops = [replace(hops[0], host=host), *hops[1:][-1:]]
         packets = _summarise_probes(flow, (host, dst.display_name), outcomes, hops, ingress.host)
         size = min(outcome.mss for outcome in outcomes)
-        if fault := explain_lan_probes(
+        if fault := explain_lan_probe_loss(
             packets, dst.address, ingress.host if ingress.is_host else "", is_overlay=is_overlay
         ):
             if ingress.is_host and not is_overlay:
                 neighbours = await trio.to_thread.run_sync(
-                    resolve_vip_and_owner, dst.address, underlay_ip_of(status, ingress), peer_underlay_ips(status)
+                    resolve_vip_and_owner_macs,
+                    dst.address,
+                    underlay_ip_of(status, ingress),
+                    peer_nicknames_by_underlay_ip(status),
                 )
-                fault = confirm_vip_fault(fault, flow.display_name, host, ingress.host, neighbours)
+                fault = confirm_vip_fault_by_arp(fault, flow.display_name, host, ingress.host, neighbours)
             packets = replace(packets, verdict=fault)
         elif (
             size
@@ -425,7 +434,7 @@ class ContainerProber:
         that arrives from the LAN.
         """
         probe = ProbeFilter(
-            flow.probe_protocol, src.address, attempts[0].destination, tuple(attempt.mark for attempt in attempts)
+            flow.probe_protocol, src.address, attempts[0].destination, tuple(attempt.probe_id for attempt in attempts)
         )
         with ExitStack() as stack:
             for attempt in attempts:
@@ -448,7 +457,9 @@ class ContainerProber:
 
     async def _start_capture(self, dst: TraceEndpoint, probe: ProbeFilter, port: int) -> tuple[int | None, int]:
         """Ask `dst`'s router to count probes. Return (capture id, `dst`'s bridge port MTU); (None, 0) on error."""
-        if dst.record is None or not (dst.is_local or self._peers.is_reachable(PeerName(dst.record.peer))):
+        if dst.overlay_endpoint is None or not (
+            dst.is_local or self._peers.is_reachable(PeerName(dst.overlay_endpoint.peer))
+        ):
             return None, 0
         request: Mapping[str, Plain] = {
             "o": "watch",
@@ -479,8 +490,10 @@ class ContainerProber:
     async def _call_capture_server(self, dst: TraceEndpoint, request: Mapping[str, Plain]) -> Body:
         """Send a capture request to the router of the endpoint `dst`, which may be this router."""
         peer = PeerName(dst.peer)
-        calls = self._capture_server.calls if peer in self._peers.joined_peers else self._rpc
-        return await (self._capture_server.respond(request) if dst.is_local else calls.call(peer, request))
+        calls = self._capture_server.rpc if peer in self._peers.joined_cluster_peers else self._rpc
+        return await (
+            self._capture_server.handle_capture_request(request) if dst.is_local else calls.call(peer, request)
+        )
 
 
 async def _explain_large_ping_loss(
@@ -491,12 +504,12 @@ async def _explain_large_ping_loss(
     send_padded: Callable[[int], Awaitable[ProbeObservations]],
 ) -> Finding:
     """Find out whether the replies are lost, which TCP probes do not test, or an external server filters by size."""
-    sizes = [mtu] if dst.record is not None else [mtu, min(mtu, SMALLEST_PATH_MTU)]
+    sizes = [mtu] if dst.overlay_endpoint is not None else [mtu, min(mtu, SMALLEST_PATH_MTU)]
     runs = await gather(send_padded, [size - HEADERS[dst.address.version] for size in sizes])
     large, smallest = runs[0], runs[-1]
     if large.hops and large.hops[-1].reply_count and not any(outcome.status for outcome in large.outcomes):
         return codes.LARGE_REPLIES_LOST.finding(destination=dst.display_name, source=src.display_name)
-    if dst.record is None and not any(outcome.status == ANSWERED for outcome in smallest.outcomes):
+    if dst.overlay_endpoint is None and not any(outcome.status == ANSWERED for outcome in smallest.outcomes):
         return codes.LARGE_REPLIES_NOT_TESTED.finding(target=dst.user_argument, evidence=loss.evidence)
     return loss
 
@@ -521,7 +534,7 @@ async def _send_probes(attempts: Sequence[Probe], padding: int) -> list[ProbeOut
             outcome = await attempt.send(padding)
         if scope.cancelled_caught:
             return ProbeOutcome(five_tuple=attempt.five_tuple())
-        return await attempt.confirm_handshake(outcome)
+        return await attempt.close_and_detect_stall(outcome)
 
     return await gather(send, attempts)
 

@@ -59,7 +59,7 @@ class Hop:
 class ProbeResult:
     """The result of probing one protocol and port."""
 
-    protocol_and_port: str
+    flow_name: str
     """The protocol and the port, such as `tcp/80` or `icmp`."""
     sent_count: int
     answered_count: int
@@ -70,11 +70,7 @@ class ProbeResult:
     @property
     def is_answered(self) -> bool:
         """Return whether the probes were answered and passed. SCTP is probed only with ICMP, so it never counts."""
-        return (
-            bool(self.answered_count)
-            and self.verdict.severity == OK
-            and self.protocol_and_port.partition("/")[0] != "sctp"
-        )
+        return bool(self.answered_count) and self.verdict.severity == OK and self.flow_name.partition("/")[0] != "sctp"
 
     @property
     def is_proxied(self) -> bool:
@@ -83,7 +79,7 @@ class ProbeResult:
 
 
 @dataclass(frozen=True, slots=True)
-class DirectionTrace:
+class OneWayTrace:
     """The steps of the forward or the return path, as checked by the host at the start of that path."""
 
     peer: str
@@ -97,7 +93,7 @@ class Trace:
 
     source: TraceEndpoint
     destination: TraceEndpoint
-    directions: Sequence[DirectionTrace]
+    directions: Sequence[OneWayTrace]
 
     def all_steps(self) -> Iterator[Finding]:
         """Yield the steps of all directions."""
@@ -109,7 +105,7 @@ class PathResult:
     """The trace and the probes from a source to one address of the destination."""
 
     trace: Trace
-    probes: Sequence[ProbeResult]
+    probe_results: Sequence[ProbeResult]
     dns_and_quality_findings: Sequence[Finding] = ()
     """The results of DNS queries, large packets and probe bursts, and what could not be tested."""
     expected_open_flows: Sequence[str] = ()
@@ -125,7 +121,7 @@ class CheckResult:
     summary: str = ""
     unresponsive_hosts: Sequence[str] = ()
     path_results: Sequence[PathResult] = ()
-    is_unreachable: bool = False
+    has_failed_path: bool = False
     """A probed path fails, and `summary` says which."""
 
     @property
@@ -162,22 +158,22 @@ def _verdict_to_json(result: CheckResult) -> VerdictReport:
     severities = [finding.severity for finding in result.findings]
     verdict = build_verdict(severities, result.checked_hosts, result.unresponsive_hosts, result.summary)
     if result.errors and result.path_results:
-        verdict["Text"] = result.summary if result.is_unreachable else f"{result.summary}, with {verdict['Text']}"
+        verdict["Text"] = result.summary if result.has_failed_path else f"{result.summary}, with {verdict['Text']}"
     return verdict
 
 
 def _path_to_json(path: PathResult) -> PathCheckReport:
     return {
         "Trace": trace_to_json(path.trace),
-        "Packets": [*map(_probes_to_json, path.probes)],
+        "Packets": [*map(_probe_result_to_json, path.probe_results)],
         "Names": [*map(step_to_json, path.dns_and_quality_findings)],
         "Services": list(path.expected_open_flows),
     }
 
 
-def _probes_to_json(result: ProbeResult) -> ProbeResultReport:
+def _probe_result_to_json(result: ProbeResult) -> ProbeResultReport:
     return {
-        "Flow": result.protocol_and_port,
+        "Flow": result.flow_name,
         "Sent": result.sent_count,
         "Answered": result.answered_count,
         "RTTms": result.rtt_ms,

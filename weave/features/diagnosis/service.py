@@ -16,18 +16,18 @@ from weave.api.text.completion import reject_secondary_ips
 from weave.api.trace import TraceReport
 from weave.config.settings import Settings
 from weave.controllers.component import ComponentRegistry
-from weave.controllers.containers.lifecycle import Containers
+from weave.controllers.containers.lifecycle import AttachmentManager
 from weave.controllers.links.linked_peers import MultiClusterMeshView
 from weave.controllers.rpc import CAPTURE, CHECK, TRACE
 from weave.defaults import NPC_SOCKET_NAME
 from weave.errors import LocalError
-from weave.features.diagnosis.checker import Checker, Flows
+from weave.features.diagnosis.checker import Flows, NetworkChecker
 from weave.features.diagnosis.host_check import HostChecker
 from weave.features.diagnosis.results import CheckResult, check_result_to_json, trace_to_json
 from weave.features.diagnosis.status import parse_status
 from weave.features.diagnosis.trace.endpoints import find_endpoints
 from weave.features.diagnosis.trace.kernel_reader import KernelReader
-from weave.features.diagnosis.trace.path import backend_flow, parse_flow
+from weave.features.diagnosis.trace.path import parse_flow, with_service_target_port
 from weave.features.diagnosis.trace.policy import NpcClient
 from weave.features.diagnosis.trace.tracer import Tracer
 from weave.mesh.service import MeshService
@@ -46,7 +46,7 @@ class DiagnosisService:
         mesh: MeshService,
         linked: MultiClusterMeshView,
         datapath: Datapath,
-        containers: Containers,
+        containers: AttachmentManager,
         report: Callable[[], Report],
         is_gateway: Callable[[], bool],
         flows: Flows,
@@ -56,10 +56,10 @@ class DiagnosisService:
         self._secondary_interfaces = secondary_interfaces
         self._status = status = CachedResult(lambda: parse_status(report()))
         reader = KernelReader(settings, datapath, containers, status)
-        self._policy = policy = NpcClient(settings.socket.with_name(NPC_SOCKET_NAME))
+        self._npc_client = policy = NpcClient(settings.socket.with_name(NPC_SOCKET_NAME))
         self.tracer = Tracer(mesh=mesh, reader=reader, policy=policy, status=status)
         tunnels = (*DatapathConfig(PeerName(""), port=settings.vxlan_port).tunnel_device_names.values(), DIRECT_DEVICE)
-        self.checker = Checker(
+        self.checker = NetworkChecker(
             settings,
             mesh=mesh,
             reader=reader,
@@ -72,27 +72,27 @@ class DiagnosisService:
             components=components,
             linked=linked,
         )
-        self.support_bundles = self.checker.bundles
+        self.support_bundles = self.checker.bundle_collector
         self._finding_counts = Counter[tuple[str, str]]()
-        self.calls = {TRACE: self.tracer.calls, CHECK: self.checker.calls, CAPTURE: self.checker.captures.calls}
+        self.rpc_channels = {TRACE: self.tracer.rpc, CHECK: self.checker.rpc, CAPTURE: self.checker.capture_server.rpc}
 
-    def refusal_counts(self) -> Counter[str]:
+    def rpc_rejection_counts(self) -> Counter[str]:
         """Return the number of dropped RPC messages, by reason."""
-        return sum((calls.rejection_counts for calls in self.calls.values()), Counter[str]())
+        return sum((calls.rejection_counts for calls in self.rpc_channels.values()), Counter[str]())
 
     async def run(self) -> None:
         """Handle the requests of other routers until cancelled."""
         async with trio.open_nursery() as nursery:
-            for calls in self.calls.values():
+            for calls in self.rpc_channels.values():
                 nursery.start_soon(calls.run)
-            nursery.start_soon(self.checker.captures.expire_captures)
+            nursery.start_soon(self.checker.capture_server.expire_captures)
 
     async def trace(self, source: str, destination: str, port: str | None) -> TraceReport:
         """Compare the desired and the actual state on the path between two endpoints."""
         self._status.invalidate()
         reject_secondary_ips(self._secondary_interfaces(), (source, destination))
         status = self._status()
-        flow = backend_flow(status, destination, parse_flow(port))
+        flow = with_service_target_port(status, destination, parse_flow(port))
         return trace_to_json(
             await self.tracer.trace_both_directions(status, *find_endpoints(status, source, destination), flow)
         )
@@ -131,9 +131,9 @@ class DiagnosisService:
             raise LocalError("specify both a source and a destination, or neither to check all hosts")
         reject_secondary_ips(self._secondary_interfaces(), (source, destination))
         return await self.checker.check_connectivity(
-            source, destination, replace(parse_flow(port), reconciles_before_report=repair)
+            source, destination, replace(parse_flow(port), should_repair_datapath=repair)
         )
 
     async def policies_selecting(self, address: str) -> Sequence[object] | None:
         """Return the policies that select the container with this IP; None if weave-npc does not run on this host."""
-        return await self._policy.list_selecting_policies(address)
+        return await self._npc_client.list_selecting_policies(address)

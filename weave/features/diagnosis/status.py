@@ -33,7 +33,7 @@ class Peer:
     name: str
     nickname: str
     is_reachable: bool
-    observed_local_ip: IPAddress | None
+    local_ip_seen_by_peer: IPAddress | None
     """This host's IP in its mesh connection with the peer, as the peer sees it."""
 
     @property
@@ -52,7 +52,7 @@ class MeshConnection:
     is_outbound: bool
     state: str
     failure: ConnectionFailure | None
-    expected_peer: str
+    last_seen_peer: str
     """The peer that last answered at the address of a failing connection; empty if unknown."""
 
 
@@ -68,9 +68,9 @@ class Link:
     address: str = ""
     """The remote address or the relay, for messages."""
     mtu: int = 0
-    reason: str = ""
+    mode_reason: str = ""
     condition_codes: Collection[str] = ()
-    """The `LinkCode` of each condition that `reason` describes."""
+    """The `LinkCondition` of each condition that `mode_reason` describes."""
     rtt_ms: float | None = None
     loss_percent: float | None = None
     """None if the link is not measured, as for plain VXLAN."""
@@ -160,9 +160,9 @@ class DnsStatus:
     domain: str
     cluster_domain: str
     upstream_servers: Sequence[str]
-    shared_ips: Sequence[str]
+    shared_server_ips: Sequence[str]
     records: Sequence[DnsRecord]
-    has_forwarded_address_queries: bool
+    is_upstream_in_use: bool
     """Clients depend on the upstream servers. A health check, such as CoreDNS's query for `. NS`, does not count."""
 
 
@@ -198,18 +198,18 @@ class IpamConsensusStatus:
 class IpamStatus:
     """The allocator of one IP version."""
 
-    code: str
+    status_code: str
     message: str
     range: IPNetwork
     default_subnet: str
     consensus: IpamConsensusStatus | None
     ring: Sequence[RingEntry]
     owners: Sequence[RangeOwner]
-    pending_subnets: Sequence[str]
+    pending_request_subnets: Sequence[str]
     """The subnet of each request that waits for an address."""
-    pending_claims: int
+    pending_claim_count: int
     conflicts: Sequence[str]
-    awaited_hosts: Sequence[str]
+    hosts_yet_to_reply: Sequence[str]
 
 
 @dataclass(frozen=True, slots=True)
@@ -225,7 +225,7 @@ class EgressIp:
 class RouterStatus:
     """A router's view of the network."""
 
-    name: str
+    peer_name: str
     nickname: str
     bridge: Bridge
     port: int
@@ -259,7 +259,7 @@ def parse_status(report: Report) -> RouterStatus:
     """Parse the report of a router of any version."""
     router, bridge, dns = report["Router"], report["Bridge"], report["DNS"]
     return RouterStatus(
-        name=router["Name"],
+        peer_name=router["Name"],
         nickname=router["NickName"],
         bridge=Bridge(bridge["Name"], bridge["MTU"], [*map(ip_interface, bridge["Addresses"])]),
         port=router["Port"],
@@ -299,7 +299,7 @@ def parse_endpoint(row: EndpointReport) -> Endpoint:
 def parse_ipam(ipam: IpamReport) -> IpamStatus:
     """Parse the IPAM section of a report."""
     return IpamStatus(
-        code=legacy_text.ipam_status_code(ipam),
+        status_code=legacy_text.ipam_status_code(ipam),
         message=ipam["Status"],
         range=ip_network(ipam["Range"], strict=False),
         default_subnet=ipam["DefaultSubnet"],
@@ -312,10 +312,10 @@ def parse_ipam(ipam: IpamReport) -> IpamStatus:
             RangeOwner(row["Peer"], row["Nickname"] or row["Peer"], row["IPs"], row["Reachable"])
             for row in ipam["Owners"]
         ],
-        pending_subnets=legacy_text.pending_subnets(ipam),
-        pending_claims=len(ipam["PendingClaims"]),
+        pending_request_subnets=legacy_text.pending_allocation_subnets(ipam),
+        pending_claim_count=len(ipam["PendingClaims"]),
         conflicts=ipam["Conflicts"],
-        awaited_hosts=ipam.get("AwaitedPeers", ()),
+        hosts_yet_to_reply=ipam.get("AwaitedPeers", ()),
     )
 
 
@@ -337,7 +337,7 @@ def _parse_connection(row: ConnectionReport) -> MeshConnection:
         row["NickName"] or "",
         row["Outbound"],
         row["State"],
-        legacy_text.connection_failure(row),
+        legacy_text.parse_connection_failure(row),
         str(row["Attrs"].get("peer", "")),
     )
 

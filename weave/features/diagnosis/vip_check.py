@@ -19,8 +19,8 @@ from weave.features.diagnosis.trace.endpoints import (
     LAN,
     TraceEndpoint,
     endpoint_at,
+    endpoint_with_display_name,
     find_bridge_endpoint,
-    named_endpoint_at,
 )
 from weave.features.diagnosis.trace.path import ANY_FLOW, PING, Flow
 from weave.system.concurrency import gather
@@ -48,7 +48,7 @@ async def probe_vips_and_egress_ips(
 
     async def probe(job: tuple[TraceEndpoint, TraceEndpoint, str]) -> list[Finding]:
         src, dst, what = job
-        sender = src.display_name if src.record else LAN
+        sender = src.display_name if src.overlay_endpoint else LAN
         with trio.move_on_after(DEADLINE_S):
             try:
                 if dst.virtual_server is None and not await _is_gateway_pingable(
@@ -69,7 +69,7 @@ async def probe_vips_and_egress_ips(
             )
         ]
 
-    jobs = [*_egress_paths(status), *_virtual_server_paths(status, servers)]
+    jobs = [*_egress_paths_to_probe(status), *_virtual_server_paths_to_probe(status, servers)]
     findings = [finding for some in await gather(probe, jobs[:MAX_ADDRESSES]) for finding in some]
     if len(jobs) > MAX_ADDRESSES:
         findings.append(codes.TOO_MANY_ADDRESSES.finding(host, max_addresses=MAX_ADDRESSES, count=len(jobs)))
@@ -83,27 +83,29 @@ def find_first_path_fault(result: CheckResult, target: str) -> list[Finding]:
         if fault.has_code(*INTENDED_BLOCKS, codes.VIP_OWNERLESS, codes.CONNTRACK_TIMEOUT_SHORT):
             continue
         if fault.has_code(*ALLOW_LISTS) or (fault.subject in ("firewall", PACKETS) and _is_dropped_at_source(result)):
-            return [codes.PROBES_NOT_ALLOWED.finding(fault.host, target=target).with_cause(fault)]
+            return [codes.PROBES_NOT_ALLOWED.finding(fault.host, target=target).with_root_cause(fault)]
         severity: Severity = BROKEN if is_complete else WARNING
         symptom = Finding(fault.code, severity, fault.subject, f"{target} does not work", host=fault.host)
-        return [symptom.with_cause(fault)]
+        return [symptom.with_root_cause(fault)]
     if untested := [finding for finding in result.findings if finding.has_code(*INCONCLUSIVE)]:
         return untested[:1]
     rules = [rule for rule in result.findings if rule.has_code(codes.CONNECTION_LIMIT, codes.FIREWALL_FILTERS_MAC)]
-    return [codes.PROBES_NOT_ALLOWED.finding(rule.host, target=target).with_cause(rule) for rule in rules[:1]]
+    return [codes.PROBES_NOT_ALLOWED.finding(rule.host, target=target).with_root_cause(rule) for rule in rules[:1]]
 
 
 async def _is_gateway_pingable(bridge: TraceEndpoint | None, gateway: TraceEndpoint, check: Check) -> bool:
     """Return whether the default gateway answers this host's ping. If not, pings from containers prove nothing."""
     if bridge is None or gateway.address.is_link_local or gateway.address in EXTERNAL.values():
         return False
-    return any(probes.answered_count for probes in (await check(bridge, gateway, QUICK_PING)).path_results[0].probes)
+    return any(
+        probes.answered_count for probes in (await check(bridge, gateway, QUICK_PING)).path_results[0].probe_results
+    )
 
 
-def _egress_paths(status: RouterStatus) -> Iterator[tuple[TraceEndpoint, TraceEndpoint, str]]:
+def _egress_paths_to_probe(status: RouterStatus) -> Iterator[tuple[TraceEndpoint, TraceEndpoint, str]]:
     """For each egress IP, yield the path from one local container that uses it to the egress IP's default gateway."""
     for egress in status.egress_ips:
-        clients = (named_endpoint_at(status, ip_address(ip)) for ip in egress.client_ips if egress.owner)
+        clients = (endpoint_with_display_name(status, ip_address(ip)) for ip in egress.client_ips if egress.owner)
         if (client := next((endpoint for endpoint in clients if endpoint.is_local), None)) is not None:
             external = EXTERNAL[client.address.version]
             route = kernel.find_egress_route(external, egress.address)
@@ -111,12 +113,12 @@ def _egress_paths(status: RouterStatus) -> Iterator[tuple[TraceEndpoint, TraceEn
             yield client, gateway, f"the egress IP {egress.address} (owned by {egress.owner})"
 
 
-def _virtual_server_paths(
+def _virtual_server_paths_to_probe(
     status: RouterStatus, servers: Sequence[VirtualServer]
 ) -> Iterator[tuple[TraceEndpoint, TraceEndpoint, str]]:
     """Yield the paths from the LAN to each VIP, and from this host's bridge to each service IP in its subnet."""
     for server in sorted(
-        (server for server in servers if not server.is_imported), key=lambda server: not server.is_external
+        (server for server in servers if not server.is_clusterset_ip), key=lambda server: not server.is_external
     ):
         dst = TraceEndpoint(str(server.address), server.address, None, server)
         bridge = find_bridge_endpoint(status, status.nickname, dst)
@@ -126,18 +128,18 @@ def _virtual_server_paths(
                 dst,
                 f"the external IP {server.address} of {server.name}",
             )
-        elif bridge is not None and _shares_subnet(status, bridge, server):
+        elif bridge is not None and _is_bridge_in_service_subnet(status, bridge, server):
             yield bridge, dst, f"the service IP {server.address} of {server.name}"
 
 
-def _shares_subnet(status: RouterStatus, bridge: TraceEndpoint, server: VirtualServer) -> bool:
+def _is_bridge_in_service_subnet(status: RouterStatus, bridge: TraceEndpoint, server: VirtualServer) -> bool:
     """Return whether a bridge is a client of a service IP. Lying in the bridge's larger subnet is not enough."""
-    return server.address in (bridge.network or ()) and any(
-        endpoint_at(status, backend).network == bridge.network for backend in server.backends
+    return server.address in (bridge.subnet or ()) and any(
+        endpoint_at(status, backend).subnet == bridge.subnet for backend in server.backends
     )
 
 
 def _is_dropped_at_source(result: CheckResult) -> bool:
     """Return whether no probe left its sender, whose own firewall may allow only some outbound traffic."""
-    verdicts = [probes.verdict for path in result.path_results for probes in path.probes]
+    verdicts = [probes.verdict for path in result.path_results for probes in path.probe_results]
     return bool(verdicts) and all(verdict.has_code(*STOPPED_IN_SENDER) for verdict in verdicts)

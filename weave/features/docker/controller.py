@@ -16,24 +16,24 @@ from weave.clock import sleep_aligned_to_second
 from weave.config.settings import Settings
 from weave.controllers.component import Component
 from weave.controllers.containers.addresses import AddressManager
-from weave.controllers.containers.lifecycle import Containers
+from weave.controllers.containers.lifecycle import AttachmentManager
 from weave.controllers.containers.names import NameRegistrar
-from weave.controllers.networks.controller import Networks
+from weave.controllers.networks.controller import NetworkController
 from weave.errors import WeaveError
 from weave.features.docker.daemon import DockerDaemon
-from weave.features.docker.driver.aliases import DRIVER, link_legacy_names, socket_path
+from weave.features.docker.driver.aliases import DRIVER, socket_path, symlink_legacy_driver_names
 from weave.features.docker.driver.creation import NetworkProvisioner
 from weave.features.docker.driver.ipam import DockerIpamDriver
 from weave.features.docker.driver.network import DockerDriver
-from weave.features.docker.driver.protocol import build_plugin
+from weave.features.docker.driver.protocol import build_plugin_app
 from weave.features.docker.engine import DockerEngine
-from weave.features.docker.events import EventWatcher
-from weave.features.docker.extra_networks import SecondaryNetworks
-from weave.features.docker.forward_policy import ForwardChainPolicy
+from weave.features.docker.events import DockerEventWatcher
+from weave.features.docker.extra_networks import DockerSecondaryNetworks
+from weave.features.docker.forward_policy import ForwardPolicyManager
 from weave.features.docker.hairpin import HairpinRule
-from weave.features.docker.health import DockerHealth
+from weave.features.docker.health import DockerHealthTracker
 from weave.features.docker.late_start import start_failed_containers
-from weave.features.docker.names import DockerNames
+from weave.features.docker.names import DockerDnsController
 from weave.features.docker.reattach import ContainerReattacher
 from weave.features.docker.removal import remove_networks
 from weave.features.docker.service_labels import DefineService, ServiceLabelController
@@ -59,15 +59,15 @@ class DockerService:
     api_socket: Path
     daemon: DockerDaemon
     driver: DockerDriver
-    dns_names: DockerNames
+    dns_controller: DockerDnsController
     reattacher: ContainerReattacher
-    secondary_networks: SecondaryNetworks
+    secondary_networks: DockerSecondaryNetworks
     service_labels: ServiceLabelController
-    watcher: EventWatcher
+    event_watcher: DockerEventWatcher
     ipam_driver: DockerIpamDriver
-    networks: Networks
-    hairpin: HairpinRule
-    forward_policy: ForwardChainPolicy
+    network_controller: NetworkController
+    hairpin_rule: HairpinRule
+    forward_policy: ForwardPolicyManager
 
     @property
     def component(self) -> Component:
@@ -80,20 +80,20 @@ class DockerService:
 
     async def remove_networks(self, *, force: bool) -> list[str]:
         """Remove this host's weave networks and weave's firewall rule from Docker; return messages for the user."""
-        lines = await remove_networks(self.daemon, self.networks.registry, force=force)
-        if self.watcher.is_connected:
-            await self.hairpin.remove()
+        lines = await remove_networks(self.daemon, self.network_controller.registry, force=force)
+        if self.event_watcher.is_connected:
+            await self.hairpin_rule.remove()
         return lines
 
     async def _start_failed_containers(self) -> None:
-        if self.watcher.is_connected:
+        if self.event_watcher.is_connected:
             await start_failed_containers(self.daemon, self.ipam_driver.set_starting_container)
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Wait until Docker runs on this host, then serve its plugin requests until cancelled."""
         plugins = PLUGINS if self.api_socket in API_SOCKETS else self.api_socket.parent / "plugins"
-        await self.reattacher.recover()
-        await self.secondary_networks.recover()
+        await self.reattacher.load_stored_specs()
+        await self.secondary_networks.load_stored_interfaces()
         if self.api_socket.exists() and not plugins.parent.is_dir():  # systemd has opened the socket for Docker
             await self.forward_policy.set_drop_before_docker_starts()
         task_status.started()
@@ -108,26 +108,26 @@ class DockerService:
         async def trigger_late_start() -> None:
             late_start.trigger()
 
-        self.watcher.on_connected.subscribe(
+        self.event_watcher.on_connected.subscribe(
             trigger_late_start,
-            self.dns_names.refresh_all,
-            self.reattacher.attach_all,
+            self.dns_controller.refresh_all_names,
+            self.reattacher.reattach_all,
             self.secondary_networks.connect_labelled_containers,
             self.service_labels.define_labelled_services,
-            self.hairpin.recheck_after_docker_restart,
+            self.hairpin_rule.recheck_after_docker_restart,
         )
-        self.watcher.on_event.subscribe(
-            self.dns_names.handle_event,
+        self.event_watcher.on_event.subscribe(
+            self.dns_controller.handle_event,
             self.reattacher.handle_event,
             self.secondary_networks.handle_event,
             self.service_labels.handle_event,
         )
         async with trio.open_nursery() as nursery:
-            for task in (self.dns_names.run, self.driver.run, late_start.run, self.watcher.run):
+            for task in (self.dns_controller.run, self.driver.run, late_start.run, self.event_watcher.run):
                 await nursery.start(task)
             path = socket_path(plugins, DRIVER)
             try:
-                await nursery.start(serve_app, build_plugin(self.driver.handlers), path, ApiStatistics())
+                await nursery.start(serve_app, build_plugin_app(self.driver.handlers), path, ApiStatistics())
             except WeaveError as exc:
                 log.warning(
                     "cannot serve the Docker plugin socket, so Docker cannot use the weave driver",
@@ -135,7 +135,7 @@ class DockerService:
                 )
             else:
                 log.info("serving Docker's network driver", extra=fields(socket=path))
-                with link_legacy_names(plugins):
+                with symlink_legacy_driver_names(plugins):
                     await trio.sleep_forever()
             nursery.cancel_scope.cancel()
 
@@ -148,28 +148,28 @@ def build_docker_service(
     store: Store,
     datapath: Datapath,
     address_manager: AddressManager,
-    containers: Containers,
+    containers: AttachmentManager,
     name_registrar: NameRegistrar,
-    networks: Networks,
+    networks: NetworkController,
     secondary_interfaces: SecondaryInterfaceController,
     gateways: Callable[[], Sequence[IPInterface]],
     define_service: DefineService,
 ) -> DockerService:
     """Build the driver and the controllers for the Docker daemon at `api_socket`."""
     engine = DockerEngine(api_socket)
-    watcher = EventWatcher(engine)
+    watcher = DockerEventWatcher(engine)
     hairpin = HairpinRule(is_enabled=not settings.no_host_firewall)
     daemon = DockerDaemon(engine, lambda: watcher.is_connected)
-    names = DockerNames(engine, containers, name_registrar, networks.dns_views)
+    names = DockerDnsController(engine, containers, name_registrar, networks.dns_interceptor)
     addresses = DockerIpamDriver(
         address_manager=address_manager,
         networks=networks,
         daemon=daemon,
         in_use=lambda: [address.ip for attachment in containers.attachments() for address in attachment.addresses],
     )
-    policy = ForwardChainPolicy(lambda: datapath.has_enabled_forwarding and not settings.no_host_firewall)
-    watcher.on_connected.subscribe(policy.on_docker_started, networks.isolation.isolate)
-    health = DockerHealth(engine, networks)
+    policy = ForwardPolicyManager(lambda: datapath.has_enabled_forwarding and not settings.no_host_firewall)
+    watcher.on_connected.subscribe(policy.on_docker_started, networks.isolation.ensure_rules_loaded)
+    health = DockerHealthTracker(engine, networks)
     watcher.on_connected.subscribe(health.resync)
     watcher.on_event.subscribe(health.handle_event)
     driver = DockerDriver(
@@ -185,7 +185,7 @@ def build_docker_service(
         hairpin=hairpin,
         gateways=gateways,
     )
-    secondary_networks = SecondaryNetworks(store, engine, secondary_interfaces)
+    secondary_networks = DockerSecondaryNetworks(store, engine, secondary_interfaces)
     secondary_interfaces.on_attached.subscribe(secondary_networks.handle_attach)
     return DockerService(
         api_socket,

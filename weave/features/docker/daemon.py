@@ -64,7 +64,7 @@ class ListedNetwork:
         return tuple(subnet for subnet in shown if subnet.prefixlen)
 
     @property
-    def reserved_addresses(self) -> tuple[IPAddress, ...]:
+    def gateway_and_aux_addresses(self) -> tuple[IPAddress, ...]:
         """Return the gateway and auxiliary addresses, which are never allocated to a container."""
         return tuple(
             parse_address(str(text).partition("/")[0])
@@ -82,14 +82,14 @@ class ListedContainer:
     name: str
     is_running: bool
     labels: Mapping[str, str]
-    networks: frozenset[str]
+    network_names: frozenset[str]
     """The names of the networks that the container is connected to."""
     endpoint_ids: frozenset[str]
     static_ips: tuple[IPAddress, ...]
     """The static IPs in the container's configuration."""
 
     @property
-    def compose_service(self) -> tuple[str, str] | None:
+    def compose_service_and_hash(self) -> tuple[str, str] | None:
         """Return the Compose service of a running container, with a digest of the service's configuration."""
         name, digest, is_one_off = (
             self.labels.get(f"com.docker.compose.{key}", "") for key in ("service", "config-hash", "oneoff")
@@ -124,7 +124,7 @@ class DockerDaemon:
 
     def __init__(self, engine: DockerEngine, is_serving: Callable[[], bool] = lambda: True) -> None:
         self.engine = engine
-        self.is_serving = is_serving
+        self.has_finished_starting = is_serving
         """Returns whether Docker has finished starting, and serves its API."""
         self.on_connected = Hook[[]]()
         """Called when Docker responds for the first time, and when it responds again after a timeout."""
@@ -145,12 +145,12 @@ class DockerDaemon:
             await self._became_unresponsive.wait()
 
     @property
-    def _timeout_s(self) -> float:
-        return SERVING_TIMEOUT_S if self.is_serving() else TIMEOUT_S
+    def _request_timeout_s(self) -> float:
+        return SERVING_TIMEOUT_S if self.has_finished_starting() else TIMEOUT_S
 
     async def _ping(self) -> bool:
         with suppress(EnvironmentFailure):
-            await self.engine.call("GET", "version", deadline_s=self._timeout_s)
+            await self.engine.call("GET", "version", deadline_s=self._request_timeout_s)
             return True
         return False
 
@@ -164,7 +164,7 @@ class DockerDaemon:
         while self._is_unresponsive:  # noqa: ASYNC110 - there is no event for the start of Docker
             await trio.sleep(UNRESPONSIVE_INTERVAL_S)
 
-    async def request(
+    async def request_if_responsive(
         self, method: str, *segments: str, query: Mapping[str, str | list[str]] | None = None
     ) -> object | None:
         """Return Docker's response; None if Docker is unresponsive.
@@ -173,7 +173,7 @@ class DockerDaemon:
         """
         if self._is_unresponsive:
             return None
-        with trio.move_on_after(self._timeout_s):
+        with trio.move_on_after(self._request_timeout_s):
             try:
                 return await self.engine.call(method, *segments, query=query)
             except EnvironmentFailure as exc:
@@ -186,20 +186,22 @@ class DockerDaemon:
 
     async def list_networks(self) -> list[ListedNetwork] | None:
         """Return the networks that use the weave driver; None if Docker is unresponsive."""
-        listed = await self.request("GET", "networks", query={"filters": json.dumps({"driver": list(NAMES)})})
+        listed = await self.request_if_responsive(
+            "GET", "networks", query={"filters": json.dumps({"driver": list(NAMES)})}
+        )
         with translate_parse_errors("networks"):
-            return None if not isinstance(listed, list) else [read_network(entry) for entry in listed]
+            return None if not isinstance(listed, list) else [parse_listed_network(entry) for entry in listed]
 
     async def inspect_network(self, network_id: str) -> ListedNetwork | None:
         """Return one network; None if Docker is unresponsive."""
         await self.ping_if_unresponsive()
-        description = await self.request("GET", "networks", network_id)
+        description = await self.request_if_responsive("GET", "networks", network_id)
         with translate_parse_errors("networks"):
-            return read_network(description) if isinstance(description, dict) else None
+            return parse_listed_network(description) if isinstance(description, dict) else None
 
     async def list_address_pools(self) -> Sequence[DefaultAddressPool]:
         """Return Docker's default address pools; empty if Docker is unresponsive."""
-        info = await self.request("GET", "info")
+        info = await self.request_if_responsive("GET", "info")
         with translate_parse_errors("its address pools"):
             named = info.get("DefaultAddressPools") or () if isinstance(info, dict) else ()
             configured = [DefaultAddressPool(parse_network(str(pool["Base"])), int(pool["Size"])) for pool in named]
@@ -207,9 +209,9 @@ class DockerDaemon:
 
     async def list_containers(self) -> list[ListedContainer] | None:
         """Return all containers, including stopped containers; None if Docker is unresponsive."""
-        listed = await self.request("GET", "containers", "json", query={"all": "1"})
+        listed = await self.request_if_responsive("GET", "containers", "json", query={"all": "1"})
         with translate_parse_errors("containers"):
-            return None if not isinstance(listed, list) else [_read_container(entry) for entry in listed]
+            return None if not isinstance(listed, list) else [_parse_listed_container(entry) for entry in listed]
 
     async def find_joining_container(self, network: str, endpoint: str) -> ConnectingContainer | None:
         """Return the container that Docker is connecting to a network; None if Docker is unresponsive.
@@ -217,9 +219,9 @@ class DockerDaemon:
         Unlike other queries, this query pings Docker even while Docker is marked as unresponsive, because that mark can
         be up to two seconds out of date.
         """
-        if self.is_serving() or await self._ping():
+        if self.has_finished_starting() or await self._ping():
             with trio.move_on_after(SERVING_TIMEOUT_S), suppress(EnvironmentFailure):
-                return await self.engine.find_endpoint(network, endpoint)
+                return await self.engine.find_container_by_endpoint(network, endpoint)
         return None
 
     async def find_starting_containers(self, names: Collection[str]) -> frozenset[str]:
@@ -246,7 +248,7 @@ class DockerDaemon:
         return frozenset(blocked)
 
 
-def read_network(description: Mapping[str, Any]) -> ListedNetwork:
+def parse_listed_network(description: Mapping[str, Any]) -> ListedNetwork:
     """Parse Docker's description of a network."""
     addresses = description.get("IPAM") or {}
     enabled = {4: description.get("EnableIPv4", True), 6: description.get("EnableIPv6", False)}
@@ -263,7 +265,7 @@ def read_network(description: Mapping[str, Any]) -> ListedNetwork:
     )
 
 
-def _read_container(description: Mapping[str, Any]) -> ListedContainer:
+def _parse_listed_container(description: Mapping[str, Any]) -> ListedContainer:
     networks = (description.get("NetworkSettings") or {}).get("Networks") or {}
     attached = list(networks.values())
     static_ips = []
@@ -278,7 +280,7 @@ def _read_container(description: Mapping[str, Any]) -> ListedContainer:
         ),
         is_running=description.get("State") in ("running", "paused"),
         labels=description.get("Labels") or {},
-        networks=frozenset(networks),
+        network_names=frozenset(networks),
         endpoint_ids=frozenset(str(endpoint.get("EndpointID")) for endpoint in attached if endpoint.get("EndpointID")),
         static_ips=tuple(static_ips),
     )

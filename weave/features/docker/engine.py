@@ -35,7 +35,7 @@ class NoSuchObject(EnvironmentFailure):
 class ConnectingContainer:
     """A container that Docker is connecting to a network."""
 
-    container: str
+    container_id: str
     """The container's id."""
     name: str
     labels: Mapping[str, str]
@@ -53,10 +53,10 @@ class DockerEngine:
     def __init__(self, socket_path: Path) -> None:
         self.socket = socket_path
         self._api_version = ""
-        self.pid = 0
+        self.daemon_pid = 0
         """The process id of the daemon; 0 before the first request."""
 
-    async def find_endpoint(self, network: str, endpoint: str) -> ConnectingContainer:
+    async def find_container_by_endpoint(self, network: str, endpoint: str) -> ConnectingContainer:
         """Return the container that Docker is connecting to a network."""
         description = await self.inspect("networks", network)
         with translate_parse_errors(f"network {network[:12]}"):
@@ -74,7 +74,7 @@ class DockerEngine:
             raise EnvironmentFailure(f"Docker has no container named {name}")
         with translate_parse_errors(f"container {name}"):
             return ConnectingContainer(
-                container=str(listed[0]["Id"]),
+                container_id=str(listed[0]["Id"]),
                 name=name,
                 labels=dict(listed[0].get("Labels") or {}),
                 mac=str(matches[0].get("MacAddress") or "") or None,
@@ -125,7 +125,7 @@ class DockerEngine:
         with translate_parse_errors("/".join(segments)):
             return json.loads(response.body) if response.body else None
 
-    async def version(self, deadline_s: float = DEADLINE_S) -> str:
+    async def negotiate_api_version(self, deadline_s: float = DEADLINE_S) -> str:
         """Negotiate and return the API version. Raise `EnvironmentFailure` if Docker does not respond."""
         self._api_version = await self._query_api_version(deadline_s)
         return self._api_version
@@ -143,7 +143,7 @@ class DockerEngine:
         try:
             with trio.fail_after(deadline_s):
                 async with await trio.open_unix_socket(os.fspath(self.socket)) as stream:
-                    self.pid = _peer_pid(stream)
+                    self.daemon_pid = _socket_peer_pid(stream)
                     await stream.send_all(request)
                     while (response := reader.feed(bytes(await stream.receive_some(CHUNK)))) is None:
                         pass
@@ -172,12 +172,12 @@ async def list_container_ids(engine: DockerEngine, **filters: str) -> list[str]:
         return [str(entry["Id"]) for entry in listed]  # type: ignore[attr-defined]
 
 
-def display_name(description: Mapping[str, Any], container: str) -> str:
+def container_display_name(description: Mapping[str, Any], container: str) -> str:
     """Return the name in Docker's description of a container, or else its short id."""
     return str(description.get("Name") or container[:12]).strip("/")
 
 
-def _peer_pid(stream: trio.SocketStream) -> int:
+def _socket_peer_pid(stream: trio.SocketStream) -> int:
     credentials = stream.socket.getsockopt(trio.socket.SOL_SOCKET, trio.socket.SO_PEERCRED, 4)
     return int.from_bytes(credentials, sys.byteorder)
 

@@ -42,12 +42,12 @@ CHUNK = 1 << 16
 class ContainerEvent:
     """An event about one container."""
 
-    kind: str
+    action: str
     container: str
     """The container's id."""
 
 
-class EventWatcher:
+class DockerEventWatcher:
     """Watches Docker's events and calls the subscribers for each event, sequentially."""
 
     def __init__(self, engine: DockerEngine) -> None:
@@ -70,14 +70,14 @@ class EventWatcher:
             await sleep_aligned_to_second(RETRY_S)
 
     async def _watch(self) -> None:
-        version = await self._engine.version()
-        async with open_events(self._engine.socket, version) as events:
+        version = await self._engine.negotiate_api_version()
+        async with open_event_stream(self._engine.socket, version) as events:
             self.is_connected = True
             for resync in self.on_connected:
                 await _call_subscriber(resync)
             async for event in events:
-                if event.kind == "die":  # a stopping daemon kills its containers, then waits 5 s for open requests
-                    await self._engine.version(STOPPING_S)
+                if event.action == "die":  # a stopping daemon kills its containers, then waits 5 s for open requests
+                    await self._engine.negotiate_api_version(STOPPING_S)
                     continue
                 for call in self.on_event:
                     await _call_subscriber(call, event)
@@ -94,7 +94,7 @@ async def _call_subscriber(call: Callable[..., Awaitable[None]], *arguments: obj
 
 
 @asynccontextmanager
-async def open_events(socket: Path, version: str) -> AsyncIterator[AsyncIterator[ContainerEvent]]:
+async def open_event_stream(socket: Path, version: str) -> AsyncIterator[AsyncIterator[ContainerEvent]]:
     """Open the daemon's event stream. Raise `EnvironmentFailure` when the stream ends."""
     filters = json.dumps({"type": ["container"], "event": list(KINDS)})
     target = request_path(f"v{version}", "events", query={"filters": filters})
@@ -119,7 +119,7 @@ async def _read_events(stream: trio.SocketStream, http: h11.Connection) -> Async
         buffer += (await _receive_http_event(stream, http, h11.Data)).data
         *lines, buffer = buffer.split(b"\n")
         for line in filter(bytes.strip, lines):
-            yield read_event(line)
+            yield parse_event(line)
     raise EnvironmentFailure(f"a Docker event is larger than {MAX_LINE} bytes, which is the limit")
 
 
@@ -132,7 +132,7 @@ async def _receive_http_event(stream: trio.SocketStream, http: h11.Connection, e
     return event
 
 
-def read_event(line: bytes) -> ContainerEvent:
+def parse_event(line: bytes) -> ContainerEvent:
     """Parse one event; raise `EnvironmentFailure` if it is invalid."""
     with translate_parse_errors("an event"):
         event = json.loads(line)

@@ -14,17 +14,17 @@ from pathlib import Path
 
 from store import Store
 from store.changes import Delete, Put
-from weave.cni.chain import read_chain
+from weave.cni.chain import read_plugin_chain
 from weave.cni.errors import CniError
-from weave.cni.extra import SecondaryInterface, read_gateways, read_secondary_interface
-from weave.cni.network_files import find_configuration
-from weave.cni.reading import decode_config
-from weave.cni.selections import interface_names, parse_network_selections
+from weave.cni.extra import SecondaryInterfaceSpec, read_gateways, read_secondary_interface
+from weave.cni.network_files import find_cni_config
+from weave.cni.reading import decode_cni_config
+from weave.cni.selections import assign_interface_names, parse_network_selections
 from weave.errors import LocalError
 from weave.features.docker.engine import (
     DockerEngine,
     NoSuchObject,
-    display_name,
+    container_display_name,
     list_container_ids,
     translate_parse_errors,
 )
@@ -41,7 +41,7 @@ LABEL = "weave.network/networks"
 DIRECTORY = Path("/etc/weave/networks")
 
 
-class SecondaryNetworks:
+class DockerSecondaryNetworks:
     """Creates the secondary interfaces of Docker containers whenever they start."""
 
     def __init__(
@@ -55,16 +55,16 @@ class SecondaryNetworks:
         self._store = store
         self._engine = engine
         self._secondary_interfaces = secondary_interfaces
-        self._directory = directory
-        self._stored_interfaces: dict[Key, SecondaryInterface] = {}
+        self._cni_config_directory = directory
+        self._stored_interfaces: dict[Key, SecondaryInterfaceSpec] = {}
         """The interfaces that `weave attach --plugin` created."""
 
-    async def recover(self) -> None:
+    async def load_stored_interfaces(self) -> None:
         """Load the containers' secondary interfaces from the state file after a restart of the router."""
         for key, value in sorted((await self._store.read(TABLE)).items()):
             with suppress(CniError):  # written by another version; the user has to attach it again
                 container, _, interface = key.decode().partition("\0")
-                self._stored_interfaces[container, interface] = read_secondary_interface(decode_config(value))
+                self._stored_interfaces[container, interface] = read_secondary_interface(decode_cni_config(value))
 
     async def handle_attach(self, record: SecondaryInterfaceRecord) -> None:
         """Store an interface that `weave attach --plugin` created, if it belongs to a Docker container."""
@@ -82,9 +82,9 @@ class SecondaryNetworks:
 
     async def handle_event(self, event: ContainerEvent) -> None:
         """Create the secondary interfaces of a container that has started, or delete those of a removed container."""
-        if event.kind == "start":
+        if event.action == "start":
             await self._connect_container(event.container)
-        elif event.kind == "destroy":
+        elif event.action == "destroy":
             await self._secondary_interfaces.remove(event.container, owner="")
             await self.handle_detach(event.container)
 
@@ -116,26 +116,26 @@ class SecondaryNetworks:
         except LocalError as exc:
             log.warning(
                 "cannot connect a container to its secondary networks",
-                extra=fields(container=display_name(description, container), label=LABEL, reason=exc),
+                extra=fields(container=container_display_name(description, container), label=LABEL, reason=exc),
             )
         return None
 
-    def _label_to_interfaces(self, label: str) -> list[SecondaryInterface]:
+    def _label_to_interfaces(self, label: str) -> list[SecondaryInterfaceSpec]:
         selections = parse_network_selections(label, "")
         desired = []
-        for selection, interface in zip(selections, interface_names(selections), strict=True):
-            configuration = find_configuration(self._directory, selection.name)
+        for selection, interface in zip(selections, assign_interface_names(selections), strict=True):
+            configuration = find_cni_config(self._cni_config_directory, selection.name)
             if configuration is None or selection.namespace:
                 raise LocalError(
                     f"the network {selection.attachment_definition_name} is not defined by any CNI configuration "
-                    f"in {self._directory}"
+                    f"in {self._cni_config_directory}"
                 )
             desired.append(
-                SecondaryInterface(
+                SecondaryInterfaceSpec(
                     interface,
                     selection.name,
-                    read_chain(configuration),
-                    selection.capabilities,
+                    read_plugin_chain(configuration),
+                    selection.capability_args,
                     selection.args,
                     read_gateways(selection.gateways),
                 )

@@ -15,7 +15,7 @@ from weave.logs import fields
 log = logging.getLogger("weave.docker")
 
 
-class ForwardChainPolicy:
+class ForwardPolicyManager:
     """Sets the policy of the iptables FORWARD chain on behalf of Docker.
 
     Once Docker has started, the policy is never set again, so that an operator's later change is kept.
@@ -23,15 +23,15 @@ class ForwardChainPolicy:
 
     def __init__(self, is_needed: Callable[[], bool], iptables: Callable[[str], Awaitable[str]] = run_iptables) -> None:
         """`is_needed` returns whether this router has enabled IP forwarding and may change the host's firewall."""
-        self._is_needed = is_needed
+        self._needs_drop_policy = is_needed
         self._run_iptables = iptables
         self._has_set_drop_policy = False
-        self._is_done = False
+        self._has_handled_docker_start = False
 
     async def set_drop_before_docker_starts(self) -> None:
         """Set the FORWARD policy to DROP, if needed, before Docker starts its containers at boot."""
         try:
-            if self._is_needed() and "-P FORWARD ACCEPT" in await self._list_forward_rules():
+            if self._needs_drop_policy() and "-P FORWARD ACCEPT" in await self._list_forward_rules():
                 await self._set_policy("DROP")
                 self._has_set_drop_policy = True
         except EnvironmentFailure as exc:
@@ -42,7 +42,7 @@ class ForwardChainPolicy:
 
         Raise `EnvironmentFailure` if iptables fails.
         """
-        if self._is_done or not self._is_needed():
+        if self._has_handled_docker_start or not self._needs_drop_policy():
             return
         rules = await self._list_forward_rules()
         if "-A FORWARD -j DOCKER-USER" not in rules:
@@ -50,7 +50,7 @@ class ForwardChainPolicy:
                 await self._set_policy("ACCEPT")
         elif "-P FORWARD ACCEPT" in rules:
             await self._set_policy("DROP")
-        self._is_done = True
+        self._has_handled_docker_start = True
 
     async def _list_forward_rules(self) -> list[str]:
         return (await self._run_iptables("-S FORWARD")).splitlines()

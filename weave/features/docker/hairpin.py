@@ -25,7 +25,7 @@ def is_userland_proxy_disabled(nat_output: str) -> bool:
     return any(line.endswith("-j DOCKER") and "127.0.0.0/8" not in line for line in nat_output.splitlines())
 
 
-def find_insert_position(listing: str) -> int | None:
+def hairpin_rule_position(listing: str) -> int | None:
     """Return where to insert the hairpin rule, given the output of `iptables -S`; None if the rule exists."""
     rules = [line for line in listing.splitlines() if line.startswith("-A ")]
     if f"-A {CHAIN} {RULE}" in rules:
@@ -38,19 +38,19 @@ class HairpinRule:
 
     def __init__(self, *, is_enabled: bool) -> None:
         self._is_enabled = is_enabled
-        self._is_checked = False
+        self._has_checked_iptables = False
         self._lock = trio.Lock()
 
     async def ensure(self) -> None:
         """Add the hairpin rule if Docker needs it. The check runs once after each start of the router or Docker."""
         async with self._lock:
-            if self._is_checked or not self._is_enabled:
+            if self._has_checked_iptables or not self._is_enabled:
                 return
-            self._is_checked = True
+            self._has_checked_iptables = True
             try:
                 nat_output = await run_iptables("-t nat -S OUTPUT")
                 position = (
-                    find_insert_position(await run_iptables(f"-S {CHAIN}"))
+                    hairpin_rule_position(await run_iptables(f"-S {CHAIN}"))
                     if is_userland_proxy_disabled(nat_output)
                     else None
                 )
@@ -65,14 +65,14 @@ class HairpinRule:
 
     async def recheck_after_docker_restart(self) -> None:
         """Recheck the hairpin rule after Docker restarts, because its settings or the firewall may have changed."""
-        if self._is_checked:
-            self._is_checked = False
+        if self._has_checked_iptables:
+            self._has_checked_iptables = False
             await self.ensure()
 
     async def remove(self) -> None:
         """Remove the hairpin rule from the chain `DOCKER-USER`, if the rule exists."""
         async with self._lock:
-            self._is_checked = False
+            self._has_checked_iptables = False
             try:
                 listing = await run_iptables(f"-S {CHAIN}")
             except EnvironmentFailure:  # without iptables or the chain, there is no rule

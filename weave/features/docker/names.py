@@ -1,9 +1,9 @@
 """Register the DNS names of Docker containers, and answer the DNS queries inside each container.
 
 at `Join`      `intercept_dns` intercepts the container's queries before its process starts
-after start    `inspect_started_container` returns the names that the driver registers
+after start    `wait_for_pid_and_fqdns` returns the names that the driver registers
 at a rename    `refresh` replaces the old names
-at `Leave`     `stop_intercepting` leaves the queries to Docker's resolver
+at `Leave`     `stop_intercepting_dns` leaves the queries to Docker's resolver
 """
 
 import os
@@ -14,12 +14,12 @@ from typing import Any
 
 import trio
 
-from weave.api.address_request import SpecificAddress
+from weave.api.address_request import StaticIpRequest
 from weave.api.control import AttachSpec, ContainerAttachment
 from weave.api.text.ids import short_id
-from weave.controllers.containers.lifecycle import Containers
+from weave.controllers.containers.lifecycle import AttachmentManager
 from weave.controllers.containers.names import NameRegistrar
-from weave.controllers.networks.dns_views import DnsViews
+from weave.controllers.networks.dns_views import DnsInterceptor
 from weave.errors import LocalError
 from weave.features.docker.engine import START_DEADLINE_S, DockerEngine, translate_parse_errors
 from weave.features.docker.events import ContainerEvent
@@ -36,14 +36,14 @@ INTERVAL_GROWTH = 0.01
 
 
 @dataclass(slots=True)
-class DockerNames:
+class DockerDnsController:
     """Keeps the registered names of Docker's containers up to date, and answers their DNS queries."""
 
     engine: DockerEngine
-    containers: Containers
+    attachment_manager: AttachmentManager
     name_registrar: NameRegistrar
-    dns_views: DnsViews
-    _interceptions: dict[str, tuple[str, trio.CancelScope]] = field(default_factory=dict)
+    dns_interceptor: DnsInterceptor
+    _dns_interceptions: dict[str, tuple[str, trio.CancelScope]] = field(default_factory=dict)
     """The MAC of each attachment, and the scope that waits for its namespace, by the attachment's `network` field."""
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
@@ -62,38 +62,38 @@ class DockerNames:
         if not self.name_registrar.is_enabled:
             return
         with trio.CancelScope() as scope:
-            self._interceptions[network] = mac, scope
+            self._dns_interceptions[network] = mac, scope
             await _await_namespace(netns)
-            await self.dns_views.add_interface(mac, netns, RESOLVER)
+            await self.dns_interceptor.add_interface(mac, netns, RESOLVER)
 
-    def stop_intercepting(self, network: str) -> None:
+    def stop_intercepting_dns(self, network: str) -> None:
         """Handle Docker's `Leave`. Stop answering a container's DNS queries when it leaves its last network."""
-        if network in self._interceptions:
-            mac, scope = self._interceptions.pop(network)
+        if network in self._dns_interceptions:
+            mac, scope = self._dns_interceptions.pop(network)
             scope.cancel()
-            self.dns_views.remove_interface(mac)
+            self.dns_interceptor.remove_interface(mac)
 
     # --- registrations -------------------------------------------------------------------------------------------
 
-    async def inspect_started_container(self, container: str, endpoint: str) -> tuple[int, tuple[str, ...]]:
+    async def wait_for_pid_and_fqdns(self, container: str, endpoint: str) -> tuple[int, tuple[str, ...]]:
         """Return the process id of a container and its names in a network, as soon as Docker has started it."""
         description = await self.engine.inspect("containers", container, "json", deadline_s=START_DEADLINE_S)
         with translate_parse_errors(f"container {container[:12]}"):
-            return int(description["State"]["Pid"]), self.dns_views.names_to_fqdns(
+            return int(description["State"]["Pid"]), self.dns_interceptor.names_to_fqdns(
                 list_container_names(description, endpoint)
             )
 
     async def handle_event(self, event: ContainerEvent) -> None:
         """Update the names of a container that was renamed."""
-        if event.kind == "rename":
-            await self.refresh(event.container)
+        if event.action == "rename":
+            await self.refresh_names(event.container)
 
-    async def refresh_all(self) -> None:
+    async def refresh_all_names(self) -> None:
         """Resync the DNS names of all containers, in case a rename event was missed."""
         for container in sorted({row.container for row in self._list_attachments()}):
-            await self.refresh(container)
+            await self.refresh_names(container)
 
-    async def refresh(self, container: str) -> None:
+    async def refresh_names(self, container: str) -> None:
         """Replace the registered names of a container with its current names."""
         rows = [row for row in self._list_attachments() if row.container == container]
         if not rows or not self.name_registrar.is_enabled:
@@ -102,20 +102,20 @@ class DockerNames:
         for row in rows:
             with translate_parse_errors(f"container {container[:12]}"):
                 names = list_container_names(description, str(row.network).removeprefix(NETWORK))
-            desired = self.dns_views.names_to_fqdns(names)
+            desired = self.dns_interceptor.names_to_fqdns(names)
             if row.netns is None or not names or set(desired) == set(row.fqdns):
                 continue
-            await self.containers.attach(
-                AttachSpec(container, row.netns, row.interface, tuple(map(SpecificAddress, row.addresses)), desired)
+            await self.attachment_manager.attach(
+                AttachSpec(container, row.netns, row.interface, tuple(map(StaticIpRequest, row.addresses)), desired)
             )
             for fqdn in sorted(set(row.fqdns) - set(desired)):
                 for address in row.addresses:
-                    await self.containers.remove_stored_dns_names(container, fqdn, address.ip)
+                    await self.attachment_manager.remove_stored_dns_names(container, fqdn, address.ip)
                     await self.name_registrar.remove(container, fqdn, address.ip)
 
     def _list_attachments(self) -> list[ContainerAttachment]:
         """Return the container attachments that were created through the Docker driver."""
-        return [row for row in self.containers.attachments() if (row.network or "").startswith(NETWORK)]
+        return [row for row in self.attachment_manager.attachments() if (row.network or "").startswith(NETWORK)]
 
 
 def list_container_names(container: Any, endpoint: str) -> list[str]:

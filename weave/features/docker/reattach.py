@@ -16,14 +16,14 @@ import trio
 
 from store import Store
 from store.changes import Delete, Put
-from weave.addresses import parse_interface, without_zone
-from weave.api.address_request import AddressRequest, AnyInSubnet, SpecificAddress
+from weave.addresses import parse_ip_interface, strip_zone_id
+from weave.api.address_request import AddressRequest, DynamicIpRequest, StaticIpRequest
 from weave.api.control import AttachSpec, ContainerAttachment
 from weave.api.errors import Conflict
-from weave.controllers.containers.lifecycle import Containers
+from weave.controllers.containers.lifecycle import AttachmentManager
 from weave.controllers.containers.records import attachment_key
 from weave.errors import LocalError, WeaveError
-from weave.features.docker.engine import DockerEngine, NoSuchObject, display_name, translate_parse_errors
+from weave.features.docker.engine import DockerEngine, NoSuchObject, container_display_name, translate_parse_errors
 from weave.features.docker.events import ContainerEvent
 from weave.logs import fields
 from weave.net import Datapath
@@ -46,14 +46,14 @@ Key = tuple[str, str]
 class ContainerReattacher:
     """Stores attach requests, and replays them whenever their containers start."""
 
-    def __init__(self, store: Store, engine: DockerEngine, containers: Containers, datapath: Datapath) -> None:
+    def __init__(self, store: Store, engine: DockerEngine, containers: AttachmentManager, datapath: Datapath) -> None:
         self._store = store
         self._engine = engine
-        self._containers = containers
+        self._attachment_manager = containers
         self._datapath = datapath
         self._stored_specs: dict[Key, AttachSpec] = {}
 
-    async def recover(self) -> None:
+    async def load_stored_specs(self) -> None:
         """Load the stored attach requests after a restart of the router."""
         for value in (await self._store.read(TABLE)).values():
             with suppress(WeaveError):  # written by another version; the user has to attach the container again
@@ -64,12 +64,14 @@ class ContainerReattacher:
         """Store an attach request, with the IP addresses and DNS names that were assigned to the container."""
         if DOCKER_ID.fullmatch(spec.container) and attachment.network is None:
             present = next(
-                row for row in self._containers.attachments() if attachment_key(row) == attachment_key(attachment)
+                row
+                for row in self._attachment_manager.attachments()
+                if attachment_key(row) == attachment_key(attachment)
             )
             await self._store_spec(
                 replace(
                     spec,
-                    address_requests=tuple(map(SpecificAddress, present.addresses)),
+                    address_requests=tuple(map(StaticIpRequest, present.addresses)),
                     mac=present.mac,
                     fqdns=present.fqdns,
                     labels=present.labels,
@@ -78,26 +80,26 @@ class ContainerReattacher:
 
     async def handle_detach(self, container: str) -> None:
         """Update a container's stored attach requests after some of its interfaces or addresses were removed."""
-        present = {attachment_key(row): row for row in self._containers.attachments()}
+        present = {attachment_key(row): row for row in self._attachment_manager.attachments()}
         for key, spec in self._list_attach_specs(container):
             if key not in present:
                 await self._delete_spec(key)
             elif len(present[key].addresses) != len(spec.address_requests):
                 await self._store_spec(
-                    replace(spec, address_requests=tuple(map(SpecificAddress, present[key].addresses)))
+                    replace(spec, address_requests=tuple(map(StaticIpRequest, present[key].addresses)))
                 )
 
     async def handle_event(self, event: ContainerEvent) -> None:
         """Reattach a container that has started, or delete the stored attach requests of a removed container."""
-        if event.kind == "start":
+        if event.action == "start":
             await self._reattach_container(event.container)
-        elif event.kind == "destroy":
+        elif event.action == "destroy":
             for key, _ in self._list_attach_specs(event.container):
                 await self._delete_spec(key)
 
-    async def attach_all(self) -> None:
+    async def reattach_all(self) -> None:
         """Reattach the containers whose start events were missed. A failure does not affect other containers."""
-        for present in self._containers.attachments():  # a restored state file may have outdated requests
+        for present in self._attachment_manager.attachments():  # a restored state file may have outdated requests
             if (spec := self._stored_specs.get(attachment_key(present))) is not None:
                 await self.handle_attach(spec, present)
         for container in sorted({container for container, _ in self._stored_specs}):
@@ -121,7 +123,7 @@ class ContainerReattacher:
             if process:
                 await self._reattach_interface(
                     replace(spec, netns=Path(f"/proc/{process}/ns/net"), fail_if_exists=True),
-                    display_name(description, container),
+                    container_display_name(description, container),
                 )
 
     async def _reattach_interface(self, spec: AttachSpec, name: str) -> None:
@@ -130,7 +132,7 @@ class ContainerReattacher:
         with trio.fail_after(DEADLINE_S):
             while await self._datapath.inspect(spec.container, spec.interface, spec.netns) is None:
                 try:
-                    done = await self._containers.attach(spec)
+                    done = await self._attachment_manager.attach(spec)
                 except Conflict:
                     await trio.sleep(RETRY_S)
                     if trio.current_time() > started_at + ADDRESS_TIMEOUT_S:
@@ -160,7 +162,7 @@ class ContainerReattacher:
 
 
 def _to_subnet_request(request: AddressRequest) -> AddressRequest:
-    return AnyInSubnet(request.interface.network) if isinstance(request, SpecificAddress) else request
+    return DynamicIpRequest(request.cidr.network) if isinstance(request, StaticIpRequest) else request
 
 
 def encode_spec(spec: AttachSpec) -> bytes:
@@ -172,9 +174,7 @@ def encode_spec(spec: AttachSpec) -> bytes:
         "labels": dict(spec.labels),
         "default_route": spec.default_route,
         "multicast_route": spec.multicast_route,
-        "addresses": [
-            str(request.interface) for request in spec.address_requests if isinstance(request, SpecificAddress)
-        ],
+        "addresses": [str(request.cidr) for request in spec.address_requests if isinstance(request, StaticIpRequest)],
     }
     body |= {} if spec.mac is None else {"mac": spec.mac}
     body |= {} if spec.mtu is None else {"mtu": spec.mtu}
@@ -187,7 +187,7 @@ def decode_spec(row: bytes) -> AttachSpec:
     mac = body.get("mac")
     mtu = body.get("mtu")
     addresses = [
-        parse_interface(without_zone(expect_str(address, "address")))
+        parse_ip_interface(strip_zone_id(expect_str(address, "address")))
         for address in expect_list(body.get("addresses"), "addresses")
     ]
     if not addresses:
@@ -196,7 +196,7 @@ def decode_spec(row: bytes) -> AttachSpec:
         container=expect_str(body.get("container"), "container"),
         netns=Path(),
         interface=expect_str(body.get("interface"), "interface"),
-        address_requests=tuple(map(SpecificAddress, addresses)),
+        address_requests=tuple(map(StaticIpRequest, addresses)),
         fqdns=tuple(expect_str(fqdn, "name") for fqdn in expect_list(body.get("fqdns"), "names")),
         mac=mac if isinstance(mac, str) else None,
         mtu=mtu if isinstance(mtu, int) else None,

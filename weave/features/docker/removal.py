@@ -25,7 +25,7 @@ async def remove_networks(daemon: DockerDaemon, networks: NetworkRegistry, *, fo
             raise Conflict(f"{problem}; start Docker, or use --force")
         return [f"{problem}; remove them with `docker network rm`"] if names else []
     users = {
-        network.name: sorted(container.name for container in containers if network.name in container.networks)
+        network.name: sorted(container.name for container in containers if network.name in container.network_names)
         for network in listed
     }
     if any(users.values()) and not force:

@@ -28,29 +28,29 @@ from weave.controllers.component import Component
 from weave.controllers.containers.endpoint_publisher import EndpointPublisher
 from weave.controllers.containers.endpoints import CHANNEL as ENDPOINTS
 from weave.controllers.containers.exposure import HostExposure
-from weave.controllers.containers.lifecycle import Containers
+from weave.controllers.containers.lifecycle import AttachmentManager
 from weave.controllers.containers.records import attachment_to_endpoint
 from weave.controllers.lww import LwwMap
 from weave.controllers.replicated import COMPACT_INTERVAL_S, ReplicatedMap
 from weave.controllers.synced import SYNC_TIMEOUT_S, InitialGossipSync
 from weave.errors import EnvironmentFailure, LocalError, WeaveError
 from weave.features.egress.gossip import RULES
-from weave.features.egress.inbound import InboundRecovery
+from weave.features.egress.inbound import InboundConnectionRestorer
 from weave.features.egress.report import duplicate_selector_warnings, egress_reports
 from weave.features.egress.rule_copies import RuntimeEgressRuleCache
 from weave.features.egress.ruleset import (
     EgressBridge,
     EgressTableContents,
-    block_client_commands,
     build_stale_conntrack_filter,
     egress_tables,
+    nft_commands_to_block_clients,
 )
 from weave.features.egress.source_routing import sync_source_routing_rules
 from weave.features.egress.state import (
     EgressClient,
-    find_clients,
+    egress_exempt_networks,
+    find_egress_clients,
     find_source_routes,
-    internal_networks,
     select_egress_ips,
     source_route_limit_warnings,
     vip_requests,
@@ -101,28 +101,28 @@ class EgressBypassDetector:
     """
 
     def __init__(self) -> None:
-        self._bypass_by_container: dict[str, tuple[bool, float]] = {}
+        self._bypass_check_cache: dict[str, tuple[bool, float]] = {}
         """Whether the container bypasses weave, and when the result expires."""
 
     @property
     def bypassing_containers(self) -> frozenset[str]:
         """Return the containers whose default route does not use the weave interface."""
-        return frozenset(container for container, (bypasses, _) in self._bypass_by_container.items() if bypasses)
+        return frozenset(container for container, (bypasses, _) in self._bypass_check_cache.items() if bypasses)
 
-    async def check_routes(
+    async def detect_bypass(
         self, egress_ips: Mapping[str, IPAddress], attachments: Iterable[ContainerAttachment]
     ) -> None:
         """Check whether each container in `egress_ips` routes through weave, unless a cached result is valid."""
         now = trio.current_time()
         due = dict[str, list[ContainerAttachment]]()
-        self._bypass_by_container = {
-            container: result for container, result in self._bypass_by_container.items() if container in egress_ips
+        self._bypass_check_cache = {
+            container: result for container, result in self._bypass_check_cache.items() if container in egress_ips
         }
         for attachment in attachments:
             if (
                 attachment.container in egress_ips
                 and attachment.netns
-                and now >= self._bypass_by_container.get(attachment.container, (0, -inf))[1]
+                and now >= self._bypass_check_cache.get(attachment.container, (0, -inf))[1]
             ):
                 due.setdefault(attachment.container, []).append(attachment)
         for container, interfaces in due.items():
@@ -130,12 +130,10 @@ class EgressBypassDetector:
                 results = [await routes_through_weave(interface, egress_ips[container]) for interface in interfaces]
             except OutOfResources:
                 continue  # the previous result stays, and the lookup is still due
-            self._bypass_by_container[container] = (
-                (False, now + ROUTE_CHECK_INTERVAL_S) if any(results) else (True, now)
-            )
+            self._bypass_check_cache[container] = (False, now + ROUTE_CHECK_INTERVAL_S) if any(results) else (True, now)
 
 
-class Egress:
+class EgressController:
     """Owns this peer's entries in the channel `egress`, and this host's egress tables."""
 
     def __init__(
@@ -149,50 +147,50 @@ class Egress:
         datapath: Datapath,
         endpoint_publisher: EndpointPublisher,
         exposure: HostExposure,
-        containers: Containers,
+        containers: AttachmentManager,
         remote_endpoints: Callable[[], Iterable[Endpoint]],
         vips: VipController,
         is_state_outdated: bool,
     ) -> None:
         """`is_state_outdated` means that the state file is new or a backup."""
-        self._is_state_outdated = is_state_outdated
+        self._is_state_file_outdated = is_state_outdated
         self._mesh = mesh
         self._local_peer = me
         self._initial_sync = synced
         self._datapath = datapath
-        self._vips = vips
+        self._vip_controller = vips
         self._endpoint_publisher = endpoint_publisher
-        self._exposure = exposure
-        self._containers = containers
+        self._host_exposure = exposure
+        self._attachment_manager = containers
         self._remote_endpoints = remote_endpoints
-        self._ranges = settings.container_ranges
+        self._container_ranges = settings.container_ranges
         self._has_bgp = bool(settings.bgp_peers)
         self._bridge = EgressBridge(settings.bridge, datapath.bridge_mac, derive_peer_mac(_MAC_PURPOSE, me))
         self._rules = LwwMap[IPAddress, EgressRule]()
         self._replica = ReplicatedMap(mesh, me, store, RULES, self._rules, self._rules_changed)
         self._rule_cache = RuntimeEgressRuleCache(settings.socket, me, self._rules)
         self._bypass_detector = EgressBypassDetector()
-        self._labelled_endpoints: set[tuple[PeerName, bytes]] = set()
+        self._egress_labelled_endpoints: set[tuple[PeerName, bytes]] = set()
         """The remote endpoints that have the egress label."""
         self._attaching_containers: dict[tuple[str, str], tuple[Endpoint, float]] = {}
         """The containers that are about to be attached, each with a deadline."""
-        self._is_frozen = True
+        self._must_keep_previous_tables = True
         """Whether the tables of the previous router process must stay unchanged."""
         self._desired_contents: EgressTableContents | None = None
         self._vip_requests: Mapping[IPAddress, VipRequest] = {}
         """The VIPs that the described tables need."""
         self._applied_contents: EgressTableContents | None = None
         """The content of the tables; None if there are no tables."""
-        self._desired_containers = self._applied_containers = frozenset[IPAddress]()
+        self._desired_container_ips = self._applied_container_ips = frozenset[IPAddress]()
         """The IPs of the containers that were known when the tables were described."""
         self._create_reconcilers()
-        self._inbound_recovery = InboundRecovery(self._tables, containers.attachments)
-        vips.handover.on_udp_imported.subscribe(self._inbound_recovery.reread_all_clients)
+        self._inbound_restorer = InboundConnectionRestorer(self._tables, containers.attachments)
+        vips.handover.on_udp_flows_imported.subscribe(self._inbound_restorer.rescan_all_clients)
         self._tables.on_applied.subscribe(self._on_tables_applied)
         datapath.restore_table_before_snat(self._tables)
-        vips.subscribe(self.trigger)
-        vips.on_lan_changed.subscribe(self.trigger)
-        vips.require_nft_tables(FEATURE, self._tables.reconciler)
+        vips.subscribe(self.trigger_reconcile)
+        vips.on_lan_changed.subscribe(self.trigger_reconcile)
+        vips.add_nft_dependency(FEATURE, self._tables.reconciler)
 
     def _create_reconcilers(self) -> None:
         self._conntrack = ConntrackCleaner("egress", self._build_conntrack_filter)
@@ -226,56 +224,56 @@ class Egress:
         """Return the tasks and handlers that the router runs for egress IPs."""
         return Component(
             name="egress",
-            recover=self._recover,
+            restore_state=self._recover_cached_rules,
             on_graceful_shutdown=self.shut_down,
             tasks=(
                 self._tables.run,
                 self._routes.run,
                 self._source_routing.run,
-                self._inbound_recovery.reconciler.run,
+                self._inbound_restorer.reconciler.run,
                 self._expire_provisional_rules,
                 self._run_after_sync,
             ),
-            channel_handlers={RULES.channel: self._replica.receive, ENDPOINTS: self._endpoints_changed},
-            peers_changed=lambda _reachable: self.trigger(),
-            containers_changed=self.trigger,
-            before_attach=self.prepare_container,
+            gossip_handlers={RULES.channel: self._replica.receive, ENDPOINTS: self._endpoints_changed},
+            on_peers_changed=lambda _reachable: self.trigger_reconcile(),
+            on_containers_changed=self.trigger_reconcile,
+            before_attach=self.apply_rules_before_attach,
             capabilities={FEATURE: True},
             warnings=codes.EGRESS_FAULT.make_warnings_callback(self._warnings),
             virtual_servers=lambda: [
                 VirtualServer("an egress IP", ip_address(row["Address"]), is_external=True) for row in self.reports()
             ],
-            refusal_counts=lambda: +Counter({"malformed egress rule": self._replica.rejection_counts}),
+            rejected_message_counts=lambda: +Counter({"malformed egress rule": self._replica.invalid_entry_count}),
         )
 
     # --- operations ----------------------------------------------------------------------------------------------
 
     async def add(self, rule: EgressRule) -> EgressReport:
         """Add or change an egress rule. Wait until the egress IP has an owner, or no host is eligible."""
-        if any(rule.address in network for network in self._ranges):
-            raise LocalError(f"{rule.address} is in the container range; choose an unused address of the hosts' LAN")
-        if self._rules.get(rule.address) is None:
+        if any(rule.egress_ip in network for network in self._container_ranges):
+            raise LocalError(f"{rule.egress_ip} is in the container range; choose an unused address of the hosts' LAN")
+        if self._rules.get(rule.egress_ip) is None:
             if len(self._rules.live_values()) >= MAX_RULES:
                 raise Conflict(f"limit of {MAX_RULES} egress IPs reached; remove one with `weave egress rm`")
-            await self._vips.check_address_available(rule.address)
-            if self._has_bgp and not await self._vips.is_on_lan(rule.address):
+            await self._vip_controller.check_address_available(rule.egress_ip)
+            if self._has_bgp and not await self._vip_controller.is_on_lan(rule.egress_ip):
                 raise LocalError(
-                    f"no host has an interface in the subnet of {rule.address}, "
+                    f"no host has an interface in the subnet of {rule.egress_ip}, "
                     "and egress IPs are not advertised by BGP; choose an unused address of the hosts' LAN"
                 )
-        if self._rules.get(rule.address) != rule or self._rule_cache.is_provisional(rule.address):
-            await self._replica.put(rule.address, rule)
+        if self._rules.get(rule.egress_ip) != rule or self._rule_cache.is_provisional(rule.egress_ip):
+            await self._replica.put(rule.egress_ip, rule)
             log.info(
                 "egress rule set",
-                extra=fields(address=rule.address, selectors=" ".join(member.text for member in rule.selectors)),
+                extra=fields(address=rule.egress_ip, selectors=" ".join(member.text for member in rule.selectors)),
             )
-        await self._apply_stored_change(f"the egress rule for {rule.address}")
-        await self._vips.wait_for_owners([rule.address])
-        if (report := next((row for row in self.reports() if row["Address"] == str(rule.address)), None)) is None:
-            raise Conflict(f"the egress rule for {rule.address} was removed by a concurrent command")
+        await self._apply_tables_or_raise(f"the egress rule for {rule.egress_ip}")
+        await self._vip_controller.wait_for_owners([rule.egress_ip])
+        if (report := next((row for row in self.reports() if row["Address"] == str(rule.egress_ip)), None)) is None:
+            raise Conflict(f"the egress rule for {rule.egress_ip} was removed by a concurrent command")
         report["Problems"] += duplicate_selector_warnings(rule, self._rules.live_values().values())
         report["Problems"] += vip_configuration_warnings(
-            [vip for vip in self._vips.reports() if vip["Address"] == report["Address"]]
+            [vip for vip in self._vip_controller.vip_reports() if vip["Address"] == report["Address"]]
         )
         return report
 
@@ -285,7 +283,7 @@ class Egress:
             raise NotFound(f"there is no egress rule for {address}; to list the rules, run `weave egress ls`")
         await self._replica.put(address, None)
         log.info("egress rule removed", extra=fields(address=address))
-        await self._apply_stored_change(f"the removal of the egress rule for {address}")
+        await self._apply_tables_or_raise(f"the removal of the egress rule for {address}")
 
     def reports(self) -> list[EgressReport]:
         """Return all egress IPs with their containers."""
@@ -300,14 +298,14 @@ class Egress:
         return egress_reports(
             self._rules.live_values().values(),
             self._clients(),
-            self._vips.owner,
+            self._vip_controller.owner,
             core.nicknames(),
             self._local_peer,
             outdated,
             self._bypass_detector.bypassing_containers,
         )
 
-    async def prepare_container(self, attachment: ContainerAttachment) -> None:
+    async def apply_rules_before_attach(self, attachment: ContainerAttachment) -> None:
         """Add a container to the egress tables before it is attached; raise `EnvironmentFailure` if that fails."""
         endpoint = attachment_to_endpoint(attachment)
         if select_egress_ips(self._rules.live_values().values(), endpoint) is None:
@@ -317,14 +315,14 @@ class Egress:
             trio.current_time() + ATTACH_TIMEOUT_S,
         )
         await self._tables.apply()
-        if self._is_frozen:
+        if self._must_keep_previous_tables:
             await self._tables.nft_client.load(
-                block_client_commands(address.ip for address in endpoint.addresses),
+                nft_commands_to_block_clients(address.ip for address in endpoint.addresses),
                 "add the container to the egress tables",
                 ADVICE,
             )
 
-    def trigger(self) -> None:
+    def trigger_reconcile(self) -> None:
         """Reconcile the egress tables, because a container, a peer or the owner of a VIP has changed."""
         if self._is_egress_in_use:
             self._tables.trigger()
@@ -333,7 +331,7 @@ class Egress:
         """Switch the outbound traffic of local containers to the new owners of their egress IPs, before shutdown."""
         if not any(client.endpoint.peer == self._local_peer and client.egress_ip for client in self._clients()):
             return
-        await self._vips.wait_for_shutdown()
+        await self._vip_controller.wait_for_shutdown()
         try:
             await self._tables.apply()
         except WeaveError as exc:
@@ -342,7 +340,7 @@ class Egress:
                 extra=fields(reason=exc),
             )
 
-    async def _apply_stored_change(self, change: str) -> None:
+    async def _apply_tables_or_raise(self, change: str) -> None:
         try:
             await self._tables.apply()
         except WeaveError as exc:
@@ -358,13 +356,13 @@ class Egress:
     def _endpoints_changed(self, changes: Sequence[ChannelChange]) -> None:
         for change in changes:
             if change.value is not None and LABEL.encode() in change.value:
-                self._labelled_endpoints.add((change.owner, change.key))
+                self._egress_labelled_endpoints.add((change.owner, change.key))
             else:
-                self._labelled_endpoints.discard((change.owner, change.key))
-        self.trigger()
+                self._egress_labelled_endpoints.discard((change.owner, change.key))
+        self.trigger_reconcile()
 
-    async def _recover(self) -> None:
-        self._rule_cache.recover(is_state_outdated=self._is_state_outdated)
+    async def _recover_cached_rules(self) -> None:
+        self._rule_cache.load_cached_rules(is_state_outdated=self._is_state_file_outdated)
 
     async def _expire_provisional_rules(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Remove the rules that only a runtime copy has, once gossip has had the time to confirm them."""
@@ -387,23 +385,25 @@ class Egress:
     async def _run_after_sync(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         task_status.started()
         await self._initial_sync.wait()
-        self.trigger()
+        self.trigger_reconcile()
         await self._compaction.run()
 
     # --- reconciliation ------------------------------------------------------------------------------------------
 
     def _desired_tables(self) -> list[Table] | None:
-        self._is_frozen = (
-            self._is_frozen
-            and not self._initial_sync.is_set()
+        self._must_keep_previous_tables = (
+            self._must_keep_previous_tables
+            and not self._initial_sync.is_finished()
             and all(self._tables.nft_client.table_schema(table) for table in TABLES)
         )
         loaded_ips = self._read_kernel_egress_ips()
         all_clients = self._clients() if self._is_egress_in_use else []
         self._vip_requests = vip_requests(self._rules.live_values().values(), all_clients, self._local_peer)
-        self._desired_contents = self._build_state(all_clients) if all_clients or self._rules.live_values() else None
-        self._desired_containers = self._container_ips() if self._is_egress_in_use or loaded_ips else frozenset()
-        if self._is_frozen:
+        self._desired_contents = (
+            self._build_table_contents(all_clients) if all_clients or self._rules.live_values() else None
+        )
+        self._desired_container_ips = self._container_ips() if self._is_egress_in_use or loaded_ips else frozenset()
+        if self._must_keep_previous_tables:
             self._request_vips()
             return None
         self._conntrack.record_removed_rules(loaded_ips)
@@ -412,11 +412,11 @@ class Egress:
     def _on_tables_applied(self) -> None:
         before = self._applied_contents
         self._applied_contents = self._desired_contents
-        self._applied_containers = self._desired_containers
+        self._applied_container_ips = self._desired_container_ips
         attaching = {
             address.ip for endpoint, _ in self._attaching_containers.values() for address in endpoint.addresses
         }
-        self._inbound_recovery.set_state(self._applied_contents or EgressTableContents(), attaching)
+        self._inbound_restorer.set_table_contents(self._applied_contents or EgressTableContents(), attaching)
         if self._applied_contents is not None:
             self._endpoint_publisher.announce(Endpoint(self._bridge.egress_mac, (), EGRESS_CONTAINER, "", None))
             self._tables.reconciler.trigger_at(trio.current_time() + RESYNC_S)
@@ -427,37 +427,37 @@ class Egress:
         self._source_routing.trigger()
 
     def _request_vips(self) -> None:
-        self._vips.request_vips(FEATURE, self._vip_requests)
+        self._vip_controller.request_vips(FEATURE, self._vip_requests)
 
-    def _build_state(self, all_clients: Collection[EgressClient]) -> EgressTableContents:
+    def _build_table_contents(self, all_clients: Collection[EgressClient]) -> EgressTableContents:
         core = self._mesh.core
-        owned = self._vips.owned_vips() | self._vips.kept_vips
+        owned = self._vip_controller.owned_vips() | self._vip_controller.vips_kept_at_shutdown
 
         def gateway(client: EgressClient) -> str:
             # The owner's kernel keeps forwarding while its router restarts. A former owner drops the packets.
-            owner = None if client.egress_ip is None else self._vips.last_owner(client.egress_ip)
+            owner = None if client.egress_ip is None else self._vip_controller.last_owner(client.egress_ip)
             return derive_peer_mac(_MAC_PURPOSE, owner or self._local_peer)
 
         return EgressTableContents(
-            gateway_macs={
+            gateway_mac_by_client={
                 client.address.ip: gateway(client)
                 for client in all_clients
                 if client.endpoint.peer in (None, self._local_peer)
             },
-            snat_addresses={
+            snat_ip_by_client={
                 client.address.ip: client.egress_ip
                 for client in all_clients
                 if client.egress_ip is not None and client.egress_ip in owned
             },
-            egress_ips={client.address.ip: client.egress_ip for client in all_clients},
-            internal_networks=internal_networks(
-                self._ranges,
+            egress_ip_by_client={client.address.ip: client.egress_ip for client in all_clients},
+            exempt_networks=egress_exempt_networks(
+                self._container_ranges,
                 [*self._endpoint_publisher.local_endpoints(), *self._remote_endpoints()],
-                {*self._datapath.host_addresses(), *self._vips.requested_vips()},
+                {*self._datapath.host_addresses(), *self._vip_controller.requested_vips()},
                 core.peers(),
                 core.connections(),
             ),
-            source_routes=find_source_routes(self._vip_requests, self._vips.lan),
+            source_routes=find_source_routes(self._vip_requests, self._vip_controller.lan),
         )
 
     def _read_kernel_egress_ips(self) -> set[IPAddress]:
@@ -470,21 +470,21 @@ class Egress:
 
     def _build_conntrack_filter(self, former_ips: frozenset[IPAddress]) -> StaleEntryFilter | None:
         state = self._applied_contents or EgressTableContents()
-        if not state.egress_ips and not former_ips:
+        if not state.egress_ip_by_client and not former_ips:
             return None
         vips = (
-            self._vips.owned_vips().difference(former_ips).union(self._vips.requested_vips())
+            self._vip_controller.owned_vips().difference(former_ips).union(self._vip_controller.requested_vips())
         )  # adopted VIPs are requested late
         return StaleEntryFilter(
             build_stale_conntrack_filter(
-                state, former_ips, vips.difference(self._vip_requests), self._applied_containers
+                state, former_ips, vips.difference(self._vip_requests), self._applied_container_ips
             ),
-            former_ips.union(state.egress_ips, filter(None, state.egress_ips.values())),
+            former_ips.union(state.egress_ip_by_client, filter(None, state.egress_ip_by_client.values())),
         )
 
     async def _reconcile_source_routing(self) -> None:
         if (
-            not self._is_frozen and self._applied_contents == self._desired_contents
+            not self._must_keep_previous_tables and self._applied_contents == self._desired_contents
         ):  # otherwise the next load triggers another pass
             sync_source_routing_rules(
                 self._applied_contents.source_routes if self._applied_contents else (), self._bridge.name
@@ -497,18 +497,18 @@ class Egress:
         whose default route bypasses weave.
         """
         all_clients = self._clients() if self._applied_contents else []
-        owned = self._vips.owned_vips()
+        owned = self._vip_controller.owned_vips()
         with trio.fail_after(EXPOSE_TIMEOUT_S):
             for subnet in sorted(
                 {client.address.network for client in all_clients if client.egress_ip in owned}, key=str
             ):
-                await self._exposure.ensure_gateway(subnet, masquerade=False)
+                await self._host_exposure.ensure_gateway(subnet, masquerade=False)
         local = {
             client.endpoint.container: client.egress_ip
             for client in all_clients
             if client.endpoint.peer == self._local_peer and client.egress_ip is not None
         }
-        await self._bypass_detector.check_routes(local, self._containers.attachments() if local else ())
+        await self._bypass_detector.detect_bypass(local, self._attachment_manager.attachments() if local else ())
         if self._bypass_detector.bypassing_containers:
             self._routes.trigger_at(trio.current_time() + BYPASS_RECHECK_S)
 
@@ -526,7 +526,7 @@ class Egress:
             for key, pending in self._attaching_containers.items()
             if key not in attached and now < pending[1]
         }
-        return find_clients(
+        return find_egress_clients(
             self._rules.live_values().values(),
             [*local, *(endpoint for endpoint, _ in self._attaching_containers.values()), *self._remote_endpoints()],
         )
@@ -535,17 +535,17 @@ class Egress:
     def _is_egress_in_use(self) -> bool:
         """Return whether any egress rule, egress label or egress table may exist, so that a reconcile is needed."""
         return bool(
-            self._is_frozen
+            self._must_keep_previous_tables
             or self._desired_contents
             or self._applied_contents
             or self._attaching_containers
-            or self._labelled_endpoints
+            or self._egress_labelled_endpoints
             or self._rules.all_keys()
-            or self._endpoint_publisher.has_label(LABEL)
+            or self._endpoint_publisher.has_endpoint_with_label(LABEL)
         )
 
     def _warnings(self) -> Iterable[str]:
         for report in self.reports():
             if report["Holder"]:  # the VIP controller warns of an egress IP without an owner
                 yield from (f"{report['Address']}: {problem}" for problem in report["Problems"])
-        yield from source_route_limit_warnings(self._vip_requests, self._vips.lan)
+        yield from source_route_limit_warnings(self._vip_requests, self._vip_controller.lan)

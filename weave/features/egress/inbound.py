@@ -14,19 +14,19 @@ from weave.addresses import IPAddress
 from weave.api.control import ContainerAttachment
 from weave.api.text.ids import short_id
 from weave.errors import WeaveError
-from weave.features.egress.ruleset import EgressTableContents, inbound_element
+from weave.features.egress.ruleset import EgressTableContents, inbound_set_element
 from weave.features.vip.nat_entries import is_masqueraded, is_open
 from weave.logs import fields
 from weave.net.host.namespace import namespace, run_in_netns_async
 from weave.netlink.connection import Netlink
 from weave.netlink.conntrack import IPPROTO_TCP, FiveTuple, NatEntry
 from weave.netlink.constants import NETLINK_NETFILTER
-from weave.netlink.nftables import Element, transaction
+from weave.netlink.nftables import Element, element_transaction
 from weave.nft.conntrack import read_entries
 from weave.nft.hooks import EGRESS_REDIRECT, INGRESS_ZONE, TRANSIT_ZONE
 from weave.nft.managed import ManagedTable
 from weave.system.reconciler import Reconciler
-from weave.system.resources import raise_if_exhausted
+from weave.system.resources import raise_if_out_of_resources
 from weave.system.tcp_sockets import TCP_LISTEN, TCP_TIME_WAIT, TcpSocket, read_tcp_sockets
 
 log = logging.getLogger("weave.egress")
@@ -55,7 +55,7 @@ def find_inbound_connections(
                 dnatted.add(entry.reply_tuple)
         elif entry.zone == INGRESS_ZONE:
             ingress.update((entry.original_tuple, entry.reply_tuple))
-        elif entry.zone == TRANSIT_ZONE or entry.source == state.egress_ips.get(entry.client_address):
+        elif entry.zone == TRANSIT_ZONE or entry.snat_address == state.egress_ip_by_client.get(entry.client_address):
             outbound.update((entry.original_tuple, entry.reply_tuple))
     return dnatted | ({*_external_connections(state, clients, sockets)} - (outbound - ingress))
 
@@ -64,7 +64,7 @@ def _external_connections(
     state: EgressTableContents, clients: Collection[IPAddress], sockets: Sequence[TcpSocket]
 ) -> Iterator[FiveTuple]:
     for local_address, local_port, remote_address, remote_port, _ in sockets:
-        if local_address in clients and not any(remote_address in network for network in state.internal_networks):
+        if local_address in clients and not any(remote_address in network for network in state.exempt_networks):
             yield local_address.packed, remote_address.packed, IPPROTO_TCP, local_port, remote_port
 
 
@@ -78,48 +78,54 @@ def filter_accepted_sockets(sockets: Sequence[TcpSocket]) -> list[TcpSocket]:
     ]
 
 
-class InboundRecovery:
+class InboundConnectionRestorer:
     """Adds the open inbound connections of local clients to the egress tables."""
 
     def __init__(self, tables: ManagedTable, attachments: Callable[[], Iterable[ContainerAttachment]]) -> None:
-        self._tables = tables
+        self._egress_tables = tables
         self._attachments = attachments
         self._table_contents = EgressTableContents()
-        self._tracked_clients = set[IPAddress]()
+        self._scanned_client_ips = set[IPAddress]()
         """The clients whose inbound connections the tables have, or get in the pass that is running."""
         self.reconciler = Reconciler(
-            "egress-inbound", self._recover, impact="open connections to containers with an egress IP may hang"
+            "egress-inbound",
+            self._restore_connections,
+            impact="open connections to containers with an egress IP may hang",
         )
-        tables.on_damaged.subscribe(lambda _table: self.set_state(EgressTableContents(), frozenset()))
+        tables.on_drift.subscribe(lambda _table: self.set_table_contents(EgressTableContents(), frozenset()))
 
-    def set_state(self, state: EgressTableContents, attaching: Set[IPAddress]) -> None:
+    def set_table_contents(self, state: EgressTableContents, attaching: Set[IPAddress]) -> None:
         """Record the content of the tables after a load. The `attaching` containers have no connections yet."""
         self._table_contents = state
-        self._tracked_clients = (self._tracked_clients | attaching) & state.gateway_macs.keys()
+        self._scanned_client_ips = (self._scanned_client_ips | attaching) & state.gateway_mac_by_client.keys()
         self.reconciler.trigger()
 
-    def reread_all_clients(self) -> None:
+    def rescan_all_clients(self) -> None:
         """Read the connections of all local clients again."""
-        self._tracked_clients = set()
+        self._scanned_client_ips = set()
         self.reconciler.trigger()
 
-    async def _recover(self) -> None:
+    async def _restore_connections(self) -> None:
         state = self._table_contents
-        clients = state.gateway_macs.keys() - self._tracked_clients
+        clients = state.gateway_mac_by_client.keys() - self._scanned_client_ips
         if not clients:
             return
-        self._tracked_clients |= clients
+        self._scanned_client_ips |= clients
         try:
             sockets = await self._read_accepted_sockets(clients)
-            elements = await trio.to_thread.run_sync(_read_elements, state, clients, sockets, abandon_on_cancel=True)
+            elements = await trio.to_thread.run_sync(
+                _read_inbound_set_elements, state, clients, sockets, abandon_on_cancel=True
+            )
             for start in range(0, len(elements), ELEMENTS_PER_TRANSACTION):
-                self._tables.update_elements(transaction([], elements[start : start + ELEMENTS_PER_TRANSACTION]))
+                self._egress_tables.update_elements(
+                    element_transaction([], elements[start : start + ELEMENTS_PER_TRANSACTION])
+                )
                 await trio.lowlevel.checkpoint()
         except WeaveError:
-            self._tracked_clients -= clients
+            self._scanned_client_ips -= clients
             raise
-        if self._tables.loaded_table(EGRESS_REDIRECT) is None:  # a load is due, which may drop the elements
-            self._tracked_clients -= clients
+        if self._egress_tables.loaded_table(EGRESS_REDIRECT) is None:  # a load is due, which may drop the elements
+            self._scanned_client_ips -= clients
 
     async def _read_accepted_sockets(self, clients: Collection[IPAddress]) -> list[TcpSocket]:
         accepted = list[TcpSocket]()
@@ -132,7 +138,7 @@ class InboundRecovery:
                         await run_in_netns_async(descriptor, lambda _cleanup: read_tcp_sockets())
                     )
             except WeaveError as exc:  # the container has probably stopped
-                raise_if_exhausted(exc)
+                raise_if_out_of_resources(exc)
                 log.info(
                     "cannot read the inbound connections of a container",
                     extra=fields(container=short_id(attachment.container), reason=exc),
@@ -140,9 +146,9 @@ class InboundRecovery:
         return accepted
 
 
-def _read_elements(
+def _read_inbound_set_elements(
     state: EgressTableContents, clients: Collection[IPAddress], sockets: Sequence[TcpSocket]
 ) -> list[Element]:
     with Netlink(NETLINK_NETFILTER) as netlink:
         connections = find_inbound_connections(state, clients, sockets, read_entries(netlink, addresses=clients))
-    return sorted(map(inbound_element, connections))
+    return sorted(map(inbound_set_element, connections))

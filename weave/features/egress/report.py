@@ -38,7 +38,7 @@ def egress_reports(
                 "it with `weave attach --default-route`"
             )  # released output of `weave egress ls`
 
-    selectors = {rule.address: [member.text for member in rule.selectors] for rule in rules}
+    selectors = {rule.egress_ip: [member.text for member in rule.selectors] for rule in rules}
     reports = []
     for address in sorted(
         selectors.keys() | {client.egress_ip for client in clients if client.egress_ip}, key=address_sort_key
@@ -70,10 +70,10 @@ def egress_reports(
 def duplicate_selector_warnings(rule: EgressRule, rules: Iterable[EgressRule]) -> Iterator[str]:
     """Yield a warning for each selector of `rule` that is also in another rule of the same IP version."""
     for other in rules:
-        if other.address != rule.address and other.address.version == rule.address.version:
-            winner = min(rule.address, other.address, key=address_sort_key)
+        if other.egress_ip != rule.egress_ip and other.egress_ip.version == rule.egress_ip.version:
+            winner = min(rule.egress_ip, other.egress_ip, key=address_sort_key)
             yield from (
-                f"the rule for {other.address} also has the selector {selector.text}, so the selected containers "
+                f"the rule for {other.egress_ip} also has the selector {selector.text}, so the selected containers "
                 f"use the lower egress IP, {winner}; remove the selector from one rule"
                 for selector in rule.selectors
                 if any(

@@ -3,31 +3,31 @@
 from functools import partial
 
 from weave.addresses import parse_address
-from weave.api.egress import parse_egress_rule, render_egress
-from weave.api.server.operations import ApiCall, ArgumentSpec, FieldType, Operation
+from weave.api.egress import parse_egress_rule, render_egress_rules
+from weave.api.server.operations import ApiCall, ArgumentSpec, ArgumentType, Operation
 from weave.api.server.replies import DONE, ApiReply
-from weave.features.egress.controller import Egress
+from weave.features.egress.controller import EgressController
 from weave.features.vip.routes import OWNER_FIELDS, read_owner_policy
 
 
-async def _list_rules(controller: Egress, _call: ApiCall) -> ApiReply:
+async def _list_rules(controller: EgressController, _call: ApiCall) -> ApiReply:
     rules = controller.reports()
-    return ApiReply(render_egress(rules), rules)
+    return ApiReply(render_egress_rules(rules), rules)
 
 
-async def _add_rule(controller: Egress, call: ApiCall) -> ApiReply:
+async def _add_rule(controller: EgressController, call: ApiCall) -> ApiReply:
     rule = await controller.add(
         parse_egress_rule(call.path_parameters["address"], call.list_argument("from"), read_owner_policy(call))
     )
-    return ApiReply(render_egress([rule]), rule)
+    return ApiReply(render_egress_rules([rule]), rule)
 
 
-async def _remove_rule(controller: Egress, call: ApiCall) -> ApiReply:
+async def _remove_rule(controller: EgressController, call: ApiCall) -> ApiReply:
     await controller.remove(parse_address(call.path_parameters["address"]))
     return DONE
 
 
-def operations(controller: Egress) -> tuple[Operation, ...]:
+def api_operations(controller: EgressController) -> tuple[Operation, ...]:
     """Return the API operations of this feature."""
     return (
         Operation(
@@ -45,10 +45,10 @@ def operations(controller: Egress) -> tuple[Operation, ...]:
             partial(_add_rule, controller),
             "the egress IP and its containers",
             openapi_tag="egress",
-            fields=(
+            argument_specs=(
                 ArgumentSpec(
                     "from",
-                    FieldType.TEXTS,
+                    ArgumentType.TEXTS,
                     "The containers to SNAT: label:KEY=VALUE, or a subnet.",
                     ("label:app=bank",),
                     required=True,

@@ -32,12 +32,12 @@ class RuntimeEgressRuleCache:
     """Owns the runtime copies of the egress rules, and the provisional entries in `rules`."""
 
     def __init__(self, control_socket: Path, me: PeerName, rules: LwwMap[IPAddress, EgressRule]) -> None:
-        self._tmpfs_copies = ChecksummedFileStore(control_socket, f"{mirrored_store.DIRECTORY}/{RULES.channel}")
+        self._tmpfs_store = ChecksummedFileStore(control_socket, f"{mirrored_store.DIRECTORY}/{RULES.channel}")
         self._local_peer = me
         self._rules = rules
         self._provisional_rule_authors: dict[IPAddress, PeerName] = {}
         """The peer that wrote each provisional rule."""
-        self._is_recovered = False
+        self._is_cache_loaded = False
 
     @property
     def has_provisional_rules(self) -> bool:
@@ -48,23 +48,23 @@ class RuntimeEgressRuleCache:
         """Return whether the rule of this egress IP is known only from its runtime copy."""
         return address in self._provisional_rule_authors
 
-    def recover(self, *, is_state_outdated: bool) -> None:
+    def load_cached_rules(self, *, is_state_outdated: bool) -> None:
         """Add the copies that are newer than an outdated state file, and those that were provisional before."""
-        for copy in self._tmpfs_copies.read():
+        for copy in self._tmpfs_store.read():
             key, value, author, is_provisional = expect_list(unpack(copy), "the copy of an egress rule", size=4)
             if is_state_outdated or expect_bool(is_provisional, "the state of an egress rule"):
                 address = RULES.decode_key(expect_bytes(key, "an egress IP"))
                 self._rules.set(_PROVISIONAL, address, RULES.decode(address, expect_bytes(value, "an egress rule")))
                 self._provisional_rule_authors[address] = PeerName(expect_str(author, "a peer name"))
-        self._is_recovered = True
-        self._tmpfs_copies.retain_only(map(RULES.encode_key, self._rules.all_keys()))
+        self._is_cache_loaded = True
+        self._tmpfs_store.retain_only(map(RULES.encode_key, self._rules.all_keys()))
         self.cache_rules([*self._rules.all_keys()])
 
     def cache_rules(self, addresses: Iterable[IPAddress]) -> None:
         """Copy the changed rules, and remove the provisional entries that they supersede."""
-        for address in addresses if self._is_recovered else ():
+        for address in addresses if self._is_cache_loaded else ():
             if (winner := self._rules.winning_write(address)) is not None and winner[0] != _PROVISIONAL:
-                self._remove_provisional(address)
+                self._remove_provisional_rule(address)
             try:
                 self._write_cached_rule(address)
             except EnvironmentFailure as exc:
@@ -79,10 +79,10 @@ class RuntimeEgressRuleCache:
                 if author in {*reachable, self._local_peer}
             ]
             for address in removed:
-                self._remove_provisional(address)
+                self._remove_provisional_rule(address)
             self.cache_rules(removed)
 
-    def _remove_provisional(self, address: IPAddress) -> None:
+    def _remove_provisional_rule(self, address: IPAddress) -> None:
         self._provisional_rule_authors.pop(address, None)
         self._rules.set(_PROVISIONAL, address, None)
 
@@ -90,8 +90,8 @@ class RuntimeEgressRuleCache:
         key = RULES.encode_key(address)
         winner = self._rules.winning_write(address)
         if winner is None or winner[1].value is None:
-            self._tmpfs_copies.delete(key)
+            self._tmpfs_store.delete(key)
             return
         writer, entry = winner
         author = self._provisional_rule_authors.get(address, writer)
-        self._tmpfs_copies.write(key, pack([key, RULES.encode(entry), author, writer == _PROVISIONAL]))
+        self._tmpfs_store.write(key, pack([key, RULES.encode(entry), author, writer == _PROVISIONAL]))

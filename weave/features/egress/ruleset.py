@@ -59,13 +59,13 @@ _IS_UNMARKED = f"meta mark & {VIA_EGRESS_IP:#x} == 0"
 class EgressTableContents:
     """The content of one host's egress tables."""
 
-    gateway_macs: Mapping[IPAddress, str] = field(default_factory=dict)
+    gateway_mac_by_client: Mapping[IPAddress, str] = field(default_factory=dict)
     """The egress MAC of the owner, for each local client."""
-    snat_addresses: Mapping[IPAddress, IPAddress] = field(default_factory=dict)
+    snat_ip_by_client: Mapping[IPAddress, IPAddress] = field(default_factory=dict)
     """The egress IP of each client, on any host, whose egress IP this host owns."""
-    egress_ips: Mapping[IPAddress, IPAddress | None] = field(default_factory=dict)
+    egress_ip_by_client: Mapping[IPAddress, IPAddress | None] = field(default_factory=dict)
     """The egress IP of every client; None if the client has no egress IP of its IP version."""
-    internal_networks: frozenset[IPNetwork] = frozenset()
+    exempt_networks: frozenset[IPNetwork] = frozenset()
     """The container subnets and host addresses. Egress rules do not apply to these destinations."""
     source_routes: Sequence[SourceRoute] = ()
 
@@ -85,9 +85,9 @@ def egress_tables(state: EgressTableContents, bridge: EgressBridge) -> list[Tabl
     snat_sets = list[NftSet]()
     for version in IP:
         kind = f"ipv{version}_addr"
-        gateways = {ip: mac for ip, mac in state.gateway_macs.items() if ip.version == version}
-        snat = [(ip, source) for ip, source in state.snat_addresses.items() if ip.version == version]
-        networks = [net for net in (*NOT_ROUTABLE, *state.internal_networks) if net.version == version]
+        gateways = {ip: mac for ip, mac in state.gateway_mac_by_client.items() if ip.version == version}
+        snat = [(ip, source) for ip, source in state.snat_ip_by_client.items() if ip.version == version]
+        networks = [net for net in (*NOT_ROUTABLE, *state.exempt_networks) if net.version == version]
         internal = _build_set(f"internal{version}", f"type {kind}; flags interval;", collapse_addresses(networks))  # type: ignore[type-var]
         flow = f"type {kind} . {kind} . inet_proto . inet_service . inet_service; size {MAX_CONNECTIONS};"
         redirect_sets += [
@@ -111,7 +111,7 @@ def egress_tables(state: EgressTableContents, bridge: EgressBridge) -> list[Tabl
             _build_set(
                 f"egress_ips{version}",
                 f"type {kind};",
-                (ip for ip in state.egress_ips.values() if ip is not None and ip.version == version),
+                (ip for ip in state.egress_ip_by_client.values() if ip is not None and ip.version == version),
             ),
             _build_set(f"snat_to{version}", f"type {kind} : {kind};", (f"{ip} : {source}" for ip, source in snat)),
             _build_set(f"allowed{version}", f"type {kind} . {kind};", (f"{ip} . {source}" for ip, source in snat)),
@@ -134,29 +134,32 @@ def build_stale_conntrack_filter(
     Only the entries of the `containers` from which `state` was derived can be stale. After a restart, the containers
     of another host may become known later, and `state` does not list their egress IPs.
     """
-    egress_ips = former_ips.union(filter(None, state.egress_ips.values()))
-    exempt = (*NOT_ROUTABLE, *state.internal_networks)
+    egress_ips = former_ips.union(filter(None, state.egress_ip_by_client.values()))
+    exempt = (*NOT_ROUTABLE, *state.exempt_networks)
 
     def is_stale(entry: NatEntry) -> bool:
         if entry.zone or entry.client_address not in containers:  # with a zone, it is in transit to another host
             return False
-        if entry.source == state.egress_ips.get(entry.client_address) or entry.source in external_ips:
+        if (
+            entry.snat_address == state.egress_ip_by_client.get(entry.client_address)
+            or entry.snat_address in external_ips
+        ):
             return False
-        if entry.source in egress_ips:
+        if entry.snat_address in egress_ips:
             return True
-        return entry.client_address in state.egress_ips and not any(
+        return entry.client_address in state.egress_ip_by_client and not any(
             entry.server_address in network for network in exempt
         )
 
     return is_stale
 
 
-def block_client_commands(addresses: Iterable[IPAddress]) -> str:
+def nft_commands_to_block_clients(addresses: Iterable[IPAddress]) -> str:
     """Return the nft commands that drop these containers' outbound traffic until their egress gateway is known."""
     return "".join(element_command("add", EGRESS_REDIRECT, f"clients{ip.version}", [str(ip)]) for ip in addresses)
 
 
-def inbound_element(connection: FiveTuple) -> Element:
+def inbound_set_element(connection: FiveTuple) -> Element:
     """Return the set element that marks a container's packets with this tuple as replies on an inbound connection."""
     source, destination, protocol, *ports = connection
     name = "inbound" if protocol == IPPROTO_TCP else "short_lived"
@@ -250,7 +253,7 @@ def _source_route_sets(state: EgressTableContents) -> list[NftSet]:
         _build_set(
             _client_set_name(route),
             f"type ipv{route.ip_version}_addr;",
-            (client for client, egress_ip in state.snat_addresses.items() if egress_ip in route.egress_ips),
+            (client for client, egress_ip in state.snat_ip_by_client.items() if egress_ip in route.nic_by_egress_ip),
         )
         for route in state.source_routes
     ]
@@ -267,7 +270,7 @@ def _source_route_chains(state: EgressTableContents) -> list[Chain]:
     for route in state.source_routes:
         ip = IP[route.ip_version]
         set_mark = f"{clear_mark} | {route.fwmark:#x}"
-        has_egress_ip = f"ct reply {ip} daddr {{ {', '.join(map(str, sorted(route.egress_ips)))} }}"
+        has_egress_ip = f"ct reply {ip} daddr {{ {', '.join(map(str, sorted(route.nic_by_egress_ip)))} }}"
         rules["mark_outbound"].append(
             f"meta mark & {VIA_EGRESS_IP:#x} != 0 {ip} saddr @{_client_set_name(route)} "
             f"{ip} daddr != @internal{route.ip_version} {set_mark}"

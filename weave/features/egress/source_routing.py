@@ -9,7 +9,7 @@ For `ip rule add from SUBNET table 102` and an egress IP in that subnet, the egr
 from collections.abc import Collection
 
 from weave.features.egress.state import SourceRoute
-from weave.features.vip.lan import enabled_ip_versions, read_rules
+from weave.features.vip.lan import enabled_ip_versions, read_ip_rules
 from weave.features.vip.uplinks import RULE_PRIORITY
 from weave.netlink import policy_routing
 from weave.netlink.connection import Netlink
@@ -19,20 +19,20 @@ from weave.nft.hooks import SOURCE_ROUTE_MASK
 def sync_source_routing_rules(routes: Collection[SourceRoute], bridge: str) -> None:
     """Add the ip rules of these routes, and delete the rules of all other routes."""
     desired = {(route.ip_version, route.table, route.fwmark, iif) for route in routes for iif in (bridge, "lo")}
-    nics = {nic.index for route in routes if route.ip_version == 4 for nic in route.egress_ips.values()}
+    nics = {nic.ifindex for route in routes if route.ip_version == 4 for nic in route.nic_by_egress_ip.values()}
     with Netlink() as netlink:
         present = {
-            (version, rule.table, rule.mark, rule.iif)
+            (version, rule.table, rule.fwmark, rule.iif)
             for version in enabled_ip_versions()
-            for rule in read_rules(netlink, version)
-            if (rule.priority, rule.mask) == (RULE_PRIORITY, SOURCE_ROUTE_MASK)
+            for rule in read_ip_rules(netlink, version)
+            if (rule.priority, rule.fwmask) == (RULE_PRIORITY, SOURCE_ROUTE_MASK)
         }
         deletions = [
             policy_routing.delete_rule(version, RULE_PRIORITY, table, iif=iif)
             for version, table, _, iif in sorted(present - desired)
         ]
         additions = [
-            policy_routing.add_rule(version, RULE_PRIORITY, table, mark=mark, mask=SOURCE_ROUTE_MASK, iif=iif)
+            policy_routing.add_fwmark_rule(version, RULE_PRIORITY, table, mark=mark, mask=SOURCE_ROUTE_MASK, iif=iif)
             for version, table, mark, iif in sorted(desired - present)
         ]
         netlink.run([*deletions, *additions], "update the ip rules of the egress IPs")

@@ -37,21 +37,21 @@ class SourceRoute:
     ip_version: int
     table: int
     fwmark: int
-    egress_ips: Mapping[IPAddress, Nic]
+    nic_by_egress_ip: Mapping[IPAddress, Nic]
 
 
 def find_source_routes(egress_ips: Iterable[IPAddress], lan: LanSnapshot) -> list[SourceRoute]:
     """Return a route for each of the first `MAX_SOURCE_ROUTES` routing tables that egress IPs of an IP version use."""
     return [
         SourceRoute(version, table, number * (SOURCE_ROUTE_MASK // MAX_SOURCE_ROUTES), tables[table])
-        for version, tables in _group_by_table(egress_ips, lan).items()
+        for version, tables in _group_by_routing_table(egress_ips, lan).items()
         for number, table in enumerate(sorted(tables)[:MAX_SOURCE_ROUTES], 1)
     ]
 
 
 def source_route_limit_warnings(egress_ips: Iterable[IPAddress], lan: LanSnapshot) -> Iterator[str]:
     """Yield a warning for each routing table that `find_source_routes` leaves out."""
-    for tables in _group_by_table(egress_ips, lan).values():
+    for tables in _group_by_routing_table(egress_ips, lan).values():
         for table in sorted(tables)[MAX_SOURCE_ROUTES:]:
             yield (
                 f"{', '.join(map(str, sorted(tables[table], key=address_sort_key)))}: this host uses the main routing "
@@ -59,7 +59,9 @@ def source_route_limit_warnings(egress_ips: Iterable[IPAddress], lan: LanSnapsho
             )
 
 
-def _group_by_table(egress_ips: Iterable[IPAddress], lan: LanSnapshot) -> dict[int, dict[int, dict[IPAddress, Nic]]]:
+def _group_by_routing_table(
+    egress_ips: Iterable[IPAddress], lan: LanSnapshot
+) -> dict[int, dict[int, dict[IPAddress, Nic]]]:
     """Group the egress IPs to which the host's source routing applies by IP version and routing table."""
     groups: dict[int, dict[int, dict[IPAddress, Nic]]] = {4: {}, 6: {}}
     for address in egress_ips:
@@ -69,7 +71,7 @@ def _group_by_table(egress_ips: Iterable[IPAddress], lan: LanSnapshot) -> dict[i
     return groups
 
 
-def find_clients(rules: Iterable[EgressRule], endpoints: Iterable[Endpoint]) -> list[EgressClient]:
+def find_egress_clients(rules: Iterable[EgressRule], endpoints: Iterable[Endpoint]) -> list[EgressClient]:
     """Return the addresses of all containers that must use an egress IP."""
     rules = tuple(rules)
     selected = list[EgressClient]()
@@ -93,7 +95,7 @@ def select_egress_ips(rules: Iterable[EgressRule], endpoint: Endpoint) -> dict[i
     chosen = parse_egress_label(endpoint.labels)
     if chosen is None:
         addresses = [address.ip for address in endpoint.addresses]
-        chosen = tuple(rule.address for rule in rules if rule.selects(endpoint.labels, addresses))
+        chosen = tuple(rule.egress_ip for rule in rules if rule.selects(endpoint.labels, addresses))
         if not chosen:
             return None
     return {address.version: address for address in sorted(chosen, key=address_sort_key, reverse=True)}
@@ -103,7 +105,7 @@ def vip_requests(
     rules: Iterable[EgressRule], all_clients: Iterable[EgressClient], me: PeerName
 ) -> dict[IPAddress, VipRequest]:
     """Return a VIP request for each egress IP that an egress rule or a container's label specifies."""
-    requests = {rule.address: replace(_REQUEST, owner_policy=rule.owner_policy) for rule in rules}
+    requests = {rule.egress_ip: replace(_REQUEST, owner_policy=rule.owner_policy) for rule in rules}
     hosts: dict[IPAddress, set[PeerName]] = {}
     for client in all_clients:
         if client.egress_ip is not None:
@@ -114,7 +116,7 @@ def vip_requests(
     }
 
 
-def internal_networks(
+def egress_exempt_networks(
     ranges: Iterable[IPNetwork],
     endpoints: Iterable[Endpoint],
     addresses: Iterable[IPAddress],

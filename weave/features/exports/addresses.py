@@ -33,20 +33,22 @@ RELEASE_DELAY_S = 300.0
 """An IP is kept this long after the last export, so that a service that is exported again keeps its IP."""
 
 
-class ClusterSetIps:
+class ClusterSetIpAllocator:
     """Owns the ClusterSet IPs that this host gossips in the channel `imports`, and their IPAM allocations."""
 
     def __init__(
         self, mesh: MeshService, local_peer: PeerName, store: Store, address_manager: AddressManager, reserve: Reserve
     ) -> None:
-        self.values = LwwMap[str, tuple[IPAddress, ...]]()
-        self.replica = ReplicatedMap(mesh, local_peer, store, CLUSTERSET_IPS, self.values, self._update_reservations)
+        self.gossiped_ips = LwwMap[str, tuple[IPAddress, ...]]()
+        self.replica = ReplicatedMap(
+            mesh, local_peer, store, CLUSTERSET_IPS, self.gossiped_ips, self._update_ipam_reservations
+        )
         self.on_changed = Hook[[Sequence[str]]]()
         self._mesh = mesh
         self._local_peer = local_peer
         self._address_manager = address_manager
         self._reserve_address = reserve
-        self._addresses: dict[str, tuple[IPAddress, ...]] = {}
+        self._reserved_ips_by_service: dict[str, tuple[IPAddress, ...]] = {}
         self._reservation_counts: Counter[IPAddress] = Counter()
         self._unused_since: dict[str, float] = {}
 
@@ -62,29 +64,31 @@ class ClusterSetIps:
         released anyway if more than `MAX_SERVICES` services would have an IP.
         """
         now = trio.current_time()
-        self._unused_since = {key: self._unused_since.get(key, now) for key in self._addresses if key not in needed}
-        missing = sorted(key for key in needed if key not in self._addresses)
+        self._unused_since = {
+            key: self._unused_since.get(key, now) for key in self._reserved_ips_by_service if key not in needed
+        }
+        missing = sorted(key for key in needed if key not in self._reserved_ips_by_service)
         is_leader = bool(missing or self._unused_since) and self._is_leader()
         if is_leader:
-            is_full = len(self._addresses) + len(missing) > MAX_SERVICES
+            is_full = len(self._reserved_ips_by_service) + len(missing) > MAX_SERVICES
             for key, since in self._unused_since.items():
                 if is_full or (may_release and now >= since + RELEASE_DELAY_S):
                     await self.replica.put(key, None)
-        await self._release_unused()
+        await self._release_unused_ips()
         for key in missing if is_leader else ():
             with trio.fail_after(ALLOCATION_TIMEOUT_S):
                 addresses = [
                     (await self._address_manager.allocate(IDENT + key, request)).ip
                     for request in self._address_manager.expand_default_subnet([DEFAULT_REQUEST])
                 ]
-            if key not in self._addresses:
+            if key not in self._reserved_ips_by_service:
                 await self.replica.put(key, tuple(addresses))
 
-    async def withdraw(self) -> None:
+    async def withdraw_allocated_ips(self) -> None:
         """Withdraw and release the ClusterSet IPs that this host allocated. Used if the router has no cluster name."""
-        for key in self.values.published_by(self._local_peer):
+        for key in self.gossiped_ips.published_by(self._local_peer):
             self.replica.publish(key, None)
-        await self._release_unused()
+        await self._release_unused_ips()
 
     def _is_leader(self) -> bool:
         return self.can_allocate and not any(
@@ -92,24 +96,24 @@ class ClusterSetIps:
             for peer in self._mesh.core.peers()
         )
 
-    async def _release_unused(self) -> None:
+    async def _release_unused_ips(self) -> None:
         for ident, addresses in sorted(self._address_manager.allocations_by_owner().items()):
             for address in addresses if ident.startswith(IDENT) else ():
                 if address.ip not in self._reservation_counts:
                     with suppress(NotFound):
                         await self._address_manager.release(ident, address.ip)
 
-    def _update_reservations(self, keys: Sequence[str]) -> None:
+    def _update_ipam_reservations(self, keys: Sequence[str]) -> None:
         """Update the IPAM reservations after the ClusterSet IPs of the services in `keys` have changed.
 
         The reservations keep this host from allocating a ClusterSet IP again if it acquires the IP's range.
         """
         changed: list[IPAddress] = []
         for key in keys:
-            old = self._addresses.pop(key, ())
-            new = self.values.get(key) or ()
+            old = self._reserved_ips_by_service.pop(key, ())
+            new = self.gossiped_ips.get(key) or ()
             if new:
-                self._addresses[key] = new
+                self._reserved_ips_by_service[key] = new
             self._reservation_counts.update(new)
             self._reservation_counts.subtract(old)
             changed += [*old, *new]

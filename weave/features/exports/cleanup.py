@@ -3,17 +3,17 @@
 from store import Store
 from store.changes import Delete
 from weave.controllers.component import Component
-from weave.features.exports.addresses import ClusterSetIps
+from weave.features.exports.addresses import ClusterSetIpAllocator
 from weave.features.exports.gossip import CLUSTERSET_IPS
 from weave.features.exports.publisher import TABLE
 from weave.system.reconciler import Reconciler
 
 
-def cleanup_component(addresses: ClusterSetIps, store: Store) -> Component:
+def build_cleanup_component(addresses: ClusterSetIpAllocator, store: Store) -> Component:
     """Return the task that removes this host's state of exported services."""
 
     async def clean_up() -> None:
-        await addresses.withdraw()
+        await addresses.withdraw_allocated_ips()
         if rows := await store.read(TABLE):
             await store.commit([Delete(TABLE, key) for key in sorted(rows)])
 
@@ -21,5 +21,5 @@ def cleanup_component(addresses: ClusterSetIps, store: Store) -> Component:
     return Component(
         name="former exports",
         tasks=(reconciler.run,),
-        channel_handlers={CLUSTERSET_IPS.channel: addresses.replica.receive},
+        gossip_handlers={CLUSTERSET_IPS.channel: addresses.replica.receive},
     )

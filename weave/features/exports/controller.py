@@ -2,7 +2,7 @@
 
     agent, weave services  ->  `ExportPublisher`  ->  channel `exports`  --+
                                                                      +->  imports  ->  DNS, load balancer
-                           `ClusterSetIps`  ->  channel `imports`  --+
+                           `ClusterSetIpAllocator`  ->  channel `imports`  --+
 
 Only `weave-kube agent` needs an API server. The backends of a host are used only while the mesh reaches that host.
 """
@@ -29,7 +29,7 @@ from weave.controllers.synced import InitialGossipSync
 from weave.dns import RecordStore
 from weave.features.balancing.pools import Pools
 from weave.features.exports import findings, state
-from weave.features.exports.addresses import ALLOCATES, ClusterSetIps
+from weave.features.exports.addresses import ALLOCATES, ClusterSetIpAllocator
 from weave.features.exports.gossip import CLUSTERSET_IPS, EXPORTS, Export, is_kubernetes_service
 from weave.features.exports.publisher import ExportPublisher, LocalServices
 from weave.features.exports.state import ClusterSet, ImportedService
@@ -43,39 +43,46 @@ DEBOUNCE_S = 0.02
 
 @dataclass(frozen=True, slots=True)
 class ExportDependencies:
-    """The router components that the `Exports` controller depends on."""
+    """The router components that the `ServiceExportController` controller depends on."""
 
     local_peer: PeerName
     cluster: Cluster
     default_subnets: Sequence[IPNetwork]
-    inter_cluster: MeshService
+    inter_cluster_mesh: MeshService
     store: Store
-    record_store: RecordStore | None
+    dns_record_store: RecordStore | None
     clusters_by_peer: Callable[[], Mapping[PeerName, Cluster]]
     """Returns the cluster of each known host of the local cluster and of the joined clusters."""
     joined_clusters: Callable[[], Collection[Cluster]]
     reachable_peers: Callable[[], frozenset[PeerName]]
     container_addresses: Callable[[], Collection[IPAddress]]
     """Returns the IPs of this host's containers."""
-    services: LocalServices
-    set_pools: Callable[[str, Pools], None]
+    local_services: LocalServices
+    set_imported_pools: Callable[[str, Pools], None]
     """Sets the backend pools of an imported service in the load balancer."""
 
 
-class Exports:
+class ServiceExportController:
     """Exports this host's services, and imports the services of all clusters."""
 
-    def __init__(self, host: ExportDependencies, addresses: ClusterSetIps) -> None:
+    def __init__(self, host: ExportDependencies, addresses: ClusterSetIpAllocator) -> None:
         self._dependencies = host
-        self._addresses = addresses
-        self._entries = PerPeerMap[str, Export]()
-        self.table = GossipTable(host.inter_cluster, host.local_peer, EXPORTS, self._entries, self._services_changed)
+        self._clusterset_ip_allocator = addresses
+        self._exports_by_peer = PerPeerMap[str, Export]()
+        self.gossip_table = GossipTable(
+            host.inter_cluster_mesh, host.local_peer, EXPORTS, self._exports_by_peer, self._services_changed
+        )
         self.publisher = ExportPublisher(
-            self.table, host.store, host.cluster.name, host.default_subnets, host.services, host.container_addresses
+            self.gossip_table,
+            host.store,
+            host.cluster.name,
+            host.default_subnets,
+            host.local_services,
+            host.container_addresses,
         )
         self._imports: dict[str, ImportedService] = {}
         self._cluster_set = ClusterSet(host.local_peer, {}, frozenset())
-        self._peers = RecentlyReachablePeers()
+        self._peer_reachability = RecentlyReachablePeers()
         self._changed_services: set[str] = set()
         self._services_over_limit: set[str] = set()
         self._initial_sync = InitialGossipSync(host.local_peer, expects_peers=True)
@@ -93,43 +100,43 @@ class Exports:
             on_resync=self._request_compaction,
             impact="cannot allocate IPs for imported services (see `weave status ipam`)",
         )
-        self._must_compact = False
-        host.inter_cluster.on_changed.subscribe(self._entries_changed)
+        self._is_compaction_requested = False
+        host.inter_cluster_mesh.on_channel_changed.subscribe(self._receive_gossip)
         addresses.on_changed.subscribe(self._services_changed)
-        if host.record_store is not None:
-            host.record_store.is_syncing.subscribe(lambda: not self.is_synced and bool(host.joined_clusters()))
+        if host.dns_record_store is not None:
+            host.dns_record_store.is_syncing.subscribe(lambda: not self.is_synced and bool(host.joined_clusters()))
 
     @property
     def component(self) -> Component:
         """Return the tasks and handlers that the router runs for this feature."""
-        replica = self._addresses.replica
+        replica = self._clusterset_ip_allocator.replica
         return Component(
             name="exported services",
-            recover=self.publisher.recover,
+            restore_state=self.publisher.load_stored_exports,
             tasks=(self.publisher.reconciler.run, self._reconciler.run, self._run_clusterset_ip_allocation),
-            channel_handlers={CLUSTERSET_IPS.channel: replica.receive},
+            gossip_handlers={CLUSTERSET_IPS.channel: replica.receive},
             warnings=self._warnings,
             virtual_servers=self._virtual_servers,
-            explain_unreachable=self._explain_destination,
-            capabilities={ALLOCATES: True} if self._addresses.can_allocate else {},
-            peers_changed=lambda _reachable: self.hosts_changed(),
-            containers_changed=self.publisher.reconciler.trigger,
-            refusal_counts=lambda: (
-                +Counter({"malformed export": self.table.rejection_counts + replica.rejection_counts})
+            explain_unreachable=self._explain_missing_backends,
+            capabilities={ALLOCATES: True} if self._clusterset_ip_allocator.can_allocate else {},
+            on_peers_changed=lambda _reachable: self.hosts_changed(),
+            on_containers_changed=self.publisher.reconciler.trigger,
+            rejected_message_counts=lambda: (
+                +Counter({"malformed export": self.gossip_table.invalid_entry_count + replica.invalid_entry_count})
             ),
         )
 
     @property
     def is_synced(self) -> bool:
         """Return whether this router has had time to receive the exports of all clusters since it started."""
-        return self._initial_sync.is_set()
+        return self._initial_sync.is_finished()
 
     async def wait_until_synced(self) -> None:
         """Wait for the sync of imported services after a restart, unless the cluster has no ClusterSet IPs."""
-        if self._addresses.values.all_keys():
+        if self._clusterset_ip_allocator.gossiped_ips.all_keys():
             await self._initial_sync.wait()
 
-    def reports(self) -> list[ServiceImportReport]:
+    def import_reports(self) -> list[ServiceImportReport]:
         """Return the imported services, sorted by name."""
         return [
             state.build_import_report(key, service, self._clusterset_ips_of(key, service), self._cluster_set)
@@ -140,9 +147,9 @@ class Exports:
         """Reconcile, because a cluster has joined or left, or the reachability of a host has changed."""
         self._reconciler.trigger()
 
-    def _entries_changed(self, channel: str, changes: Sequence[ChannelChange]) -> None:
+    def _receive_gossip(self, channel: str, changes: Sequence[ChannelChange]) -> None:
         if channel == EXPORTS.channel:
-            self.table.receive(changes)
+            self.gossip_table.receive(changes)
 
     def _services_changed(self, keys: Sequence[str]) -> None:
         self._changed_services.update(keys)
@@ -156,9 +163,9 @@ class Exports:
         hosts = self._build_cluster_set()
         if hosts != self._cluster_set:
             self._cluster_set = hosts
-            keys.update(self._entries.all_keys())
-            if (record_store := self._dependencies.record_store) is not None:
-                record_store.joined.set_recently_reachable(hosts.reachable_peers | hosts.recently_reachable)
+            keys.update(self._exports_by_peer.all_keys())
+            if (record_store := self._dependencies.dns_record_store) is not None:
+                record_store.joined.set_recently_reachable_peers(hosts.reachable_peers | hosts.recently_reachable)
                 record_store.joined_clusters_changed()
         if hosts.reaches_all_clusters:
             self._initial_sync.mark_peer_connected()
@@ -172,9 +179,9 @@ class Exports:
         members = self._dependencies.clusters_by_peer()
         reachable = self._dependencies.reachable_peers()
         now = trio.current_time()
-        recent = self._peers.update(reachable, now)
+        recent = self._peer_reachability.update(reachable, now)
         if recent:
-            self._reconciler.trigger_at(self._peers.next_expiry_time(now))
+            self._reconciler.trigger_at(self._peer_reachability.next_expiry_time(now))
         connected = {cluster for peer, cluster in members.items() if peer in reachable}
         return ClusterSet(
             self._dependencies.local_peer,
@@ -185,7 +192,7 @@ class Exports:
         )
 
     def _update_import(self, key: str) -> None:
-        service = state.merge_exports(key, self._entries.entries(key), self._cluster_set)
+        service = state.merge_exports(key, self._exports_by_peer.entries_by_peer(key), self._cluster_set)
         if self._imports.pop(key, None) is None:
             if service is None:
                 return
@@ -195,10 +202,10 @@ class Exports:
         if service is not None:
             self._imports[key] = service
         addresses = [] if service is None else self._clusterset_ips_of(key, service)
-        self._dependencies.set_pools(
+        self._dependencies.set_imported_pools(
             key, {} if service is None else state.build_import_pools(service, addresses, self._cluster_set)
         )
-        if (record_store := self._dependencies.record_store) is None:
+        if (record_store := self._dependencies.dns_record_store) is None:
             return
         if is_kubernetes_service(key):
             assert record_store.clusterset is not None, "the cluster has a name"
@@ -214,8 +221,10 @@ class Exports:
         record_store.joined_clusters_changed()
 
     def _clusterset_ips_of(self, key: str, service: ImportedService) -> list[IPAddress]:
-        allocated = () if service.merged_export.is_headless else self._addresses.values.get(key) or ()
-        return [address for address in allocated if address.version in service.merged_export.families]
+        allocated = (
+            () if service.merged_export.is_headless else self._clusterset_ip_allocator.gossiped_ips.get(key) or ()
+        )
+        return [address for address in allocated if address.version in service.merged_export.ip_families]
 
     # --- ClusterSet IPs ------------------------------------------------------------------------------------------
 
@@ -228,25 +237,25 @@ class Exports:
         await self._allocation_reconciler.run()
 
     def _request_compaction(self) -> None:
-        self._must_compact = True
+        self._is_compaction_requested = True
 
     async def _allocate_clusterset_ips(self) -> None:
-        if self._must_compact:
-            self._must_compact = False
-            await self._addresses.replica.compact()
+        if self._is_compaction_requested:
+            self._is_compaction_requested = False
+            await self._clusterset_ip_allocator.replica.compact()
         needed = {key for key, service in self._imports.items() if not service.merged_export.is_headless}
-        await self._addresses.reconcile(needed, may_release=self._cluster_set.reaches_all_clusters)
+        await self._clusterset_ip_allocator.reconcile(needed, may_release=self._cluster_set.reaches_all_clusters)
 
     # --- status --------------------------------------------------------------------------------------------------
 
     def _virtual_servers(self) -> Iterator[VirtualServer]:
         for key, service in sorted(self._imports.items()):
             for address in self._clusterset_ips_of(key, service):
-                yield findings.virtual_server(
+                yield findings.build_virtual_server(
                     key, address, state.build_import_pools(service, [address], self._cluster_set)
                 )
 
-    def _explain_destination(self, _client: EndpointReport | None, destination: IPAddress) -> Iterator[Finding]:
+    def _explain_missing_backends(self, _client: EndpointReport | None, destination: IPAddress) -> Iterator[Finding]:
         for key, service in self._imports.items():
             if destination in self._clusterset_ips_of(key, service):
                 yield from findings.explain_missing_backends(
@@ -254,7 +263,7 @@ class Exports:
                 )
 
     def _warnings(self) -> Iterator[Finding]:
-        for key, reason in sorted(self.publisher.refused.items()):
+        for key, reason in sorted(self.publisher.refusal_reasons.items()):
             yield codes.EXPORT_REFUSED.finding(service=key, reason=reason)
         if self._services_over_limit:
             yield codes.TOO_MANY_IMPORTS.finding(

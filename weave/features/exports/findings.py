@@ -9,7 +9,7 @@ from weave.api.virtual_servers import VirtualServer
 from weave.features.balancing.pools import BackendAddress, Pools
 
 
-def virtual_server(key: str, address: IPAddress, pools: Pools) -> VirtualServer:
+def build_virtual_server(key: str, address: IPAddress, pools: Pools) -> VirtualServer:
     """Describe one ClusterSet IP of the service `key`. `pools` are the backend pools of that IP.
 
     `weave check` probes all listed backends on the same ports. So a backend is omitted if its target ports differ from
@@ -33,7 +33,7 @@ def virtual_server(key: str, address: IPAddress, pools: Pools) -> VirtualServer:
             if all(BackendAddress(address, port) in targets for port, targets in served)
         ),
         has_client_affinity=any(pool.is_sticky for pool in pools.values()),
-        is_imported=True,
+        is_clusterset_ip=True,
     )
 
 

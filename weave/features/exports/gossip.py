@@ -64,7 +64,7 @@ class Export:
     """An exported service as one host publishes it: the service's settings, and the backends on that host."""
 
     ports: tuple[ExportedPort, ...]
-    families: tuple[int, ...] = (4,)
+    ip_families: tuple[int, ...] = (4,)
     created_at: int = 0
     is_headless: bool = False
     properties: Mapping[str, str] = field(default_factory=dict)
@@ -74,7 +74,7 @@ class Export:
     backends: tuple[ExportedBackend, ...] = ()
 
 
-def check_service_key(key: str) -> str:
+def validate_service_key(key: str) -> str:
     """Return the key of an exported service; raise `WireError` if it is invalid."""
     if not _KEY.fullmatch(key):
         raise WireError(f"{key[:130]!r} is not a valid name of an exported service")
@@ -92,7 +92,7 @@ def encode_export(export: Export) -> bytes:
         {
             "created": export.created_at,
             "headless": export.is_headless,
-            "families": export.families,
+            "families": export.ip_families,
             "ports": [list[Plain](port) for port in export.ports],
             "properties": export.properties,
             "labels": export.labels,
@@ -102,7 +102,7 @@ def encode_export(export: Export) -> bytes:
     )
 
 
-def read_export(value: object) -> Export:
+def parse_export(value: object) -> Export:
     """Validate the decoded map of an export; raise `WireError` if it is invalid or exceeds a limit."""
     body = expect_map(value, "an export")
     ports = tuple(map(_decode_port, expect_list(body.get("ports"), "the ports", max_len=MAX_PORTS)))
@@ -178,12 +178,12 @@ def _decode_string_map(body: Mapping[str, object], key: str) -> dict[str, str]:
     }
 
 
-def encode_addresses(entry: VersionedValue[tuple[IPAddress, ...]]) -> bytes:
+def encode_clusterset_ips(entry: VersionedValue[tuple[IPAddress, ...]]) -> bytes:
     """Encode the ClusterSet IPs of a service, or their tombstone."""
     return pack({"v": entry.version, **({} if entry.value is None else {"a": list(map(str, entry.value))})})
 
 
-def decode_addresses(_key: str, value: bytes) -> VersionedValue[tuple[IPAddress, ...]]:
+def decode_clusterset_ips(_key: str, value: bytes) -> VersionedValue[tuple[IPAddress, ...]]:
     """Decode the ClusterSet IPs of a service, or their tombstone; raise `WireError` if they are invalid."""
     body = expect_map(unpack(value), "an import")
     return VersionedValue(
@@ -193,12 +193,12 @@ def decode_addresses(_key: str, value: bytes) -> VersionedValue[tuple[IPAddress,
 
 
 def _decode_key(key: bytes) -> str:
-    return check_service_key(key.decode())
+    return validate_service_key(key.decode())
 
 
 EXPORTS: ChannelCodec[str, Export] = ChannelCodec(
-    EXPORTS_CHANNEL, str.encode, _decode_key, encode_export, lambda _key, value: read_export(unpack(value))
+    EXPORTS_CHANNEL, str.encode, _decode_key, encode_export, lambda _key, value: parse_export(unpack(value))
 )
 CLUSTERSET_IPS: ChannelCodec[str, VersionedValue[tuple[IPAddress, ...]]] = ChannelCodec(
-    "imports", str.encode, _decode_key, encode_addresses, decode_addresses
+    "imports", str.encode, _decode_key, encode_clusterset_ips, decode_clusterset_ips
 )

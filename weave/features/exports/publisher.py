@@ -14,7 +14,7 @@ from store import Store
 from store.changes import Change, Delete, Put
 from weave.addresses import IPAddress, IPNetwork
 from weave.api import exports as api
-from weave.cni.reading import decode_config
+from weave.cni.reading import decode_cni_config
 from weave.controllers.replicated import GossipTable
 from weave.errors import LocalError
 from weave.features.exports.gossip import (
@@ -22,9 +22,9 @@ from weave.features.exports.gossip import (
     Export,
     ExportedBackend,
     ExportedPort,
-    check_service_key,
     is_kubernetes_service,
-    read_export,
+    parse_export,
+    validate_service_key,
 )
 from weave.features.services.gossip import Service
 from weave.logs import fields
@@ -62,22 +62,22 @@ class ExportPublisher:
             debounce_s=DEBOUNCE_S,
             impact="cannot export services to other clusters",
         )
-        self.refused: dict[str, str] = {}
+        self.refusal_reasons: dict[str, str] = {}
         """The reason why each invalid export of the agent is not published."""
-        self._table = table
+        self._gossip_table = table
         self._store = store
         self._cluster = cluster
-        self._subnets = subnets
-        self._services = services
+        self._default_subnets = subnets
+        self._get_local_services = services
         self._attached_addresses = attached
         self._exports: dict[str, Export] = {}
         self._published_exports: set[str] = set()
         self._exports_seen_in_sync: set[str] = set()
         """The exports that the current full sync has listed so far."""
-        self._has_all_exports = False
+        self._is_agent_sync_complete = False
         self._lock = trio.Lock()
 
-    async def recover(self) -> None:
+    async def load_stored_exports(self) -> None:
         """Load the exports that the previous router process stored."""
         for key, value in sorted((await self._store.read(TABLE)).items()):
             try:
@@ -85,16 +85,16 @@ class ExportPublisher:
             except WireError as exc:  # written by another version; the agent sends it again
                 log.warning("ignoring an invalid export in the state file", extra=fields(service=key, reason=exc))
 
-    async def update(self, data: bytes) -> Mapping[str, object]:
+    async def apply_agent_update(self, data: bytes) -> Mapping[str, object]:
         """Apply a message from `weave-kube agent` that lists changed and removed exports (see `weave.kube.delta`).
 
         Return the response for the agent. Its key `complete` is true if a full sync has arrived since the router
-        started. Its key `refused` maps each refused export to the reason.
+        started. Its key `refusal_reasons` maps each refused export to the reason.
         """
-        message = decode_config(data)
+        message = decode_cni_config(data)
         documents = {
             document.get_string("service"): document.values
-            for document in message.object_list("changed", api.MAX_SERVICES)
+            for document in message.get_objects("changed", api.MAX_SERVICES)
         }
         async with self._lock:
             if message.get_bool("begins"):
@@ -104,17 +104,17 @@ class ExportPublisher:
             )
             ends = bool(message.get_bool("ends"))
             gone = (
-                {*self._exports, *self.refused} - self._exports_seen_in_sync
+                {*self._exports, *self.refusal_reasons} - self._exports_seen_in_sync
                 if ends
                 else set(message.get_strings("gone"))
             )
             await self._store_exports(documents, gone)
-            self._has_all_exports |= ends
-        return {"complete": self._has_all_exports, "refused": dict(self.refused)}
+            self._is_agent_sync_complete |= ends
+        return {"complete": self._is_agent_sync_complete, "refused": dict(self.refusal_reasons)}
 
     async def _store_exports(self, documents: Mapping[str, Mapping[str, object]], deleted: Collection[str]) -> None:
         exports = {key: value for key, value in self._exports.items() if key not in deleted}
-        refused = {key: reason for key, reason in self.refused.items() if key not in deleted}
+        refused = {key: reason for key, reason in self.refusal_reasons.items() if key not in deleted}
         for key, document in documents.items():
             exports.pop(key, None)
             refused.pop(key, None)
@@ -132,16 +132,16 @@ class ExportPublisher:
             await self._store.commit(rows)
             self.reconciler.trigger()
         self._exports = exports
-        self.refused = refused
+        self.refusal_reasons = refused
 
     async def _publish_exports(self) -> None:
         desired = dict(self._desired_exports())
         errors = []
         for key in sorted(self._published_exports | desired.keys()):
             try:
-                self._table.publish(key, desired.get(key))
+                self._gossip_table.publish(key, desired.get(key))
             except LocalError as exc:
-                self._table.publish(key, None)
+                self._gossip_table.publish(key, None)
                 errors.append(f"{key}: {exc}")
         self._published_exports = set(desired)
         if errors:
@@ -154,7 +154,7 @@ class ExportPublisher:
                 key,
                 replace(export, backends=tuple(backend for backend in export.backends if backend.address in attached)),
             )
-        for name, (service, backends) in self._services().items():
+        for name, (service, backends) in self._get_local_services().items():
             if families := sorted(
                 {address.version for address in service.addresses if self._is_in_default_subnet(address.ip)}
             ):
@@ -178,7 +178,7 @@ class ExportPublisher:
                 )
 
     def _is_in_default_subnet(self, address: IPAddress) -> bool:
-        return any(address in subnet for subnet in self._subnets)
+        return any(address in subnet for subnet in self._default_subnets)
 
 
 def _parse_export(key: str, document: Mapping[str, object], count: int) -> Export:
@@ -186,10 +186,10 @@ def _parse_export(key: str, document: Mapping[str, object], count: int) -> Expor
 
     `count` is the number of other exports.
     """
-    if not is_kubernetes_service(check_service_key(key)):
+    if not is_kubernetes_service(validate_service_key(key)):
         raise WireError("invalid name of an exported Kubernetes service: expected NAMESPACE/NAME")
     if count >= api.MAX_SERVICES:
         raise WireError(f"limit of {api.MAX_SERVICES} exported services reached")
     if document.get("oversized"):
         raise WireError(f"its ports, labels, annotations and backends on this host exceed {api.MAX_EXPORT_BYTES} bytes")
-    return read_export(document)
+    return parse_export(document)

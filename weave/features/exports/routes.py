@@ -10,26 +10,26 @@ from weave.api.server.operations import ApiCall, Operation
 from weave.api.server.replies import ApiReply
 
 if TYPE_CHECKING:
-    from weave.features.exports.controller import Exports
+    from weave.features.exports.controller import ServiceExportController
 
 
-def _require_cluster_name(controller: "Exports | None") -> "Exports":
+def _require_exports_enabled(controller: "ServiceExportController | None") -> "ServiceExportController":
     if controller is None:
         raise FeatureDisabled(UNNAMED)
     return controller
 
 
-async def _sync_exports(controller: "Exports | None", call: ApiCall) -> ApiReply:
-    return ApiReply(value=await _require_cluster_name(controller).publisher.update(call.body))
+async def _sync_exports(controller: "ServiceExportController | None", call: ApiCall) -> ApiReply:
+    return ApiReply(json_value=await _require_exports_enabled(controller).publisher.apply_agent_update(call.body))
 
 
-async def _list_imports(controller: "Exports | None", _call: ApiCall) -> ApiReply:
-    exports = _require_cluster_name(controller)
-    reports = exports.reports()
+async def _list_imports(controller: "ServiceExportController | None", _call: ApiCall) -> ApiReply:
+    exports = _require_exports_enabled(controller)
+    reports = exports.import_reports()
     return ApiReply(render_service_imports(reports), {"Synced": exports.is_synced, "Services": reports})
 
 
-def operations(controller: "Exports | None") -> tuple[Operation, ...]:
+def api_operations(controller: "ServiceExportController | None") -> tuple[Operation, ...]:
     """Return the API operations of this feature. `controller` is None on a router without `--cluster-name`."""
     return (
         Operation(

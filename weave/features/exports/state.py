@@ -10,7 +10,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from itertools import islice
 
-from weave.addresses import IPAddress, as_dns_label
+from weave.addresses import IPAddress, address_to_dns_label
 from weave.api import exports as api
 from weave.api.exports import ServiceImportReport
 from weave.clusters import Cluster
@@ -30,7 +30,7 @@ class ClusterSet:
     """The hosts of the local cluster and of the joined clusters, and which of them are reachable."""
 
     local_peer: PeerName
-    clusters: Mapping[PeerName, Cluster]
+    clusters_by_peer: Mapping[PeerName, Cluster]
     """The cluster of each host of the local cluster and of the joined clusters."""
     reachable_peers: frozenset[PeerName]
     recently_reachable: frozenset[PeerName] = frozenset()
@@ -44,7 +44,7 @@ class ClusterSet:
         """Return whether this host reaches another host, and at least one host of every joined cluster."""
         return bool(self.reachable_peers - {self.local_peer}) and not self.unreachable_clusters
 
-    def is_alive(self, peer: PeerName) -> bool:
+    def is_reachable_or_in_grace(self, peer: PeerName) -> bool:
         """Return whether a host is reachable, or was reachable a moment ago."""
         return peer in self.reachable_peers or peer in self.recently_reachable
 
@@ -84,7 +84,7 @@ def merge_exports(key: str, entries: Mapping[PeerName, Export], hosts: ClusterSe
         (peer for peer in entries if _is_export_allowed(key, peer, hosts)),
         key=lambda peer: (peer not in hosts.reachable_peers, peer),
     )
-    by_cluster = {hosts.clusters[peer].name: entries[peer] for peer in reversed(peers)}
+    by_cluster = {hosts.clusters_by_peer[peer].name: entries[peer] for peer in reversed(peers)}
     if not by_cluster:
         return None
     clusters = sorted(by_cluster, key=lambda name: (by_cluster[name].created_at, name))
@@ -93,13 +93,13 @@ def merge_exports(key: str, entries: Mapping[PeerName, Export], hosts: ClusterSe
         exports[0],
         ports=_merge_ports(port for export in exports for port in export.ports),
         backends=(),
-        families=tuple(sorted({version for export in exports for version in export.families})),
+        ip_families=tuple(sorted({version for export in exports for version in export.ip_families})),
     )
     backends = (
         backend
         for peer in peers
-        if hosts.is_alive(peer)
-        for backend in _import_backends(peer, hosts.clusters[peer], entries[peer])
+        if hosts.is_reachable_or_in_grace(peer)
+        for backend in _import_backends(peer, hosts.clusters_by_peer[peer], entries[peer])
     )
     return ImportedService(
         settings, tuple(clusters), tuple(_conflict_reasons(exports)), tuple(islice(backends, MAX_IMPORTED_BACKENDS))
@@ -107,11 +107,11 @@ def merge_exports(key: str, entries: Mapping[PeerName, Export], hosts: ClusterSe
 
 
 def _is_export_allowed(key: str, peer: PeerName, hosts: ClusterSet) -> bool:
-    cluster = hosts.clusters.get(peer)
-    if cluster is None or not (hosts.is_alive(peer) or cluster in hosts.unreachable_clusters):
+    cluster = hosts.clusters_by_peer.get(peer)
+    if cluster is None or not (hosts.is_reachable_or_in_grace(peer) or cluster in hosts.unreachable_clusters):
         return False
     return is_kubernetes_service(key) or (
-        key.endswith(f".{cluster.name}") and cluster != hosts.clusters.get(hosts.local_peer)
+        key.endswith(f".{cluster.name}") and cluster != hosts.clusters_by_peer.get(hosts.local_peer)
     )
 
 
@@ -136,7 +136,7 @@ def _conflict_reasons(exports: Sequence[Export]) -> Iterator[str]:
         return {
             "Type": export.is_headless,
             "Port": frozenset(export.ports),
-            "IPFamily": export.families,
+            "IPFamily": export.ip_families,
             **{name: export.properties.get(name) for name in api.PROPERTIES},
             "Labels": export.labels,
             "Annotations": export.annotations,
@@ -173,7 +173,7 @@ def _eligible_backends(
     local = [
         backend
         for backend in reachable
-        if distribution and hosts.clusters[backend.peer] == hosts.clusters.get(hosts.local_peer)
+        if distribution and hosts.clusters_by_peer[backend.peer] == hosts.clusters_by_peer.get(hosts.local_peer)
     ]
     return local or reachable or list(backends)
 
@@ -227,7 +227,7 @@ def build_clusterset_dns_data(
         name,
         endpoints=tuple(
             ServiceEndpoint(
-                f"{backend.hostname or as_dns_label(str(backend.address))}.{backend.cluster}",
+                f"{backend.hostname or address_to_dns_label(str(backend.address))}.{backend.cluster}",
                 (backend.address,),
                 tuple(
                     NamedPort(port.name, port.protocol, target)

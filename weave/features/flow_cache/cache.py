@@ -16,7 +16,7 @@ from weave.addresses import ip_address
 from weave.features.flow_cache import conntrack, state
 from weave.features.flow_cache.kernel import KernelFlowCache
 from weave.features.flow_cache.state import BridgedFlow, CachedFlow, FlowUsage, QdiscSnapshot
-from weave.net.bridge.ports import BridgePorts
+from weave.net.bridge.ports import BridgeForwardingView
 from weave.net.host import inspection
 from weave.net.model import Packed
 from weave.netlink import messages
@@ -34,67 +34,67 @@ The bytes of further flows are not reported.
 _NO_ROUTE = (errno.ENETUNREACH, errno.EHOSTUNREACH, errno.ENODEV, errno.EINVAL, errno.EACCES)
 
 
-class LoadedFlowCache:
+class FlowCacheManager:
     """Adds flows to the flow cache and removes them, while the cache's eBPF programs are loaded."""
 
     def __init__(self, udp_port: int) -> None:
         """Load the eBPF programs; raise `EnvironmentFailure` with the reason if this host cannot run them. Blocks."""
         with ExitStack() as stack:
-            self._kernel = stack.enter_context(closing(KernelFlowCache()))
+            self._kernel_cache = stack.enter_context(closing(KernelFlowCache()))
             self._rtnetlink = stack.enter_context(Netlink())
             self._conntrack_netlink = stack.enter_context(Netlink(NETLINK_NETFILTER))
             conntrack.require_conntrack_netlink(self._conntrack_netlink)
-            self._resources = stack.pop_all()
+            self._exit_stack = stack.pop_all()
         self.entries: dict[bytes, CachedFlow] = {}
-        self.packets = 0
+        self.forwarded_packet_count = 0
         """The number of packets that the cache has forwarded, as of the last sweep."""
-        self._udp_port = udp_port
+        self._vxlan_port = udp_port
         self._qdiscs: QdiscSnapshot | None = None
         self._nic_by_vtep: dict[Packed, int | None] = {}
         """The NIC towards each VTEP with a cached flow; None if the VXLAN device cannot be skipped."""
         self._attached_nics: set[int] = set()
         self._unreported_bytes = Counter[FiveTuple]()
         self._admissions_since_sweep = 0
-        self.sweep_at = 0.0
+        self.next_sweep_at = 0.0
         """The time of the next sweep. A sweep is needed only while there are entries."""
 
     def take_byte_counts(self) -> Counter[FiveTuple]:
         """Return the bytes that the cache has forwarded for each flow since the last call."""
         for key, entry in self.entries.items():
-            self._add_usage(entry, self._kernel.read_usage(key))
+            self._account_usage(entry, self._kernel_cache.read_usage(key))
         unreported = self._unreported_bytes
         self._unreported_bytes = Counter()
         return unreported
 
     def close(self) -> None:
         """Remove all flows from the cache, and unload the eBPF programs. Blocks."""
-        with self._resources:
+        with self._exit_stack:
             self._evict_flows(list(self.entries))
 
     async def wait_for_candidate_flow(self) -> None:
         """Wait until the eBPF programs have proposed a busy flow for caching."""
-        await trio.lowlevel.wait_readable(self._kernel.candidate_flows_fd)
+        await trio.lowlevel.wait_readable(self._kernel_cache.candidate_flows_fd)
 
-    async def reconcile(self, ports: BridgePorts, busy: Collection[int], now: float) -> None:
+    async def reconcile(self, ports: BridgeForwardingView, busy: Collection[int], now: float) -> None:
         """Cache the proposed flows, periodically evict idle flows, and attach the eBPF programs to the `busy` ports."""
-        proposals = self._kernel.take_candidate_flows()
-        if now >= self.sweep_at:
-            self.sweep_at = round(now + 1)
+        proposals = self._kernel_cache.take_candidate_flows()
+        if now >= self.next_sweep_at:
+            self.next_sweep_at = round(now + 1)
             self._sweep_flows(ports)
         self._admit_flows(proposals, ports)
         attached_ports = {*busy, *ports.vxlan_ifindexes.values()} if busy else set()
         if not busy:
             self._attached_nics = set()
-        if not self._kernel.is_attached_to_devices(attached_ports, self._attached_nics):
-            self._kernel.set_tunnel(ports.vxlan_ifindexes.get(4, 0), self._udp_port)
-            await trio.to_thread.run_sync(self._kernel.set_devices, attached_ports, self._attached_nics)
+        if not self._kernel_cache.is_attached_to_devices(attached_ports, self._attached_nics):
+            self._kernel_cache.set_vxlan_device(ports.vxlan_ifindexes.get(4, 0), self._vxlan_port)
+            await trio.to_thread.run_sync(self._kernel_cache.set_attached_devices, attached_ports, self._attached_nics)
 
-    def _sweep_flows(self, ports: BridgePorts) -> None:
+    def _sweep_flows(self, ports: BridgeForwardingView) -> None:
         self._admissions_since_sweep = 0
         retired = []
         for key, entry in self.entries.items():
-            usage = self._kernel.read_usage(key)
-            self._add_usage(entry, usage)
+            usage = self._kernel_cache.read_usage(key)
+            self._account_usage(entry, usage)
             if state.should_evict(entry, usage, ports, self._read_qdiscs()):
                 retired.append(key)
             entry.packets_at_last_sweep = usage.packets
@@ -102,7 +102,7 @@ class LoadedFlowCache:
         conntrack.set_tcp_liberal(self._conntrack_netlink, [entry.flow for entry in self.entries.values()])
         self._nic_by_vtep = {}
 
-    def _admit_flows(self, proposals: Collection[tuple[bytes, int]], ports: BridgePorts) -> None:
+    def _admit_flows(self, proposals: Collection[tuple[bytes, int]], ports: BridgeForwardingView) -> None:
         for key, egress in proposals:
             if self._admissions_since_sweep >= state.MAX_ADMISSIONS or len(self.entries) >= state.MAX_FLOWS:
                 return
@@ -115,31 +115,31 @@ class LoadedFlowCache:
             nic = None if target.vtep is None else self._find_nic_for_vtep(target.vtep)
             conntrack.set_tcp_liberal(self._conntrack_netlink, [flow])
             if nic is None or nic in qdiscs.devices_with_ingress_qdisc:
-                self._kernel.admit(key, target._replace(vtep=None), qdiscs.change_count)
+                self._kernel_cache.add_flow(key, target._replace(vtep=None), qdiscs.generation)
             else:
-                self._kernel.admit(key, target, qdiscs.change_count)
+                self._kernel_cache.add_flow(key, target, qdiscs.generation)
                 self._attached_nics.add(nic)
-            self.entries[key] = CachedFlow(flow, target, qdiscs.change_count)
+            self.entries[key] = CachedFlow(flow, target, qdiscs.generation)
 
     def _evict_flows(self, keys: Collection[bytes]) -> None:
         flows = [self.entries[key].flow for key in keys]
         for key in keys:
-            self._kernel.evict(key)
+            self._kernel_cache.remove_flow(key)
             del self.entries[key]
         conntrack.set_tcp_liberal(self._conntrack_netlink, flows)
         conntrack.restore_timeouts(self._conntrack_netlink, flows)
 
-    def _add_usage(self, entry: CachedFlow, usage: FlowUsage) -> None:
-        added = usage.bytes - entry.counted_usage.bytes
+    def _account_usage(self, entry: CachedFlow, usage: FlowUsage) -> None:
+        added = usage.bytes - entry.accounted_usage.bytes
         connection = entry.flow.five_tuple
-        self.packets += usage.packets - entry.counted_usage.packets
-        entry.counted_usage = usage
+        self.forwarded_packet_count += usage.packets - entry.accounted_usage.packets
+        entry.accounted_usage = usage
         if added and (connection in self._unreported_bytes or len(self._unreported_bytes) < MAX_UNREPORTED):
             self._unreported_bytes[connection] += added
 
     def _read_qdiscs(self) -> QdiscSnapshot:
-        changes = self._kernel.count_qdisc_changes()
-        if self._qdiscs is None or self._qdiscs.change_count != changes:
+        changes = self._kernel_cache.read_qdisc_generation()
+        if self._qdiscs is None or self._qdiscs.generation != changes:
             self._qdiscs = QdiscSnapshot.from_dump(
                 changes, [*map(read_qdisc, self._rtnetlink.dump(dump_qdiscs(), "list the qdiscs"))]
             )

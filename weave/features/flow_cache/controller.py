@@ -18,13 +18,13 @@ from weave.controllers.component import Component
 from weave.errors import EnvironmentFailure
 from weave.features.flow_cache.activity import BusyPortDetector, read_packet_counts
 from weave.logs import fields
-from weave.net.bridge.ports import BridgePorts
+from weave.net.bridge.ports import BridgeForwardingView
 from weave.netlink.conntrack import FiveTuple
 from weave.system import bpf
 from weave.system.reconciler import Reconciler
 
 if TYPE_CHECKING:
-    from weave.features.flow_cache.cache import LoadedFlowCache
+    from weave.features.flow_cache.cache import FlowCacheManager
 
 log = logging.getLogger("weave.flow_cache")
 
@@ -49,11 +49,11 @@ def reason_unsupported() -> str:
 class FlowCache:
     """Runs the flow cache if it is enabled and the host supports it, and reports the cache's state."""
 
-    def __init__(self, ports: Callable[[], BridgePorts], udp_port: int, *, enabled: bool) -> None:
+    def __init__(self, ports: Callable[[], BridgeForwardingView], udp_port: int, *, enabled: bool) -> None:
         """`ports` returns the current ports of the bridge. `udp_port` is the VXLAN port."""
-        self._ports = ports
-        self._udp_port = udp_port
-        self._loaded_cache: LoadedFlowCache | None = None
+        self._bridge_ports = ports
+        self._vxlan_port = udp_port
+        self._loaded_cache: FlowCacheManager | None = None
         self._disabled_reason = reason_unsupported() if enabled else DISABLED
         """Why the cache is off; empty while it is on."""
         self._busy_port_detector = BusyPortDetector()
@@ -68,12 +68,12 @@ class FlowCache:
             name="flow cache",
             tasks=() if self._disabled_reason else (self._run,),
             metrics=self._collect_metrics,
-            containers_changed=self.containers_changed,
+            on_containers_changed=self.containers_changed,
         )
 
     def containers_changed(self) -> None:
         """Schedule a poll of the container ports' counters, because a container was attached or detached."""
-        self._reconciler.trigger_at(self._busy_port_detector.poll_at)
+        self._reconciler.trigger_at(self._busy_port_detector.next_poll_at)
 
     def take_byte_counts(self) -> Mapping[FiveTuple, int]:
         """Return the bytes that have bypassed the nftables counters since the last call, by flow."""
@@ -82,7 +82,9 @@ class FlowCache:
     def report(self) -> FlowCacheReport:
         """Return whether the cache is on, or why it is off."""
         flows, packets = (
-            (0, 0) if self._loaded_cache is None else (len(self._loaded_cache.entries), self._loaded_cache.packets)
+            (0, 0)
+            if self._loaded_cache is None
+            else (len(self._loaded_cache.entries), self._loaded_cache.forwarded_packet_count)
         )
         return {
             "Enabled": not self._disabled_reason,
@@ -126,34 +128,34 @@ class FlowCache:
                 await self._load_programs()
             if self._loaded_cache is not None:
                 await self._loaded_cache.reconcile(
-                    self._ports(), self._busy_port_detector.busy_ports, trio.current_time()
+                    self._bridge_ports(), self._busy_port_detector.busy_ports, trio.current_time()
                 )
         except OSError as exc:
             raise EnvironmentFailure(
                 f"cannot update the eBPF maps and links: {exc.strerror}; to run without the flow "
                 "cache, start the router with --no-flow-cache"
             ) from exc
-        if self._ports().containers or self._busy_port_detector.busy_ports:
-            self._reconciler.trigger_at(self._busy_port_detector.poll_at)
+        if self._bridge_ports().veths_by_ifindex or self._busy_port_detector.busy_ports:
+            self._reconciler.trigger_at(self._busy_port_detector.next_poll_at)
         if self._loaded_cache is not None and self._loaded_cache.entries:
-            self._reconciler.trigger_at(self._loaded_cache.sweep_at)
+            self._reconciler.trigger_at(self._loaded_cache.next_sweep_at)
 
     def _poll_port_packet_counts(self) -> None:
-        if (now := trio.current_time()) >= self._busy_port_detector.poll_at:
+        if (now := trio.current_time()) >= self._busy_port_detector.next_poll_at:
             counts = read_packet_counts(DEVICE_COUNTERS.read_text(encoding="utf-8", errors="replace"))
             self._busy_port_detector.update(
                 {
                     index: counts.get(veth.attachment.host_interface, 0)
-                    for index, veth in self._ports().containers.items()
+                    for index, veth in self._bridge_ports().veths_by_ifindex.items()
                 },
                 now,
             )
 
     async def _load_programs(self) -> None:
-        from weave.features.flow_cache.cache import LoadedFlowCache  # imported late: an idle host needs none of it
+        from weave.features.flow_cache.cache import FlowCacheManager  # imported late: an idle host needs none of it
 
         try:
-            self._loaded_cache = await trio.to_thread.run_sync(LoadedFlowCache, self._udp_port)
+            self._loaded_cache = await trio.to_thread.run_sync(FlowCacheManager, self._vxlan_port)
         except EnvironmentFailure as exc:
             self._disabled_reason = str(exc)
             log.info("the flow cache is off", extra=fields(reason=exc))

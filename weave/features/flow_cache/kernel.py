@@ -62,19 +62,19 @@ class KernelFlowCache:
 
     def __init__(self, bytecode: Path = BYTECODE) -> None:
         """Load the eBPF programs; raise `EnvironmentFailure` with the reason if this host cannot run them."""
-        self._links: dict[tuple[int, str], int] = {}
+        self._tcx_link_fds: dict[tuple[int, str], int] = {}
         with ExitStack() as stack:
             try:
                 self._load_programs(stack, bytecode)
             except OSError as exc:
                 raise EnvironmentFailure(f"cannot load the eBPF programs: {exc.strerror}") from exc
-            self._resources = stack.pop_all()
+            self._exit_stack = stack.pop_all()
 
     def _load_programs(self, stack: ExitStack, bytecode: Path) -> None:
         self._maps = {
-            name: stack.enter_context(closing(bpf.Map(f"weave_{name}", *layout))) for name, layout in _MAPS.items()
+            name: stack.enter_context(closing(bpf.BpfMap(f"weave_{name}", *layout))) for name, layout in _MAPS.items()
         }
-        self._ring = stack.enter_context(closing(bpf.RingReader(self._maps["proposals"], RING_BYTES)))
+        self._ring = stack.enter_context(closing(bpf.RingBufferReader(self._maps["proposals"], RING_BYTES)))
         compiled = json.loads(bytecode.read_text(encoding="utf-8"))
         self._programs: dict[str, int] = {}
         for name, kind in _PROGRAMS.items():
@@ -92,25 +92,25 @@ class KernelFlowCache:
 
     def close(self) -> None:
         """Detach the eBPF programs, then release the cache's other kernel objects. Blocks."""
-        with self._resources:
-            self.set_devices((), ())
+        with self._exit_stack:
+            self.set_attached_devices((), ())
 
-    def set_devices(self, ports: Collection[int], nics: Collection[int]) -> None:
+    def set_attached_devices(self, ports: Collection[int], nics: Collection[int]) -> None:
         """Attach the eBPF programs to these bridge ports and NICs, and detach them from all other devices. Blocks."""
         desired = self._desired_tcx_links(ports, nics)
-        for key in self._links.keys() - desired.keys():
-            os.close(self._links.pop(key))
+        for key in self._tcx_link_fds.keys() - desired.keys():
+            os.close(self._tcx_link_fds.pop(key))
         for (device, name), hook in desired.items():
-            if (device, name) not in self._links:
+            if (device, name) not in self._tcx_link_fds:
                 try:
-                    self._links[device, name] = bpf.attach_tcx_program(self._programs[name], device, hook)
+                    self._tcx_link_fds[device, name] = bpf.attach_tcx_program(self._programs[name], device, hook)
                 except OSError as exc:
                     if exc.errno != errno.ENODEV:  # the container has just been removed
                         raise
 
     def is_attached_to_devices(self, ports: Collection[int], nics: Collection[int]) -> bool:
-        """Return whether `set_devices` would change nothing."""
-        return self._links.keys() == self._desired_tcx_links(ports, nics).keys()
+        """Return whether `set_attached_devices` would change nothing."""
+        return self._tcx_link_fds.keys() == self._desired_tcx_links(ports, nics).keys()
 
     @staticmethod
     def _desired_tcx_links(ports: Collection[int], nics: Collection[int]) -> dict[tuple[int, str], TcxHook]:
@@ -121,7 +121,7 @@ class KernelFlowCache:
             for hook in TcxHook
         }
 
-    def set_tunnel(self, index: int, udp_port: int) -> None:
+    def set_vxlan_device(self, index: int, udp_port: int) -> None:
         """Set the ifindex and the UDP port of the VXLAN device for IPv4 underlays."""
         self._maps["tunnel"].put(_FIRST, state.TUNNEL.pack(index, udp_port.to_bytes(2)))
 
@@ -134,20 +134,20 @@ class KernelFlowCache:
         """Return the key and egress port of each busy flow that the eBPF programs have proposed since the last call."""
         return [state.PROPOSAL.unpack(record) for record in self._ring.read_records()]
 
-    def count_qdisc_changes(self) -> int:
+    def read_qdisc_generation(self) -> int:
         """Return the number of changes to qdiscs and tc filters so far."""
         return int(state.CHANGES.unpack(self._maps["changes"].get(_FIRST))[0])
 
-    def admit(self, key: bytes, target: ForwardTarget, qdisc_changes: int) -> None:
+    def add_flow(self, key: bytes, target: ForwardTarget, qdisc_changes: int) -> None:
         """Add a flow to the cache. The fast path starts only after the bridge has forwarded the flow's next frame."""
         self._maps["flows"].put(
-            key, state.ADMISSION.pack(target.port, target.is_to_tunnel, target.vtep or b"", qdisc_changes)
+            key, state.ADMISSION.pack(target.egress_ifindex, target.is_to_tunnel, target.vtep or b"", qdisc_changes)
         )
 
     def read_usage(self, key: bytes) -> FlowUsage:
         """Read the counters of a cached flow."""
         return FlowUsage(*state.ENTRY.unpack(self._maps["flows"].get(key)))
 
-    def evict(self, key: bytes) -> None:
+    def remove_flow(self, key: bytes) -> None:
         """Delete a flow from the cache."""
         self._maps["flows"].delete(key)

@@ -11,7 +11,7 @@ from struct import Struct
 from typing import NamedTuple, Self
 
 from weave.features.flow_cache.activity import BUSY_PACKETS
-from weave.net.bridge.ports import BridgePorts
+from weave.net.bridge.ports import BridgeForwardingView
 from weave.net.model import Mac, Packed
 from weave.netlink.conntrack import FiveTuple
 from weave.netlink.qdiscs import Qdisc
@@ -37,7 +37,7 @@ _ADDRESS_BYTES = {4: 4, 6: 16}
 class BridgedFlow(NamedTuple):
     """One direction of a connection, as it enters the bridge."""
 
-    port: int
+    ingress_ifindex: int
     """The ifindex of the ingress port."""
     source_mac: Mac
     destination_mac: Mac
@@ -84,7 +84,7 @@ _UNUSED = FlowUsage()
 class ForwardTarget(NamedTuple):
     """The destination to which the flow cache forwards a flow's frames."""
 
-    port: int
+    egress_ifindex: int
     is_to_tunnel: bool
     vtep: Packed | None
     """The other host's IPv4 underlay address; None if the flow is local, or if its VXLAN runs over IPv6."""
@@ -96,9 +96,9 @@ class CachedFlow:
 
     flow: BridgedFlow
     target: ForwardTarget
-    qdisc_change_count: int
+    qdisc_generation: int
     """The kernel's count of qdisc changes at admission. The entry is unusable after the next change."""
-    counted_usage: FlowUsage = _UNUSED
+    accounted_usage: FlowUsage = _UNUSED
     """The usage that the router has added to its totals."""
     packets_at_last_sweep: int | None = None
     """The entry's packet counter at the previous sweep; None before the first sweep."""
@@ -108,7 +108,7 @@ class CachedFlow:
 class QdiscSnapshot:
     """The devices with bandwidth limits or tc filters, which cached frames must not bypass."""
 
-    change_count: int
+    generation: int
     """The kernel's count of qdisc changes before the qdiscs were listed."""
     devices_with_qdisc: frozenset[int]
     devices_with_ingress_qdisc: frozenset[int]
@@ -118,43 +118,47 @@ class QdiscSnapshot:
         """Classify the network devices by whether they have qdiscs or tc filters that the cache must not bypass."""
         return cls(
             changes,
-            frozenset(qdisc.device for qdisc in qdiscs if qdisc.kind != "noqueue"),
-            frozenset(qdisc.device for qdisc in qdiscs if qdisc.kind in ("ingress", "clsact")),
+            frozenset(qdisc.ifindex for qdisc in qdiscs if qdisc.kind != "noqueue"),
+            frozenset(qdisc.ifindex for qdisc in qdiscs if qdisc.kind in ("ingress", "clsact")),
         )
 
 
 def find_forward_target(
-    flow: BridgedFlow, egress: int, ports: BridgePorts, qdiscs: QdiscSnapshot
+    flow: BridgedFlow, egress: int, ports: BridgeForwardingView, qdiscs: QdiscSnapshot
 ) -> ForwardTarget | None:
     """Return where the cache forwards a flow that leaves the bridge at the port `egress`; None if not cacheable.
 
     Source and destination must both be known endpoints, each behind its expected bridge port. So a flooded frame is
     never cached with a wrong port, and the dynamic nftables sets that track external connections see every packet.
     """
-    ends = ((flow.port, flow.source_mac, flow.source), (egress, flow.destination_mac, flow.destination))
+    ends = ((flow.ingress_ifindex, flow.source_mac, flow.source), (egress, flow.destination_mac, flow.destination))
     vteps = []
     for port, mac, address in ends:
         if port in qdiscs.devices_with_qdisc:
             return None
-        if (local := ports.containers.get(port)) is not None:
+        if (local := ports.veths_by_ifindex.get(port)) is not None:
             if mac != local.mac or address not in local.packed_addresses:
                 return None
         elif (
-            address in ports.neighbours and (vtep := ports.vteps.get(mac)) and _find_vxlan_ifindex(vtep, ports) == port
+            address in ports.mac_by_ip
+            and (vtep := ports.vtep_by_mac.get(mac))
+            and _find_vxlan_ifindex(vtep, ports) == port
         ):
             vteps.append(vtep)
         else:
             return None
-    if flow.port == egress or len(vteps) == len(ends):
+    if flow.ingress_ifindex == egress or len(vteps) == len(ends):
         return None
-    return ForwardTarget(egress, egress not in ports.containers, next((vtep for vtep in vteps if len(vtep) == 4), None))
+    return ForwardTarget(
+        egress, egress not in ports.veths_by_ifindex, next((vtep for vtep in vteps if len(vtep) == 4), None)
+    )
 
 
-def _find_vxlan_ifindex(vtep: Packed, ports: BridgePorts) -> int | None:
+def _find_vxlan_ifindex(vtep: Packed, ports: BridgeForwardingView) -> int | None:
     return ports.vxlan_ifindexes.get(4 if len(vtep) == 4 else 6)
 
 
-def should_evict(entry: CachedFlow, usage: FlowUsage, ports: BridgePorts, qdiscs: QdiscSnapshot) -> bool:
+def should_evict(entry: CachedFlow, usage: FlowUsage, ports: BridgeForwardingView, qdiscs: QdiscSnapshot) -> bool:
     """Return whether to remove a flow from the cache because it has ended, slowed down or become uncacheable.
 
     Call this once each time that the counters are read.
@@ -163,6 +167,6 @@ def should_evict(entry: CachedFlow, usage: FlowUsage, ports: BridgePorts, qdiscs
     return (
         bool(usage.is_closed)
         or is_slow
-        or entry.qdisc_change_count != qdiscs.change_count
-        or find_forward_target(entry.flow, entry.target.port, ports, qdiscs) != entry.target
+        or entry.qdisc_generation != qdiscs.generation
+        or find_forward_target(entry.flow, entry.target.egress_ifindex, ports, qdiscs) != entry.target
     )

@@ -44,7 +44,7 @@ def _to_target_port(service: ServiceReport, port: str) -> str:
     words = set(port.lower().split("/"))
     number = next((int(word) for word in words if word.isdecimal() and len(word) <= len(str(MAX_PORT))), 0)
     ports = [
-        service_port.single_port_mapping(number) or service_port for service_port in map(parse_port, service["Ports"])
+        service_port.mapping_for_port(number) or service_port for service_port in map(parse_port, service["Ports"])
     ]
     targets = {
         f"{service_port.protocol}/{service_port.target_port}"
@@ -78,7 +78,7 @@ class CountedFlow:
         self.server = self.server if self.server["ContainerID"] else server
         return True
 
-    def add(self, now: float, connections: int, byte_count: int) -> None:
+    def add_counts(self, now: float, connections: int, byte_count: int) -> None:
         """Add new connections and bytes to the current one-minute bucket."""
         self.last_seen_at = now
         minute = int(now // SLOT_S)
@@ -108,15 +108,15 @@ class FlowStore:
     """The flows that one host counts."""
 
     def __init__(self, endpoints: EndpointNameResolver) -> None:
-        self._endpoints = endpoints
+        self._name_resolver = endpoints
         self.flows: dict[bytes, CountedFlow] = {}
         """The current flows, indexed by their nftables set key."""
-        self.removed_flows: list[CountedFlow] = []
+        self.flows_of_removed_containers: list[CountedFlow] = []
         """Flows of removed containers whose address now belongs to another container."""
         self.last_counter_totals: Totals = {}
         """The kernel's counters at the last reading."""
 
-    def set_baseline(self, totals: Totals) -> None:
+    def set_counter_baseline(self, totals: Totals) -> None:
         """Set the counters from which the next `add_counter_deltas` computes the increase."""
         self.last_counter_totals = totals
 
@@ -127,7 +127,7 @@ class FlowStore:
             for key, total in counted.items():
                 before = seen.get(key, 0)
                 if total != before:  # a smaller total belongs to a new element
-                    self._add_to_flow(
+                    self._add_counter_delta(
                         name[:-1], key, now, total - before if total > before else total, is_new=not before
                     )
         self.last_counter_totals = totals
@@ -143,7 +143,7 @@ class FlowStore:
             request = encode_flow_key(source, destination, protocol, destination_port)
             key = request if request in counted else encode_flow_key(destination, source, protocol, source_port)
             if key in counted:
-                self._add_to_flow("carried", key, now, byte_count, is_new=False)
+                self._add_counter_delta("carried", key, now, byte_count, is_new=False)
 
     def clear_counter_baselines(self, name: str, keys: Iterable[bytes]) -> None:
         """Forget the last counter values of these flows, after the flows were deleted from the nftables set `name`."""
@@ -156,7 +156,7 @@ class FlowStore:
     def reports(self, now: float, since_s: float, host: str) -> list[FlowReport]:
         """Return a report for each flow that was active in the last `since_s` seconds."""
         reports: list[FlowReport] = []
-        for flow in (*self.flows.values(), *self.removed_flows):
+        for flow in (*self.flows.values(), *self.flows_of_removed_containers):
             if now - flow.last_seen_at > since_s:
                 continue
             connections, byte_count = flow.totals_since(now - since_s)
@@ -177,28 +177,30 @@ class FlowStore:
             )
         return reports
 
-    def _add_to_flow(self, set_name: str, key: bytes, now: float, number: int, *, is_new: bool) -> None:
+    def _add_counter_delta(self, set_name: str, key: bytes, now: float, number: int, *, is_new: bool) -> None:
         client, server, protocol, _ = decode_flow_key(key)
         # The host of the client counts a connection. Another one may see its packets, too, when a bridge floods them.
-        is_counted_there = self._endpoints.is_container if set_name == "served" else self._endpoints.is_remote
+        is_counted_there = self._name_resolver.is_container if set_name == "served" else self._name_resolver.is_remote
         if is_counted_there(client):
             return
-        endpoints = self._endpoints.endpoint_at(client), self._endpoints.endpoint_at(server)
+        endpoints = self._name_resolver.endpoint_at(client), self._name_resolver.endpoint_at(server)
         flow = self.flows.get(key)
         if flow is not None and not flow.update_endpoints(*endpoints):
-            self.removed_flows.append(flow)
+            self.flows_of_removed_containers.append(flow)
             flow = None
         if flow is None:
             flow = self.flows[key] = CountedFlow(*endpoints, key, has_external_client=set_name == "served")
         connections = int(is_new) if protocol == UDP else number
-        flow.add(now, *((0, number) if set_name == "carried" else (connections, 0)))
+        flow.add_counts(now, *((0, number) if set_name == "carried" else (connections, 0)))
 
     def _expire_flows(self, now: float) -> None:
-        self.removed_flows = [flow for flow in self.removed_flows if now - flow.last_seen_at <= COUNTED_S][-MAX_FLOWS:]
+        self.flows_of_removed_containers = [
+            flow for flow in self.flows_of_removed_containers if now - flow.last_seen_at <= COUNTED_S
+        ][-MAX_FLOWS:]
         old = [key for key, flow in self.flows.items() if now - flow.last_seen_at > COUNTED_S]
         if len(self.flows) - len(old) > MAX_FLOWS:
             old = nsmallest(len(self.flows) - MAX_FLOWS, self.flows, key=lambda key: self.flows[key].last_seen_at)
         for key in old:
             del self.flows[key]
-        for flow in (*self.flows.values(), *self.removed_flows):
+        for flow in (*self.flows.values(), *self.flows_of_removed_containers):
             flow.drop_buckets_before(int((now - COUNTED_S) // SLOT_S))

@@ -25,7 +25,7 @@ from weave.features.flows.ruleset import (
     MAX_ELEMENTS,
     SETS,
     Totals,
-    flow_table,
+    build_flow_counter_table,
     read_counter_totals,
     select_counters_to_evict,
 )
@@ -34,11 +34,11 @@ from weave.logs import fields
 from weave.netlink.connection import Netlink, NetlinkFailure
 from weave.netlink.conntrack import FiveTuple
 from weave.netlink.constants import NETLINK_NETFILTER
-from weave.netlink.nftables import NFPROTO_BRIDGE, NOT_FOUND, Element, transaction
+from weave.netlink.nftables import NFPROTO_BRIDGE, NOT_FOUND, Element, element_transaction
 from weave.netlink.set_elements import dump_elements, read_elements
 from weave.nft.hooks import FLOWS, TableName
 from weave.nft.managed import ManagedTable
-from weave.nft.table import delete_commands
+from weave.nft.table import table_deletion_script
 from weave.system.text_files import replace_file
 
 log = logging.getLogger("weave.flows")
@@ -67,7 +67,7 @@ class NpcFlowReports(NamedTuple):
     unavailable_reason: str = ""
 
 
-async def fetch_policy_verdicts(
+async def fetch_npc_flow_reports(
     socket: Path, endpoint_names: EndpointNameResolver, since_s: int, host: str
 ) -> NpcFlowReports:
     """Return the flows that weave-npc denied, and a warning if the list is incomplete.
@@ -148,31 +148,31 @@ class FlowCollector:
         `endpoints` returns the endpoints of all hosts, and `changes` counts endpoint changes. `take_cached_bytes`
         returns the bytes that the flow cache has forwarded since the previous call.
         """
-        self._take_cached_bytes = take_cached_bytes
+        self._take_flow_cache_byte_counts = take_cached_bytes
         self._name_resolver = endpoint_names
         self._endpoints = endpoints
         self._endpoint_changes = changes
         self._nickname = nickname
-        self._file = file
+        self._snapshot_path = file
         self._history_file = history_file
-        self._policy_socket = policy_socket
-        self._store: FlowStore | None = None
+        self._npc_socket = policy_socket
+        self._flow_store: FlowStore | None = None
         self._table = ManagedTable(
             "flows",
             (FLOWS,),
-            lambda: None if self._store is None else [flow_table()],
+            lambda: None if self._flow_store is None else [build_flow_counter_table()],
             impact="connections are not counted",
             advice=ADVICE,
         )
-        self._table.on_damaged.subscribe(self._on_table_damaged)
+        self._table.on_drift.subscribe(self._on_table_damaged)
         self._were_counters_reset = False
         """Another program has deleted the table since the last reading, so the counters have restarted at zero."""
-        self._error = ""
-        self._is_full = False
+        self._poll_error = ""
+        self._is_counter_set_full = False
         self._lock = trio.Lock()
         self._endpoints_lock = trio.Lock()
         self._poll_duration_s = 0.0
-        self._read_at = self._saved_at = 0.0
+        self._counters_read_at = self._snapshot_saved_at = 0.0
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Poll the kernel's flow counters until cancelled."""
@@ -188,19 +188,19 @@ class FlowCollector:
     async def reports(self, query: FlowQuery) -> tuple[list[FlowReport], Sequence[HttpRequestCountReport], str]:
         """Return the matching flows, the HTTP request counts, and a warning if the flows are incomplete."""
         flows = [] if query.only_denied else await self._query_allowed_flows(query)
-        verdicts = await fetch_policy_verdicts(self._policy_socket, self._name_resolver, query.since_s, self._nickname)
+        verdicts = await fetch_npc_flow_reports(self._npc_socket, self._name_resolver, query.since_s, self._nickname)
         flows += filter(query.matches, verdicts.denied_flows)
         return (
             flows,
             verdicts.http_request_counts,
-            self._error or verdicts.unavailable_reason or (FULL if self._is_full else ""),
+            self._poll_error or verdicts.unavailable_reason or (FULL if self._is_counter_set_full else ""),
         )
 
     async def _query_allowed_flows(self, query: FlowQuery) -> list[FlowReport]:
-        if time.monotonic() - self._read_at > FRESH_S:
+        if time.monotonic() - self._counters_read_at > FRESH_S:
             await self._poll_counters()
         async with self._lock:
-            store = self._store
+            store = self._flow_store
             return [] if store is None else await trio.to_thread.run_sync(self._select_flows, store, query)
 
     def _select_flows(self, store: FlowStore, query: FlowQuery) -> list[FlowReport]:
@@ -216,8 +216,8 @@ class FlowCollector:
         while True:
             await sleep_aligned_to_second(self._history_file.save_interval_s)
             async with self._lock:
-                if self._store is not None:
-                    await trio.to_thread.run_sync(self._history_file.merge_new_flows, self._store)
+                if self._flow_store is not None:
+                    await trio.to_thread.run_sync(self._history_file.merge_new_flows, self._flow_store)
             await trio.to_thread.run_sync(self._history_file.save)
 
     async def _track_endpoints(self) -> None:
@@ -230,37 +230,37 @@ class FlowCollector:
 
     async def _update_endpoints(self) -> None:
         async with self._endpoints_lock:
-            for _ in self._name_resolver.update(self._endpoints()):
+            for _ in self._name_resolver.update_in_batches(self._endpoints()):
                 await trio.lowlevel.checkpoint()
 
     async def _poll_counters(self) -> None:
         """Add the increase of the kernel's counters since the last poll to the flow store."""
         async with self._lock:
             try:
-                await self._refresh_store()
-                self._error = ""
+                await self._refresh_flow_store()
+                self._poll_error = ""
             except EnvironmentFailure as exc:
-                if self._error != str(exc) and self._table.reconciler.error is None:
+                if self._poll_error != str(exc) and self._table.reconciler.error is None:
                     log.warning("cannot count connections", extra=fields(reason=exc))
-                self._error = str(exc)
+                self._poll_error = str(exc)
 
-    async def _refresh_store(self) -> None:
+    async def _refresh_flow_store(self) -> None:
         await self._update_endpoints()
-        if self._store is None:
-            self._store = await self._load_or_create_store()
+        if self._flow_store is None:
+            self._flow_store = await self._load_or_create_flow_store()
         await self._table.apply()
         if self._were_counters_reset:
-            self._store.set_baseline({})
+            self._flow_store.set_counter_baseline({})
             self._were_counters_reset = False
-        await trio.to_thread.run_sync(self._read_counters, self._store, self._take_cached_bytes())
+        await trio.to_thread.run_sync(self._read_counters, self._flow_store, self._take_flow_cache_byte_counts())
 
     def _on_table_damaged(self, name: TableName) -> None:
         self._were_counters_reset |= self._table.nft_client.table_schema(name) is None
 
-    async def _load_or_create_store(self) -> FlowStore:
+    async def _load_or_create_flow_store(self) -> FlowStore:
         """Return the flow store that the previous router process saved; or reset the counters and start empty."""
         try:
-            saved = decode_store(self._file.read_text(encoding="utf-8"), self._name_resolver)
+            saved = decode_store(self._snapshot_path.read_text(encoding="utf-8"), self._name_resolver)
         except FileNotFoundError:
             log.debug("no connection counters were saved")
         except (OSError, ValueError) as exc:
@@ -269,7 +269,7 @@ class FlowCollector:
             if self._table.nft_client.table_schema(FLOWS) is not None:
                 return saved
         if self._table.nft_client.table_schema(FLOWS) is not None:  # its counters have an unknown age
-            await self._table.nft_client.load(delete_commands(FLOWS), "reset the flow counters", ADVICE)
+            await self._table.nft_client.load(table_deletion_script(FLOWS), "reset the flow counters", ADVICE)
         return FlowStore(self._name_resolver)
 
     def _read_counters(self, store: FlowStore, take_cached_bytes: Mapping[FiveTuple, int]) -> None:
@@ -279,23 +279,23 @@ class FlowCollector:
         if totals is None:
             return  # another program has just deleted the table, and `ManagedTable` restores it
         idle = select_counters_to_evict(totals, store.last_counter_totals)
-        now = self._read_at = time.monotonic()
+        now = self._counters_read_at = time.monotonic()
         store.add_counter_deltas(totals, now)
         store.add_flow_cache_bytes(take_cached_bytes, now)
         for name, keys in idle.items():
             delete_flow_counters(name, keys)
             store.clear_counter_baselines(name, keys)
-        if now - self._saved_at > SAVE_INTERVAL_S:
+        if now - self._snapshot_saved_at > SAVE_INTERVAL_S:
             self._save_snapshot(store)
-            self._saved_at = now
-        self._is_full = any(len(counted) >= MAX_ELEMENTS for counted in totals.values())
+            self._snapshot_saved_at = now
+        self._is_counter_set_full = any(len(counted) >= MAX_ELEMENTS for counted in totals.values())
         self._poll_duration_s = time.thread_time() - started
 
     def _save_snapshot(self, store: FlowStore) -> None:
         try:
-            replace_file(self._file, [encode_store(store)], 0o600)
+            replace_file(self._snapshot_path, [encode_store(store)], 0o600)
         except OSError as exc:
-            raise EnvironmentFailure(f"cannot save the flows in {self._file}: {exc.strerror}") from exc
+            raise EnvironmentFailure(f"cannot save the flows in {self._snapshot_path}: {exc.strerror}") from exc
 
 
 def read_counters() -> Totals | None:
@@ -326,4 +326,4 @@ def delete_flow_counters(name: str, keys: Sequence[bytes]) -> None:
     with Netlink(NETLINK_NETFILTER) as netlink:
         for start in range(0, len(keys), DELETE_BATCH):
             elements = [Element(NFPROTO_BRIDGE, FLOWS.name, name, key) for key in keys[start : start + DELETE_BATCH]]
-            netlink.transact(transaction(elements, []), "delete the counters of idle flows")
+            netlink.transact(element_transaction(elements, []), "delete the counters of idle flows")

@@ -48,7 +48,7 @@ class FlowController:
         services: Callable[[], Sequence[ServiceReport]],
     ) -> None:
         """Create the controller. `collector` is None if flow counting is disabled on this host."""
-        self.calls = RpcChannel(mesh, KIND, self._answer_query)
+        self.rpc = RpcChannel(mesh, KIND, self._handle_flow_query)
         self._mesh = mesh
         self._nickname = nickname
         self._collector = collector
@@ -61,14 +61,14 @@ class FlowController:
         return Component(
             name="flows",
             tasks=(self.run,),
-            message_handlers={KIND: self.calls.receive_message},
-            refusal_counts=lambda: self.calls.rejection_counts,
+            message_handlers={KIND: self.rpc.receive_message},
+            rejected_message_counts=lambda: self.rpc.rejection_counts,
         )
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Collect flows and answer the queries of other routers until cancelled."""
         async with trio.open_nursery() as nursery:
-            await nursery.start(self.calls.run)
+            await nursery.start(self.rpc.run)
             if self._collector is None:
                 unused = ManagedTable("flows", (FLOWS,), tuple, impact="cannot remove the flow counters")
                 await nursery.start(unused.run)
@@ -102,7 +102,7 @@ class FlowController:
         async def query_peer(
             peer: PeerName, host: str
         ) -> tuple[list[FlowReport], int, str, list[HttpRequestCountReport]]:
-            answer = await self.calls.call(peer, encode_query(query))
+            answer = await self.rpc.call(peer, encode_query(query))
             return *decode_flows(answer, host), decode_http_request_counts(answer, host)
 
         answers, unanswered = await call_all_hosts(counting, query_peer, RPC_TIMEOUT_S)
@@ -114,7 +114,7 @@ class FlowController:
             [*requests, *(row for *_, host_requests in answers.values() for row in host_requests)],
         )
 
-    async def _answer_query(self, request: Body) -> Mapping[str, Plain]:
+    async def _handle_flow_query(self, request: Body) -> Mapping[str, Plain]:
         if self._collector is None:
             return encode_flows([], OFF)
         flows, requests, reason = await self._collector.reports(self._resolve_services(decode_query(request)))

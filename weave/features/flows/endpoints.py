@@ -10,7 +10,7 @@ from weave.addresses import IPAddress, IPNetwork, ip_interface
 from weave.api.flows import FlowEndpointReport
 from weave.api.report import EndpointReport
 from weave.controllers.containers.addresses import EXPOSE_OWNER_ID
-from weave.labels import pod_of
+from weave.labels import pod_key_of
 
 MAX_REMOVED = 10_000
 """The number of addresses of removed containers whose names are kept: about 5 MB."""
@@ -33,15 +33,15 @@ class EndpointNameResolver:
 
         `joined_names` returns the qualified names of an address in a joined cluster.
         """
-        self._joined_names = joined_names
-        self._ranges = ranges
+        self._names_in_joined_clusters = joined_names
+        self._container_ranges = ranges
         self._domain = f".{domain}"
         self._dns_names_of = names
-        self._rows: dict[int, EndpointReport] = {}
+        self._endpoints_by_object_id: dict[int, EndpointReport] = {}
         """The current endpoints by `id()`, for change detection: an unchanged endpoint is the same object."""
-        self._latest_reports: Sequence[EndpointReport] = ()
-        self._reports_by_address: dict[IPAddress, EndpointReport] = {}
-        self._endpoints: dict[IPAddress, FlowEndpointReport] = {}
+        self._latest_endpoints: Sequence[EndpointReport] = ()
+        self._endpoints_by_address: dict[IPAddress, EndpointReport] = {}
+        self._flow_endpoint_cache: dict[IPAddress, FlowEndpointReport] = {}
         self._removed_addresses: dict[IPAddress, None] = {}
         """The addresses of removed containers, oldest first."""
         self._local_addresses: set[IPAddress] = set()
@@ -51,72 +51,76 @@ class EndpointNameResolver:
 
     def invalidate_names(self, address: IPAddress) -> None:
         """Mark the cached names of an address as stale."""
-        if address in self._reports_by_address:
+        if address in self._endpoints_by_address:
             self._addresses_with_stale_names[address] = None
 
-    def update(self, endpoints: Sequence[EndpointReport]) -> Iterator[None]:
+    def update_in_batches(self, endpoints: Sequence[EndpointReport]) -> Iterator[None]:
         """Replace the known endpoints. This generator yields after each batch, so that other tasks can run."""
-        if endpoints is not self._latest_reports:
+        if endpoints is not self._latest_endpoints:
             current = {id(row): row for row in endpoints}
-            for number, key in enumerate([*(self._rows.keys() - current.keys())], 1):
-                self._remove_endpoint(self._rows.pop(key))
+            for number, key in enumerate([*(self._endpoints_by_object_id.keys() - current.keys())], 1):
+                self._remove_endpoint(self._endpoints_by_object_id.pop(key))
                 if not number % UPDATE_BATCH:
                     yield
-            for number, key in enumerate([key for key in current if key not in self._rows], 1):
-                self._rows[key] = current[key]
+            for number, key in enumerate([key for key in current if key not in self._endpoints_by_object_id], 1):
+                self._endpoints_by_object_id[key] = current[key]
                 self._add_endpoint(current[key])
                 if not number % UPDATE_BATCH:
                     yield
-            self._latest_reports = endpoints
+            self._latest_endpoints = endpoints
         while self._addresses_with_stale_names:
             for address in list(self._addresses_with_stale_names)[:UPDATE_BATCH]:
                 del self._addresses_with_stale_names[address]
-                if address in self._reports_by_address:
-                    self._endpoints[address] = self._build_flow_endpoint(self._reports_by_address[address], address)
+                if address in self._endpoints_by_address:
+                    self._flow_endpoint_cache[address] = self._build_flow_endpoint(
+                        self._endpoints_by_address[address], address
+                    )
             yield
 
     def _add_endpoint(self, row: EndpointReport) -> None:
         for address in _parse_endpoint_ips(row):
-            self._reports_by_address[address] = row
+            self._endpoints_by_address[address] = row
             self._addresses_with_stale_names[address] = None
             self._removed_addresses.pop(address, None)
             (self._local_addresses.add if row["Local"] else self._local_addresses.discard)(address)
 
     def _remove_endpoint(self, row: EndpointReport) -> None:
         for address in _parse_endpoint_ips(row):
-            if self._reports_by_address.get(address) is row:
-                del self._reports_by_address[address]
+            if self._endpoints_by_address.get(address) is row:
+                del self._endpoints_by_address[address]
                 self._removed_addresses[address] = None
         while len(self._removed_addresses) > MAX_REMOVED:
             oldest = next(iter(self._removed_addresses))
             del self._removed_addresses[oldest]
-            self._endpoints.pop(oldest, None)
+            self._flow_endpoint_cache.pop(oldest, None)
             self._local_addresses.discard(oldest)
 
     def endpoint_at(self, address: IPAddress) -> FlowEndpointReport:
         """Return the endpoint that owns an address, or else the address's most recent owner."""
-        known = self._endpoints.get(address)
+        known = self._flow_endpoint_cache.get(address)
         if known is not None:
             return known
-        name = min(self._joined_names(address), default=str(address)).removesuffix(self._domain)
+        name = min(self._names_in_joined_clusters(address), default=str(address)).removesuffix(self._domain)
         return {"Name": name, "Address": str(address), "NickName": "", "ContainerID": ""}
 
     def is_remote(self, address: IPAddress) -> bool:
         """Return whether an address belongs to a remote container or a remote host on the weave network."""
-        return address not in self._local_addresses and (address in self._endpoints or self._is_in_range(address))
+        return address not in self._local_addresses and (
+            address in self._flow_endpoint_cache or self._is_in_container_range(address)
+        )
 
     def is_container(self, address: IPAddress) -> bool:
         """Return whether an address belongs to a container. Unknown addresses in an IPAM range count as containers."""
-        endpoint = self._endpoints.get(address)
+        endpoint = self._flow_endpoint_cache.get(address)
         if endpoint is not None:
             return endpoint["ContainerID"] != EXPOSE_OWNER_ID
-        return self._is_in_range(address)
+        return self._is_in_container_range(address)
 
-    def _is_in_range(self, address: IPAddress) -> bool:
-        return any(address.version == range_.version and address in range_ for range_ in self._ranges)
+    def _is_in_container_range(self, address: IPAddress) -> bool:
+        return any(address.version == range_.version and address in range_ for range_ in self._container_ranges)
 
     def _build_flow_endpoint(self, endpoint: EndpointReport, address: IPAddress) -> FlowEndpointReport:
-        pod = pod_of(endpoint["Labels"])
+        pod = pod_key_of(endpoint["Labels"])
         names = [] if self._dns_names_of is None else self._dns_names_of(address)
         if endpoint["ContainerID"] == EXPOSE_OWNER_ID:
             name = endpoint["NickName"]

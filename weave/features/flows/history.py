@@ -38,7 +38,7 @@ class FlowHistory:
     def __init__(self, flows: Iterable[HistoryEntry] = ()) -> None:
         self.flows = {flow_group_key(flow.client, flow.server, flow.protocol, flow.port): flow for flow in flows}
 
-    def update(self, counted: Iterable[CountedFlow], beyond: float, offset: float) -> None:
+    def merge_flows(self, counted: Iterable[CountedFlow], beyond: float, offset: float) -> None:
         """Add the flows in `counted` to the history, if they were active after the monotonic time `beyond`.
 
         `offset` is the Unix time minus the monotonic time.

@@ -35,7 +35,7 @@ class HistoryFile:
         self._nickname = nickname
         self._history = FlowHistory()
         self._merged_at = float("-inf")
-        self._error = ""
+        self._last_save_error = ""
         self._saved_entries: list[HistoryEntry] | None = None
         """The contents of the file, or None if the file could not be read."""
 
@@ -59,7 +59,9 @@ class HistoryFile:
     def merge_new_flows(self, store: FlowStore) -> None:
         """Add the flows that `store` has counted since the last call to the flow history."""
         now = time.monotonic()
-        self._history.update((*store.removed_flows, *store.flows.values()), self._merged_at, time.time() - now)
+        self._history.merge_flows(
+            (*store.flows_of_removed_containers, *store.flows.values()), self._merged_at, time.time() - now
+        )
         self._history.expire_flows(time.time())
         self._merged_at = now
 
@@ -78,13 +80,13 @@ class HistoryFile:
         try:
             self._write(flows)
             self._saved_entries = flows
-            self._error = ""
+            self._last_save_error = ""
         except OSError as exc:
-            if self._error != str(exc):
+            if self._last_save_error != str(exc):
                 log.warning(
                     "cannot save the flow history; unsaved flows would be lost at a reboot", extra=fields(reason=exc)
                 )
-            self._error = str(exc)
+            self._last_save_error = str(exc)
 
     def _write(self, flows: Sequence[HistoryEntry]) -> None:
         disk = os.statvfs(self._path.parent)

@@ -3,7 +3,7 @@
 from functools import partial
 
 from weave.api.flows import DEFAULT_SINCE_S, MAX_SINCE_S, FlowQuery
-from weave.api.server.operations import ApiCall, ArgumentSpec, FieldType, Operation
+from weave.api.server.operations import ApiCall, ArgumentSpec, ArgumentType, Operation
 from weave.api.server.replies import ApiReply
 from weave.api.text.flows import render_flows
 from weave.features.flows.controller import FlowController
@@ -26,7 +26,7 @@ async def _list_flows(controller: FlowController, call: ApiCall) -> ApiReply:
 _ENDPOINT = "An address, a subnet, a name, a service, NAMESPACE/POD, a host, or the beginning of a container's id."
 
 
-def operations(controller: FlowController) -> tuple[Operation, ...]:
+def api_operations(controller: FlowController) -> tuple[Operation, ...]:
     """Return the API operations of this feature."""
     return (
         Operation(
@@ -36,14 +36,14 @@ def operations(controller: FlowController) -> tuple[Operation, ...]:
             partial(_list_flows, controller),
             "flows, the latest first, as text or as JSON",
             openapi_tag="status",
-            fields=(
-                ArgumentSpec("from", FieldType.TEXT, f"Only these clients. {_ENDPOINT}", "web"),
-                ArgumentSpec("to", FieldType.TEXT, f"Only these servers. {_ENDPOINT}", "10.32.0.0/16"),
-                ArgumentSpec("port", FieldType.TEXT, "Only this port of the server.", "tcp/5432"),
-                ArgumentSpec("denied", FieldType.FLAG, "Only what network policy denied.", example=True),
+            argument_specs=(
+                ArgumentSpec("from", ArgumentType.TEXT, f"Only these clients. {_ENDPOINT}", "web"),
+                ArgumentSpec("to", ArgumentType.TEXT, f"Only these servers. {_ENDPOINT}", "10.32.0.0/16"),
+                ArgumentSpec("port", ArgumentType.TEXT, "Only this port of the server.", "tcp/5432"),
+                ArgumentSpec("denied", ArgumentType.FLAG, "Only what network policy denied.", example=True),
                 ArgumentSpec(
                     "since",
-                    FieldType.NUMBER,
+                    ArgumentType.NUMBER,
                     f"The period in seconds; default {DEFAULT_SINCE_S}.",
                     60,
                     minimum=1,

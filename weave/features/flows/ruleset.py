@@ -109,7 +109,7 @@ class FlowKey(NamedTuple):
     port: int
 
 
-def flow_table() -> Table:
+def build_flow_counter_table() -> Table:
     """Return the table that counts connections."""
     sets = [
         NftSet(

@@ -33,7 +33,7 @@ def encode_store(store: FlowStore) -> str:
             flow.last_seen_at,
             flow.minute_buckets.tolist(),
         ]
-        for flow in (*store.removed_flows, *store.flows.values())
+        for flow in (*store.flows_of_removed_containers, *store.flows.values())
     ]
     seen = {
         name: {key.hex(): total for key, total in totals.items()} for name, totals in store.last_counter_totals.items()
@@ -57,11 +57,11 @@ def decode_store(text: str, endpoints: EndpointNameResolver) -> FlowStore:
             if decode_flow_key(key).protocol not in PROTOCOLS or len(slots) % WIDTH:
                 raise ValueError("invalid flow")
             if key in store.flows:
-                store.removed_flows.append(store.flows[key])
+                store.flows_of_removed_containers.append(store.flows[key])
             store.flows[key] = CountedFlow(
                 known[client], known[server], key, bool(is_served), float(last), array("Q", slots)
             )
-        store.set_baseline(
+        store.set_counter_baseline(
             {
                 name: {bytes.fromhex(key): int(total) for key, total in document["seen"].get(name, {}).items()}
                 for name in SETS

@@ -54,16 +54,16 @@ class HostAddressController:
         self._mesh = mesh
         self._local_peer = local_peer
         self._bridge = bridge
-        self._targets = targets
+        self._connection_targets = targets
         self._store = store
-        self._persister = persister
+        self._store_writer = persister
         self._initial_sync = synced
         self._ipam_range_owners = ring_owners
         self._on_changed = on_changed
-        self._directory = HostDirectory({})
+        self._host_directory = HostDirectory({})
         self._local_addresses = self._read_addresses()
-        self._report: list[HostAddresses] = []
-        self._is_complete = False
+        self._host_addresses: list[HostAddresses] = []
+        self._is_host_list_complete = False
         self._started_at = trio.current_time()
         self._publish_reconciler = Reconciler(
             "host addresses",
@@ -85,42 +85,42 @@ class HostAddressController:
         """Return the tasks and handlers that the router runs for this feature."""
         return Component(
             name="host addresses",
-            recover=self._recover,
+            restore_state=self._load_stored_hosts,
             warnings=self._warnings,
             tasks=(
                 self._watch_address_changes,
                 self._publish_reconciler.run,
                 self._merge_reconciler.run,
-                self._await_sync,
+                self._merge_after_initial_sync,
             ),
             capabilities={FEATURE: encode_addresses(self._local_addresses)},
-            peers_changed=lambda _reachable: self._merge_reconciler.trigger(),
+            on_peers_changed=lambda _reachable: self._merge_reconciler.trigger(),
         )
 
     def report(self) -> tuple[list[HostAddresses], bool]:
         """Return the addresses of all hosts, and whether the list is complete."""
-        return self._report, self._is_complete
+        return self._host_addresses, self._is_host_list_complete
 
     def nicknames(self) -> dict[PeerName, str]:
         """Return the nicknames of all hosts, including hosts that have been down for a long time."""
-        return {name: host.nickname for name, host in self._directory.hosts.items()}
+        return {name: host.nickname for name, host in self._host_directory.hosts.items()}
 
     def _warnings(self) -> list[Finding]:
         if len(self._local_addresses) <= MAX_ADDRESSES:
             return []
         return [codes.TOO_MANY_HOST_ADDRESSES.finding(count=len(self._local_addresses), limit=MAX_ADDRESSES)]
 
-    async def _recover(self) -> None:
+    async def _load_stored_hosts(self) -> None:
         stored = {}
         for key, row in (await self._store.read(TABLE)).items():
             try:
                 stored[PeerName(key.decode())] = decode_host(row)
             except (WireError, UnicodeDecodeError) as exc:
                 log.warning("ignoring an invalid host in the state file", extra=fields(reason=exc))
-        self._directory = HostDirectory(stored)
-        self._is_complete = bool(stored)
+        self._host_directory = HostDirectory(stored)
+        self._is_host_list_complete = bool(stored)
 
-    async def _await_sync(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+    async def _merge_after_initial_sync(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         task_status.started()
         await self._initial_sync.wait()
         self._merge_reconciler.trigger()
@@ -128,18 +128,20 @@ class HostAddressController:
 
     async def _merge_peer_records(self) -> None:
         peers = self._mesh.core.peers()
-        rows = self._directory.update(peers)
+        rows = self._host_directory.update(peers)
         known = {peer.name for peer in peers}
-        if self._directory.hosts.keys() - known and trio.current_time() > self._started_at + FORGET_AFTER_S:
-            rows += self._directory.retain_peers(known.union(self._ipam_range_owners()))
-        was_complete = self._is_complete
-        self._is_complete = self._is_complete or self._initial_sync.is_set()
+        if self._host_directory.hosts.keys() - known and trio.current_time() > self._started_at + FORGET_AFTER_S:
+            rows += self._host_directory.retain_peers(known.union(self._ipam_range_owners()))
+        was_complete = self._is_host_list_complete
+        self._is_host_list_complete = self._is_host_list_complete or self._initial_sync.is_finished()
         if rows:
-            self._persister.enqueue(rows)
-        if rows or was_complete != self._is_complete or not self._report:
-            self._report = [
+            self._store_writer.enqueue(rows)
+        if rows or was_complete != self._is_host_list_complete or not self._host_addresses:
+            self._host_addresses = [
                 HostAddresses(name, host.nickname, name == self._local_peer, host.sorted_addresses)
-                for name, host in sorted(self._directory.known_hosts_or_dial_targets(self._targets).items())
+                for name, host in sorted(
+                    self._host_directory.hosts_with_target_fallback(self._connection_targets).items()
+                )
             ]
             self._on_changed()
 
@@ -165,7 +167,7 @@ class HostAddressController:
     def _read_addresses(self) -> frozenset[IPAddress]:
         with Netlink() as netlink:
             return frozenset(
-                address.interface.ip for address in inspection.addresses(netlink) if self._should_publish(address)
+                address.interface.ip for address in inspection.list_addresses(netlink) if self._should_publish(address)
             )
 
     def _should_publish(self, address: Address) -> bool:

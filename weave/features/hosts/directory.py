@@ -72,7 +72,7 @@ class HostDirectory:
 
     def __init__(self, stored: Mapping[PeerName, HostRecord]) -> None:
         self.hosts = dict(stored)
-        self._records: dict[PeerName, object] = {}
+        self._last_decoded_peer_fields: dict[PeerName, object] = {}
         """The fields of each peer record that were last decoded."""
 
     def update(self, peers: Iterable[PeerView]) -> list[Change]:
@@ -81,9 +81,11 @@ class HostDirectory:
         for peer in peers:
             listed = peer.features.get(FEATURE)
             record = (peer.nickname, peer.addresses, listed)
-            if not peer.uid or self._records.get(peer.name) == record:  # a peer without a record has no uid
+            if (
+                not peer.uid or self._last_decoded_peer_fields.get(peer.name) == record
+            ):  # a peer without a record has no uid
                 continue
-            self._records[peer.name] = record
+            self._last_decoded_peer_fields[peer.name] = record
             items = listed[:MAX_ADDRESSES] if isinstance(listed, list | tuple) else ()
             host = HostRecord(peer.nickname, _decode_addresses([*peer.addresses, *items]))
             if self.hosts.get(peer.name) != host:
@@ -93,7 +95,7 @@ class HostDirectory:
                 )
         return rows
 
-    def known_hosts_or_dial_targets(self, targets: Iterable[str]) -> Mapping[str, HostRecord]:
+    def hosts_with_target_fallback(self, targets: Iterable[str]) -> Mapping[str, HostRecord]:
         """Return the known hosts by peer name.
 
         `targets` are the addresses that this router tries to connect to. Until a second host is known, each IP in
@@ -111,5 +113,5 @@ class HostDirectory:
         removed = sorted(self.hosts.keys() - set(peers))
         for name in removed:
             del self.hosts[name]
-            self._records.pop(name, None)
+            self._last_decoded_peer_fields.pop(name, None)
         return [Delete(TABLE, name.encode()) for name in removed]

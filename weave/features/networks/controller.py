@@ -21,15 +21,15 @@ from weave.api.errors import Conflict
 from weave.clock import sleep_aligned_to_second
 from weave.cni.chain import Values, build_plugin_stdin
 from weave.cni.errors import CniError, ErrorCode
-from weave.cni.extra import SecondaryInterface, read_secondary_interface
-from weave.cni.reading import decode_config, invalid_config_error
+from weave.cni.extra import SecondaryInterfaceSpec, read_secondary_interface
+from weave.cni.reading import decode_cni_config, invalid_config_error
 from weave.cni.request import CniCommand, RawCniRequest, parse_cni_call
 from weave.cni.result import result_to_json
 from weave.cni.versions import OLDEST, supports_check
 from weave.controllers.cni.delegation import run_plugin
 from weave.controllers.cni.server import CniPlugin, to_cni_error
 from weave.controllers.component import Component
-from weave.controllers.containers.leases import read_netns_identity
+from weave.controllers.containers.leases import read_netns_inode
 from weave.controllers.containers.records import ContainerLocks
 from weave.controllers.containers.rollback import rollback_on_error
 from weave.errors import WeaveError
@@ -43,7 +43,7 @@ from weave.features.networks.records import (
 )
 from weave.hooks import AsyncHook
 from weave.logs import fields
-from weave.net.containers.secondary_links import SecondaryLinks
+from weave.net.containers.secondary_links import SecondaryInterfaceManager
 from weave.net.naming import short_id
 
 log = logging.getLogger("weave.cni")
@@ -68,7 +68,7 @@ class SecondaryInterfaceController:
         builtin: Mapping[str, CniPlugin],
         use_gateways: UseGateways,
         socket: Path,
-        links: SecondaryLinks,
+        links: SecondaryInterfaceManager,
         mount_namespace: Path | None = None,
     ) -> None:
         """`socket` is the router's API socket.
@@ -79,29 +79,29 @@ class SecondaryInterfaceController:
         """Called after `weave attach --plugin` has created an interface."""
         self._store = store
         self._builtin_plugins = builtin
-        self._use_gateways = use_gateways
-        self._socket = socket
-        self._links = links
+        self._set_default_gateways = use_gateways
+        self._control_socket = socket
+        self._link_operations = links
         self._mount_namespace = mount_namespace
         self._records: dict[tuple[str, str], SecondaryInterfaceRecord] = {}
         """The records by container and interface, in creation order."""
         self._container_locks = ContainerLocks()
-        self._plugin_slots = trio.Semaphore(MAX_PLUGINS)
+        self._plugin_semaphore = trio.Semaphore(MAX_PLUGINS)
         self._delete_errors: dict[tuple[str, str], str] = {}
         """The error of each interface that could not be deleted."""
-        self._dead_since: dict[tuple[str, str], float] = {}
+        self._netns_deleted_since: dict[tuple[str, str], float] = {}
 
     @property
     def component(self) -> Component:
         """Return the garbage collection task and the warnings that the router registers."""
         return Component(
             name="interfaces of other networks",
-            recover=self.recover,
+            restore_state=self.load_stored_records,
             tasks=(self.run_garbage_collector,),
             warnings=codes.INTERFACE_NOT_REMOVED.make_warnings_callback(self._delete_errors.values),
         )
 
-    async def recover(self) -> None:
+    async def load_stored_records(self) -> None:
         """Load the stored records of the secondary interfaces after a router restart."""
         records = [decode_record(value) for value in (await self._store.read(TABLE)).values()]
         self._records = {record.key: record for record in sorted(records, key=lambda record: record.creation_sequence)}
@@ -119,7 +119,7 @@ class SecondaryInterfaceController:
     async def attach(self, container: str, netns: Path, description: bytes) -> SecondaryInterfaceAttachment:
         """Create a secondary interface in a container, from the JSON description in an API request."""
         [made] = await self.add(
-            SecondaryInterfaceTarget(container, str(netns)), [read_secondary_interface(decode_config(description))]
+            SecondaryInterfaceTarget(container, str(netns)), [read_secondary_interface(decode_cni_config(description))]
         )
         async with rollback_on_error() as undo:
             undo.push_async_callback(self.remove, container, owner="", interface=made.request.interface)
@@ -127,7 +127,7 @@ class SecondaryInterfaceController:
         return made.attachment
 
     async def add(
-        self, target: SecondaryInterfaceTarget, desired: Sequence[SecondaryInterface]
+        self, target: SecondaryInterfaceTarget, desired: Sequence[SecondaryInterfaceSpec]
     ) -> list[SecondaryInterfaceRecord]:
         """Create interfaces in order. If one fails, roll back the earlier interfaces in reverse order."""
         async with self._container_locks.hold(target.container), rollback_on_error() as undo:
@@ -142,9 +142,11 @@ class SecondaryInterfaceController:
                         "detach it first, or choose another interface name"
                     )
                 record = SecondaryInterfaceRecord(
-                    target, extra, _require_container_netns(target.netns), self._next_sequence()
+                    target, extra, _require_container_netns(target.netns), self._next_creation_sequence()
                 )
-                if await self._links.exists(Path(target.netns), extra.interface):  # a rollback would delete it
+                if await self._link_operations.exists(
+                    Path(target.netns), extra.interface
+                ):  # a rollback would delete it
                     raise Conflict(
                         f"container {short_id(target.container)} already has an interface "
                         f"{extra.interface}; choose another interface name"
@@ -160,11 +162,11 @@ class SecondaryInterfaceController:
         result: Values | None = None
         for plugin in extra.plugin_chain.plugins:
             result = await self._invoke_plugin(CniCommand.ADD, record, plugin, result)
-        record = record.with_result(result or {})
+        record = record.with_cni_result(result or {})
         await self._save_record(record)
-        _check_mac(record)
+        _verify_requested_mac(record)
         if extra.gateways:
-            await self._use_gateways(Path(record.target.netns), extra.interface, extra.gateways)
+            await self._set_default_gateways(Path(record.target.netns), extra.interface, extra.gateways)
         log.info(
             "created a secondary interface",
             extra=fields(
@@ -189,7 +191,7 @@ class SecondaryInterfaceController:
             records = [
                 record
                 for record in reversed(self._records.values())
-                if (record.target.container, record.target.runtime_interface) == (container, owner)
+                if (record.target.container, record.target.cni_ifname) == (container, owner)
                 and interface in (None, record.request.interface)
             ]
             failures: list[WeaveError] = []
@@ -202,29 +204,27 @@ class SecondaryInterfaceController:
                 raise failures[0]
             return records
 
-    async def check(self, container: str, owner: str) -> None:
+    async def run_cni_check(self, container: str, owner: str) -> None:
         """Run CNI CHECK for the interfaces of one CNI request. Raise `CniError` if a plugin's check fails."""
         for record in self.records():
             chain = record.request.plugin_chain
             if (
-                (record.target.container, record.target.runtime_interface) == (container, owner)
-                and chain.allows_check
-                and supports_check(chain.version or OLDEST)
+                (record.target.container, record.target.cni_ifname) == (container, owner)
+                and chain.allows_cni_check
+                and supports_check(chain.cni_version or OLDEST)
             ):
                 for plugin in chain.plugins:
-                    await self._invoke_plugin(CniCommand.CHECK, record, plugin, record.result)
+                    await self._invoke_plugin(CniCommand.CHECK, record, plugin, record.cni_result)
 
     async def run_garbage_collector(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Garbage collect the interfaces whose network namespace no longer exists, until cancelled."""
         task_status.started()
         while True:
             await sleep_aligned_to_second(SWEEP_INTERVAL_S)
-            for record in self._find_expired_records(trio.current_time()):
+            for record in self._find_orphaned_records(trio.current_time()):
                 try:
                     await self.remove(
-                        record.target.container,
-                        owner=record.target.runtime_interface,
-                        interface=record.request.interface,
+                        record.target.container, owner=record.target.cni_ifname, interface=record.request.interface
                     )
                 except WeaveError as exc:
                     log.warning(
@@ -232,10 +232,10 @@ class SecondaryInterfaceController:
                         extra=fields(container=record.target.container, reason=exc),
                     )
 
-    def _find_expired_records(self, now: float) -> list[SecondaryInterfaceRecord]:
+    def _find_orphaned_records(self, now: float) -> list[SecondaryInterfaceRecord]:
         dead = [record for record in self._records.values() if record.is_netns_deleted]
-        self._dead_since = {record.key: self._dead_since.get(record.key, now) for record in dead}
-        return [record for record in reversed(dead) if now - self._dead_since[record.key] >= GRACE_S]
+        self._netns_deleted_since = {record.key: self._netns_deleted_since.get(record.key, now) for record in dead}
+        return [record for record in reversed(dead) if now - self._netns_deleted_since[record.key] >= GRACE_S]
 
     # -- one record -----------------------------------------------------------------------------------------------
 
@@ -251,10 +251,10 @@ class SecondaryInterfaceController:
         failures: list[WeaveError] = []
         for plugin in reversed(record.request.plugin_chain.plugins):
             try:
-                await self._invoke_plugin(CniCommand.DEL, record, plugin, record.result)
+                await self._invoke_plugin(CniCommand.DEL, record, plugin, record.cni_result)
             except WeaveError as exc:
                 failures.append(exc)
-        if failures and record.result is not None:
+        if failures and record.cni_result is not None:
             name = record.attachment.pod or short_id(record.target.container)
             self._delete_errors[record.key] = f"cannot remove an interface of container {name}: {failures[0]}"
             raise failures[0]
@@ -272,13 +272,13 @@ class SecondaryInterfaceController:
         if not record.is_netns_deleted and not any(
             plugin["type"] in MOVE_DEVICES for plugin in record.request.plugin_chain.plugins
         ):
-            await self._links.delete(Path(record.target.netns), record.request.interface)
+            await self._link_operations.delete(Path(record.target.netns), record.request.interface)
 
     async def _save_record(self, record: SecondaryInterfaceRecord) -> None:
         await self._store.commit([Put(TABLE, record_key(record), encode_record(record))])
         self._records[record.key] = record
 
-    def _next_sequence(self) -> int:
+    def _next_creation_sequence(self) -> int:
         return max((record.creation_sequence for record in self._records.values()), default=0) + 1
 
     async def _invoke_plugin(
@@ -287,25 +287,25 @@ class SecondaryInterfaceController:
         """Invoke one CNI plugin. Prefix any error message with the interface name and the network name."""
         extra = record.request
         target = record.target
-        stdin = build_plugin_stdin(extra.plugin_chain, plugin, extra.capabilities, extra.args, previous)
+        stdin = build_plugin_stdin(extra.plugin_chain, plugin, extra.capability_args, extra.args, previous)
         environment = {
             "CNI_COMMAND": verb.value,
             "CNI_CONTAINERID": target.container,
             "CNI_IFNAME": extra.interface,
             "CNI_NETNS": "" if verb is CniCommand.DEL and record.is_netns_deleted else target.netns,
             "CNI_PATH": ":".join(target.cni_path),
-            "CNI_ARGS": extra.cni_args(target.cni_args),
+            "CNI_ARGS": extra.cni_args_with_mac(target.cni_args),
         }
         kind = str(plugin["type"])
         try:
             if kind in self._builtin_plugins:
-                return await _call_in_process(self._builtin_plugins[kind], RawCniRequest(environment, stdin))
-            async with self._plugin_slots:
+                return await _call_builtin_plugin(self._builtin_plugins[kind], RawCniRequest(environment, stdin))
+            async with self._plugin_semaphore:
                 return (
                     await run_plugin(
                         kind,
                         target.cni_path,
-                        {**environment, "WEAVE_SOCKET": str(self._socket)},
+                        {**environment, "WEAVE_SOCKET": str(self._control_socket)},
                         stdin,
                         self._mount_namespace,
                     )
@@ -315,9 +315,9 @@ class SecondaryInterfaceController:
             raise CniError(error.code, f"{extra.interface} in network {extra.network}: {error}", error.details) from exc
 
 
-def _check_mac(record: SecondaryInterfaceRecord) -> None:
+def _verify_requested_mac(record: SecondaryInterfaceRecord) -> None:
     """Raise `CniError` if the plugins ignored the requested MAC. For a pod, log a warning instead."""
-    requested = record.request.mac or record.request.capabilities.get("mac")
+    requested = record.request.mac or record.request.capability_args.get("mac")
     actual = record.attachment.mac
     if not requested or not actual or requested == actual.lower():
         return
@@ -325,28 +325,28 @@ def _check_mac(record: SecondaryInterfaceRecord) -> None:
         f"the plugins of network {record.request.network} gave {record.request.interface} the MAC {actual} instead "
         f"of {requested}; append the plugin tuning to the configuration, or request no MAC"
     )
-    if not record.target.runtime_interface:
+    if not record.target.cni_ifname:
         raise invalid_config_error(message)
     log.warning("%s", message, extra=fields(container=record.target.container))
 
 
 def _require_container_netns(path: str) -> str:
     """Return an identifier of the network namespace at `path`; raise `CniError` if it is missing or the host's."""
-    identifier = read_netns_identity(path)
+    identifier = read_netns_inode(path)
     if not identifier:
         raise CniError(
             ErrorCode.UNKNOWN_CONTAINER, f"there is no network namespace at {path}; is the container running?"
         )
-    if identifier == read_netns_identity(HOST_NAMESPACE):
+    if identifier == read_netns_inode(HOST_NAMESPACE):
         raise invalid_config_error(f"{path} is the host's own network namespace, not a container's")
     return identifier
 
 
-async def _call_in_process(plugin: CniPlugin, request: RawCniRequest) -> Mapping[str, object]:
+async def _call_builtin_plugin(plugin: CniPlugin, request: RawCniRequest) -> Mapping[str, object]:
     call = parse_cni_call(request)
     match call.command:
         case CniCommand.ADD:
-            return result_to_json(await plugin.add(call), call.conf.version)
+            return result_to_json(await plugin.add(call), call.conf.cni_version)
         case CniCommand.DEL:
             await plugin.delete(call)
         case _:

@@ -8,7 +8,7 @@ import json
 from collections.abc import Mapping
 from dataclasses import replace
 
-from weave.cni.reading import JsonFields, decode_config
+from weave.cni.reading import JsonFields, decode_cni_config
 from weave.cni.request import CniCall, parse_cni_call
 from weave.cni.result import CniResult, read_result
 from weave.cni.selections import MAIN_INTERFACE
@@ -17,7 +17,7 @@ from weave.controllers.cni.server import CniPlugin
 from weave.controllers.containers.rollback import rollback_on_error
 from weave.errors import WeaveError
 from weave.features.networks.controller import SecondaryInterfaceController
-from weave.features.networks.pods import PodInterfaces
+from weave.features.networks.pods import PodNetworkSelectionStore
 from weave.features.networks.records import PLUGIN_DIRECTORIES, SecondaryInterfaceTarget
 
 
@@ -25,28 +25,28 @@ class PodCniPlugin:
     """Handles the CNI requests for all interfaces of a container."""
 
     def __init__(
-        self, weave: CniPlugin, secondary_interfaces: SecondaryInterfaceController, pods: PodInterfaces
+        self, weave: CniPlugin, secondary_interfaces: SecondaryInterfaceController, pods: PodNetworkSelectionStore
     ) -> None:
         """`weave` is the plugin that creates the weave interface."""
         self._weave_plugin = weave
         self._secondary_interfaces = secondary_interfaces
-        self._pods = pods
+        self._pod_selections = pods
 
     async def add(self, call: CniCall) -> CniResult:
         """Run CNI ADD for all interfaces and return the primary interface's result. Roll back on failure."""
-        selection = await self._pods.wait_for_selection(call.cni_args)
+        selection = await self._pod_selections.wait_for_selection(call.cni_args)
         if call.interface == MAIN_INTERFACE:  # Multus also calls this plugin for secondary interfaces
             call = _apply_config_overrides(call, selection.cni_overrides)
         selected = selection.interfaces
         if not selected:
             return await self._weave_plugin.add(call)
         if selected[0].interface == call.interface:  # another default network replaces weave
-            made = await self._secondary_interfaces.add(_attach_target(call), selected)
-            return read_result(JsonFields(made[0].result or {}))
+            made = await self._secondary_interfaces.add(_build_interface_target(call), selected)
+            return read_result(JsonFields(made[0].cni_result or {}))
         async with rollback_on_error() as undo:
             result = await self._weave_plugin.add(call)
             undo.push_async_callback(self._weave_plugin.delete, call)
-            await self._secondary_interfaces.add(_attach_target(call), selected)
+            await self._secondary_interfaces.add(_build_interface_target(call), selected)
         return result
 
     async def delete(self, call: CniCall) -> None:
@@ -64,7 +64,7 @@ class PodCniPlugin:
         """Compare all interfaces with the results of ADD."""
         if not self._is_primary_interface_delegated(call):
             await self._weave_plugin.check(call)
-        await self._secondary_interfaces.check(call.container, call.interface)
+        await self._secondary_interfaces.run_cni_check(call.container, call.interface)
 
     async def garbage_collect(self, call: CniCall) -> None:
         """Run CNI GC: delete the interfaces of all attachments that the runtime no longer lists as valid."""
@@ -73,10 +73,12 @@ class PodCniPlugin:
             return await self._weave_plugin.garbage_collect(call)  # which rejects the request
         failures = []
         records = [
-            record for record in self._secondary_interfaces.records() if record.target.runtime_network == call.conf.name
+            record
+            for record in self._secondary_interfaces.records()
+            if record.target.cni_network_name == call.conf.name
         ]
         for container, owner in sorted(
-            {(record.target.container, record.target.runtime_interface) for record in records} - valid
+            {(record.target.container, record.target.cni_ifname) for record in records} - valid
         ):
             try:
                 await self._secondary_interfaces.remove(container, owner=owner)
@@ -106,26 +108,26 @@ def _apply_config_overrides(call: CniCall, keys: Mapping[str, object]) -> CniCal
     """
     if not keys:
         return call
-    conf = decode_config(call.request.stdin)
+    conf = decode_cni_config(call.raw_request.stdin)
     more = JsonFields(keys)
     merged: dict[str, object] = {
         **conf.values,
-        "ipam": {**conf.nested_object("ipam").values, **more.nested_object("ipam").values},
-        "runtimeConfig": {**more.nested_object("runtimeConfig").values, **conf.nested_object("runtimeConfig").values},
+        "ipam": {**conf.get_object("ipam").values, **more.get_object("ipam").values},
+        "runtimeConfig": {**more.get_object("runtimeConfig").values, **conf.get_object("runtimeConfig").values},
     }
-    labels = more.nested_object("args").nested_object("cni").object_list("labels")
+    labels = more.get_object("args").get_object("cni").get_objects("labels")
     if labels:
-        args = conf.nested_object("args").nested_object("cni")
+        args = conf.get_object("args").get_object("cni")
         merged["args"] = {
-            **conf.nested_object("args").values,
-            "cni": {**args.values, "labels": [label.values for label in (*labels, *args.object_list("labels"))]},
+            **conf.get_object("args").values,
+            "cni": {**args.values, "labels": [label.values for label in (*labels, *args.get_objects("labels"))]},
         }
-    return parse_cni_call(replace(call.request, stdin=json.dumps(merged).encode()))
+    return parse_cni_call(replace(call.raw_request, stdin=json.dumps(merged).encode()))
 
 
-def _attach_target(call: CniCall) -> SecondaryInterfaceTarget:
+def _build_interface_target(call: CniCall) -> SecondaryInterfaceTarget:
     """Return the container and CNI parameters for secondary interfaces, with `IgnoreUnknown` set in `CNI_ARGS`."""
-    args = call.request.environment.get("CNI_ARGS", "")
+    args = call.raw_request.environment.get("CNI_ARGS", "")
     return SecondaryInterfaceTarget(
         call.container,
         call.netns,

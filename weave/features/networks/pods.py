@@ -19,11 +19,11 @@ import trio
 from store import Store
 from store.changes import Change, Delete, Put
 from weave.cni.errors import CniError, ErrorCode
-from weave.cni.extra import SecondaryInterface, read_secondary_interface
-from weave.cni.reading import JsonFields, decode_config, invalid_config_error
+from weave.cni.extra import SecondaryInterfaceSpec, read_secondary_interface
+from weave.cni.reading import JsonFields, decode_cni_config, invalid_config_error
 from weave.controllers.component import Component
 from weave.errors import LocalError
-from weave.labels import POD_UID, UNKNOWN_LABELS, Labels, PodLabels, pod_of, read_pod_labels
+from weave.labels import POD_UID, UNKNOWN_LABELS, Labels, PodLabels, pod_key_of, read_pod_labels
 from weave.logs import fields
 
 TABLE = "router.pods"
@@ -42,7 +42,7 @@ class PodNetworkSelection:
     """The networks that one pod selects with its annotations."""
 
     uid: str
-    interfaces: tuple[SecondaryInterface, ...] = ()
+    interfaces: tuple[SecondaryInterfaceSpec, ...] = ()
     cni_overrides: Mapping[str, object] = field(default_factory=dict, hash=False)
     """The CNI configuration overrides for the weave interface."""
     error: str = ""
@@ -53,7 +53,7 @@ class PodNetworkSelection:
 NOTHING = PodNetworkSelection("")
 
 
-class PodInterfaces:
+class PodNetworkSelectionStore:
     """Stores the networks that each pod on this node selects with its annotations."""
 
     def __init__(self, store: Store, node: str = "", *, expects_agent: bool = False) -> None:
@@ -61,13 +61,13 @@ class PodInterfaces:
         self._store = store
         self._node = node
         self._expects_agent = expects_agent
-        self._pods: dict[str, PodNetworkSelection] = {}
+        self._selections_by_pod: dict[str, PodNetworkSelection] = {}
         """The selections, by `namespace/name` of the pod."""
-        self._labels: dict[str, tuple[str, PodLabels]] = {}
+        self._uid_and_labels_by_pod: dict[str, tuple[str, PodLabels]] = {}
         """The UID and the labels of each pod. Unlike a selection, labels apply even if they cannot be stored."""
         self._on_labels_changed: Callable[[], None] | None = None
-        self._is_in_use = False
-        self._has_all_pods = False
+        self._agent_reports_every_pod = False
+        self._is_agent_sync_complete = False
         self._pods_seen_in_sync: set[str] = set()
         """The pods that the current full sync has listed so far."""
         self._pods_changed = trio.Event()
@@ -75,7 +75,7 @@ class PodInterfaces:
     @property
     def component(self) -> Component:
         """Return the startup step that loads the pods' networks from the state file."""
-        return Component(name="networks of pods", recover=self.recover)
+        return Component(name="networks of pods", restore_state=self.load_stored_selections)
 
     def watch_labels(self, on_changed: Callable[[], None]) -> None:
         """Keep the pod and namespace labels that the Kubernetes agent reports; call `on_changed` when they change."""
@@ -86,22 +86,22 @@ class PodInterfaces:
 
         A pod's name can be reused, so the result is `UNKNOWN_LABELS` unless the stored pod has the endpoint's pod UID.
         """
-        uid, labels = self._labels.get("/".join(pod_of(endpoint_labels) or ()), ("", UNKNOWN_LABELS))
+        uid, labels = self._uid_and_labels_by_pod.get("/".join(pod_key_of(endpoint_labels) or ()), ("", UNKNOWN_LABELS))
         return labels if uid == endpoint_labels.get(POD_UID) else UNKNOWN_LABELS
 
-    async def recover(self) -> None:
+    async def load_stored_selections(self) -> None:
         """Load from the state file the networks that each pod selects with its annotations."""
         rows = await self._store.read(TABLE)
-        self._is_in_use = USED in rows
+        self._agent_reports_every_pod = USED in rows
         for key in rows.keys() - {USED}:
             try:
-                self._pods[key.decode()] = _read_selection(decode_config(rows[key]))
+                self._selections_by_pod[key.decode()] = _read_selection(decode_cni_config(rows[key]))
             except LocalError as exc:  # written by another version; the agent sends the pod again
                 log.warning(
                     "ignoring a pod's invalid network selection in the state file",
                     extra=fields(pod=key.decode(), reason=exc),
                 )
-        self._update_labels(self._pods, set())
+        self._update_labels(self._selections_by_pod, set())
 
     async def update(self, data: bytes) -> bool:
         """Apply an update from the Kubernetes agent. Return whether a full sync has completed since the router started.
@@ -109,41 +109,51 @@ class PodInterfaces:
         The update's keys are `changed` (pods), `gone` (names of deleted pods) and `used` (true if the agent reports
         every pod). A full sync is one or more updates; the first has `begins` and the last has `ends`.
         """
-        top = decode_config(data)
+        top = decode_cni_config(data)
         if top.get_bool("begins"):
             self._pods_seen_in_sync = set()
-        items = top.object_list("changed", MAX_PODS)
+        items = top.get_objects("changed", MAX_PODS)
         if self._on_labels_changed is None:
-            items = [document.without("labels") for document in items]
+            items = [document.without_key("labels") for document in items]
         changed = {document.get_string("pod"): (_read_selection(document), document) for document in items}
         self._pods_seen_in_sync |= changed.keys()
-        unlisted = {*self._pods, *self._labels} - self._pods_seen_in_sync if top.get_bool("ends") else ()
+        unlisted = (
+            {*self._selections_by_pod, *self._uid_and_labels_by_pod} - self._pods_seen_in_sync
+            if top.get_bool("ends")
+            else ()
+        )
         gone = {*top.get_strings("gone"), *unlisted}
         is_used = bool(top.get_bool("used"))
         selections = {pod: selection for pod, (selection, _) in changed.items()}
         self._update_labels(selections, gone)
         await self._store_pod_changes(
-            {pod: document for pod, (selection, document) in changed.items() if selection != self._pods.get(pod)},
+            {
+                pod: document
+                for pod, (selection, document) in changed.items()
+                if selection != self._selections_by_pod.get(pod)
+            },
             gone,
             is_used=is_used,
         )
-        self._pods |= selections
+        self._selections_by_pod |= selections
         for pod in gone:
-            self._pods.pop(pod, None)
+            self._selections_by_pod.pop(pod, None)
         self._pods_seen_in_sync -= gone
-        self._is_in_use = is_used
-        self._has_all_pods |= bool(top.get_bool("ends"))
+        self._agent_reports_every_pod = is_used
+        self._is_agent_sync_complete |= bool(top.get_bool("ends"))
         self._pods_changed.set()
         self._pods_changed = trio.Event()
-        return self._has_all_pods
+        return self._is_agent_sync_complete
 
     def _update_labels(self, changed: Mapping[str, PodNetworkSelection], deleted: set[str]) -> None:
         if self._on_labels_changed is None:
             return
-        merged = self._labels | {pod: (selection.uid, selection.labels) for pod, selection in changed.items()}
+        merged = self._uid_and_labels_by_pod | {
+            pod: (selection.uid, selection.labels) for pod, selection in changed.items()
+        }
         labels = {pod: value for pod, value in merged.items() if pod not in deleted}
-        if labels != self._labels:
-            self._labels = labels
+        if labels != self._uid_and_labels_by_pod:
+            self._uid_and_labels_by_pod = labels
             self._on_labels_changed()
 
     async def _store_pod_changes(self, changed: Mapping[str, JsonFields], deleted: set[str], *, is_used: bool) -> None:
@@ -151,7 +161,7 @@ class PodInterfaces:
             Put(TABLE, pod.encode(), json.dumps(document.values).encode()) for pod, document in sorted(changed.items())
         ]
         rows += [Delete(TABLE, pod.encode()) for pod in sorted(deleted)]
-        if is_used != self._is_in_use:
+        if is_used != self._agent_reports_every_pod:
             rows.append(Put(TABLE, USED, b"") if is_used else Delete(TABLE, USED))
         if rows:
             await self._store.commit(rows)
@@ -164,7 +174,7 @@ class PodInterfaces:
         pod = f"{namespace}/{name}"
         started = trio.current_time()
         with trio.move_on_after(AGENT_TIMEOUT_S):
-            while not self._can_stop_waiting(pod, uid):
+            while not self._can_cni_add_proceed(pod, uid):
                 await self._pods_changed.wait()
         if trio.current_time() - started > LOG_WAIT_S:
             log.info(
@@ -172,7 +182,7 @@ class PodInterfaces:
                 extra=fields(pod=pod, waited_s=round(trio.current_time() - started, 3)),
             )
         selection = self._find_selected_networks(pod, uid)
-        if selection is None and self._needs_agent_report and not self._is_static_pod(pod, uid):
+        if selection is None and self._must_wait_for_agent and not self._is_static_pod(pod, uid):
             raise CniError(
                 ErrorCode.TRY_AGAIN,
                 f"the node's agent has not reported the networks of pod {pod} yet; check "
@@ -182,7 +192,7 @@ class PodInterfaces:
             raise invalid_config_error(selection.error)
         return selection or NOTHING
 
-    def _can_stop_waiting(self, pod: str, uid: str) -> bool:
+    def _can_cni_add_proceed(self, pod: str, uid: str) -> bool:
         """Return whether CNI ADD can stop waiting for the agent to report the pod's network selection.
 
         ADD keeps waiting if the selection has an error, because a missing NetworkAttachmentDefinition is often created
@@ -190,17 +200,17 @@ class PodInterfaces:
         """
         selection = self._find_selected_networks(pod, uid)
         if selection is None:
-            return not self._needs_agent_report and (not self._has_all_pods or self._is_static_pod(pod, uid))
+            return not self._must_wait_for_agent and (not self._is_agent_sync_complete or self._is_static_pod(pod, uid))
         # Without a UID, a stored selection may belong to a previous pod with the same name.
-        return not selection.error and (bool(uid) or self._has_all_pods)
+        return not selection.error and (bool(uid) or self._is_agent_sync_complete)
 
     @property
-    def _needs_agent_report(self) -> bool:
-        return self._expects_agent or self._is_in_use
+    def _must_wait_for_agent(self) -> bool:
+        return self._expects_agent or self._agent_reports_every_pod
 
     def _find_selected_networks(self, pod: str, uid: str) -> PodNetworkSelection | None:
         """Return the networks that a pod selects; None if unknown, or known only for an earlier pod of that name."""
-        selection = self._pods.get(pod)
+        selection = self._selections_by_pod.get(pod)
         return selection if selection is not None and uid in ("", selection.uid) else None
 
     def _is_static_pod(self, pod: str, uid: str) -> bool:
@@ -213,11 +223,11 @@ class PodInterfaces:
 
 
 def _read_selection(document: JsonFields) -> PodNetworkSelection:
-    interfaces = tuple(read_secondary_interface(interface) for interface in document.object_list("interfaces"))
+    interfaces = tuple(read_secondary_interface(interface) for interface in document.get_objects("interfaces"))
     return PodNetworkSelection(
         document.get_string("uid"),
         interfaces,
-        document.nested_object("own").values,
+        document.get_object("own").values,
         document.get_string("problem"),
         read_pod_labels(document.values.get("labels")),
     )

@@ -5,10 +5,10 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 
 from weave.api.control import SecondaryInterfaceAttachment
-from weave.cni.extra import SecondaryInterface, extract_addresses_and_mac, read_secondary_interface
-from weave.cni.reading import JsonFields, decode_config
+from weave.cni.extra import SecondaryInterfaceSpec, extract_addresses_and_mac, read_secondary_interface
+from weave.cni.reading import JsonFields, decode_cni_config
 from weave.cni.request import parse_cni_args
-from weave.controllers.containers.leases import read_netns_identity
+from weave.controllers.containers.leases import read_netns_inode
 from weave.errors import LocalError, WeaveError
 
 TABLE = "router.extras"
@@ -23,9 +23,9 @@ class SecondaryInterfaceTarget:
 
     container: str
     netns: str
-    runtime_interface: str = ""
+    cni_ifname: str = ""
     """The interface name in the runtime's request; empty if `weave attach --plugin` created the interface."""
-    runtime_network: str = ""
+    cni_network_name: str = ""
     """The name of the runtime's network."""
     cni_path: tuple[str, ...] = PLUGIN_DIRECTORIES
     cni_args: str = "IgnoreUnknown=1"
@@ -37,12 +37,12 @@ class SecondaryInterfaceRecord:
     """One secondary interface."""
 
     target: SecondaryInterfaceTarget
-    request: SecondaryInterface
+    request: SecondaryInterfaceSpec
     netns_identity: str
     """The device and inode of the network namespace, which identify it even if its path is reused."""
     creation_sequence: int
     """The creation sequence number. Interfaces are deleted in reverse order of creation."""
-    result: Mapping[str, object] | None = field(default=None, hash=False)
+    cni_result: Mapping[str, object] | None = field(default=None, hash=False)
     """The CNI result of the last plugin; None until all plugins have succeeded."""
 
     @property
@@ -53,7 +53,7 @@ class SecondaryInterfaceRecord:
     @property
     def is_netns_deleted(self) -> bool:
         """Return whether the interface's network namespace no longer exists."""
-        return read_netns_identity(self.target.netns) != self.netns_identity
+        return read_netns_inode(self.target.netns) != self.netns_identity
 
     @property
     def addresses(self) -> tuple[str, ...]:
@@ -63,7 +63,7 @@ class SecondaryInterfaceRecord:
     @property
     def attachment(self) -> SecondaryInterfaceAttachment:
         """Return the description of the interface for API clients."""
-        addresses, mac = extract_addresses_and_mac(self.result or {}, self.request.interface)
+        addresses, mac = extract_addresses_and_mac(self.cni_result or {}, self.request.interface)
         args = parse_cni_args(self.target.cni_args)
         namespace = args.get("K8S_POD_NAMESPACE")
         pod = args.get("K8S_POD_NAME")
@@ -76,9 +76,9 @@ class SecondaryInterfaceRecord:
             f"{namespace}/{pod}" if namespace and pod else "",
         )
 
-    def with_result(self, result: Mapping[str, object]) -> "SecondaryInterfaceRecord":
+    def with_cni_result(self, result: Mapping[str, object]) -> "SecondaryInterfaceRecord":
         """Return a copy of the record that includes the CNI result of the last plugin in the chain."""
-        return replace(self, result=result)
+        return replace(self, cni_result=result)
 
 
 def record_key(record: SecondaryInterfaceRecord) -> bytes:
@@ -93,14 +93,14 @@ def encode_record(record: SecondaryInterfaceRecord) -> bytes:
         {
             "container": target.container,
             "netns": target.netns,
-            "owner": target.runtime_interface,
-            "owner_network": target.runtime_network,
+            "owner": target.cni_ifname,
+            "owner_network": target.cni_network_name,
             "path": target.cni_path,
             "args": target.cni_args,
             "namespace": record.netns_identity,
             "number": record.creation_sequence,
             "extra": record.request.to_json,
-            "result": record.result,
+            "result": record.cni_result,
         }
     ).encode()
 
@@ -108,7 +108,7 @@ def encode_record(record: SecondaryInterfaceRecord) -> bytes:
 def decode_record(row: bytes) -> SecondaryInterfaceRecord:
     """Decode a secondary interface from a row of the state file. Raise `LocalError` if the row is corrupt."""
     try:
-        top = decode_config(row)
+        top = decode_cni_config(row)
         target = SecondaryInterfaceTarget(
             top.get_string("container"),
             top.get_string("netns"),
@@ -119,10 +119,10 @@ def decode_record(row: bytes) -> SecondaryInterfaceRecord:
         )
         return SecondaryInterfaceRecord(
             target,
-            read_secondary_interface(JsonFields(top.nested_object("extra").values)),
+            read_secondary_interface(JsonFields(top.get_object("extra").values)),
             top.get_string("namespace"),
-            top.number("number", MAX_NUMBER) or 0,
-            top.nested_object("result").values if top.has("result") else None,
+            top.get_int("number", MAX_NUMBER) or 0,
+            top.get_object("result").values if top.has("result") else None,
         )
     except WeaveError as exc:
         raise LocalError(

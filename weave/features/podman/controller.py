@@ -11,10 +11,10 @@ from weave.addresses import IPNetwork
 from weave.api.control import ContainerAttachment
 from weave.controllers.component import Component
 from weave.controllers.containers.exposure import HostExposure
-from weave.controllers.containers.lifecycle import Containers
-from weave.controllers.networks.controller import Networks
+from weave.controllers.containers.lifecycle import AttachmentManager
+from weave.controllers.networks.controller import NetworkController
 from weave.controllers.networks.registry import PODMAN_PREFIX, NetworkEntry
-from weave.features.podman.health import HealthLogs
+from weave.features.podman.health import HealthLogReader
 from weave.system.reconciler import Reconciler
 
 NETWORK_FILES = Path("/etc/containers/networks")
@@ -32,18 +32,22 @@ class PodmanController:
     """Reconciles the gossiped networks, the gateways, the DNS views and the health of this host's Podman containers."""
 
     def __init__(
-        self, networks: Networks, containers: Containers, exposure: HostExposure, network_files: Path = NETWORK_FILES
+        self,
+        networks: NetworkController,
+        containers: AttachmentManager,
+        exposure: HostExposure,
+        network_files: Path = NETWORK_FILES,
     ) -> None:
-        self._networks = networks
-        self._containers = containers
-        self._exposure = exposure
-        self._network_files = network_files
-        self._health_logs = HealthLogs()
-        self._new_network_deadlines: dict[str, float] = {}
+        self._network_controller = networks
+        self._attachment_manager = containers
+        self._host_exposure = exposure
+        self._network_config_directory = network_files
+        self._health_logs = HealthLogReader()
+        self._config_file_deadlines: dict[str, float] = {}
         """The end of `NEW_NETWORK_S` for each new network whose file has not appeared yet, by registry key."""
-        self._running_setups: Counter[tuple[str, tuple[IPNetwork, ...]]] = Counter()
+        self._setup_requests_in_progress: Counter[tuple[str, tuple[IPNetwork, ...]]] = Counter()
         """The registry key and the subnets of each `setup` request in progress."""
-        self._intercepted_macs: set[str] = set()
+        self._dns_intercepted_macs: set[str] = set()
         self.reconciler = Reconciler(
             "podman-networks",
             self._reconcile,
@@ -51,97 +55,97 @@ class PodmanController:
             impact="Podman's networks and gateways are not in sync with weave",
         )
         self.component = Component(
-            name="Podman networks", tasks=(self._run,), containers_changed=self.reconciler.trigger
+            name="Podman networks", tasks=(self._run,), on_containers_changed=self.reconciler.trigger
         )
 
     async def register_network(self, name: str, entry: NetworkEntry) -> None:
         """Gossip a network that Podman is creating."""
-        self._new_network_deadlines[PODMAN_PREFIX + name] = trio.current_time() + NEW_NETWORK_S
-        await self._networks.registry.put(PODMAN_PREFIX + name, entry)
+        self._config_file_deadlines[PODMAN_PREFIX + name] = trio.current_time() + NEW_NETWORK_S
+        await self._network_controller.registry.put(PODMAN_PREFIX + name, entry)
         self.reconciler.trigger()
 
     async def withdraw_removed_networks(self) -> None:
         """Stop gossiping the networks that Podman has removed, which frees their subnets."""
         now = trio.current_time()
-        self._new_network_deadlines = {
+        self._config_file_deadlines = {
             key: expiry
-            for key, expiry in self._new_network_deadlines.items()
-            if now < expiry and not self._has_network_file(key)
+            for key, expiry in self._config_file_deadlines.items()
+            if now < expiry and not self._has_network_config_file(key)
         }
-        for key in self._networks.registry.podman_entries:
-            if not self._has_network(key):
-                await self._networks.registry.remove(key)
+        for key in self._network_controller.registry.local_podman_networks:
+            if not self._should_keep_network(key):
+                await self._network_controller.registry.remove(key)
 
     @contextmanager
     def pin_network(self, name: str, subnets: tuple[IPNetwork, ...]) -> Iterator[None]:
         """Keep a network and its gateways while a container is being attached."""
         setup = Counter([(PODMAN_PREFIX + name, subnets)])
-        self._running_setups += setup
+        self._setup_requests_in_progress += setup
         try:
             yield
         finally:
-            self._running_setups -= setup
+            self._setup_requests_in_progress -= setup
             self.reconciler.trigger()
 
     async def intercept_dns(self, mac: str, netns: Path) -> bool:
         """Answer a container's DNS queries until its interface is detached; return whether that is possible."""
-        self._intercepted_macs.add(mac)
-        return await self._networks.dns_views.add_interface(mac, netns, None)
+        self._dns_intercepted_macs.add(mac)
+        return await self._network_controller.dns_interceptor.add_interface(mac, netns, None)
 
     def stop_stale_dns_interception(self) -> None:
         """Stop the DNS interception of detached and exited containers, which would keep their namespaces alive."""
-        running = {attachment.mac for attachment in self._list_attachments() if _is_running(attachment)}
-        for mac in sorted(self._intercepted_macs - running):
-            self._networks.dns_views.remove_interface(mac)
-        self._intercepted_macs &= running
+        running = {attachment.mac for attachment in self._list_attachments() if _has_netns(attachment)}
+        for mac in sorted(self._dns_intercepted_macs - running):
+            self._network_controller.dns_interceptor.remove_interface(mac)
+        self._dns_intercepted_macs &= running
 
     async def _run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         for attachment in self._list_attachments():
-            if attachment.netns is not None and _is_running(attachment):
+            if attachment.netns is not None and _has_netns(attachment):
                 await self.intercept_dns(attachment.mac, attachment.netns)
         await self.reconciler.run(task_status)
 
     async def _reconcile(self) -> None:
         self.stop_stale_dns_interception()
         await self._sync_networks()
-        await self._exposure.sync_outbound_gateways(self._list_used_subnets)
+        await self._host_exposure.sync_outbound_gateways(self._list_used_subnets)
         containers = {attachment.container for attachment in self._list_attachments()}
         unhealthy = await trio.to_thread.run_sync(self._health_logs.find_unhealthy, containers) if containers else ()
-        self._networks.set_unhealthy_containers("podman", frozenset(unhealthy))
-        if containers or self._networks.registry.podman_entries:
+        self._network_controller.set_unhealthy_containers("podman", frozenset(unhealthy))
+        if containers or self._network_controller.registry.local_podman_networks:
             self.reconciler.trigger_at(trio.current_time() + (HEALTH_INTERVAL_S if containers else REMOVAL_INTERVAL_S))
 
     async def _sync_networks(self) -> None:
         """Withdraw the removed networks, and gossip the networks in use that the state file lacks."""
-        registry = self._networks.registry
+        registry = self._network_controller.registry
         await self.withdraw_removed_networks()
         for attachment in self._list_attachments():
             key = str(attachment.network)
-            if key not in registry.podman_entries:
-                subnets = self._networks.subnets.filter_dedicated_subnets(
+            if key not in registry.local_podman_networks:
+                subnets = self._network_controller.subnet_allocator.filter_dedicated_subnets(
                     [address.network for address in attachment.addresses]
                 )
                 await registry.put(key, NetworkEntry(key.removeprefix(PODMAN_PREFIX), subnets))
 
-    def _has_network(self, key: str) -> bool:
+    def _should_keep_network(self, key: str) -> bool:
         return (
-            key in self._new_network_deadlines
-            or any(key == other for other, _ in self._running_setups)
+            key in self._config_file_deadlines
+            or any(key == other for other, _ in self._setup_requests_in_progress)
             or any(key == attachment.network for attachment in self._list_attachments())
-            or self._has_network_file(key)
+            or self._has_network_config_file(key)
         )
 
-    def _has_network_file(self, key: str) -> bool:
-        return (self._network_files / f"{key.removeprefix(PODMAN_PREFIX)}.json").exists()
+    def _has_network_config_file(self, key: str) -> bool:
+        return (self._network_config_directory / f"{key.removeprefix(PODMAN_PREFIX)}.json").exists()
 
     def _list_used_subnets(self) -> set[IPNetwork]:
         attached = {address.network for attachment in self._list_attachments() for address in attachment.addresses}
-        return attached.union(*(subnets for _, subnets in self._running_setups))
+        return attached.union(*(subnets for _, subnets in self._setup_requests_in_progress))
 
     def _list_attachments(self) -> list[ContainerAttachment]:
-        attachments = self._containers.attachments()
+        attachments = self._attachment_manager.attachments()
         return [attachment for attachment in attachments if (attachment.network or "").startswith(PODMAN_PREFIX)]
 
 
-def _is_running(attachment: ContainerAttachment) -> bool:
+def _has_netns(attachment: ContainerAttachment) -> bool:
     return attachment.netns is not None and attachment.netns.exists()

@@ -18,7 +18,7 @@ MAX_SEARCHES = 30
 """How often the processes are searched for a container's conmon, which starts after the network is set up."""
 
 
-class HealthLogs:
+class HealthLogReader:
     """Finds and reads the health logs of running containers."""
 
     def __init__(self, proc: Path = PROC) -> None:

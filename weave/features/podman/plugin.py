@@ -11,26 +11,26 @@ from dataclasses import replace
 from pathlib import Path
 
 from weave.addresses import EVERYWHERE, IPAddress, IPInterface, IPNetwork, ip_interface, ip_network
-from weave.api.address_request import AddressRequest, AnyInSubnet, SpecificAddress
+from weave.api.address_request import AddressRequest, DynamicIpRequest, StaticIpRequest
 from weave.api.control import AttachSpec, ContainerAttachment, DetachSpec, SpecRoute
 from weave.cni import netavark
 from weave.cni.errors import ErrorCode
 from weave.cni.netavark import PodmanNetwork, SetupRequest
 from weave.cni.netconf import NetConf
-from weave.cni.reading import JsonFields, decode_config
+from weave.cni.reading import JsonFields, decode_cni_config
 from weave.cni.request import CniCall, CniCommand, RawCniRequest, cni_call_from_environment
 from weave.controllers.cni.readiness import CniAddPreconditions
 from weave.controllers.containers.addresses import AddressManager
 from weave.controllers.containers.exposure import HostExposure
-from weave.controllers.containers.lifecycle import Containers
-from weave.controllers.containers.records import owner_id_of
+from weave.controllers.containers.lifecycle import AttachmentManager
+from weave.controllers.containers.records import ipam_owner_id
 from weave.controllers.containers.rollback import rollback_on_error
-from weave.controllers.networks.controller import Networks
+from weave.controllers.networks.controller import NetworkController
 from weave.controllers.networks.registry import PODMAN_PREFIX, NetworkEntry
 from weave.controllers.networks.spec import NetworkSpec, parse_options
 from weave.errors import LocalError
 from weave.features.podman.controller import PodmanController
-from weave.features.podman.ports import PublishedPorts
+from weave.features.podman.ports import PublishedPortController
 from weave.net.plan import MULTICAST
 
 
@@ -40,34 +40,34 @@ class NetavarkPlugin:
     def __init__(
         self,
         *,
-        networks: Networks,
+        networks: NetworkController,
         controller: PodmanController,
-        containers: Containers,
+        containers: AttachmentManager,
         address_manager: AddressManager,
         exposure: HostExposure,
-        ports: PublishedPorts,
+        ports: PublishedPortController,
         readiness: CniAddPreconditions,
         dns_domain: str,
         upstream_servers: Callable[[], Sequence[str]],
     ) -> None:
         """`dns_domain` is empty if DNS is disabled. `upstream_servers` returns the host's name servers."""
-        self._networks = networks
+        self._network_controller = networks
         self._controller = controller
-        self._containers = containers
+        self._attachment_manager = containers
         self._address_manager = address_manager
-        self._exposure = exposure
+        self._host_exposure = exposure
         self._published_ports = ports
-        self._readiness = readiness
+        self._cni_add_preconditions = readiness
         self._dns_domain = dns_domain.rstrip(".")
         self._upstream_servers = upstream_servers
 
     async def handle_request(self, request: RawCniRequest) -> str:
         """Handle a netavark `create`, `setup` or `teardown` request; return the output of the plugin."""
         if request.environment.get("CNI_COMMAND") == netavark.CREATE:
-            return json.dumps(await self._create_network(decode_config(request.stdin)))
+            return json.dumps(await self._create_network(decode_cni_config(request.stdin)))
         call = cni_call_from_environment(request, NetConf("", ""))
         if call.command is CniCommand.ADD:
-            return json.dumps(await self._set_up(call, netavark.parse_setup_request(decode_config(request.stdin))))
+            return json.dumps(await self._set_up(call, netavark.parse_setup_request(decode_cni_config(request.stdin))))
         if call.command is not CniCommand.DEL:
             raise LocalError(f"the netavark plugin does not support the CNI command {call.command.value}")
         await self._tear_down(call)
@@ -77,13 +77,15 @@ class NetavarkPlugin:
 
     async def _create_network(self, definition: JsonFields) -> dict[str, object]:
         network = netavark.parse_create_request(definition)
-        await self._networks.registry.remove(PODMAN_PREFIX + network.name)  # a removed network of the same name
-        allocator = self._networks.subnets
+        await self._network_controller.registry.remove(
+            PODMAN_PREFIX + network.name
+        )  # a removed network of the same name
+        allocator = self._network_controller.subnet_allocator
         spec = self._network_to_spec(network)
         if spec.requested_subnets:
             await self._controller.withdraw_removed_networks()
-        allocator.check_host_scope(spec.options, spec.requested_subnets)
-        name = self._networks.registry.cluster_wide_network_name(spec.name, spec.options)
+        allocator.check_host_subnets_dedicated(spec.options, spec.requested_subnets)
+        name = self._network_controller.registry.cluster_wide_network_name(spec.name, spec.options)
         allocator.check_subnets_unused(spec.requested_subnets, name)
         subnets = self._choose_subnets(spec)
         with allocator.reserve_subnets(spec, subnets):
@@ -92,8 +94,8 @@ class NetavarkPlugin:
         return netavark.build_create_response(definition, subnets if is_explicit else (), has_dns=network.has_dns)
 
     def _network_to_spec(self, network: PodmanNetwork) -> NetworkSpec:
-        allocator = self._networks.subnets
-        available = {range_.version for range_ in allocator.ranges}
+        allocator = self._network_controller.subnet_allocator
+        available = {range_.version for range_ in allocator.ipam_ranges}
         if network.is_ipv6_enabled:
             allocator.check_ip_version(6)
         versions = {subnet.version for subnet in network.subnets} or {min(available, default=4)}
@@ -110,12 +112,12 @@ class NetavarkPlugin:
         if not self._address_manager.has_ipam_range:
             raise LocalError("this router has no IPAM (--ipalloc-range none), which Podman's networks need")
         for subnet in network.subnets:
-            self._networks.subnets.check_subnet(subnet)
+            self._network_controller.subnet_allocator.check_subnet_in_range(subnet)
         return network.subnets
 
     def _choose_subnets(self, spec: NetworkSpec) -> tuple[IPNetwork, ...]:
         """Return one subnet of each IP version. Podman accepts `--ipv6` together with a single `--subnet`."""
-        allocator = self._networks.subnets
+        allocator = self._network_controller.subnet_allocator
         subnets = allocator.choose_subnets(spec)
         remainder = replace(
             spec,
@@ -126,48 +128,50 @@ class NetavarkPlugin:
         return (*subnets, *allocator.choose_subnets(remainder))
 
     def _build_network_entry(self, network: PodmanNetwork, subnets: Sequence[IPNetwork]) -> NetworkEntry:
-        name = self._networks.registry.cluster_wide_network_name(network.name, parse_options(network.options))
-        return NetworkEntry(name, self._networks.subnets.filter_dedicated_subnets(subnets))
+        name = self._network_controller.registry.cluster_wide_network_name(network.name, parse_options(network.options))
+        return NetworkEntry(name, self._network_controller.subnet_allocator.filter_dedicated_subnets(subnets))
 
     # -- containers ---------------------------------------------------------------------------------------------------
 
     async def _set_up(self, call: CniCall, request: SetupRequest) -> dict[str, object]:
         network = request.network
         subnets = self._check_subnets(network) or self._address_manager.default_subnets
-        self._readiness.require_policy_enforced(ErrorCode.TRY_AGAIN)
-        await self._containers.refuse_if_attached(call.container, call.interface)
+        self._cni_add_preconditions.require_policy_enforced(ErrorCode.TRY_AGAIN)
+        await self._attachment_manager.refuse_if_attached(call.container, call.interface)
         with self._controller.pin_network(network.name, subnets):
             async with rollback_on_error() as undo:
                 undo.push_async_callback(self._tear_down, call)
-                await self._networks.registry.put(
+                await self._network_controller.registry.put(
                     PODMAN_PREFIX + network.name, self._build_network_entry(network, subnets)
                 )
-                await self._networks.isolation.isolate()  # before a gateway enables IP forwarding
-                gateways = await self._add_gateways(subnets) if network.has_default_route else []
+                await self._network_controller.isolation.ensure_rules_loaded()  # before a gateway enables IP forwarding
+                gateways = await self._ensure_gateways(subnets) if network.has_default_route else []
                 attachment = await self._attach_container(call, request, subnets, gateways)
                 await self._published_ports.publish(call.container, call.interface, request.port_mappings)
                 name_servers, search_domains = await self._set_up_dns(call, network, attachment, gateways)
         return netavark.build_setup_response(attachment, gateways, name_servers, search_domains)
 
     async def _tear_down(self, call: CniCall) -> None:
-        await self._containers.detach(DetachSpec(call.container, call.interface))
+        await self._attachment_manager.detach(DetachSpec(call.container, call.interface))
         self._controller.stop_stale_dns_interception()
         await self._published_ports.publish(call.container, call.interface, ())
         self._controller.reconciler.trigger()
 
-    async def _add_gateways(self, subnets: Sequence[IPNetwork]) -> list[IPAddress]:
-        return [(await self._exposure.add_outbound_gateway(subnet)).ip for subnet in subnets]
+    async def _ensure_gateways(self, subnets: Sequence[IPNetwork]) -> list[IPAddress]:
+        return [(await self._host_exposure.ensure_outbound_gateway(subnet)).ip for subnet in subnets]
 
     async def _attach_container(
         self, call: CniCall, request: SetupRequest, subnets: Sequence[IPNetwork], gateways: Sequence[IPAddress]
     ) -> ContainerAttachment:
-        attachment = await self._containers.attach(
+        attachment = await self._attachment_manager.attach(
             AttachSpec(
                 container=call.container,
                 netns=Path(call.netns),
                 interface=call.interface,
                 address_requests=await self._request_addresses(call, request, subnets),
-                fqdns=self._networks.dns_views.names_to_fqdns(request.list_dns_names(self._is_isolated(subnets))),
+                fqdns=self._network_controller.dns_interceptor.names_to_fqdns(
+                    request.list_dns_names(self._has_dedicated_subnet(subnets))
+                ),
                 mac=request.mac or None,
                 mtu=request.network.mtu,
                 routes=request.network.routes,
@@ -178,7 +182,7 @@ class NetavarkPlugin:
             )
         )
         addresses = [address.ip for address in attachment.addresses]
-        await self._networks.previous_addresses.prefer_addresses(request.container_name, addresses)
+        await self._network_controller.previous_addresses.prefer_addresses(request.container_name, addresses)
         return attachment
 
     async def _request_addresses(
@@ -187,34 +191,32 @@ class NetavarkPlugin:
         """Return the requests for the static IPs. In each other subnet, try to claim the container's previous IP."""
         static = [_add_prefix_length(address, subnets, request.network.name) for address in request.static_ips]
         for static_ip in static:
-            self._networks.subnets.check_static_ip(static_ip.ip, static_ip.network)
+            self._network_controller.subnet_allocator.check_static_ip(static_ip.ip, static_ip.network)
         dynamic = [subnet for subnet in subnets if all(address.network != subnet for address in static)]
-        previous = self._networks.previous_addresses
+        previous = self._network_controller.previous_addresses
         for subnet in dynamic:
-            for address in previous.find_preferred(subnet, [request.container_name]).values():
-                await previous.claim_address(owner_id_of(call.container, call.interface), address, subnet)
-        return (*map(SpecificAddress, static), *map(AnyInSubnet, dynamic))
+            for address in previous.find_preferred_addresses(subnet, [request.container_name]).values():
+                await previous.claim_address(ipam_owner_id(call.container, call.interface), address, subnet)
+        return (*map(StaticIpRequest, static), *map(DynamicIpRequest, dynamic))
 
     async def _set_up_dns(
         self, call: CniCall, network: PodmanNetwork, attachment: ContainerAttachment, gateways: Sequence[IPAddress]
     ) -> tuple[list[IPAddress], list[str]]:
         """Intercept the container's DNS queries; return the name servers and search domains for its resolv.conf."""
-        bridge = self._address_manager.bridge
+        bridge = self._address_manager.bridge_ip
         if not self._dns_domain or not network.has_dns or bridge is None:
             return [], []
         is_intercepted = await self._controller.intercept_dns(attachment.mac, Path(call.netns))
-        is_isolated = self._is_isolated([address.network for address in attachment.addresses])
-        is_scoped = not is_intercepted if is_isolated else network.has_network_qualified_aliases
+        is_isolated = self._has_dedicated_subnet([address.network for address in attachment.addresses])
+        is_scoped = not is_intercepted if is_isolated else network.appends_network_to_aliases
         search_domains = [*([f"{network.name}.{self._dns_domain}"] if is_scoped else []), self._dns_domain]
-        needs_forwarder = network.is_from_earlier_release or not netavark.has_usable_name_server(
-            self._upstream_servers()
-        )
+        needs_forwarder = network.is_legacy or not netavark.can_use_host_name_servers(self._upstream_servers())
         if is_intercepted and (network.is_internal or not needs_forwarder):
             return [], search_domains
         if not gateways:
-            requests = tuple(map(SpecificAddress, attachment.addresses))
+            requests = tuple(map(StaticIpRequest, attachment.addresses))
             route = (ip_network(bridge.ip), None)
-            await self._containers.attach(
+            await self._attachment_manager.attach(
                 AttachSpec(
                     call.container,
                     Path(call.netns),
@@ -226,8 +228,8 @@ class NetavarkPlugin:
             )
         return [gateways[0] if gateways and is_isolated else bridge.ip], search_domains
 
-    def _is_isolated(self, subnets: Sequence[IPNetwork]) -> bool:
-        return bool(self._networks.subnets.filter_dedicated_subnets(subnets))
+    def _has_dedicated_subnet(self, subnets: Sequence[IPNetwork]) -> bool:
+        return bool(self._network_controller.subnet_allocator.filter_dedicated_subnets(subnets))
 
 
 def _build_routes(interface: str, subnets: Sequence[IPNetwork], gateways: Sequence[IPAddress]) -> tuple[SpecRoute, ...]:

@@ -13,7 +13,7 @@ from store.changes import Change, Delete, Put
 from weave.api import codes
 from weave.api.findings import Finding
 from weave.cni.netavark import PortMapping, default_route_metric, read_port_mappings
-from weave.cni.reading import decode_config
+from weave.cni.reading import decode_cni_config
 from weave.config.settings import Settings
 from weave.controllers.component import Component
 from weave.controllers.containers.endpoint_publisher import EndpointPublisher
@@ -37,7 +37,7 @@ log = logging.getLogger("weave.podman")
 TABLE = "router.published_ports"
 
 
-class PublishedPorts:
+class PublishedPortController:
     """Stores the port mappings of this host's containers, and reconciles the nftables table `weave_published`."""
 
     def __init__(
@@ -46,19 +46,19 @@ class PublishedPorts:
         self._store = store
         self._endpoint_publisher = endpoint_publisher
         self._datapath = datapath
-        self._ranges = settings.container_ranges
+        self._container_ranges = settings.container_ranges
         self._bridge = settings.bridge
-        self._mappings: dict[bytes, Sequence[PortMapping]] = {}
+        self._port_mappings: dict[bytes, Sequence[PortMapping]] = {}
         """The mappings by row key, the latest last."""
         self._is_route_localnet_set = False
-        self._loaded_targets: Sequence[DnatTarget] = ()
-        self._conntrack = ConntrackCleaner("published-ports", self._build_conntrack_filter)
+        self._applied_dnat_targets: Sequence[DnatTarget] = ()
+        self._conntrack_cleaner = ConntrackCleaner("published-ports", self._build_conntrack_filter)
         self._table = ManagedTable(
             "published-ports",
             (PUBLISHED,),
             self._build_tables,
             impact="published ports of Podman containers are unreachable",
-            conntrack=self._conntrack,
+            conntrack=self._conntrack_cleaner,
         )
         self._table.on_applied.subscribe(self._enable_loopback_dnat)
 
@@ -67,62 +67,64 @@ class PublishedPorts:
         """Return the startup step and the task that publish ports. The router must recover its containers first."""
         return Component(
             name="published ports",
-            recover=self._recover,
+            restore_state=self._load_stored_mappings,
             tasks=(self._table.run,),
-            containers_changed=self.containers_changed,
+            on_containers_changed=self.containers_changed,
             warnings=self._list_warnings,
         )
 
     def containers_changed(self) -> None:
         """Request an update of the DNAT rules, because a container with published ports may have been detached."""
-        if self._mappings:
+        if self._port_mappings:
             self._table.trigger()
 
     async def publish(self, container: str, interface: str, mappings: Sequence[PortMapping]) -> None:
         """Replace the port mappings of an interface, and wait until the change is in effect."""
         key = _row_key(container, interface)
-        if not mappings and key not in self._mappings:
+        if not mappings and key not in self._port_mappings:
             return
         attached = {
             _row_key(endpoint.container, endpoint.interface) for endpoint in self._endpoint_publisher.local_endpoints()
         }
-        removed = sorted({key, *(self._mappings.keys() - attached)})
+        removed = sorted({key, *(self._port_mappings.keys() - attached)})
         changes: list[Change] = [
             Delete(TABLE, removed_key) for removed_key in removed if removed_key != key or not mappings
         ]
         await self._store.commit([*changes, *([Put(TABLE, key, _encode_port_mappings(mappings))] if mappings else [])])
         for removed_key in removed:
-            self._mappings.pop(removed_key, None)
+            self._port_mappings.pop(removed_key, None)
         if mappings:
-            self._mappings[key] = mappings
+            self._port_mappings[key] = mappings
         await self._table.apply()
 
     def _list_warnings(self) -> list[Finding]:
-        if not self._loaded_targets or sysctl.is_forwarding(6):
+        if not self._applied_dnat_targets or sysctl.is_forwarding(6):
             return []
-        port = find_external_ipv6_port(self._loaded_targets, self._datapath.host_addresses())
+        port = find_external_ipv6_port(self._applied_dnat_targets, self._datapath.host_addresses())
         return [] if port is None else [codes.PUBLISHED_PORT_IPV6_UNREACHABLE.finding(port=port)]
 
-    async def _recover(self) -> None:
+    async def _load_stored_mappings(self) -> None:
         for key, value in sorted((await self._store.read(TABLE)).items()):
-            self._mappings[key] = read_port_mappings(decode_config(value))
-        self._is_route_localnet_set = bool(self._mappings)
+            self._port_mappings[key] = read_port_mappings(decode_cni_config(value))
+        self._is_route_localnet_set = bool(self._port_mappings)
 
     def _build_tables(self) -> list[Table]:
-        published = self._list_dnat_targets() if self._mappings else []
-        self._conntrack.record_removed_rules(set(self._loaded_targets).difference(published))
-        self._loaded_targets = published
+        published = self._list_dnat_targets() if self._port_mappings else []
+        self._conntrack_cleaner.record_removed_rules(set(self._applied_dnat_targets).difference(published))
+        self._applied_dnat_targets = published
         if published:
-            return [published_ports_table(published, self._ranges, self._bridge)]
+            return [published_ports_table(published, self._container_ranges, self._bridge)]
         if self._is_route_localnet_set:  # before the table, which guards the loopback addresses, is deleted
             self._set_route_localnet(enabled=False)
         return []
 
     def _build_conntrack_filter(self, unpublished: frozenset[DnatTarget]) -> StaleEntryFilter | None:
-        if not self._loaded_targets and not unpublished:
+        if not self._applied_dnat_targets and not unpublished:
             return None
         return StaleEntryFilter(
-            build_conntrack_filter(self._loaded_targets, tuple(unpublished), frozenset(self._datapath.host_addresses()))
+            build_conntrack_filter(
+                self._applied_dnat_targets, tuple(unpublished), frozenset(self._datapath.host_addresses())
+            )
         )
 
     def _list_dnat_targets(self) -> list[DnatTarget]:
@@ -134,13 +136,13 @@ class PublishedPorts:
             _row_key(endpoint.container, endpoint.interface): endpoint
             for endpoint in self._endpoint_publisher.local_endpoints()
         }
-        attached = [key for key in self._mappings if key in endpoints]
+        attached = [key for key in self._port_mappings if key in endpoints]
         attached.sort(key=lambda key: -default_route_metric(endpoints[key].interface))
         return [
             (address.ip, mapping)
             for key in attached
             for address in endpoints[key].addresses
-            for mapping in self._mappings[key]
+            for mapping in self._port_mappings[key]
         ]
 
     def _enable_loopback_dnat(self) -> None:

@@ -18,7 +18,7 @@ from weave.addresses import EVERYWHERE, IPAddress, IPNetwork
 from weave.cni.netavark import PROTOCOLS, PortMapping
 from weave.netlink.conntrack import IPPROTO_SCTP, IPPROTO_TCP, IPPROTO_UDP, NatEntry
 from weave.nft.hooks import PUBLISHED, VIA_PUBLISHED_PORT
-from weave.nft.table import IP, MASQUERADE, Chain, NftSet, Table, base_chain, rule
+from weave.nft.table import IP, MASQUERADE, Chain, NftSet, Table, base_chain, commented_rule
 
 KINDS = tuple((protocol, version) for protocol in PROTOCOLS for version in IP)
 """Each protocol has its own maps, because nft 0.9.8 cannot load a map from three fields to two fields."""
@@ -38,16 +38,19 @@ def published_ports_table(published: Sequence[DnatTarget], ranges: Sequence[IPNe
             Chain(
                 "published",
                 (
-                    rule("ip6 daddr ::1 return", "the kernel cannot route from ::1"),
+                    commented_rule("ip6 daddr ::1 return", "the kernel cannot route from ::1"),
                     *(text for kind in KINDS for text in _dnat_rules(*kind)),
                 ),
             ),
             Chain(
                 "select_source",
                 (
-                    rule(f"fib saddr type local {MASQUERADE}", "from the host"),
-                    *(rule(f"{IP[range_.version]} saddr {range_} {MASQUERADE}", "hairpin") for range_ in ranges),
-                    *(rule(f"snat {ip} to {ip} saddr", "keep the client IP") for ip in IP.values()),
+                    commented_rule(f"fib saddr type local {MASQUERADE}", "from the host"),
+                    *(
+                        commented_rule(f"{IP[range_.version]} saddr {range_} {MASQUERADE}", "hairpin")
+                        for range_ in ranges
+                    ),
+                    *(commented_rule(f"snat {ip} to {ip} saddr", "keep the client IP") for ip in IP.values()),
                 ),
             ),
             base_chain(
@@ -110,7 +113,7 @@ def _find_dnat_target(published: Sequence[DnatTarget], entry: NatEntry) -> tuple
     """Return the address and port to which the table would DNAT a connection to a local address."""
     unbound = None
     for address, mapping in reversed(published):
-        offset = entry.port - mapping.host_port
+        offset = entry.original_destination_port - mapping.host_port
         if mapping.protocol != _PROTOCOL_NAMES.get(entry.protocol) or not 0 <= offset < mapping.port_count:
             continue
         if {address.version, (mapping.host_ip or address).version} != {entry.original_destination.version}:

@@ -7,19 +7,19 @@ from weave.api.server.replies import ApiReply
 from weave.features.policy_guard.controller import PolicyFailClosedGuard
 
 
-async def _set_required(guard: PolicyFailClosedGuard, is_required: bool, _call: ApiCall) -> ApiReply:
+async def _set_npc_required(guard: PolicyFailClosedGuard, is_required: bool, _call: ApiCall) -> ApiReply:
     await guard.set_npc_required(is_required=is_required)
-    return ApiReply(value={"Required": is_required})
+    return ApiReply(json_value={"Required": is_required})
 
 
-def operations(guard: PolicyFailClosedGuard) -> tuple[Operation, ...]:
+def api_operations(guard: PolicyFailClosedGuard) -> tuple[Operation, ...]:
     """Return the API operations of this feature."""
     return tuple(
         Operation(
             method,
             "/policy/required",
             summary,
-            partial(_set_required, guard, method == "PUT"),
+            partial(_set_npc_required, guard, method == "PUT"),
             "the setting",
             openapi_tag="policy",
         )

@@ -98,7 +98,7 @@ def _write_policy_file(path: Path, content: bytes) -> None:
             os.chown(path, previous.st_uid, previous.st_gid)
 
 
-def journal_file(database: Path) -> Path:
+def journal_path_for(database: Path) -> Path:
     """Return the path of the rollback journal. `weave reset` removes the journal along with the state file."""
     return Path(f"{database}.policy-change")
 
@@ -119,7 +119,7 @@ class PolicyRollbackController:
     """Owns the unconfirmed policy change, and the journal on disk from which that change is rolled back."""
 
     def __init__(self, file: Path) -> None:
-        self._file = file
+        self._journal_path = file
         self._latest_change: _PendingChange | None = None
         """The latest policy change, retained after completion so that the client can fetch the outcome."""
         self._lock = trio.Lock()
@@ -134,11 +134,11 @@ class PolicyRollbackController:
     @property
     def component(self) -> Component:
         """Return the startup step that resumes a pending policy change, and the task that rolls changes back."""
-        return Component(name="policy changes", recover=self.recover, tasks=(self.run,))
+        return Component(name="policy changes", restore_state=self.resume_pending_change, tasks=(self.run,))
 
-    async def recover(self) -> None:
+    async def resume_pending_change(self) -> None:
         """Resume the pending change of the previous router process."""
-        journal = load_journal(self._file)
+        journal = load_journal(self._journal_path)
         if journal is not None:
             now = trio.current_time()
             left_s = min(journal.confirmation_deadline - time.time(), MAX_WATCH_S)  # the clock may have been changed
@@ -155,12 +155,12 @@ class PolicyRollbackController:
 
     # -- API requests ------------ ----------------------------------------------------------------------------------
 
-    async def begin(self, change: PolicyChange) -> str:
+    async def begin_change(self, change: PolicyChange) -> str:
         """Apply a policy change and return its id. Raise `Conflict` while another policy change is pending."""
         async with self._lock:
             if self._pending_change is not None:
                 raise Conflict("another policy change is pending; try again after it is confirmed or rolled back")
-            async with _open_backend(change.api_config) as backend:
+            async with _open_backend(change.kube_api_config) as backend:
                 written = [PolicyWrite(path, await backend.read(path)) for path in change.manifests]
                 contents = {
                     path: await backend.merge_existing_metadata(path, content)
@@ -168,7 +168,7 @@ class PolicyRollbackController:
                 }
                 now = trio.current_time()
                 journal = RollbackJournal(
-                    secrets.token_hex(NAME_BYTES), time.time() + change.watch_s, written, change.api_config
+                    secrets.token_hex(NAME_BYTES), time.time() + change.watch_s, written, change.kube_api_config
                 )
                 await self._save_journal(journal)
                 pending = self._latest_change = _PendingChange(journal, PolicyChangeLease(now + change.watch_s, now))
@@ -178,7 +178,7 @@ class PolicyRollbackController:
                         journal, writes=[replace(entry, written_content=stored[entry.path]) for entry in written]
                     )
                     await self._save_journal(pending.journal)
-                    pending.lease.client_expires_at = trio.current_time() + RENEW_S
+                    pending.lease.renewal_deadline = trio.current_time() + RENEW_S
                 finally:  # after a failure the change is due at once
                     self._reconciler.trigger()
         log.info("applied a policy change", extra=fields(places=" ".join(contents), watch_s=change.watch_s))
@@ -205,7 +205,7 @@ class PolicyRollbackController:
             if change.ended.is_set():
                 return change.report
             if keep:
-                await trio.to_thread.run_sync(remove_file, self._file)
+                await trio.to_thread.run_sync(remove_file, self._journal_path)
                 log.info("a policy change was confirmed")
                 change.end({"State": "kept", "Reason": ""})
             else:
@@ -230,18 +230,18 @@ class PolicyRollbackController:
             if reason := change.lease.rollback_reason(trio.current_time()):
                 await self._roll_back(change, reason)
             else:
-                self._reconciler.trigger_at(change.lease.rollback_time)
+                self._reconciler.trigger_at(change.lease.rollback_deadline)
 
     async def _roll_back(self, change: _PendingChange, reason: str) -> None:
         skipped = await restore_policies(change.journal)
-        await trio.to_thread.run_sync(remove_file, self._file)
+        await trio.to_thread.run_sync(remove_file, self._journal_path)
         if skipped:
             reason += f"; not restored, because modified since by another writer: {', '.join(skipped)}"
         log.warning("rolled back a policy change", extra=fields(reason=reason))
         change.end({"State": ROLLED_BACK, "Reason": reason})
 
     async def _save_journal(self, journal: RollbackJournal) -> None:
-        await trio.to_thread.run_sync(write_file, self._file, encode_journal(journal).encode(), JOURNAL_MODE)
+        await trio.to_thread.run_sync(write_file, self._journal_path, encode_journal(journal).encode(), JOURNAL_MODE)
 
 
 def load_journal(file: Path) -> RollbackJournal | None:
@@ -276,7 +276,7 @@ async def restore_policies(journal: RollbackJournal) -> list[str]:
     """
     skipped = []
     with trio.move_on_after(RESTORE_DEADLINE_S) as scope:
-        async with _open_backend(journal.api_config) as backend:
+        async with _open_backend(journal.kubernetes_credentials) as backend:
             for written in journal.writes:
                 action = choose_rollback_action(written, await backend.read(written.path))
                 if action is RollbackAction.LEAVE:
@@ -296,5 +296,5 @@ async def _open_backend(access: Mapping[str, str] | None) -> AsyncIterator[Polic
         yield PolicyFileBackend()
         return
     objects = await trio.to_thread.run_sync(import_module, "weave.features.policy_rollback.objects")
-    async with objects.open_policy_objects(access) as backend:
+    async with objects.open_kubernetes_backend(access) as backend:
         yield backend

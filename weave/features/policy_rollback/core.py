@@ -21,38 +21,38 @@ LATE = "the change was not confirmed in time"
 class PolicyChangeLease:
     """The lease of an unconfirmed change, which the client renews by polling. Times are on the monotonic clock."""
 
-    deadline: float
-    client_expires_at: float
+    confirmation_deadline: float
+    renewal_deadline: float
     """The time at which the client counts as disconnected unless it polls again."""
-    open_polls: int = 0
+    open_long_poll_count: int = 0
     """The number of the client's open long polls."""
     is_client_disconnected: bool = False
     """The client closed a connection during a long poll, as happens when its process dies."""
 
     @property
-    def rollback_time(self) -> float:
+    def rollback_deadline(self) -> float:
         """Return the time at which the change must be rolled back."""
         return (
-            self.deadline
-            if self.open_polls and not self.is_client_disconnected
-            else min(self.deadline, self.client_expires_at)
+            self.confirmation_deadline
+            if self.open_long_poll_count and not self.is_client_disconnected
+            else min(self.confirmation_deadline, self.renewal_deadline)
         )
 
     def rollback_reason(self, now: float) -> str:
         """Return why an unconfirmed policy change must be rolled back now; empty if its lease is still valid."""
-        if now < self.rollback_time:
+        if now < self.rollback_deadline:
             return ""
-        return LATE if now >= self.deadline else LOST
+        return LATE if now >= self.confirmation_deadline else LOST
 
     def record_long_poll_start(self) -> None:
         """Record that the client has started a long poll for the outcome of the policy change."""
-        self.open_polls += 1
+        self.open_long_poll_count += 1
 
     def record_long_poll_end(self, now: float, *, is_broken: bool) -> None:
         """Record the end of a long poll. `is_broken` means that the client closed the connection."""
-        self.open_polls -= 1
+        self.open_long_poll_count -= 1
         if not self.is_client_disconnected:
-            self.client_expires_at = now if is_broken else now + RENEW_S
+            self.renewal_deadline = now if is_broken else now + RENEW_S
         self.is_client_disconnected |= is_broken
 
 
@@ -99,7 +99,7 @@ class RollbackJournal:
     confirmation_deadline: float
     """The deadline for the confirmation, in Unix time."""
     writes: Sequence[PolicyWrite]
-    api_config: Mapping[str, str] | None = field(default=None, repr=False)
+    kubernetes_credentials: Mapping[str, str] | None = field(default=None, repr=False)
     """The Kubernetes credentials, as in `PolicyChange`."""
 
 
@@ -115,7 +115,7 @@ def encode_journal(journal: RollbackJournal) -> str:
             "name": journal.change_id,
             "deadline": journal.confirmation_deadline,
             "written": rows,
-            "access": journal.api_config,
+            "access": journal.kubernetes_credentials,
         }
     )
 

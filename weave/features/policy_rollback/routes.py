@@ -2,29 +2,29 @@
 
 from functools import partial
 
-from weave.api.policy_change import decode_change
+from weave.api.policy_change import decode_policy_change
 from weave.api.server.operations import WAIT_DEADLINE_S, ApiCall, Operation
 from weave.api.server.replies import ApiReply
 from weave.features.policy_rollback.controller import PolicyRollbackController
 
 
 async def _begin_change(controller: PolicyRollbackController, call: ApiCall) -> ApiReply:
-    return ApiReply(value={"Change": await controller.begin(decode_change(call.body))})
+    return ApiReply(json_value={"Change": await controller.begin_change(decode_policy_change(call.body))})
 
 
 async def _wait_for_outcome(controller: PolicyRollbackController, call: ApiCall) -> ApiReply:
-    return ApiReply(value=await controller.wait_for_outcome(call.path_parameters["change"]))
+    return ApiReply(json_value=await controller.wait_for_outcome(call.path_parameters["change"]))
 
 
 async def _confirm_change(controller: PolicyRollbackController, call: ApiCall) -> ApiReply:
-    return ApiReply(value=await controller.confirm_or_roll_back(call.path_parameters["change"], keep=True))
+    return ApiReply(json_value=await controller.confirm_or_roll_back(call.path_parameters["change"], keep=True))
 
 
 async def _roll_back(controller: PolicyRollbackController, call: ApiCall) -> ApiReply:
-    return ApiReply(value=await controller.confirm_or_roll_back(call.path_parameters["change"], keep=False))
+    return ApiReply(json_value=await controller.confirm_or_roll_back(call.path_parameters["change"], keep=False))
 
 
-def operations(controller: PolicyRollbackController) -> tuple[Operation, ...]:
+def api_operations(controller: PolicyRollbackController) -> tuple[Operation, ...]:
     """Return the API operations of this feature."""
     return (
         Operation(
@@ -34,7 +34,7 @@ def operations(controller: PolicyRollbackController) -> tuple[Operation, ...]:
             partial(_begin_change, controller),
             "the name of the change",
             openapi_tag="policy",
-            deadline_s=WAIT_DEADLINE_S,
+            timeout_s=WAIT_DEADLINE_S,
             takes_raw_body=True,
         ),
         Operation(
@@ -44,7 +44,7 @@ def operations(controller: PolicyRollbackController) -> tuple[Operation, ...]:
             partial(_wait_for_outcome, controller),
             "the state of the change; a client that disconnects causes a rollback",
             openapi_tag="policy",
-            deadline_s=WAIT_DEADLINE_S,
+            timeout_s=WAIT_DEADLINE_S,
             may_wait_for_peers=True,
         ),
         Operation(
@@ -54,7 +54,7 @@ def operations(controller: PolicyRollbackController) -> tuple[Operation, ...]:
             partial(_confirm_change, controller),
             "the state of the change",
             openapi_tag="policy",
-            deadline_s=WAIT_DEADLINE_S,
+            timeout_s=WAIT_DEADLINE_S,
         ),
         Operation(
             "DELETE",
@@ -63,6 +63,6 @@ def operations(controller: PolicyRollbackController) -> tuple[Operation, ...]:
             partial(_roll_back, controller),
             "the state of the change",
             openapi_tag="policy",
-            deadline_s=WAIT_DEADLINE_S,
+            timeout_s=WAIT_DEADLINE_S,
         ),
     )

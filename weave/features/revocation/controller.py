@@ -17,10 +17,10 @@ from weave.api.errors import Conflict, NotFound
 from weave.api.revocation import RevocationHost, RevocationReport
 from weave.controllers.component import Component
 from weave.errors import CannotStore, LocalError, RemoteError
-from weave.features.revocation.gate import PASSWORD_ID, RevocationGate
+from weave.features.revocation.gate import PASSWORD_ID, RevocationAdmissionPolicy
 from weave.features.revocation.previous_password import PASSWORD_TAG, PreviousPasswordController, password_tag
 from weave.features.revocation.record import ID_BYTES, RevocationRecord, Secret
-from weave.features.revocation.state import Keyring, remaining_peers
+from weave.features.revocation.state import Keyring, peers_reachable_without
 from weave.mesh.handshake.password import PSK_BYTES, password_to_psk
 from weave.mesh.handshake.reasons import RefusalReason, sanitize_text
 from weave.mesh.service import MeshService
@@ -56,13 +56,13 @@ class TunnelOperations:
 
 
 @dataclass(frozen=True, slots=True)
-class KnownHosts:
+class KnownHostLookups:
     """The hosts of the local and the joined clusters, including hosts that the mesh has forgotten."""
 
     nicknames: Callable[[], Mapping[PeerName, str]] = dict
     identity_of: Callable[[PeerName], bytes | None] = lambda _peer: None
     """Returns the stored public keys of a host of another cluster."""
-    is_joining: Callable[[], bool] = lambda: False
+    is_awaiting_cluster_join: Callable[[], bool] = lambda: False
     """Returns whether this host belongs to an existing cluster that has not connected to another cluster yet."""
 
 
@@ -72,25 +72,27 @@ class RevocationController:
     def __init__(
         self,
         local_peer: PeerName,
-        gate: RevocationGate,
+        gate: RevocationAdmissionPolicy,
         meshes: Sequence[MeshService],
         store: Store,
         tunnels: TunnelOperations,
         *,
-        hosts: KnownHosts,
+        hosts: KnownHostLookups,
         previous_passwords: Collection[str] = (),
     ) -> None:
         """`meshes` are the cluster's own mesh and, if it exists, the inter-cluster mesh. Both use `gate`.
 
         `previous_passwords` are the accepted passwords that expire once all known hosts have switched.
         """
-        self._gate = gate
+        self._admission_policy = gate
         self._local_peer = local_peer
         self._meshes = meshes
         self._store = store
         self._tunnels = tunnels
-        self._hosts = hosts
-        self._previous_passwords = PreviousPasswordController(gate, meshes, previous_passwords, self._known_hosts)
+        self._host_lookups = hosts
+        self._previous_password_controller = PreviousPasswordController(
+            gate, meshes, previous_passwords, self._known_hosts
+        )
         self._stored_record: RevocationRecord | None = None
         self._stored_expired_psks: frozenset[bytes] = frozenset()
         self._has_stale_tunnels = False
@@ -100,12 +102,12 @@ class RevocationController:
         )
         gate.on_password_replaced.subscribe(self._evict_non_members)
         gate.on_record_applied.subscribe(self._rekey_tunnels_after_revocation)
-        gate.on_passwords_expired.subscribe(self._apply_expired_passwords)
-        gate.keeps_accepted_passwords.subscribe(self._record_predates_cluster_join)
+        gate.on_passwords_expired.subscribe(self._on_passwords_expired)
+        gate.should_keep_accepted_passwords.subscribe(self._record_predates_cluster_join)
         gate.on_concurrent_record.subscribe(self._merge_reconciler.trigger)
         for mesh in meshes:
             mesh.core.add_features({PASSWORD_ID: b""})
-        self._hidden_peer = ""
+        self._peer_without_inter_cluster_mesh = ""
         if len(meshes) > 1:
             meshes[0].core.add_features({INTER_CLUSTER: True})
 
@@ -114,8 +116,8 @@ class RevocationController:
         """Return the admission check. List it first, so that a revoked peer learns no other reason for a refusal."""
         return Component(
             name="revoked peers",
-            recover=self._recover,
-            admit_peer=lambda peer: self._gate.refusal_reason(peer.hello, peer.psk),
+            restore_state=self._load_stored_record,
+            peer_refusal_reason=lambda peer: self._admission_policy.refusal_reason(peer.hello, peer.psk),
         )
 
     @property
@@ -126,22 +128,22 @@ class RevocationController:
         """
         return Component(
             name="revocation",
-            tasks=(self._reconciler.run, self._merge_reconciler.run, self._previous_passwords.reconciler.run),
-            refusal_counts=lambda: self._gate.rejection_counts,
-            peers_changed=self._peers_changed,
+            tasks=(self._reconciler.run, self._merge_reconciler.run, self._previous_password_controller.reconciler.run),
+            rejected_message_counts=lambda: self._admission_policy.rejected_message_counts,
+            on_peers_changed=self._peers_changed,
         )
 
     @property
     def passwords(self) -> tuple[str, ...]:
         """Return the passwords in use, the primary password first."""
-        return tuple(secret.password for secret in self._gate.keyring.secrets)
+        return tuple(secret.password for secret in self._admission_policy.keyring.secrets)
 
     @property
     def revoked_peer_names(self) -> list[str]:
         """Return the names of the revoked peers, sorted."""
-        return sorted(self._gate.keyring.revoked_peers)
+        return sorted(self._admission_policy.keyring.revoked_peers)
 
-    async def _recover(self) -> None:
+    async def _load_stored_record(self) -> None:
         """Load the revocation record from the state file, before the mesh accepts connections."""
         rows = await self._store.read(TABLE)
         if not rows:
@@ -157,8 +159,8 @@ class RevocationController:
                 f"the revocation record in the state file is damaged ({exc}); restore the file from a "
                 "backup, or run `weave reset --force` and join the network again"
             ) from exc
-        self._gate.restore(self._stored_record, self._stored_expired_psks)
-        keyring = self._gate.keyring
+        self._admission_policy.restore(self._stored_record, self._stored_expired_psks)
+        keyring = self._admission_policy.keyring
         self._has_stale_tunnels = PENDING_KEY in rows
         self._tunnels.set_psks(keyring.psks)
         if keyring.secrets[0] != keyring.configured_secrets[0]:
@@ -175,7 +177,9 @@ class RevocationController:
             for peer, nickname in self._nicknames().items()
             if nickname.removesuffix(".") == selector.removesuffix(".")
         )
-        peers = [peer for peer in peers if peer not in self._gate.keyring.revoked_peers] or peers  # a reinstalled host
+        peers = [
+            peer for peer in peers if peer not in self._admission_policy.keyring.revoked_peers
+        ] or peers  # a reinstalled host
         if not peers:
             raise NotFound(f"there is no host {selector}; `weave status peers` and `weave status ipam` list the hosts")
         if len(peers) > 1:
@@ -199,8 +203,8 @@ class RevocationController:
         remaining = self._peers_remaining_after_revocation(peers, keep)
         unreachable = self._unreachable_hosts(peers, keep)
         report = self._build_report(peers, remaining, unreachable)  # before the eviction removes the nicknames
-        self._gate.apply_revocation_record(
-            self._gate.keyring.revoke(
+        self._admission_policy.apply_revocation_record(
+            self._admission_policy.keyring.revoke(
                 peers,
                 self._peer_identities(remaining),
                 secret,
@@ -225,7 +229,7 @@ class RevocationController:
             raise Conflict("a host cannot revoke itself; run `weave revoke` on a host that stays in the network")
         views = self._peer_views()
         unlisted = () if keep is None else {view.name for view in views} - {self._local_peer, *keep}
-        remaining = remaining_peers(self._local_peer, views, {*peers, *unlisted})
+        remaining = peers_reachable_without(self._local_peer, views, {*peers, *unlisted})
         outdated = sorted(
             {
                 f"{view.nickname} ({view.name})"
@@ -238,7 +242,7 @@ class RevocationController:
                 f"the routers of these hosts are too old to receive a new password: {', '.join(outdated)}; "
                 "upgrade them first, or revoke them too"
             )
-        self._require_primary_passwords(view for view in views if view.name in remaining)
+        self._check_peer_passwords_known(view for view in views if view.name in remaining)
         own = self._meshes[0].core.reachable_peers()
         for view in views:
             if view.name in remaining and view.name not in own and view.features.get(HIDDEN_PEER):
@@ -248,9 +252,9 @@ class RevocationController:
                 )
         return remaining
 
-    def _require_primary_passwords(self, peers: Iterable[PeerView]) -> None:
+    def _check_peer_passwords_known(self, peers: Iterable[PeerView]) -> None:
         """Raise `Conflict` if a peer would ignore the revocation, because this router lacks the peer's password."""
-        tags = (None, *map(password_tag, self._gate.psks()))
+        tags = (None, *map(password_tag, self._admission_policy.psks()))
         for peer in peers:
             if peer.features.get(PASSWORD_TAG) not in tags:
                 raise Conflict(
@@ -260,26 +264,26 @@ class RevocationController:
     def _unreachable_hosts(self, peers: Collection[PeerName], keep: Collection[PeerName] | None) -> set[PeerName]:
         """Return the known hosts that may be on the other side of a partition, and so may revoke `peers` too."""
         reachable = {view.name for view in self._peer_views() if view.reachable}
-        unreachable = self._known_hosts() - {*reachable, *peers, *self._gate.keyring.revoked_peers}
+        unreachable = self._known_hosts() - {*reachable, *peers, *self._admission_policy.keyring.revoked_peers}
         return unreachable if keep is None else unreachable.intersection(keep)
 
     def _known_hosts(self) -> set[PeerName]:
-        return {*self._hosts.nicknames(), *self._meshes[0].core.nicknames()}
+        return {*self._host_lookups.nicknames(), *self._meshes[0].core.nicknames()}
 
     def _peer_identities(self, peers: Collection[PeerName]) -> list[bytes]:
-        sources = (*(mesh.core.identity_of for mesh in self._meshes), self._hosts.identity_of)
+        sources = (*(mesh.core.identity_of for mesh in self._meshes), self._host_lookups.identity_of)
         return [identity for identity_of in sources for peer in peers if (identity := identity_of(peer)) is not None]
 
     def _record_predates_cluster_join(self, record: RevocationRecord) -> bool:
         """Return whether a record is from the past of a network that this host's cluster is joining now."""
         return (
-            self._hosts.is_joining()
-            and record.revoked.isdisjoint(self._known_hosts())
-            and not self._peer_identities(record.revoked)
+            self._host_lookups.is_awaiting_cluster_join()
+            and record.revoked_peers.isdisjoint(self._known_hosts())
+            and not self._peer_identities(record.revoked_peers)
         )
 
     def _peers_changed(self, _reachable: frozenset[PeerName]) -> None:
-        self._previous_passwords.reconciler.trigger()
+        self._previous_password_controller.reconciler.trigger()
         if len(self._meshes) > 1:
             self._publish_peer_without_inter_cluster_mesh()
 
@@ -297,20 +301,20 @@ class RevocationController:
             ),
             "",
         )
-        if hidden != self._hidden_peer:
-            self._hidden_peer = hidden
+        if hidden != self._peer_without_inter_cluster_mesh:
+            self._peer_without_inter_cluster_mesh = hidden
             inter_cluster.set_feature(HIDDEN_PEER, hidden)
 
     def _peers_with_current_record(self) -> set[PeerName]:
         """Return the peers that have stored the current revocation record and removed the tunnels of evicted peers."""
-        current = self._gate.keyring.password_id
+        current = self._admission_policy.keyring.password_id
         return {view.name for view in self._peer_views() if view.features.get(PASSWORD_ID) == current}
 
     def _peer_views(self) -> list[PeerView]:
         return [view for mesh in self._meshes for view in mesh.core.peers()]
 
     def _nicknames(self) -> dict[PeerName, str]:
-        return {**self._hosts.nicknames(), **{view.name: view.nickname for view in self._peer_views()}}
+        return {**self._host_lookups.nicknames(), **{view.name: view.nickname for view in self._peer_views()}}
 
     def _build_report(
         self, revoked: Collection[PeerName], remaining: Collection[PeerName], unreachable: Collection[PeerName]
@@ -323,7 +327,7 @@ class RevocationController:
                 for peer in sorted(peers, key=lambda peer: (nicknames.get(peer, ""), peer))
             ]
 
-        offline = nicknames.keys() - {*revoked, *remaining, *self._gate.keyring.revoked_peers}
+        offline = nicknames.keys() - {*revoked, *remaining, *self._admission_policy.keyring.revoked_peers}
         return {
             "Revoked": hosts(revoked),
             "Remaining": hosts(remaining),
@@ -339,31 +343,33 @@ class RevocationController:
         """Revoke all invitations, and disconnect the peers that do not get the new password."""
         for mesh in self._meshes:
             mesh.invitations.revoke_all()
-            mesh.evict(self._gate.remains_member, RefusalReason.PASSWORD_REPLACED.message)
+            mesh.evict_non_members(
+                self._admission_policy.is_member_after_rekey, RefusalReason.PASSWORD_REPLACED.message
+            )
 
     def _rekey_tunnels_after_revocation(self) -> None:
         """Pass the new keys to the tunnels after a revocation, and schedule the removal of tunnels to revoked hosts.
 
         Even a router that started with the new password may have tunnels to revoked hosts.
         """
-        self._tunnels.set_psks(self._gate.keyring.psks)
+        self._tunnels.set_psks(self._admission_policy.keyring.psks)
         self._has_stale_tunnels = True
         self._reconciler.trigger()
 
-    def _apply_expired_passwords(self) -> None:
-        self._tunnels.set_psks(self._gate.keyring.psks)
+    def _on_passwords_expired(self) -> None:
+        self._tunnels.set_psks(self._admission_policy.keyring.psks)
         self._reconciler.trigger()
 
     async def _merge_concurrent_records(self) -> None:
-        while self._gate.has_pending_concurrent_record():
-            self._gate.merge_concurrent_record(await _new_secret())
+        while self._admission_policy.has_pending_concurrent_record():
+            self._admission_policy.merge_concurrent_record(await _new_secret())
 
     async def _reconcile(self) -> None:
         """Store the revocation record, remove the tunnels to evicted peers, and gossip the new password's ID.
 
         The tunnels are removed even if the record cannot be stored, for example because the disk is full.
         """
-        keyring = self._gate.keyring
+        keyring = self._admission_policy.keyring
         if keyring.record is None:
             await self._store_keyring(keyring)
             return
@@ -377,7 +383,7 @@ class RevocationController:
             if failure is not None:
                 raise failure
             await self._store.commit([Delete(TABLE, PENDING_KEY)])
-        if keyring is self._gate.keyring:  # otherwise another pass follows
+        if keyring is self._admission_policy.keyring:  # otherwise another pass follows
             self._has_stale_tunnels = False
             for mesh in self._meshes:
                 mesh.set_feature(PASSWORD_ID, keyring.password_id)

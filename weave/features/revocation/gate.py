@@ -37,7 +37,7 @@ PASSWORD_ID = "password_id"  # noqa: S105 - a field name
 
 
 @dataclass(slots=True)
-class _Neighbour:
+class _ConnectedPeer:
     """The remote peer of one control connection."""
 
     name: PeerName
@@ -50,24 +50,24 @@ class _Neighbour:
     """A received record that must be merged with the local record."""
 
 
-class RevocationGate(AdmissionPolicy):
+class RevocationAdmissionPolicy(AdmissionPolicy):
     """Accepts or refuses each peer's control connection, based on the passwords and the revocation record."""
 
     def __init__(self, local_peer: PeerName, passwords: Sequence[str], psks: tuple[bytes, ...]) -> None:
         """`psks` are the stretched `passwords`."""
         super().__init__(psks)
         self.keyring = Keyring(tuple(map(Secret, passwords, psks)))
-        self.rejection_counts: Counter[str] = Counter()
+        self.rejected_message_counts: Counter[str] = Counter()
         self.on_password_replaced = Hook[[]]()
-        """Called when the meshes must evict the peers for which `remains_member` is false."""
+        """Called when the meshes must evict the peers for which `is_member_after_rekey` is false."""
         self.on_record_applied = Hook[[]]()
         self.on_passwords_expired = Hook[[]]()
-        self.keeps_accepted_passwords = QueryHook[[RevocationRecord], bool]()
+        self.should_keep_accepted_passwords = QueryHook[[RevocationRecord], bool]()
         """Returns whether the accepted passwords stay valid, because no host that the record revokes can know them."""
         self.on_concurrent_record = Hook[[]]()
         """Called when a record has arrived that needs `merge_concurrent_record`."""
         self._local_peer = local_peer
-        self._neighbours: dict[Link, _Neighbour] = {}
+        self._peers_by_link: dict[Link, _ConnectedPeer] = {}
 
     def restore(self, record: RevocationRecord | None, expired: Collection[bytes] = ()) -> None:
         """Apply the stored revocation record and the keys of the expired passwords, before the first connection."""
@@ -76,7 +76,7 @@ class RevocationGate(AdmissionPolicy):
     def expire_passwords(self, psks: Collection[bytes]) -> None:
         """Stop accepting the configured passwords with these keys, and close the connections that use them."""
         self.keyring = self.keyring.expire_passwords(psks)
-        for link, neighbour in self._neighbours.items():
+        for link, neighbour in self._peers_by_link.items():
             if neighbour.psk in psks:
                 link.close(RefusalReason.WRONG_PASSWORD.message)
         self.on_passwords_expired()
@@ -120,14 +120,14 @@ class RevocationGate(AdmissionPolicy):
         if reason is not None:
             raise HandshakeRefused(reason)
         identity = established.hello.identity
-        self._neighbours[link] = _Neighbour(
+        self._peers_by_link[link] = _ConnectedPeer(
             identity.name, identity.encode(), established.psk, established.hello.features.get(PASSWORD_ID)
         )
         self._send_record([link])
 
     def unregister_connection(self, link: Link, /) -> None:
         """Unregister a connection that has ended."""
-        self._neighbours.pop(link, None)
+        self._peers_by_link.pop(link, None)
 
     def accepts_message(self, link: Link, message: Message, /) -> bool:
         """Return whether the mesh should process a message. A revocation record is handled here instead.
@@ -139,36 +139,36 @@ class RevocationGate(AdmissionPolicy):
             return False
         if self.keyring.record is None or not isinstance(message, GossipDelta | Unicast):
             return True
-        if link in self._neighbours and self._neighbours[link].psk in self.keyring.psks:
+        if link in self._peers_by_link and self._peers_by_link[link].psk in self.keyring.psks:
             return True
-        self.rejection_counts["message from a peer without the new password"] += 1
+        self.rejected_message_counts["message from a peer without the new password"] += 1
         return False
 
     def apply_revocation_record(self, record: RevocationRecord) -> None:
         """Apply a revocation record: switch to its password, send the record to neighbours, and evict non-members."""
         before = self.keyring.psks
         self.keyring = self.keyring.with_revocation_record(
-            record, keeps_accepted=any(self.keeps_accepted_passwords.all_results(record))
+            record, keeps_accepted=any(self.should_keep_accepted_passwords.all_results(record))
         )
         has_new_keys = self.keyring.psks != before
         if has_new_keys:
             log.warning(
                 "password replaced by a revocation",
-                extra=fields(members=len(record.member_fingerprints), revoked=",".join(sorted(record.revoked))),
+                extra=fields(members=len(record.member_fingerprints), revoked=",".join(sorted(record.revoked_peers))),
             )
-            self._neighbours = {
+            self._peers_by_link = {
                 link: neighbour
-                for link, neighbour in self._neighbours.items()
-                if self.remains_member(neighbour.name, neighbour.identity)
+                for link, neighbour in self._peers_by_link.items()
+                if self.is_member_after_rekey(neighbour.name, neighbour.identity)
             }
-        self._send_record(list(self._neighbours))  # before the gossip that the eviction causes
+        self._send_record(list(self._peers_by_link))  # before the gossip that the eviction causes
         if has_new_keys:
             self.on_password_replaced()
         self.on_record_applied()
 
     def has_pending_concurrent_record(self) -> bool:
         """Return whether a neighbour has sent a concurrent revocation record that has not been merged yet."""
-        return any(neighbour.concurrent_record is not None for neighbour in self._neighbours.values())
+        return any(neighbour.concurrent_record is not None for neighbour in self._peers_by_link.values())
 
     def merge_concurrent_record(self, secret: Secret) -> None:
         """Merge one concurrent revocation record from a neighbour into the local record.
@@ -176,7 +176,7 @@ class RevocationGate(AdmissionPolicy):
         `secret` becomes the new password. The neighbour's record is discarded if it is no longer concurrent with the
         local record.
         """
-        waiting = [neighbour for neighbour in self._neighbours.values() if neighbour.concurrent_record is not None]
+        waiting = [neighbour for neighbour in self._peers_by_link.values() if neighbour.concurrent_record is not None]
         if not waiting:
             return
         received = waiting[0].concurrent_record
@@ -189,23 +189,23 @@ class RevocationGate(AdmissionPolicy):
         ):
             self.apply_revocation_record(merge_records(local, received, secret))
 
-    def remains_member(self, peer: PeerName, identity: bytes) -> bool:
+    def is_member_after_rekey(self, peer: PeerName, identity: bytes) -> bool:
         """Return whether a peer stays in the mesh after a password change."""
         return peer not in self.keyring.revoked_peers and self.keyring.is_member(identity)
 
     def _receive_record(self, link: Link, message: Unicast) -> None:
-        neighbour = self._neighbours.get(link)
+        neighbour = self._peers_by_link.get(link)
         if neighbour is None or message.hop_count or not self.keyring.configured_secrets:
-            self.rejection_counts["unexpected revocation record"] += 1
+            self.rejected_message_counts["unexpected revocation record"] += 1
             return
         try:
             record = RevocationRecord.decode(message.payload)
         except RemoteError:
-            self.rejection_counts["malformed revocation record"] += 1
+            self.rejected_message_counts["malformed revocation record"] += 1
             return
         order = self.keyring.compare_record(record)
         if order is not RecordOrder.NOT_NEWER and not self.keyring.may_apply_record(record, neighbour.psk):
-            self.rejection_counts["revocation by a peer without the primary password"] += 1
+            self.rejected_message_counts["revocation by a peer without the primary password"] += 1
             return
         if order is RecordOrder.NEWER:
             self.apply_revocation_record(record)
@@ -225,7 +225,7 @@ class RevocationGate(AdmissionPolicy):
             return
         message = Unicast(self._local_peer, self._local_peer, 0, KIND, record.encode())
         for link in links:
-            neighbour = self._neighbours[link]
+            neighbour = self._peers_by_link[link]
             if self.keyring.may_receive_record(
                 neighbour.name, neighbour.identity, neighbour.psk, neighbour.password_id
             ):

@@ -10,7 +10,7 @@ from collections.abc import Callable, Collection, Sequence
 
 import trio
 
-from weave.features.revocation.gate import RevocationGate
+from weave.features.revocation.gate import RevocationAdmissionPolicy
 from weave.mesh.service import MeshService
 from weave.names import PeerName
 from weave.system.reconciler import Reconciler
@@ -37,17 +37,17 @@ class PreviousPasswordController:
 
     def __init__(
         self,
-        gate: RevocationGate,
+        gate: RevocationAdmissionPolicy,
         meshes: Sequence[MeshService],
         previous: Collection[str],
         known_hosts: Callable[[], Collection[PeerName]],
     ) -> None:
         """`previous` are the configured passwords that may expire. `known_hosts` includes offline hosts."""
-        self._gate = gate
+        self._admission_policy = gate
         self._meshes = meshes
         self._previous_passwords = previous
         self._known_hosts = known_hosts
-        self._published_tag = b""
+        self._published_password_tag = b""
         self._earliest_expiry_at = trio.current_time() + START_DELAY_S
         self.reconciler = Reconciler(
             "previous password",
@@ -59,10 +59,10 @@ class PreviousPasswordController:
         gate.on_record_applied.subscribe(self.reconciler.trigger)
 
     async def _reconcile(self) -> None:
-        keyring = self._gate.keyring
+        keyring = self._admission_policy.keyring
         tag = password_tag(keyring.psks[0])
-        if tag != self._published_tag:
-            self._published_tag = tag
+        if tag != self._published_password_tag:
+            self._published_password_tag = tag
             for mesh in self._meshes:
                 mesh.set_feature(PASSWORD_TAG, tag)
         previous = {secret.psk for secret in keyring.secrets[1:] if secret.password in self._previous_passwords}
@@ -76,4 +76,4 @@ class PreviousPasswordController:
         }
         if (switched | keyring.revoked_peers).issuperset(self._known_hosts()):
             log.info("all known hosts have switched passwords; the previous password is no longer accepted")
-            self._gate.expire_passwords(previous)
+            self._admission_policy.expire_passwords(previous)

@@ -52,19 +52,19 @@ class RevocationRecord:
     secret: Secret
     member_fingerprints: frozenset[bytes]
     """The fingerprints of the identities that may receive the password."""
-    revoked: frozenset[PeerName]
+    revoked_peers: frozenset[PeerName]
     """The peers that are refused even with the new password."""
     retired_psks: tuple[bytes, ...] = field(repr=False)
     """The keys of replaced passwords. The first is the key that the members used before the revocation."""
     unreachable_host_fingerprints: frozenset[bytes] = frozenset()
     """The fingerprints of the known hosts that were unreachable, and so may have issued a concurrent revocation."""
-    partition_psk: bytes = field(default=b"", repr=False)
+    unreachable_hosts_psk: bytes = field(default=b"", repr=False)
     """The retired key that the members last shared with the unreachable hosts; empty if there are no such hosts."""
 
     @property
-    def base_psk(self) -> bytes:
+    def common_ancestor_psk(self) -> bytes:
         """Return the retired key that a concurrent record of the same network retires too."""
-        return self.partition_psk or self.retired_psks[0]
+        return self.unreachable_hosts_psk or self.retired_psks[0]
 
     def encode(self) -> bytes:
         """Encode the revocation record for the wire and the state file."""
@@ -75,9 +75,9 @@ class RevocationRecord:
                 "k": self.secret.psk,
                 "m": b"".join(sorted(self.member_fingerprints)),
                 "o": b"".join(self.retired_psks),
-                "r": b"".join(map(peer_name_to_bytes, sorted(self.revoked))),
+                "r": b"".join(map(peer_name_to_bytes, sorted(self.revoked_peers))),
                 "u": b"".join(sorted(self.unreachable_host_fingerprints)),
-                "b": self.partition_psk,
+                "b": self.unreachable_hosts_psk,
             }
         )
 
@@ -90,12 +90,14 @@ class RevocationRecord:
             revocation_ids=frozenset(_split_bytes(body.get("i"), "revocation IDs", ID_BYTES)),
             secret=secret,
             member_fingerprints=frozenset(_split_bytes(body.get("m"), "members", ID_BYTES)),
-            revoked=frozenset(map(peer_name_from_bytes, _split_bytes(body.get("r"), "revoked peers", PEER_NAME_BYTES))),
+            revoked_peers=frozenset(
+                map(peer_name_from_bytes, _split_bytes(body.get("r"), "revoked peers", PEER_NAME_BYTES))
+            ),
             retired_psks=_split_bytes(body.get("o"), "retired keys", PSK_BYTES),
             unreachable_host_fingerprints=frozenset(_split_bytes(body.get("u", b""), "unreachable hosts", ID_BYTES)),
-            partition_psk=expect_bytes(body.get("b", b""), "a key"),
+            unreachable_hosts_psk=expect_bytes(body.get("b", b""), "a key"),
         )
-        if len(record.partition_psk) != (PSK_BYTES if record.unreachable_host_fingerprints else 0):
+        if len(record.unreachable_hosts_psk) != (PSK_BYTES if record.unreachable_host_fingerprints else 0):
             raise WireError("invalid revocation record: the key of the unreachable hosts has the wrong size")
         if not (
             record.revocation_ids
@@ -130,17 +132,17 @@ def compare_records(received: RevocationRecord, local: RevocationRecord) -> Reco
     If both records contain the same revocations, the record with the lower password ID counts as newer.
     """
     if received.revocation_ids.isdisjoint(local.revocation_ids) and (
-        {local.retired_psks[0], local.base_psk}.isdisjoint(received.retired_psks)
+        {local.retired_psks[0], local.common_ancestor_psk}.isdisjoint(received.retired_psks)
         or received.secret.psk in local.retired_psks
     ):
         return RecordOrder.NOT_NEWER  # an outdated record, or the record of another network that is being joined
-    if received.revocation_ids == local.revocation_ids and received.revoked == local.revoked:
+    if received.revocation_ids == local.revocation_ids and received.revoked_peers == local.revoked_peers:
         return RecordOrder.NEWER if received.secret.id < local.secret.id else RecordOrder.NOT_NEWER
-    if received.revocation_ids <= local.revocation_ids and received.revoked <= local.revoked:
+    if received.revocation_ids <= local.revocation_ids and received.revoked_peers <= local.revoked_peers:
         return RecordOrder.NOT_NEWER
     return (
         RecordOrder.NEWER
-        if received.revocation_ids > local.revocation_ids and received.revoked >= local.revoked
+        if received.revocation_ids > local.revocation_ids and received.revoked_peers >= local.revoked_peers
         else RecordOrder.CONCURRENT
     )
 
@@ -162,10 +164,10 @@ def merge_records(local: RevocationRecord, received: RevocationRecord, secret: S
             secret,
             (local.member_fingerprints & (received.member_fingerprints | received.unreachable_host_fingerprints))
             | (received.member_fingerprints & local.unreachable_host_fingerprints),
-            local.revoked | received.revoked,
+            local.revoked_peers | received.revoked_peers,
             retired,
             unreachable,
-            local.partition_psk if unreachable else b"",
+            local.unreachable_hosts_psk if unreachable else b"",
         )
     )
 
@@ -182,8 +184,8 @@ def check_record_size(record: RevocationRecord) -> RevocationRecord:
     """Return a revocation record unchanged; raise `LocalError` if it does not fit into a mesh message."""
     if not record.fits_in_mesh_message():
         raise LocalError(
-            f"a revocation with {len(record.member_fingerprints)} remaining and {len(record.revoked)} revoked hosts "
-            "is too large; change the password with rolling restarts instead"
+            f"a revocation with {len(record.member_fingerprints)} remaining and {len(record.revoked_peers)} revoked "
+            "hosts is too large; change the password with rolling restarts instead"
         )
     return record
 
@@ -193,7 +195,7 @@ def password_id_of(psk: bytes) -> bytes:
     return hashlib.sha256(b"weave password id\0" + psk).digest()[:ID_BYTES]
 
 
-def fingerprint(identity: bytes) -> bytes:
+def identity_fingerprint(identity: bytes) -> bytes:
     """Return the hash of a peer's encoded public keys, by which a revocation record lists the peer as a member.
 
     The peer name would not be enough: it has only 48 bits, so another key can have the same name.

@@ -8,10 +8,10 @@ import trio
 from weave.api.clusters import LEFT, UNNAMED, UNREACHABLE, ClusterReport
 from weave.api.errors import Conflict, FeatureDisabled, NotFound
 from weave.api.revocation import UnusedInvitation, render_invitations, render_revocation
-from weave.api.server.operations import WAIT_DEADLINE_S, ApiCall, ArgumentSpec, FieldType, Operation
+from weave.api.server.operations import WAIT_DEADLINE_S, ApiCall, ArgumentSpec, ArgumentType, Operation
 from weave.api.server.replies import DONE, ApiReply
 from weave.errors import LocalError
-from weave.mesh.invitations import Invitations
+from weave.mesh.invitations import InvitationStore
 from weave.names import PeerName
 
 if TYPE_CHECKING:
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 _PEERS = "Each item has one or more comma-separated peer names or nicknames."
 
 
-class JoinedClustersApi(Protocol):
+class ClusterMembership(Protocol):
     """The operations on joined clusters that the revocation of a cluster needs."""
 
     def reports(self) -> list[ClusterReport]:
@@ -36,7 +36,7 @@ class JoinedClustersApi(Protocol):
         """Remove a cluster from the network."""
 
 
-def _cluster_hosts(clusters: JoinedClustersApi | None, name: str) -> list[PeerName]:
+def _cluster_hosts(clusters: ClusterMembership | None, name: str) -> list[PeerName]:
     """Return the known hosts of a cluster, even if the cluster has left the network."""
     if clusters is None:
         raise FeatureDisabled(UNNAMED)
@@ -50,7 +50,7 @@ def _resolve_peers(controller: "RevocationController", call: ApiCall, name: str)
 
 
 async def _revoke(
-    controller: "RevocationController | None", clusters: JoinedClustersApi | None, call: ApiCall
+    controller: "RevocationController | None", clusters: ClusterMembership | None, call: ApiCall
 ) -> ApiReply:
     if controller is None:
         raise Conflict(
@@ -85,14 +85,15 @@ async def _read_password(controller: "RevocationController | None", _call: ApiCa
     return ApiReply(controller.passwords[0], {"password": controller.passwords[0]})
 
 
-async def _list_invitations(invitations: Invitations, _call: ApiCall) -> ApiReply:
+async def _list_invitations(invitations: InvitationStore, _call: ApiCall) -> ApiReply:
     rows: list[UnusedInvitation] = [
-        {"id": id_, "valid_s": round(valid_s)} for id_, valid_s in invitations.remaining_s(trio.current_time()).items()
+        {"id": id_, "valid_s": round(valid_s)}
+        for id_, valid_s in invitations.remaining_s_by_id(trio.current_time()).items()
     ]
     return ApiReply(render_invitations(rows), rows)
 
 
-async def _revoke_invitations(invitations: Invitations, call: ApiCall) -> ApiReply:
+async def _revoke_invitations(invitations: InvitationStore, call: ApiCall) -> ApiReply:
     id_ = call.path_parameters.get("invitation")
     if id_ is None:
         invitations.revoke_all()
@@ -101,8 +102,8 @@ async def _revoke_invitations(invitations: Invitations, call: ApiCall) -> ApiRep
     return DONE
 
 
-def operations(
-    controller: "RevocationController | None", invitations: Invitations, clusters: JoinedClustersApi | None
+def api_operations(
+    controller: "RevocationController | None", invitations: InvitationStore, clusters: ClusterMembership | None
 ) -> tuple[Operation, ...]:
     """Return the API operations of this feature. `controller` is None on a router without a password."""
     revoke_invitations = partial(_revoke_invitations, invitations)
@@ -114,16 +115,16 @@ def operations(
             partial(_revoke, controller, clusters),
             "the revoked, remaining, offline and unconfirmed hosts",
             openapi_tag="mesh",
-            deadline_s=WAIT_DEADLINE_S,
-            fields=(
-                ArgumentSpec("peer", FieldType.TEXTS, f"The peers to revoke. {_PEERS}", ("host3",)),
+            timeout_s=WAIT_DEADLINE_S,
+            argument_specs=(
+                ArgumentSpec("peer", ArgumentType.TEXTS, f"The peers to revoke. {_PEERS}", ("host3",)),
                 ArgumentSpec(
-                    "cluster", FieldType.TEXT, "Revoke all hosts of this cluster, and remove the cluster.", "east"
+                    "cluster", ArgumentType.TEXT, "Revoke all hosts of this cluster, and remove the cluster.", "east"
                 ),
                 ArgumentSpec(
-                    "keep", FieldType.TEXTS, f"Send the new password only to these peers. {_PEERS}", ("host1,host2",)
+                    "keep", ArgumentType.TEXTS, f"Send the new password only to these peers. {_PEERS}", ("host1,host2",)
                 ),
-                ArgumentSpec("dry_run", FieldType.FLAG, "Only report what would happen.", example=True),
+                ArgumentSpec("dry_run", ArgumentType.FLAG, "Only report what would happen.", example=True),
             ),
         ),
         Operation(

@@ -18,7 +18,7 @@ from weave.features.revocation.record import (
     Secret,
     check_record_size,
     compare_records,
-    fingerprint,
+    identity_fingerprint,
     password_id_of,
     psks_to_retire,
 )
@@ -68,18 +68,20 @@ class Keyring:
     @property
     def revoked_peers(self) -> frozenset[PeerName]:
         """Return the revoked peers; empty unless the password of the revocation record is in use."""
-        return frozenset() if (record := self.active_record) is None else record.revoked
+        return frozenset() if (record := self.active_record) is None else record.revoked_peers
 
     def is_member(self, identity: bytes) -> bool:
         """Return whether the active revocation record lists a peer as a member, given the peer's public keys."""
-        return (record := self.active_record) is not None and fingerprint(identity) in record.member_fingerprints
+        return (record := self.active_record) is not None and identity_fingerprint(
+            identity
+        ) in record.member_fingerprints
 
-    def has_concurrent_record(self, identity: bytes, password_id: object) -> bool:
+    def peer_has_concurrent_record(self, identity: bytes, password_id: object) -> bool:
         """Return whether a peer was unreachable during the revocation, and announces the password of another one."""
         record = self.active_record
         return (
             record is not None
-            and fingerprint(identity) in record.unreachable_host_fingerprints
+            and identity_fingerprint(identity) in record.unreachable_host_fingerprints
             and isinstance(password_id, bytes)
             and password_id not in map(password_id_of, (record.secret.psk, *record.retired_psks))
         )
@@ -95,7 +97,7 @@ class Keyring:
         if (
             psk not in self.record.retired_psks
             or self.is_member(identity)
-            or self.has_concurrent_record(identity, password_id)
+            or self.peer_has_concurrent_record(identity, password_id)
         ):
             return None
         return RefusalReason.PASSWORD_REPLACED
@@ -106,9 +108,13 @@ class Keyring:
         Another accepted password is not enough, because a revoked host may know that password.
         """
         record = self.active_record
-        if record is None or peer in record.revoked:
+        if record is None or peer in record.revoked_peers:
             return False
-        return psk == record.secret.psk or self.is_member(identity) or self.has_concurrent_record(identity, password_id)
+        return (
+            psk == record.secret.psk
+            or self.is_member(identity)
+            or self.peer_has_concurrent_record(identity, password_id)
+        )
 
     def may_apply_record(self, record: RevocationRecord, psk: bytes) -> bool:
         """Return whether to adopt or merge a record from a neighbour that has proved the key `psk`.
@@ -129,8 +135,8 @@ class Keyring:
         """
         if self.record is not None and password_id != self.password_id and self.is_member(identity):
             return self.record.retired_psks[0]
-        if self.record is not None and self.has_concurrent_record(identity, password_id):
-            return self.record.partition_psk
+        if self.record is not None and self.peer_has_concurrent_record(identity, password_id):
+            return self.record.unreachable_hosts_psk
         return self.psks[0]
 
     def compare_record(self, received: RevocationRecord) -> RecordOrder:
@@ -143,12 +149,12 @@ class Keyring:
             return RecordOrder.NOT_NEWER
         record = self.active_record
         if record is None or (
-            received.revocation_ids.isdisjoint(record.revocation_ids) and self._has_password_retired_by(received)
+            received.revocation_ids.isdisjoint(record.revocation_ids) and self._uses_password_retired_by(received)
         ):
             return RecordOrder.NEWER
         return compare_records(received, record)
 
-    def _has_password_retired_by(self, record: RevocationRecord) -> bool:
+    def _uses_password_retired_by(self, record: RevocationRecord) -> bool:
         """Return whether a revocation record retires a password that this router uses."""
         return not set(self.psks).isdisjoint(record.retired_psks)
 
@@ -160,7 +166,7 @@ class Keyring:
         passwords expire for the same reason, unless `keeps_accepted` is set.
         """
         keys = [record.retired_psks[0]]
-        if self.active_record is not None or self._has_password_retired_by(record):
+        if self.active_record is not None or self._uses_password_retired_by(record):
             keys += [*(secret.psk for secret in self.configured_secrets), *self.psks]
         keys += [*record.retired_psks, *(() if (last := self.active_record) is None else last.retired_psks)]
         adopted = replace(self, record=replace(record, retired_psks=psks_to_retire(keys, record.secret)))
@@ -193,18 +199,22 @@ class Keyring:
         ids = frozenset({id_, *(() if (last := self.active_record) is None else last.revocation_ids)})
         retired = psks_to_retire([*self.psks, *(() if last is None else last.retired_psks)], secret)
         record = RevocationRecord(
-            ids, secret, frozenset(map(fingerprint, remaining)), self.revoked_peers.union(peers), retired
+            ids, secret, frozenset(map(identity_fingerprint, remaining)), self.revoked_peers.union(peers), retired
         )
-        listed = frozenset(sorted(map(fingerprint, unreachable))[:MAX_UNREACHABLE])
+        listed = frozenset(sorted(map(identity_fingerprint, unreachable))[:MAX_UNREACHABLE])
         if not listed:
             return check_record_size(record)
         shared_psk = (
-            last.partition_psk if last is not None and listed & last.unreachable_host_fingerprints else retired[0]
+            last.unreachable_hosts_psk
+            if last is not None and listed & last.unreachable_host_fingerprints
+            else retired[0]
         )
-        return check_record_size(replace(record, unreachable_host_fingerprints=listed, partition_psk=shared_psk))
+        return check_record_size(
+            replace(record, unreachable_host_fingerprints=listed, unreachable_hosts_psk=shared_psk)
+        )
 
 
-def remaining_peers(
+def peers_reachable_without(
     local_peer: PeerName, peers: Iterable[PeerView], excluded: Collection[PeerName]
 ) -> frozenset[PeerName]:
     """Return the peers that have a path to this peer on which no excluded peer lies.

@@ -23,7 +23,12 @@ from weave.features.balancing.frontend_table import EMPTY, Changes
 from weave.features.balancing.host_table import LoadBalancerTable
 from weave.features.balancing.pools import Frontend, Pool, PoolChanges, PoolRegistry
 from weave.features.balancing.ruleset import Assignments
-from weave.features.balancing.slots import SlotAssignment, assign_changed_pools, assign_slots, keep_unreported_backends
+from weave.features.balancing.slots import (
+    SlotAssignment,
+    assign_slots,
+    assign_slots_for_changes,
+    keep_backends_pending_gossip,
+)
 from weave.features.services.balancing import (
     UsableBackendHosts,
     client_pools,
@@ -33,7 +38,7 @@ from weave.features.services.balancing import (
 )
 from weave.features.services.namespaces import ServiceClient, run_in_client_namespaces
 from weave.features.services.state import ServiceState
-from weave.features.services.tables import ClientBalancerTables
+from weave.features.services.tables import ContainerServiceTables
 from weave.logs import fields
 from weave.nft.hooks import INBOUND, SERVICES
 
@@ -44,16 +49,16 @@ log = logging.getLogger("weave.services")
 class BackendPoolInputs:
     """The host and mesh state from which the backend pools of all services are computed."""
 
-    hosts: UsableBackendHosts
+    backend_hosts: UsableBackendHosts
     hosts_for_routed_clients: UsableBackendHosts | None
     """The hosts whose backends serve routed clients; None if this host is not exposed."""
     host_as_client: ServiceClient
     """This host as a client."""
-    has_all_backends: bool
+    have_all_hosts_reported: bool
     """False after a restart, while some hosts may not have reported their backends yet."""
 
 
-class ClientBalancer:
+class ClientSideLoadBalancer:
     """Load-balances the connections of this host's containers, processes and routed clients."""
 
     def __init__(
@@ -67,89 +72,93 @@ class ClientBalancer:
         `containers` returns the local containers. `container_addresses` returns the IPs of all reachable containers.
         """
         self._state = state
-        self._containers = containers
+        self._get_container_clients = containers
         self._container_addresses = container_addresses
-        self.tables = ClientBalancerTables()
+        self.container_tables = ContainerServiceTables()
         self.host_client_table = LoadBalancerTable(
             "services-host", SERVICES, impact="processes of this host cannot reach services"
         )
         self.routed_client_table = LoadBalancerTable(
             "services-inbound", INBOUND, impact="routed clients cannot reach services through this host"
         )
-        self.backends = BackendTracker()
-        self._inputs: BackendPoolInputs | None = None
+        self.backend_tracker = BackendTracker()
+        self._pool_inputs: BackendPoolInputs | None = None
         self._all_pools = PoolRegistry()
-        self._host_pools = PoolRegistry()
-        self._routed_pools = PoolRegistry()
-        self._container_pools: dict[frozenset[IPNetwork], PoolRegistry] = {}
+        self._host_client_pools = PoolRegistry()
+        self._routed_client_pools = PoolRegistry()
+        self._pools_by_subnets: dict[frozenset[IPNetwork], PoolRegistry] = {}
         """The pools of the containers that are in the same subnets."""
         self._reported_backends: set[bytes] = set()
         """The backends that have been reported since this router started, until all hosts have reported."""
         self._lock = trio.Lock()
 
-    def update(self, names: Iterable[str], inputs: BackendPoolInputs) -> None:
+    def update_pools(self, names: Iterable[str], inputs: BackendPoolInputs) -> None:
         """Recompute the backend pools of these services. Pass all services if `inputs` has changed."""
-        before = self._inputs
-        self._inputs = inputs
+        before = self._pool_inputs
+        self._pool_inputs = inputs
         for name in names:
             self._update_service(name, inputs)
-        changes = self._host_pools.take_changes()
-        if before is not None and (before.host_as_client, before.has_all_backends) != (
+        changes = self._host_client_pools.take_changes()
+        if before is not None and (before.host_as_client, before.have_all_hosts_reported) != (
             inputs.host_as_client,
-            inputs.has_all_backends,
+            inputs.have_all_hosts_reported,
         ):
-            changes = {**changes, **self._host_pools.pools}
-        self.backends.update(self._all_pools.take_changes())
+            changes = {**changes, **self._host_client_pools.pools}
+        self.backend_tracker.update(self._all_pools.take_changes())
         try:
             self.host_client_table.update(
                 self._assign_backend_slots(inputs.host_as_client, changes, self.host_client_table.frontends)
             )
         finally:
-            self.routed_client_table.update(assign_changed_pools(self._routed_pools.take_changes()))
-        if inputs.has_all_backends and before is not None and not before.has_all_backends:
-            self.tables.invalidate()
+            self.routed_client_table.update(assign_slots_for_changes(self._routed_client_pools.take_changes()))
+        if inputs.have_all_hosts_reported and before is not None and not before.have_all_hosts_reported:
+            self.container_tables.require_full_reload()
             self._reported_backends.clear()
-            self.backends.request_conntrack_scan()
+            self.backend_tracker.request_conntrack_scan()
 
     async def sync_container_tables(self) -> None:
         """Update the load balancer tables of all containers, and reset or rebalance connections to former backends."""
         async with self._lock:
-            containers = self._containers() if self._all_pools.pools or not self.tables.is_empty else []
-            await self.tables.track_clients(containers, is_complete=True)
-            subnets = {client.subnets for client in containers}
-            self._container_pools = {key: pools for key, pools in self._container_pools.items() if key in subnets}
-            changes = {key: self._pools_for_subnets(key).take_changes() for key in subnets}
-            await self.tables.apply(
-                {client: self._table_changes(client, changes[client.subnets]) for client in containers}
+            containers = (
+                self._get_container_clients() if self._all_pools.pools or not self.container_tables.is_empty else []
             )
-        if self.backends.former_backends:
-            self.backends.prune_removed_containers(self._container_addresses())
-        if self.backends.needs_conntrack_scan:
+            await self.container_tables.track_clients(containers, is_complete=True)
+            subnets = {client.subnets for client in containers}
+            self._pools_by_subnets = {key: pools for key, pools in self._pools_by_subnets.items() if key in subnets}
+            changes = {key: self._pools_for_subnets(key).take_changes() for key in subnets}
+            await self.container_tables.apply(
+                {client: self._container_table_changes(client, changes[client.subnets]) for client in containers}
+            )
+        if self.backend_tracker.former_backends:
+            self.backend_tracker.forget_deleted_containers(self._container_addresses())
+        if self.backend_tracker.needs_conntrack_scan:
             await self._end_stale_connections()
-        await self.tables.remove_empty_tables()  # only now, because the scan covers only the containers with a table
+        await (
+            self.container_tables.remove_empty_tables()
+        )  # only now, because the scan covers only the containers with a table
 
     async def apply_to_container(self, container: str) -> None:
         """Load the load balancer table into the network namespace of a new container."""
         async with self._lock:
-            clients = [client for client in self._containers() if client.container == container]
-            await self.tables.track_clients(clients, is_complete=False)
-            await self.tables.apply({client: self._table_changes(client, {}) for client in clients})
+            clients = [client for client in self._get_container_clients() if client.container == container]
+            await self.container_tables.track_clients(clients, is_complete=False)
+            await self.container_tables.apply({client: self._container_table_changes(client, {}) for client in clients})
 
     def _update_service(self, name: str, inputs: BackendPoolInputs) -> None:
         service = self._state.definitions.get(name)
         backends = self._state.backends(name)
-        hosts = inputs.hosts
+        hosts = inputs.backend_hosts
         if service is None:
-            imported = self._state.imported_pools.get(name, {})
+            imported = self._state.imported_backend_pools.get(name, {})
             self._all_pools.set_pools(name, imported)
-            self._routed_pools.set_pools(name, {})
+            self._routed_client_pools.set_pools(name, {})
             for subnets, registry in (
-                (inputs.host_as_client.subnets, self._host_pools),
-                *self._container_pools.items(),
+                (inputs.host_as_client.subnets, self._host_client_pools),
+                *self._pools_by_subnets.items(),
             ):
                 registry.set_pools(name, pools_in_subnets(imported, subnets))
             return
-        if not inputs.has_all_backends:
+        if not inputs.have_all_hosts_reported:
             self._reported_backends.update(
                 backend.address.packed
                 for peer, host_backends in backends.items()
@@ -159,65 +168,71 @@ class ClientBalancer:
         self._all_pools.set_pools(
             name, internal_pools(service, backends, hosts) | external_pools(service, backends, hosts)
         )
-        self._host_pools.set_pools(
+        self._host_client_pools.set_pools(
             name, client_pools(service, inputs.host_as_client.subnets, backends, hosts, has_external_ips=False)
         )  # the table weave_outside has these
-        self._routed_pools.set_pools(
+        self._routed_client_pools.set_pools(
             name,
             {}
             if inputs.hosts_for_routed_clients is None
             else internal_pools(service, backends, inputs.hosts_for_routed_clients, prefer_local=True),
         )
-        for subnets, registry in self._container_pools.items():
+        for subnets, registry in self._pools_by_subnets.items():
             registry.set_pools(name, client_pools(service, subnets, backends, hosts, has_external_ips=True))
 
     def _pools_for_subnets(self, subnets: frozenset[IPNetwork]) -> PoolRegistry:
-        if subnets not in self._container_pools:
-            assert self._inputs is not None
-            registry = self._container_pools[subnets] = PoolRegistry()
+        if subnets not in self._pools_by_subnets:
+            assert self._pool_inputs is not None
+            registry = self._pools_by_subnets[subnets] = PoolRegistry()
             for name, service in self._state.services().items():
                 registry.set_pools(
                     name,
                     client_pools(
-                        service, subnets, self._state.backends(name), self._inputs.hosts, has_external_ips=True
+                        service,
+                        subnets,
+                        self._state.backends(name),
+                        self._pool_inputs.backend_hosts,
+                        has_external_ips=True,
                     ),
                 )
-            for name, imported in self._state.imported_pools.items():
+            for name, imported in self._state.imported_backend_pools.items():
                 registry.set_pools(name, pools_in_subnets(imported, subnets))
-        return self._container_pools[subnets]
+        return self._pools_by_subnets[subnets]
 
-    def _table_changes(self, client: ServiceClient, changes: PoolChanges) -> Changes:
+    def _container_table_changes(self, client: ServiceClient, changes: PoolChanges) -> Changes:
         """Return the incremental changes for a container's table, or a full replacement if the table is stale."""
-        content = self.tables.frontend_table(client)
-        if self.tables.can_update_incrementally(client):
+        content = self.container_tables.frontend_table(client)
+        if self.container_tables.can_update_incrementally(client):
             return self._assign_backend_slots(client, changes, content.frontends)
-        return content.replacement_changes(
+        return content.changes_to_replace_all(
             self._assign_backend_slots(client, self._pools_for_subnets(client.subnets).pools, content.frontends)
         )
 
     def _assign_backend_slots(self, client: ServiceClient, changes: PoolChanges, before: Assignments) -> Changes:
         def assignment(frontend: Frontend, pool: Pool) -> SlotAssignment:
-            if pool.backends or self._inputs is None or self._inputs.has_all_backends:
+            if pool.backends or self._pool_inputs is None or self._pool_inputs.have_all_hosts_reported:
                 return assign_slots(pool, client.source_address(frontend.address))
-            return keep_unreported_backends(
+            return keep_backends_pending_gossip(
                 pool, client.source_address(frontend.address), before.get(frontend, EMPTY), self._reported_backends
             )
 
         return {frontend: None if pool is None else assignment(frontend, pool) for frontend, pool in changes.items()}
 
     async def _end_stale_connections(self) -> None:
-        assert self._inputs is not None
+        assert self._pool_inputs is not None
         for table in (
             self.host_client_table,
             self.routed_client_table,
         ):  # outdated rules would create the deleted conntrack entries again
             with suppress(WeaveError):  # the reconciler of that table reports the error
                 await table.wait_until_applied()
-        destinations = self.backends.take_snapshot(self._container_addresses, is_complete=self._inputs.has_all_backends)
+        destinations = self.backend_tracker.take_snapshot(
+            self._container_addresses, is_complete=self._pool_inputs.have_all_hosts_reported
+        )
         if destinations is None:
             return
         results = await run_in_client_namespaces(
-            [self._inputs.host_as_client, *self.tables.clients],
+            [self._pool_inputs.host_as_client, *self.container_tables.clients],
             lambda _client, netlink: end_stale_connections(netlink, destinations),
         )
         for client, result in results.items():

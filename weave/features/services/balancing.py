@@ -15,7 +15,7 @@ Backends = Mapping[PeerName, Sequence[Backend]]
 class UsableBackendHosts:
     """The hosts whose backends this host may use: the reachable hosts, and those that just became unreachable."""
 
-    me: PeerName
+    local_peer: PeerName
     reachable: frozenset[PeerName]
     """The reachable hosts, including this host."""
     recently_reachable: frozenset[PeerName] = frozenset()
@@ -35,7 +35,7 @@ def eligible_backends(
         ]
         for peer, host_backends in backends.items()
     }
-    for peers in ([hosts.me] if prefer_local else [], hosts.reachable, hosts.recently_reachable):
+    for peers in ([hosts.local_peer] if prefer_local else [], hosts.reachable, hosts.recently_reachable):
         if addresses := [address for peer in up if peer in peers for address in up[peer]]:
             return sorted(addresses, key=int)
     return []
@@ -55,7 +55,9 @@ def build_pools(
     ready = [
         address
         for network in networks
-        for address in eligible_backends(backends, network, hosts, prefer_local=prefer_local or spec.prefers_local)
+        for address in eligible_backends(
+            backends, network, hosts, prefer_local=prefer_local or spec.prefers_local_backends
+        )
     ]
     known = [
         backend

@@ -38,13 +38,13 @@ def _describe_settings(service: Service) -> Settings:
         "health check interval": _describe_setting("--check-interval", f"{check.interval_s}s", f"{CHECK_INTERVAL_S}s"),
         "health check timeout": _describe_setting("--check-timeout", f"{check.timeout_s}s", f"{CHECK_TIMEOUT_S}s"),
         "sticky": ("on", "--sticky") if spec.is_sticky else ("off", ""),
-        "near": ("on", "--near") if spec.prefers_local else ("off", ""),
+        "near": ("on", "--near") if spec.prefers_local_backends else ("off", ""),
         "external IP": (
             ",".join(map(str, service.external_ips)) or "none",
             " ".join(f"--external-ip {address}" for address in service.external_ips),
         ),
-        "preferred hosts": _describe_setting("--prefer-host", ",".join(spec.owner_policy.preferred), ""),
-        "excluded hosts": _describe_setting("--exclude-host", ",".join(spec.owner_policy.excluded), ""),
+        "preferred hosts": _describe_setting("--prefer-host", ",".join(spec.owner_policy.preferred_hosts), ""),
+        "excluded hosts": _describe_setting("--exclude-host", ",".join(spec.owner_policy.excluded_hosts), ""),
     }
 
 

@@ -8,7 +8,7 @@ from weave.errors import WeaveError
 from weave.features.services.namespaces import ServiceClient, attachments_to_clients, run_in_client_namespaces
 from weave.logs import fields
 from weave.netlink.connection import Netlink, NetlinkFailure
-from weave.netlink.nftables import NOT_FOUND, as_batch, delete_table
+from weave.netlink.nftables import NOT_FOUND, delete_table, wrap_in_batch
 from weave.nft.hooks import SERVICES, TableOwner, tables_owned_by
 from weave.nft.presence import FAMILIES
 
@@ -31,7 +31,9 @@ async def remove_container_tables(attachments: Sequence[ContainerAttachment]) ->
 def _remove_tables(_client: ServiceClient, netlink: Netlink) -> None:
     for table in (SERVICES, *tables_owned_by(TableOwner.CONTAINER)):
         try:
-            netlink.transact(as_batch([delete_table(FAMILIES[table.family], table.name)]), f"remove the table {table}")
+            netlink.transact(
+                wrap_in_batch([delete_table(FAMILIES[table.family], table.name)]), f"remove the table {table}"
+            )
         except NetlinkFailure as exc:
             if exc.code not in NOT_FOUND:
                 raise

@@ -3,7 +3,7 @@
 from collections.abc import Collection, Iterable, Iterator, Mapping
 
 from weave.api.text.formatting import abbreviate_list
-from weave.features.services.gossip import Service, legacy_health_check, ports_for_older_routers
+from weave.features.services.gossip import Service, legacy_health_check, legacy_port_list
 
 HAS_SERVICES = "services"
 """The capability of a router that supports services."""
@@ -25,7 +25,7 @@ def version_warnings(services: Mapping[str, Service], hosts: Iterable[tuple[str,
         return
     specs = [service.spec for service in services.values()]
     if names := [
-        spec.name for spec in specs if sum(port.count for port in spec.ports) > len(ports_for_older_routers(spec.ports))
+        spec.name for spec in specs if sum(port.port_count for port in spec.ports) > len(legacy_port_list(spec.ports))
     ]:
         yield (
             f"the port ranges of service {_join_names(names)} do not work on {_join_names(limited)}: the weave version "

@@ -22,14 +22,14 @@ from weave.api.errors import Conflict
 from weave.api.findings import Finding
 from weave.api.report import EndpointReport
 from weave.api.samples import Metric, Sample, SampleKind
-from weave.api.services import ServiceReport, ServiceSpec, conflict_warnings
+from weave.api.services import ServiceReport, ServiceSpec, duplicate_service_warnings
 from weave.api.text.ids import short_id
 from weave.config.settings import Settings
 from weave.controllers.component import Component
 from weave.controllers.containers.addresses import AddressManager
 from weave.controllers.containers.endpoints import CHANNEL as ENDPOINTS
 from weave.controllers.containers.exposure import HostExposure
-from weave.controllers.containers.lifecycle import Containers
+from weave.controllers.containers.lifecycle import AttachmentManager
 from weave.controllers.containers.names import NameRegistrar
 from weave.controllers.names.name_servers import RESTART_S, RecentlyReachablePeers
 from weave.controllers.replicated import COMPACT_INTERVAL_S, GossipTable, ReplicatedMap
@@ -37,18 +37,18 @@ from weave.controllers.synced import InitialGossipSync
 from weave.errors import EnvironmentFailure, WeaveError
 from weave.features.balancing.pools import Pools
 from weave.features.services import findings
-from weave.features.services.balancer import BackendPoolInputs, ClientBalancer
+from weave.features.services.balancer import BackendPoolInputs, ClientSideLoadBalancer
 from weave.features.services.balancing import UsableBackendHosts
 from weave.features.services.changes import describe_changes
 from weave.features.services.compatibility import HAS_SERVICES, HAS_SERVICES_V2, version_warnings
 from weave.features.services.drains import BackendDrainTable
-from weave.features.services.external_ips import ExternalIps
+from weave.features.services.external_ips import ExternalIpController
 from weave.features.services.gossip import BACKENDS, DEFINITIONS, DRAINS, Backend, BackendState, Service
 from weave.features.services.local_backends import LocalBackends
 from weave.features.services.namespaces import ServiceClient, attachments_to_clients
 from weave.features.services.registry import Reserve, ServiceRegistry
 from weave.features.services.report import service_reports
-from weave.features.services.sockets import count_connections, read_established_sockets
+from weave.features.services.sockets import count_backend_connections, read_established_sockets
 from weave.features.services.state import ServiceState
 from weave.features.vip.feature import VipFeature
 from weave.features.vip.handover import REBALANCE_DELAY_S
@@ -88,7 +88,7 @@ class ServiceController:
         reserve: Reserve,
         name_registrar: NameRegistrar,
         exposure: HostExposure,
-        containers: Containers,
+        containers: AttachmentManager,
         endpoints: Callable[[], Iterable[Endpoint]],
         vips: VipFeature,
         joined_addresses: Callable[[], Iterable[IPAddress]] = tuple,
@@ -100,18 +100,20 @@ class ServiceController:
         self._datapath = datapath
         self._ipam = ipam
         self._name_registrar = name_registrar
-        self._exposure = exposure
-        self._containers = containers
+        self._host_exposure = exposure
+        self._attachment_manager = containers
         self._endpoints = endpoints
-        self._vips = vips
+        self._vip_feature = vips
         self._state = ServiceState()
         self.on_changed = Hook[[]]()
-        """Called when the result of `local_services` may have changed."""
+        """Called when the result of `services_with_local_backends` may have changed."""
         self.wait_for_imports = AsyncHook[[]]()
         """Returns once a restarted router has called `set_imported_pools` for all imported services."""
-        self._external_ips = ExternalIps(self._state, vips, settings.external_range, settings.container_ranges)
+        self._external_ip_controller = ExternalIpController(
+            self._state, vips, settings.external_range, settings.container_ranges
+        )
         self._create_gossip_writers(store, address_manager, reserve)
-        self._balancer = ClientBalancer(
+        self._balancer = ClientSideLoadBalancer(
             self._state, self._local_clients, lambda: {*self._container_addresses(), *joined_addresses()}
         )
         self._last_pool_inputs: tuple[BackendPoolInputs, frozenset[PeerName]] | None = None
@@ -124,29 +126,33 @@ class ServiceController:
         self._nursery: trio.Nursery | None = None
         """Owns the health checks with a long timeout; None during the first round of health checks."""
         self._published_backends: dict[str, tuple[Backend, ...]] = {}
-        self._has_first_health_results = False
+        self._is_first_health_round_done = False
         """Whether the first round of health checks is over. No backend is published before."""
-        self._peers = RecentlyReachablePeers()
-        self._down_since: dict[str, float] = {}
-        self._peer_joined_at = -inf
+        self._peer_reachability = RecentlyReachablePeers()
+        self._service_down_since: dict[str, float] = {}
+        self._last_peer_joined_at = -inf
         self._synced_at = inf
         self._is_ready = trio.Event()
         self._create_reconcilers()
-        self._subscribe(vips, exposure)
+        self._subscribe_to_hooks(vips, exposure)
 
     def _create_gossip_writers(self, store: Store, address_manager: AddressManager, reserve: Reserve) -> None:
         """Create the writers of the gossip channels `services`, `backends` and `drains`."""
         mesh, me, state = self._mesh, self._local_peer, self._state
         self._definitions = ReplicatedMap(mesh, me, store, DEFINITIONS, state.definitions, self._definitions_changed)
-        self._registry = ServiceRegistry(state, self._definitions, me, address_manager, reserve, self._external_ips)
+        self._registry = ServiceRegistry(
+            state, self._definitions, me, address_manager, reserve, self._external_ip_controller
+        )
         self._backends = GossipTable(mesh, me, BACKENDS, state.backend_table, self._services_changed)
         self._drains = BackendDrainTable(
             state, mesh, me, store, self._name_registrar, self._endpoints, self._reselect_all_backends
         )
 
     def _create_reconcilers(self) -> None:
-        self._selection = Reconciler("service-backends", self._select_backends, impact="backends are not published")
-        self._checks = Reconciler("health-checks", self._check_backends, impact="backend health is not published")
+        self._selection = Reconciler(
+            "service-backends", self._select_local_backends, impact="backends are not published"
+        )
+        self._checks = Reconciler("health-checks", self._run_health_checks, impact="backend health is not published")
         self._sync = Reconciler(
             "services", self._reconcile, impact="services are not updated on this host", debounce_s=DEBOUNCE_S
         )
@@ -163,16 +169,16 @@ class ServiceController:
             impact="unused service IPs are not released",
         )
 
-    def _subscribe(self, vips: VipFeature, exposure: HostExposure) -> None:
+    def _subscribe_to_hooks(self, vips: VipFeature, exposure: HostExposure) -> None:
         vips.controller.subscribe(self._sync.trigger)
-        vips.drain.on_changed.subscribe(self.drain_host)
-        vips.drain.services.subscribe(self.reports)
+        vips.drain.on_drain_changed.subscribe(self.set_host_drained)
+        vips.drain.get_service_reports.subscribe(self.reports)
         vips.drain.count_backend_connections.subscribe(self._count_backend_connections)
-        vips.controller.handover.on_incoming.subscribe(
+        vips.controller.handover.on_vips_incoming.subscribe(
             self._balancer.routed_client_table.drop_untracked_during_handover
         )
-        vips.controller.handover.on_udp_imported.subscribe(self._rebalance_imported_flows)
-        exposure.on_addresses.subscribe(lambda _addresses: self.containers_changed())
+        vips.controller.handover.on_udp_flows_imported.subscribe(self._schedule_conntrack_rebalance)
+        exposure.on_bridge_addresses_published.subscribe(lambda _addresses: self.containers_changed())
 
     @property
     def component(self) -> Component:
@@ -180,27 +186,27 @@ class ServiceController:
         return Component(
             name="services",
             tasks=(self.run,),
-            channel_handlers={
+            gossip_handlers={
                 DEFINITIONS.channel: self._definitions.receive,
                 BACKENDS.channel: self._backends.receive,
                 DRAINS.channel: self._drains.replica.receive,
                 ENDPOINTS: self.endpoints_changed,
             },
             capabilities={HAS_SERVICES: True, HAS_SERVICES_V2: True},
-            peers_changed=self._peers_changed,
-            containers_changed=self.containers_changed,
+            on_peers_changed=self._peers_changed,
+            on_containers_changed=self.containers_changed,
             prepare_container=self.wait_until_services_reachable,
             metrics=self._metrics,
             warnings=self._warnings,
             explain_unreachable=self._explain_failure,
             findings=lambda: findings.service_findings(self.reports()),
             virtual_servers=lambda: findings.virtual_servers(self.reports()),
-            refusal_counts=lambda: (
+            rejected_message_counts=lambda: (
                 +Counter(
                     {
-                        "malformed service": self._definitions.rejection_counts
-                        + self._backends.rejection_counts
-                        + self._drains.replica.rejection_counts
+                        "malformed service": self._definitions.invalid_entry_count
+                        + self._backends.invalid_entry_count
+                        + self._drains.replica.invalid_entry_count
                     }
                 )
             ),
@@ -225,12 +231,12 @@ class ServiceController:
                 await self._balancer.host_client_table.wait_until_applied()
                 await self._balancer.routed_client_table.wait_until_applied()
                 if service.external_ips:
-                    await self._vips.dnat.reconciler.reconcile_now()
+                    await self._vip_feature.dnat.reconciler.reconcile_now()
             except WeaveError as exc:
                 raise EnvironmentFailure(
                     f"the service {spec.name} is stored, but does not work on this host: {exc}"
                 ) from exc
-        await self._vips.controller.wait_for_owners(() if service is None else service.external_ips)
+        await self._vip_feature.controller.wait_for_owners(() if service is None else service.external_ips)
         if (report := next(iter(self.reports(spec.name)), None)) is None:
             raise Conflict(f"the service {spec.name} was removed by a concurrent command")
         if replaced is not None and service is not None:
@@ -242,7 +248,7 @@ class ServiceController:
         await self._registry.remove(name)
         await self._drains.forget_service(name)
 
-    async def drain(self, name: str, container: str, *, is_drained: bool) -> ServiceReport:
+    async def set_backend_drained(self, name: str, container: str, *, is_drained: bool) -> ServiceReport:
         """Drain one backend of a service, or undo its drain. Return the service."""
         await self._drains.set_drained(name, container, is_drained=is_drained)
         if self._synced_at < inf:
@@ -251,9 +257,9 @@ class ServiceController:
             raise Conflict(f"the service {name} was removed by a concurrent command")
         return report
 
-    def drain_host(self, is_drained: bool) -> None:
+    def set_host_drained(self, is_drained: bool) -> None:
         """Drain or undrain all backends on this host. This method does not persist the setting."""
-        self._drains.drain_host(is_drained)
+        self._drains.set_host_drained(is_drained)
         self._reselect_all_backends()
 
     def reports(self, name: str | None = None) -> list[ServiceReport]:
@@ -264,7 +270,11 @@ class ServiceController:
         containers = {
             address.ip: endpoint.container for endpoint in self._endpoints() for address in endpoint.addresses
         }
-        vips = self._vips.controller.reports() if any(service.external_ips for service in services.values()) else []
+        vips = (
+            self._vip_feature.controller.vip_reports()
+            if any(service.external_ips for service in services.values())
+            else []
+        )
         return service_reports(
             self._state,
             services,
@@ -272,7 +282,11 @@ class ServiceController:
             self._mesh.core.nicknames(),
             containers,
             {report["Address"]: report for report in vips},
-            {key: trio.current_time() - self._down_since[key] for key in services if key in self._down_since},
+            {
+                key: trio.current_time() - self._service_down_since[key]
+                for key in services
+                if key in self._service_down_since
+            },
         )
 
     def advertised_ips(self) -> tuple[Collection[IPAddress], Collection[tuple[str, IPAddress]]]:
@@ -302,7 +316,7 @@ class ServiceController:
             for address in (*service.external_ips, *(service_ip.ip for service_ip in service.addresses))
         )
 
-    def local_services(self) -> dict[str, tuple[Service, list[IPAddress]]]:
+    def services_with_local_backends(self) -> dict[str, tuple[Service, list[IPAddress]]]:
         """Return the services that have a backend on this host, each with the local backends that are up."""
         return {
             name: (
@@ -314,11 +328,11 @@ class ServiceController:
 
     def set_imported_pools(self, name: str, pools: Pools) -> None:
         """Set the backend pools of a service imported from joined clusters. If `pools` is empty, remove the service."""
-        if pools != self._state.imported_pools.pop(name, {}):
+        if pools != self._state.imported_backend_pools.pop(name, {}):
             self._changed_services.add(name)
             self._sync.trigger()
         if pools:
-            self._state.imported_pools[name] = pools
+            self._state.imported_backend_pools[name] = pools
 
     async def wait_until_ready(self) -> None:
         """Wait until all local backends are health-checked and the load balancer tables have been reconciled once."""
@@ -328,7 +342,7 @@ class ServiceController:
         """Wait until a new container can reach services, for at most `ATTACH_TIMEOUT_S`."""
         definitions = self._state.definitions
         if attachment.netns is not None and (
-            self._state.imported_pools or any(map(definitions.get, definitions.all_keys()))
+            self._state.imported_backend_pools or any(map(definitions.get, definitions.all_keys()))
         ):
             with trio.move_on_after(ATTACH_TIMEOUT_S):
                 await self._is_ready.wait()
@@ -338,7 +352,7 @@ class ServiceController:
 
     def containers_changed(self) -> None:
         """Reselect the backends and reconcile the load balancers after a container or a bridge address changes."""
-        if self._state.definitions.all_keys() or self._state.imported_pools:
+        if self._state.definitions.all_keys() or self._state.imported_backend_pools:
             self._reselect_all_backends()
             self._sync.trigger()
 
@@ -364,17 +378,17 @@ class ServiceController:
 
     def endpoints_changed(self, _changes: Sequence[ChannelChange] = ()) -> None:
         """End the connections to former backends whose containers have been removed from other hosts."""
-        if self._balancer.backends.former_backends:
+        if self._balancer.backend_tracker.former_backends:
             self._sync.trigger()
 
-    def _rebalance_imported_flows(self) -> None:
-        self._balancer.backends.request_conntrack_scan()
+    def _schedule_conntrack_rebalance(self) -> None:
+        self._balancer.backend_tracker.request_conntrack_scan()
         self._sync.trigger_at(trio.current_time() + REBALANCE_DELAY_S)
 
     def _peers_changed(self, reachable: frozenset[PeerName]) -> None:
-        if reachable - self._peers.reachable:
-            self._peer_joined_at = trio.current_time()
-        self._peers.update(reachable, trio.current_time())
+        if reachable - self._peer_reachability.currently_reachable:
+            self._last_peer_joined_at = trio.current_time()
+        self._peer_reachability.update(reachable, trio.current_time())
         self._sync.trigger()
 
     # --- reconciliation ------------------------------------------------------------------------------------------
@@ -385,7 +399,7 @@ class ServiceController:
             for table in (self._balancer.host_client_table, self._balancer.routed_client_table):
                 table.adopt_existing_table()
                 nursery.start_soon(table.run)
-            nursery.start_soon(self._balancer.tables.conntrack.run)
+            nursery.start_soon(self._balancer.container_tables.conntrack_reconciler.run)
             await nursery.start(self._selection.run)
             task_status.started()
             await nursery.start(self._checks.run)
@@ -399,7 +413,7 @@ class ServiceController:
             nursery.start_soon(self._resync.run)
             nursery.start_soon(self._garbage_collection.run)
 
-    async def _select_backends(self) -> None:
+    async def _select_local_backends(self) -> None:
         """Recompute which local containers are backends of which services, omitting containers being detached."""
         names = self._services_to_reselect
         self._services_to_reselect = set()
@@ -408,7 +422,7 @@ class ServiceController:
         attachments = (
             [
                 attachment
-                for attachment in self._containers.attachments()
+                for attachment in self._attachment_manager.attachments()
                 if any(address.ip in announced for address in attachment.addresses)
             ]
             if services
@@ -416,17 +430,17 @@ class ServiceController:
         )
         self._local_backends.select_backends(names, services, attachments, self._container_hostnames)
         self._checks.trigger_at(self._local_backends.next_check_at)
-        if self._has_first_health_results:
+        if self._is_first_health_round_done:
             self._publish_backends()
 
-    async def _check_backends(self) -> None:
+    async def _run_health_checks(self) -> None:
         await self._local_backends.run_due_health_checks(self._nursery, self._checks.trigger)
         self._checks.trigger_at(self._local_backends.next_check_at)
-        self._has_first_health_results = True
+        self._is_first_health_round_done = True
         self._publish_backends()
 
     def _publish_backends(self) -> None:
-        for name, backends in self._local_backends.take_changes(self._drains.is_drained).items():
+        for name, backends in self._local_backends.take_changed_backends(self._drains.is_drained).items():
             if backends != self._published_backends.get(name, ()):
                 self._backends.publish(name, backends or None)
                 self._published_backends[name] = backends
@@ -442,15 +456,17 @@ class ServiceController:
                 self._is_ready.set()
 
     async def _update_tables(self) -> None:
-        hosts = self._usable_hosts()
-        failed = self._vips.controller.failed_peers()
+        hosts = self._usable_backend_hosts()
+        failed = self._vip_feature.controller.failed_peers()
         now = trio.current_time()
         routed = (
-            hosts if self._exposure.is_gateway else UsableBackendHosts(self._local_peer, frozenset({self._local_peer}))
+            hosts
+            if self._host_exposure.is_masquerading
+            else UsableBackendHosts(self._local_peer, frozenset({self._local_peer}))
         )  # cannot masquerade
         inputs = BackendPoolInputs(
             hosts,
-            routed if self._exposure.is_exposed else None,
+            routed if self._host_exposure.is_exposed else None,
             ServiceClient("", "", "", tuple(self._datapath.bridge_addresses())),
             self._have_all_hosts_reported_backends(),
         )
@@ -458,27 +474,29 @@ class ServiceController:
         self._changed_services = set()
         if self._last_pool_inputs != (inputs, failed):
             self._last_pool_inputs = inputs, failed
-            names.update(self._state.definitions.all_keys(), self._state.imported_pools)
+            names.update(self._state.definitions.all_keys(), self._state.imported_backend_pools)
         for name in names:
-            since = self._down_since.pop(name, now)
-            if self._state.definitions.get(name) and hosts.reachable.isdisjoint(self._state.serving_hosts(name)):
-                self._down_since[name] = since
-        self._external_ips.update(names, hosts, failed)
-        self._balancer.update(names, inputs)
+            since = self._service_down_since.pop(name, now)
+            if self._state.definitions.get(name) and hosts.reachable.isdisjoint(
+                self._state.hosts_with_ready_backend(name)
+            ):
+                self._service_down_since[name] = since
+        self._external_ip_controller.update_pools_and_vips(names, hosts, failed)
+        self._balancer.update_pools(names, inputs)
         await self._balancer.sync_container_tables()
-        self._schedule_repair()
-        if self._balancer.tables.load_error is not None:
-            raise self._balancer.tables.load_error
+        self._schedule_table_repair()
+        if self._balancer.container_tables.load_error is not None:
+            raise self._balancer.container_tables.load_error
 
     async def _repair_container_tables(self) -> None:
-        await self._balancer.tables.repair()
-        self._schedule_repair()
-        if self._balancer.tables.load_error is not None:
-            raise self._balancer.tables.load_error
+        await self._balancer.container_tables.reload_damaged_tables()
+        self._schedule_table_repair()
+        if self._balancer.container_tables.load_error is not None:
+            raise self._balancer.container_tables.load_error
 
-    def _schedule_repair(self) -> None:
-        if not self._balancer.tables.is_empty:
-            interval_s = REPAIR_INTERVAL_PER_CONTAINER_S * len(self._balancer.tables.clients)
+    def _schedule_table_repair(self) -> None:
+        if not self._balancer.container_tables.is_empty:
+            interval_s = REPAIR_INTERVAL_PER_CONTAINER_S * len(self._balancer.container_tables.clients)
             self._repair.trigger_at(ceil(trio.current_time() + min(max(interval_s, MIN_REPAIR_INTERVAL_S), RESYNC_S)))
 
     async def _collect_garbage(self) -> None:
@@ -487,14 +505,16 @@ class ServiceController:
 
     async def _resync_all(self) -> None:
         """Run a full resync, to catch renamed containers, expired peers and missed conntrack entries."""
-        self._balancer.backends.request_conntrack_scan()
+        self._balancer.backend_tracker.request_conntrack_scan()
         self._reselect_all_backends()
         self._sync.trigger()
 
-    def _usable_hosts(self) -> UsableBackendHosts:
-        reachable = self._peers.reachable
+    def _usable_backend_hosts(self) -> UsableBackendHosts:
+        reachable = self._peer_reachability.currently_reachable
         return UsableBackendHosts(
-            self._local_peer, reachable | {self._local_peer}, self._peers.update(reachable, trio.current_time())
+            self._local_peer,
+            reachable | {self._local_peer},
+            self._peer_reachability.update(reachable, trio.current_time()),
         )
 
     def _have_all_hosts_reported_backends(self) -> bool:
@@ -502,10 +522,13 @@ class ServiceController:
         if trio.current_time() >= self._synced_at + RESTART_S:
             return True
         owners = {owner.peer for ring in (self._ipam.views() if self._ipam else ()) for owner in ring.owners}
-        return trio.current_time() >= self._peer_joined_at + FIRST_REPORT_S and owners <= self._usable_hosts().reachable
+        return (
+            trio.current_time() >= self._last_peer_joined_at + FIRST_REPORT_S
+            and owners <= self._usable_backend_hosts().reachable
+        )
 
     def _local_clients(self) -> list[ServiceClient]:
-        return attachments_to_clients(self._containers.attachments())
+        return attachments_to_clients(self._attachment_manager.attachments())
 
     def _container_addresses(self) -> Collection[IPAddress]:
         return {address.ip for endpoint in self._endpoints() for address in endpoint.addresses}
@@ -526,13 +549,13 @@ class ServiceController:
         ]
         sockets = await read_established_sockets(containers)
         return {
-            name: count_connections(service, self._published_backends.get(name, ()), sockets)
+            name: count_backend_connections(service, self._published_backends.get(name, ()), sockets)
             for name, service in self._state.services_by_name(self._published_backends).items()
         }
 
     def _warnings(self) -> Iterable[Finding]:
         reports = self.reports()
-        yield from (codes.SERVICE_FAULT.finding(message=conflict) for conflict in conflict_warnings(reports))
+        yield from (codes.SERVICE_FAULT.finding(message=conflict) for conflict in duplicate_service_warnings(reports))
         hosts = [
             (peer.nickname or peer.name, peer.features)
             for peer in self._mesh.core.peers()
@@ -540,9 +563,9 @@ class ServiceController:
         ]
         for message in version_warnings(self._state.services(), hosts):
             yield codes.SERVICE_VERSION_MISMATCH.finding(message=message)
-        for client, reason in self._balancer.tables.problems.items():
+        for client, reason in self._balancer.container_tables.errors_by_client.items():
             yield codes.SERVICE_TABLE_FAILED.finding(container=short_id(client.container), error=reason)
-        for attachment in self._containers.attachments() if reports else ():
+        for attachment in self._attachment_manager.attachments() if reports else ():
             if attachment.netns is None:
                 yield codes.SERVICE_NETNS_UNKNOWN.finding(container=short_id(attachment.container))
 

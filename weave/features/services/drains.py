@@ -83,7 +83,7 @@ class BackendDrainTable:
         self.is_host_drained = False
         """Whether all backends on this host are drained, by `weave drain`."""
 
-    def drain_host(self, is_drained: bool) -> None:
+    def set_host_drained(self, is_drained: bool) -> None:
         """Drain or undrain all backends on this host."""
         self.is_host_drained = is_drained
 
@@ -106,7 +106,7 @@ class BackendDrainTable:
             container: set() for name, container in self._drains.live_values() if name == service and not is_drained
         }  # the container may be stopped
         for _, address in backends:
-            aliases.setdefault(owners[address], set()).update(self._backend_aliases(address))
+            aliases.setdefault(owners[address], set()).update(self._backend_ip_and_dns_names(address))
         container = find_container(service, selector, aliases)
         selected = [(peer, address) for peer, address in backends if owners[address] == container]
         if is_drained:
@@ -120,7 +120,7 @@ class BackendDrainTable:
                 extra=fields(service=service, container=short_id(container)),
             )
         for peer, address in selected:
-            await self._wait_for_confirmation(service, peer, address, is_drained=is_drained)
+            await self._wait_until_drain_applied(service, peer, address, is_drained=is_drained)
 
     async def forget_service(self, service: str) -> None:
         """Delete the drain state of all backends of a removed service."""
@@ -138,7 +138,7 @@ class BackendDrainTable:
             if self._drains.get(key) and self._state.definitions.get(key[0]) is None:
                 await self.replica.put(key, None)
 
-    def _backend_aliases(self, address: IPAddress) -> list[str]:
+    def _backend_ip_and_dns_names(self, address: IPAddress) -> list[str]:
         names = (
             [name.rstrip(".") for name in self._name_registrar.record_store.names(address)]
             if self._name_registrar.is_enabled
@@ -165,7 +165,7 @@ class BackendDrainTable:
             )
         await self.replica.put(stale, None)
 
-    async def _wait_for_confirmation(
+    async def _wait_until_drain_applied(
         self, service: str, peer: PeerName, address: IPAddress, *, is_drained: bool
     ) -> None:
         """Wait until a backend's host gossips that it applied a drain or undrain; on timeout raise `RemoteError`."""

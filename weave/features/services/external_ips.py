@@ -19,7 +19,7 @@ MAX_CONFLICTS = 10
 """The number of address conflicts in --external-range after which allocation fails."""
 
 
-class ExternalIps:
+class ExternalIpController:
     """Allocates the external IPs of services, and requests a VIP for each external IP."""
 
     def __init__(
@@ -30,13 +30,13 @@ class ExternalIps:
         container_ranges: Iterable[IPNetwork],
     ) -> None:
         self._state = state
-        self._vips = vips.controller
+        self._vip_controller = vips.controller
         self._dnat = vips.dnat
         self._external_range = external_range
         self._container_ranges = tuple(container_ranges)
         self._services_with_external_ips: set[str] = set()
         """The services that have external IPs."""
-        self._dnat.add_pending_pool_source(SOURCE)
+        self._dnat.expect_backend_pools(SOURCE)
 
     async def allocate(self, spec: ServiceSpec) -> tuple[IPAddress, ...]:
         """Return the external IPs for a new or changed service; raise `LocalError` if they are not available."""
@@ -44,9 +44,9 @@ class ExternalIps:
         current = () if present is None else present.external_ips
         addresses = [*_explicit_external_ips(spec)]
         for address in addresses:
-            self._check_external_ip(spec, address)
+            self._validate_external_ip(spec, address)
             if address not in current:
-                await self._vips.check_address_available(address)
+                await self._vip_controller.check_address_available(address)
         if ANY in spec.external_ips:
             explicit = {*addresses, *(() if present is None else _explicit_external_ips(present.spec))}
             addresses += [
@@ -54,10 +54,12 @@ class ExternalIps:
             ] or await self._allocate_from_range()
         return tuple(sorted(addresses, key=lambda address: (address.version, address.packed)))
 
-    def update(self, names: Collection[str], hosts: UsableBackendHosts, failed: frozenset[PeerName]) -> None:
+    def update_pools_and_vips(
+        self, names: Collection[str], hosts: UsableBackendHosts, failed: frozenset[PeerName]
+    ) -> None:
         """Update the backend pools and VIP requests of these services, excluding backends on `failed` hosts."""
         hosts = UsableBackendHosts(
-            hosts.me, hosts.reachable - failed, hosts.recently_reachable | (hosts.reachable & failed)
+            hosts.local_peer, hosts.reachable - failed, hosts.recently_reachable | (hosts.reachable & failed)
         )
         services = {
             name: service for name, service in self._state.services_by_name(names).items() if service.external_ips
@@ -70,16 +72,20 @@ class ExternalIps:
         if removed or services:
             self._services_with_external_ips = (self._services_with_external_ips - removed).union(services)
             self._request_vips()
-        self._dnat.mark_pool_source_ready(SOURCE)
+        self._dnat.mark_backend_pools_complete(SOURCE)
 
     def _request_vips(self) -> None:
         requests: dict[IPAddress, list[VipRequest]] = {}
         for name, service in self._state.services_by_name(sorted(self._services_with_external_ips)).items():
             for address in service.external_ips:
-                requests.setdefault(address, []).append(_vip_request(service, self._state.serving_hosts(name)))
-        self._vips.request_vips(SOURCE, {address: merge_requests(sharing) for address, sharing in requests.items()})
+                requests.setdefault(address, []).append(
+                    _vip_request(service, self._state.hosts_with_ready_backend(name))
+                )
+        self._vip_controller.request_vips(
+            SOURCE, {address: merge_requests(sharing) for address, sharing in requests.items()}
+        )
 
-    def _check_external_ip(self, spec: ServiceSpec, address: IPAddress) -> None:
+    def _validate_external_ip(self, spec: ServiceSpec, address: IPAddress) -> None:
         if any(address in network for network in self._container_ranges):
             raise LocalError(
                 f"the external IP {address} is in the container range; choose an unused address of the hosts' LAN"
@@ -107,7 +113,7 @@ class ExternalIps:
                 "address, or restart the router with that option"
             )
         used = {
-            *self._vips.requested_vips(),
+            *self._vip_controller.requested_vips(),
             *(address for service in self._state.services().values() for address in service.external_ips),
         }
         return [await self._find_unused_address(version, used) for version in sorted(self._external_range.families)]
@@ -120,7 +126,7 @@ class ExternalIps:
                     f"--external-range ({self._external_range}) is exhausted; specify an address, or restart the "
                     "router with a larger range"
                 )
-            if not await self._vips.find_address_conflict(address):
+            if not await self._vip_controller.find_address_conflict(address):
                 return address
             used.add(address)
         raise LocalError(
@@ -133,7 +139,7 @@ def _vip_request(service: Service, serving_hosts: frozenset[PeerName]) -> VipReq
     spec = service.spec
     return VipRequest(
         f"service {spec.name}",
-        serving_hosts if spec.prefers_local else frozenset(),
+        serving_hosts if spec.prefers_local_backends else frozenset(),
         serving_hosts,
         frozenset(address.network for address in service.addresses),
         spec.owner_policy,

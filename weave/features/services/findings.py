@@ -8,7 +8,7 @@ from weave.addresses import IPAddress, ip_address, ip_interface
 from weave.api import codes
 from weave.api.findings import BROKEN, Finding
 from weave.api.report import EndpointReport
-from weave.api.services import BackendReport, ServiceReport, parse_port, selector_labels
+from weave.api.services import BackendReport, ServiceReport, parse_port, parse_selector_labels
 from weave.api.text.hosts import EXPOSE
 from weave.api.virtual_servers import VirtualServer
 
@@ -93,7 +93,9 @@ def service_findings(services: Iterable[ServiceReport]) -> Iterator[Finding]:
 
 def _no_backends_finding(service: ServiceReport) -> Finding:
     members = service["Of"]
-    selector = f"named {members}" if selector_labels(members) is None else f"labelled {members.removeprefix('label:')}"
+    selector = (
+        f"named {members}" if parse_selector_labels(members) is None else f"labelled {members.removeprefix('label:')}"
+    )
     return codes.SERVICE_EMPTY.finding(service=service["Name"], selector=selector)
 
 

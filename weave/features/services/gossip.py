@@ -24,7 +24,7 @@ from dataclasses import dataclass, replace
 from enum import IntEnum
 from itertools import islice
 
-from weave.addresses import IPAddress, IPInterface, ip_address, parse_address, parse_interface
+from weave.addresses import IPAddress, IPInterface, ip_address, parse_address, parse_ip_interface
 from weave.api.services import (
     MAX_PORTS,
     HealthCheck,
@@ -87,7 +87,7 @@ class Backend:
 
     address: IPAddress
     state: BackendState
-    reason: str = ""
+    down_reason: str = ""
     is_masqueraded: bool = False
     """Whether the container's default route bypasses weave, so that external clients must be masqueraded."""
 
@@ -99,11 +99,11 @@ def encode_definition(entry: VersionedValue[Service]) -> bytes:
         spec = service.spec
         body |= {
             "a": [str(address) for address in service.addresses],
-            "p": [str(port) for port in ports_for_older_routers(spec.ports)],
+            "p": [str(port) for port in legacy_port_list(spec.ports)],
             "m": spec.selector,
             "c": str(legacy_health_check(spec.health_check)),
             "s": spec.is_sticky,
-            "n": spec.prefers_local,
+            "n": spec.prefers_local_backends,
         }
         if any(port.is_range for port in spec.ports):
             body["r"] = [str(port) for port in spec.ports]
@@ -123,15 +123,15 @@ def encode_definition(entry: VersionedValue[Service]) -> bytes:
     return pack(body)
 
 
-def ports_for_older_routers(ports: Sequence[ServicePort]) -> list[ServicePort]:
+def legacy_port_list(ports: Sequence[ServicePort]) -> list[ServicePort]:
     """Return the port list for older routers, with port ranges expanded to at most `MAX_PORTS` single ports."""
     further = (
-        published.single_port_mapping(port)
+        published.mapping_for_port(port)
         for published in ports
         for port in range(published.port + 1, published.last_port + 1)
     )
     return [
-        *(replace(published, count=1) for published in ports),
+        *(replace(published, port_count=1) for published in ports),
         *islice(filter(None, further), MAX_PORTS - len(ports)),
     ]
 
@@ -158,7 +158,7 @@ def _decode_service(name: str, body: Mapping[str, object]) -> Service:
     def texts(key: str, what: str, limit: int = MAX_ADDRESSES) -> list[str]:
         return [expect_str(text, what) for text in expect_list(body.get(key, []), f"{what}s of {name}", max_len=limit)]
 
-    addresses = tuple(map(parse_interface, texts("a", "the service IP")))
+    addresses = tuple(map(parse_ip_interface, texts("a", "the service IP")))
     if not all(is_unicast(address.ip) for address in addresses):
         raise WireError(f"the service {name} has a service IP that is not a unicast address")
     if not addresses:
@@ -200,7 +200,7 @@ def encode_backends(backends: Iterable[Backend]) -> bytes:
         "b": [
             [backend.address.packed, int(BackendState.DOWN), DRAINING_REASON]
             if backend.state == BackendState.DRAINING
-            else [backend.address.packed, int(backend.state), backend.reason[:MAX_REASON_CHARACTERS]]
+            else [backend.address.packed, int(backend.state), backend.down_reason[:MAX_REASON_CHARACTERS]]
             for backend in kept
         ],
         "h": [backend.address.packed for backend in kept if backend.is_masqueraded],

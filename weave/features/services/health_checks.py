@@ -20,9 +20,9 @@ from weave.addresses import IPAddress, join_host_port
 from weave.api.control import ContainerAttachment
 from weave.api.services import HealthCheck
 from weave.errors import EnvironmentFailure, WeaveError
-from weave.features.services.namespaces import verify_namespace
+from weave.features.services.namespaces import require_interface_in_netns
 from weave.net.host.namespace import namespace, run_in_each_netns
-from weave.system.resources import OutOfResources, raise_if_exhausted
+from weave.system.resources import OutOfResources, raise_if_out_of_resources
 
 MAX_STATUS_BYTES = 1024
 NO_NAMESPACE = "no network namespace"
@@ -45,13 +45,13 @@ async def run_health_check(attachment: ContainerAttachment, address: IPAddress, 
         if isinstance(opened, WeaveError):
             raise opened
     except WeaveError as exc:
-        raise_if_exhausted(exc)
+        raise_if_out_of_resources(exc)
         return NO_NAMESPACE
     with trio.move_on_after(spec.timeout_s), trio.socket.from_stdlib_socket(opened) as connection:
         try:
             return await _run_health_check(connection, address, spec, tls)
         except (OSError, trio.BrokenResourceError) as exc:
-            raise_if_exhausted(exc)
+            raise_if_out_of_resources(exc)
             return _describe_error(exc, uses_tls=tls is not None)
     return f"no answer in {spec.timeout_s} s"
 
@@ -81,7 +81,7 @@ def _open_socket(
     attachment: ContainerAttachment, address: IPAddress, _index: int, _cleanup: ExitStack
 ) -> socket.socket:
     """Open a socket in the network namespace of the calling thread, which must be the backend's."""
-    verify_namespace(attachment.interface, attachment.mac)
+    require_interface_in_netns(attachment.interface, attachment.mac)
     try:
         opened = socket.socket(socket.AF_INET if address.version == 4 else socket.AF_INET6, socket.SOCK_STREAM)
     except OSError as exc:
@@ -109,10 +109,10 @@ async def _run_health_check(
         if not received:
             break
         response += received
-    return check_http_status(response)
+    return http_status_error(response)
 
 
-def check_http_status(response: bytes) -> str:
+def http_status_error(response: bytes) -> str:
     """Check the status line of an HTTP response. Return the error, or an empty string on success."""
     version, _, rest = response.partition(b"\n")[0].partition(b" ")
     status = rest[:3].decode(errors="replace")

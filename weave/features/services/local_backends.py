@@ -37,7 +37,7 @@ class _LocalBackend:
     health: BackendHealth
     is_masqueraded: bool = False
     next_route_check_at: float = -inf
-    has_background_check: bool = False
+    is_background_check_running: bool = False
     """Whether a health check with a long timeout is running."""
 
 
@@ -47,15 +47,17 @@ class LocalBackends:
     def __init__(self) -> None:
         self._backends_by_service: dict[str, dict[IPAddress, _LocalBackend]] = {}
         self._changed_services: set[str] = set()
-        """The services whose backends may have changed since the last `take_changes`."""
-        self._background_limit = _health_check_limiter()
+        """The services whose backends may have changed since the last `take_changed_backends`."""
+        self._background_check_limiter = _health_check_limiter()
         self._warning_rate_limit = RateLimit(burst=1)
 
     @property
     def are_all_checked(self) -> bool:
         """Return whether every backend has had a health check."""
         return all(
-            member.health.is_checked for members in self._backends_by_service.values() for member in members.values()
+            member.health.has_been_checked
+            for members in self._backends_by_service.values()
+            for member in members.values()
         )
 
     @property
@@ -111,33 +113,35 @@ class LocalBackends:
         async with trio.open_nursery() as nursery:
             for _, address, member in due:
                 if background is None or member.service.spec.health_check.timeout_s <= CHECK_TIMEOUT_S:
-                    nursery.start_soon(self._check_or_postpone, member, address, limit)
+                    nursery.start_soon(self._run_or_postpone_check, member, address, limit)
                 else:
                     member.health.next_check_at = inf
-                    member.has_background_check = True
+                    member.is_background_check_running = True
                     background.start_soon(self._check_in_background, member, address, on_result)
         self._changed_services.update(name for name, _, _ in due)
 
     async def _check_in_background(
         self, member: _LocalBackend, address: IPAddress, on_result: Callable[[], None]
     ) -> None:
-        await self._check_or_postpone(member, address, self._background_limit)
-        member.has_background_check = False
+        await self._run_or_postpone_check(member, address, self._background_check_limiter)
+        member.is_background_check_running = False
         self._changed_services.add(member.service.spec.name)
         on_result()
 
-    async def _check_or_postpone(self, member: _LocalBackend, address: IPAddress, limit: trio.CapacityLimiter) -> None:
+    async def _run_or_postpone_check(
+        self, member: _LocalBackend, address: IPAddress, limit: trio.CapacityLimiter
+    ) -> None:
         """Run a health check. If the router lacks the resources, the backend keeps its state until the next check."""
         try:
             await _check_backend(member, address, limit)
         except OutOfResources as exc:
             now = trio.current_time()
             member.health.next_check_at = now + RECHECK_S
-            held_back = self._warning_rate_limit.admit("postponed", now)
+            held_back = self._warning_rate_limit.admit_event("postponed", now)
             if held_back is not None:
                 log.warning("health check postponed", extra=fields(backend=address, reason=exc, held_back=held_back))
 
-    def take_changes(self, is_drained: Callable[[str, str], bool]) -> dict[str, tuple[Backend, ...]]:
+    def take_changed_backends(self, is_drained: Callable[[str, str], bool]) -> dict[str, tuple[Backend, ...]]:
         """Return the local backends of each service that has changed since the last call.
 
         Backends that have not had a health check yet are omitted. `is_drained` takes a service name and a container ID.
@@ -149,7 +153,7 @@ class LocalBackends:
             return Backend(
                 address,
                 BackendState.DRAINING if is_draining else member.health.state,
-                member.health.reason,
+                member.health.down_reason,
                 member.is_masqueraded,
             )
 
@@ -159,7 +163,7 @@ class LocalBackends:
             name: tuple(
                 backend(name, address, member)
                 for address, member in self._backends_by_service.get(name, {}).items()
-                if member.health.is_checked
+                if member.health.has_been_checked
             )
             for name in changed
         }
@@ -180,7 +184,7 @@ def _update_backend(member: _LocalBackend | None, service: Service, attachment: 
         return _LocalBackend(
             service, attachment, BackendHealth(trio.current_time(), service.spec.health_check.interval_s)
         )
-    if member.service.external_ips != service.external_ips and not member.has_background_check:
+    if member.service.external_ips != service.external_ips and not member.is_background_check_running:
         member.health.next_check_at = trio.current_time()  # the health check also reads the container's route
     member.service = service
     member.attachment = attachment

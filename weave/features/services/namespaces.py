@@ -95,7 +95,7 @@ async def _run_batch(
         def enter(index: int, cleanup: ExitStack) -> T:
             client = present[index]
             if client.container:
-                verify_namespace(client.interface, client.mac)
+                require_interface_in_netns(client.interface, client.mac)
             netlink = Netlink(NETLINK_NETFILTER)
             cleanup.callback(netlink.close)
             return job(client, netlink)
@@ -105,7 +105,7 @@ async def _run_batch(
     return results
 
 
-def verify_namespace(interface: str, mac: str) -> None:
+def require_interface_in_netns(interface: str, mac: str) -> None:
     """Raise `EnvironmentFailure` unless the current network namespace has this interface with this MAC.
 
     This detects a namespace path whose PID now belongs to another process.

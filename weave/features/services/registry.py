@@ -12,14 +12,14 @@ from contextlib import suppress
 import trio
 
 from weave.addresses import IPAddress
-from weave.api.address_request import DEFAULT_REQUEST, AddressRequest, AnyInSubnet, SpecificAddress
+from weave.api.address_request import DEFAULT_REQUEST, AddressRequest, DynamicIpRequest, StaticIpRequest
 from weave.api.errors import Conflict, NotFound
 from weave.api.services import ServiceSpec, check_service_name
 from weave.controllers.containers.addresses import AddressManager
 from weave.controllers.replicated import ReplicatedMap
 from weave.errors import LocalError
 from weave.features.services.changes import describe_changes
-from weave.features.services.external_ips import ExternalIps
+from weave.features.services.external_ips import ExternalIpController
 from weave.features.services.gossip import MAX_ADDRESSES, Service
 from weave.features.services.state import ServiceState
 from weave.logs import fields
@@ -48,19 +48,19 @@ class ServiceRegistry:
         me: PeerName,
         address_manager: AddressManager,
         reserve: Reserve,
-        external_ips: ExternalIps,
+        external_ips: ExternalIpController,
     ) -> None:
         self._state = state
         self._replica = replica
         self._local_peer = me
         self._address_manager = address_manager
         self._reserve_address = reserve
-        self._external_ips = external_ips
-        self._addresses: dict[str, frozenset[IPAddress]] = {}
+        self._external_ip_controller = external_ips
+        self._reserved_ips_by_service: dict[str, frozenset[IPAddress]] = {}
         self._reservation_counts: Counter[IPAddress] = Counter()
         """The number of services that use each address."""
         self._lock = trio.Lock()
-        address_manager.find_conflict.subscribe(self._find_conflict)
+        address_manager.find_address_conflict.subscribe(self._find_conflicting_owner)
 
     async def add(
         self, spec: ServiceSpec, requests: Sequence[AddressRequest], *, from_label: bool = False
@@ -71,9 +71,9 @@ class ServiceRegistry:
         """
         async with self._lock:
             present = self._state.definitions.get(spec.name)
-            if present is None and len(self._addresses) >= MAX_SERVICES:
+            if present is None and len(self._reserved_ips_by_service) >= MAX_SERVICES:
                 raise LocalError(f"limit of {MAX_SERVICES} services reached; remove one with `weave service rm`")
-            external_ips = await self._external_ips.allocate(spec)
+            external_ips = await self._external_ip_controller.allocate(spec)
             if present is None:
                 await self._create_service(spec, requests or (DEFAULT_REQUEST,), external_ips)
                 return None
@@ -82,8 +82,8 @@ class ServiceRegistry:
                 for request in (_requests_for_new_subnets(present, spec, requests) if from_label else ())
             ]
             service = Service(spec, (*present.addresses, *added), external_ips)
-            _check_same_addresses(service, requests)
-            if service != present or self._state.conflicts(spec.name):
+            _require_matching_service_ips(service, requests)
+            if service != present or self._state.conflicting_definitions(spec.name):
                 await self._store_service(service)
             for change in describe_changes(present, service):  # a container's label updates a service without a command
                 log.info("service changed", extra=fields(service=spec.name, change=change))
@@ -113,10 +113,10 @@ class ServiceRegistry:
         """Update the reservations of these services' IPs in the local allocator."""
         changed: set[IPAddress] = set()
         for name in names:
-            old = self._addresses.pop(name, frozenset())
+            old = self._reserved_ips_by_service.pop(name, frozenset())
             new = self._state.service_ips([name])
             if new:
-                self._addresses[name] = new
+                self._reserved_ips_by_service[name] = new
             self._reservation_counts.update(new)
             self._reservation_counts.subtract(old)
             changed |= old ^ new
@@ -131,11 +131,13 @@ class ServiceRegistry:
             if not self._reservation_counts[address]:
                 del self._reservation_counts[address]
 
-    def _find_conflict(self, owner_id: str, address: IPAddress) -> str | None:
+    def _find_conflicting_owner(self, owner_id: str, address: IPAddress) -> str | None:
         """Return the allocation owner of the service that has this IP, unless that service claims the IP itself."""
         if address not in self._reservation_counts:
             return None
-        owners = [OWNER_PREFIX + name for name, addresses in self._addresses.items() if address in addresses]
+        owners = [
+            OWNER_PREFIX + name for name, addresses in self._reserved_ips_by_service.items() if address in addresses
+        ]
         return None if owner_id in owners else min(owners)
 
     async def _store_service(self, service: Service) -> None:
@@ -155,8 +157,8 @@ class ServiceRegistry:
         expanded = self._address_manager.expand_default_subnet(requests)
         used = self._reservation_counts
         for request in expanded:
-            if isinstance(request, SpecificAddress) and request.interface.ip in used:
-                raise Conflict(f"{request.interface.ip} is the address of another service; choose another --address")
+            if isinstance(request, StaticIpRequest) and request.cidr.ip in used:
+                raise Conflict(f"{request.cidr.ip} is the address of another service; choose another --address")
         try:
             addresses = [await self._address_manager.allocate(owner_id, request) for request in expanded]
             addresses.sort(key=lambda address: (address.version, address.ip.packed))
@@ -183,7 +185,7 @@ def _requests_for_new_subnets(
     Raise `Conflict` if the service would get too many IPs. Also raise it if all requested subnets are new, and the
     existing service has different settings or an external IP.
     """
-    existing = [AnyInSubnet(address.network) for address in service.addresses]
+    existing = [DynamicIpRequest(address.network) for address in service.addresses]
     further = [request for request in requests if request not in existing]
     if len(further) == len(requests) and (spec != service.spec or service.external_ips):
         reason = "has an external IP" if spec == service.spec else "has different settings"
@@ -198,13 +200,13 @@ def _requests_for_new_subnets(
     return further
 
 
-def _check_same_addresses(service: Service, requests: Sequence[AddressRequest]) -> None:
+def _require_matching_service_ips(service: Service, requests: Sequence[AddressRequest]) -> None:
     """Raise `Conflict` if a requested address or subnet does not match the IPs that the service already has."""
     for request in requests:
         match request:
-            case SpecificAddress(interface):
+            case StaticIpRequest(interface):
                 matches = interface.ip in [address.ip for address in service.addresses]
-            case AnyInSubnet(subnet):
+            case DynamicIpRequest(subnet):
                 matches = subnet is None or subnet in [address.network for address in service.addresses]
         if not matches:
             addresses = ", ".join(str(address.ip) for address in service.addresses)

@@ -30,7 +30,7 @@ def service_reports(
             "Address": str(member.address),
             "ContainerID": containers.get(member.address, ""),
             "NickName": nicknames.get(peer) or peer,
-            "Reason": member.reason,
+            "Reason": member.down_reason,
             "State": member.state.name.lower() if peer in reachable else "unreachable",
             "SeesClients": not member.is_masqueraded,
         }
@@ -46,13 +46,15 @@ def service_reports(
             "CheckIntervalSeconds": service.spec.health_check.interval_s,
             "CheckTimeoutSeconds": service.spec.health_check.timeout_s,
             "Sticky": service.spec.is_sticky,
-            "Near": service.spec.prefers_local,
+            "Near": service.spec.prefers_local_backends,
             "Backends": [
                 backend(peer, backend_state)
                 for peer, host_backends in state.backends(name).items()
                 for backend_state in host_backends
             ],
-            "Conflicts": [str(address.ip) for other in state.conflicts(name) for address in other.addresses],
+            "Conflicts": [
+                str(address.ip) for other in state.conflicting_definitions(name) for address in other.addresses
+            ],
             "Outside": [vips[str(address)] for address in service.external_ips if str(address) in vips],
             "SecondsDown": round(down.get(name, 0.0), 1),
         }

@@ -3,7 +3,7 @@
 from functools import partial
 
 from weave.api.address_request import parse_address_requests
-from weave.api.server.operations import WAIT_DEADLINE_S, ApiCall, ArgumentSpec, FieldType, Operation
+from weave.api.server.operations import WAIT_DEADLINE_S, ApiCall, ArgumentSpec, ArgumentType, Operation
 from weave.api.server.replies import DONE, ApiReply
 from weave.api.services import (
     MAX_CHECK_INTERVAL_S,
@@ -21,24 +21,24 @@ from weave.features.vip.routes import OWNER_FIELDS, read_owner_policy
 _SERVICE_FIELDS = (
     ArgumentSpec(
         "ports",
-        FieldType.TEXTS,
+        ArgumentType.TEXTS,
         "The ports, as PORT[:TARGET_PORT][/udp] or FIRST-LAST[/udp].",
         ("80:8080",),
         required=True,
     ),
     ArgumentSpec(
         "of",
-        FieldType.TEXT,
+        ArgumentType.TEXT,
         "The backends: a DNS name, or label:KEY=VALUE. The default is the name of the service.",
         "web",
     ),
-    ArgumentSpec("check", FieldType.TEXT, "The health check: tcp, http:/PATH, https:/PATH or none.", "http:/health"),
+    ArgumentSpec("check", ArgumentType.TEXT, "The health check: tcp, http:/PATH, https:/PATH or none.", "http:/health"),
     ArgumentSpec(
-        "check_host", FieldType.TEXT, "The Host header and TLS server name of the health check.", "shop.example.com"
+        "check_host", ArgumentType.TEXT, "The Host header and TLS server name of the health check.", "shop.example.com"
     ),
     ArgumentSpec(
         "check_interval",
-        FieldType.NUMBER,
+        ArgumentType.NUMBER,
         "The seconds between two health checks.",
         5,
         minimum=1,
@@ -46,25 +46,28 @@ _SERVICE_FIELDS = (
     ),
     ArgumentSpec(
         "check_timeout",
-        FieldType.NUMBER,
+        ArgumentType.NUMBER,
         "The timeout of a health check, in seconds.",
         3,
         minimum=1,
         maximum=MAX_CHECK_TIMEOUT_S,
     ),
-    ArgumentSpec("sticky", FieldType.FLAG, "Keep each client on the same backend.", example=True),
-    ArgumentSpec("near", FieldType.FLAG, "Prefer backends on the client's host.", example=True),
+    ArgumentSpec("sticky", ArgumentType.FLAG, "Keep each client on the same backend.", example=True),
+    ArgumentSpec("near", ArgumentType.FLAG, "Prefer backends on the client's host.", example=True),
     ArgumentSpec(
         "addresses",
-        FieldType.TEXTS,
+        ArgumentType.TEXTS,
         "The service IPs, as in `weave attach`. The default is one from the default subnet.",
         ("net:default",),
     ),
     ArgumentSpec(
-        "external_ips", FieldType.TEXTS, "The external IPs, or `any` for one from --external-range.", ("192.168.1.50",)
+        "external_ips",
+        ArgumentType.TEXTS,
+        "The external IPs, or `any` for one from --external-range.",
+        ("192.168.1.50",),
     ),
     *OWNER_FIELDS,
-    ArgumentSpec("outside", FieldType.TEXTS, "An older name of external_ips.", ("192.168.1.50",)),
+    ArgumentSpec("outside", ArgumentType.TEXTS, "An older name of external_ips.", ("192.168.1.50",)),
 )
 
 
@@ -105,13 +108,13 @@ async def _remove_service(controller: ServiceController, call: ApiCall) -> ApiRe
 
 async def _drain_backend(controller: ServiceController, call: ApiCall) -> ApiReply:
     return ApiReply(
-        value=await controller.drain(
+        json_value=await controller.set_backend_drained(
             call.path_parameters["service"], call.text_argument("container") or "", is_drained=not call.flag("undo")
         )
     )
 
 
-def operations(controller: ServiceController) -> tuple[Operation, ...]:
+def api_operations(controller: ServiceController) -> tuple[Operation, ...]:
     """Return the API operations of this feature."""
     return (
         Operation(
@@ -129,9 +132,9 @@ def operations(controller: ServiceController) -> tuple[Operation, ...]:
             partial(_add_service, controller),
             "the service IPs, which a change keeps, or the service as JSON",
             openapi_tag="services",
-            deadline_s=WAIT_DEADLINE_S,
+            timeout_s=WAIT_DEADLINE_S,
             may_wait_for_peers=True,
-            fields=_SERVICE_FIELDS,
+            argument_specs=_SERVICE_FIELDS,
         ),
         Operation(
             "POST",
@@ -140,17 +143,17 @@ def operations(controller: ServiceController) -> tuple[Operation, ...]:
             partial(_drain_backend, controller),
             "the service as JSON",
             openapi_tag="services",
-            deadline_s=WAIT_DEADLINE_S,
+            timeout_s=WAIT_DEADLINE_S,
             may_wait_for_peers=True,
-            fields=(
+            argument_specs=(
                 ArgumentSpec(
                     "container",
-                    FieldType.TEXT,
+                    ArgumentType.TEXT,
                     "The backend: a container ID, name or IP address.",
                     "web1",
                     required=True,
                 ),
-                ArgumentSpec("undo", FieldType.FLAG, "Send new connections to the backend again.", example=True),
+                ArgumentSpec("undo", ArgumentType.FLAG, "Send new connections to the backend again.", example=True),
             ),
         ),
         Operation(

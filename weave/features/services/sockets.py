@@ -7,7 +7,7 @@ from weave.addresses import IPAddress
 from weave.errors import WeaveError
 from weave.features.services.gossip import Backend, Service
 from weave.features.services.namespaces import ServiceClient, run_in_client_namespaces
-from weave.system.resources import raise_if_exhausted
+from weave.system.resources import raise_if_out_of_resources
 from weave.system.tcp_sockets import TCP_ESTABLISHED, TcpSocket, read_tcp_sockets
 
 Sockets = Counter[tuple[IPAddress, int]]
@@ -19,7 +19,7 @@ async def read_established_sockets(containers: Iterable[ServiceClient]) -> Socke
     sockets = Sockets()
     for result in (await run_in_client_namespaces(containers, lambda _client, _netlink: read_tcp_sockets())).values():
         if isinstance(result, WeaveError):
-            raise_if_exhausted(result)
+            raise_if_out_of_resources(result)
         else:
             sockets.update(count_established_sockets(result))
     return sockets
@@ -32,7 +32,7 @@ def count_established_sockets(sockets: Iterable[TcpSocket]) -> Sockets:
     )
 
 
-def count_connections(service: Service, backends: Iterable[Backend], sockets: Sockets) -> int:
+def count_backend_connections(service: Service, backends: Iterable[Backend], sockets: Sockets) -> int:
     """Return the number of sockets at these backends' addresses and the service's target ports."""
     addresses = {backend.address for backend in backends}
     port_ranges = [

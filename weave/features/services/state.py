@@ -21,7 +21,7 @@ class ServiceState:
     def __init__(self) -> None:
         self.definitions = LwwMap[str, Service](lambda winner, loser: winner.addresses != loser.addresses)
         self.backend_table = PerPeerMap[str, tuple[Backend, ...]]()
-        self.imported_pools: dict[str, Pools] = {}
+        self.imported_backend_pools: dict[str, Pools] = {}
         """The backend pools of the services that are imported from joined clusters. No service has such a name."""
 
     def services(self) -> Mapping[str, Service]:
@@ -34,19 +34,19 @@ class ServiceState:
 
     def backends(self, name: str) -> Mapping[PeerName, tuple[Backend, ...]]:
         """Return the backends of a service, sorted by host."""
-        return dict(sorted(self.backend_table.entries(name).items()))
+        return dict(sorted(self.backend_table.entries_by_peer(name).items()))
 
-    def serving_hosts(self, name: str) -> frozenset[PeerName]:
+    def hosts_with_ready_backend(self, name: str) -> frozenset[PeerName]:
         """Return the hosts on which a backend of the service is up."""
         return frozenset(
             peer
-            for peer, backends in self.backend_table.entries(name).items()
+            for peer, backends in self.backend_table.entries_by_peer(name).items()
             if any(backend.state == BackendState.UP for backend in backends)
         )
 
-    def conflicts(self, name: str) -> list[Service]:
+    def conflicting_definitions(self, name: str) -> list[Service]:
         """Return the service definitions that lost a concurrent write and whose IPs differ from the winner's."""
-        return [*self.definitions.conflicts(name).values()]
+        return [*self.definitions.conflicting_values(name).values()]
 
     def auto_resolvable_conflicts(self, me: PeerName) -> list[str]:
         """Return the services whose conflicting definitions this peer can resolve without the operator.
@@ -60,7 +60,7 @@ class ServiceState:
             if entry.value is not None
             and entry.value.spec.selector == service_label_selector(name)
             and self.definitions.winning_write(name) == (me, entry)
-            and (losers := self.conflicts(name))
+            and (losers := self.conflicting_definitions(name))
             and all(loser.spec == entry.value.spec for loser in losers)
         ]
 
@@ -69,7 +69,7 @@ class ServiceState:
         return frozenset(
             address.ip
             for name in (self.definitions.all_keys() if names is None else names)
-            for service in self.definitions.latest_values(name).values()
+            for service in self.definitions.highest_version_values(name).values()
             if service is not None
             for address in service.addresses
         )

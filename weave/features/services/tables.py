@@ -16,7 +16,7 @@ from weave.api.text.ids import short_id
 from weave.errors import EnvironmentFailure, WeaveError
 from weave.features.balancing.conntrack import missing_dnat_filter
 from weave.features.balancing.frontend_table import Changes, FrontendTable
-from weave.features.balancing.host_table import read_table
+from weave.features.balancing.host_table import read_frontends
 from weave.features.balancing.pools import Frontend
 from weave.features.balancing.ruleset import Assignments, build_table
 from weave.features.services.namespaces import ServiceClient, run_in_client_namespaces
@@ -30,7 +30,7 @@ from weave.nft.conntrack import delete_stale
 from weave.nft.hooks import SERVICES
 from weave.nft.kernel import Nftables
 from weave.nft.managed import ADVICE
-from weave.nft.table import Table, delete_commands, replace_commands
+from weave.nft.table import Table, table_deletion_script, table_replacement_script
 from weave.system.reconciler import Reconciler
 
 log = logging.getLogger("weave.services")
@@ -71,20 +71,20 @@ class _ContainerTable:
         )
 
 
-class ClientBalancerTables:
+class ContainerServiceTables:
     """Owns the table `weave_services` in each container."""
 
     def __init__(self) -> None:
-        self.problems: dict[ServiceClient, str] = {}
+        self.errors_by_client: dict[ServiceClient, str] = {}
         """The containers that cannot reach services, with the reason."""
         self.load_error: WeaveError | None = None
-        """The `nft` error from loading a table during the last `apply` or `repair`."""
+        """The `nft` error from loading a table during the last `apply` or `reload_damaged_tables`."""
         self._tables: dict[ServiceClient, _ContainerTable] = {}
-        self._has_tracked_all = False
+        self._is_client_list_complete = False
         self._lock = trio.Lock()
         self._clients_needing_conntrack_scan: set[ServiceClient] = set()
         """The containers that may have flows from before the DNAT rules of their frontend."""
-        self.conntrack = Reconciler(
+        self.conntrack_reconciler = Reconciler(
             "services-conntrack",
             self._delete_conntrack_entries_without_dnat,
             impact="UDP flows of containers may not reach a new service",
@@ -94,7 +94,7 @@ class ClientBalancerTables:
     @property
     def is_empty(self) -> bool:
         """Return whether all containers' tables are known to be absent, and to have no frontends to load."""
-        return self._has_tracked_all and not any(
+        return self._is_client_list_complete and not any(
             table.frontend_table.frontends or table.load_state is TableLoadState.LOADED
             for table in self._tables.values()
         )
@@ -112,7 +112,7 @@ class ClientBalancerTables:
         """Return whether a container's table can be updated incrementally, rather than reloaded."""
         return self._tables[client].can_update_incrementally
 
-    def invalidate(self) -> None:
+    def require_full_reload(self) -> None:
         """Mark all containers' tables as stale, so that the next `apply` reloads them."""
         for table in self._tables.values():
             table.can_update_incrementally = False
@@ -134,9 +134,11 @@ class ClientBalancerTables:
                 ).items()
             }
             if is_complete:
-                self._has_tracked_all = True
+                self._is_client_list_complete = True
                 self._tables = {client: self._tables[client] for client in clients}
-                self.problems = {client: reason for client, reason in self.problems.items() if client in self._tables}
+                self.errors_by_client = {
+                    client: reason for client, reason in self.errors_by_client.items() if client in self._tables
+                }
 
     async def apply(self, changes: Mapping[ServiceClient, Changes]) -> None:
         """Apply frontend changes to the load balancer table of each container in `changes`."""
@@ -167,13 +169,13 @@ class ClientBalancerTables:
                     continue
                 table.load_state = TableLoadState.OUTDATED  # stays if this task is cancelled
                 try:
-                    await self._run_nft(client, _delete_table)
+                    await self._run_nft_in_netns(client, _delete_table)
                 except WeaveError as exc:
                     self._record_failure(client, exc)
                     continue
                 table.load_state = TableLoadState.MISSING
 
-    async def repair(self) -> None:
+    async def reload_damaged_tables(self) -> None:
         """Reload each container's load balancer table if another program has changed it, or an earlier load failed."""
         async with self._lock:
             checks = await run_in_client_namespaces(
@@ -209,7 +211,7 @@ class ClientBalancerTables:
             is_new = table.load_state is TableLoadState.MISSING
             table.load_state = TableLoadState.OUTDATED
             try:
-                await self._run_nft(
+                await self._run_nft_in_netns(
                     client, partial(load_services_table, content=table.frontend_table.frontends, is_filled=not is_new)
                 )
             except WeaveError as exc:
@@ -217,7 +219,7 @@ class ClientBalancerTables:
                 continue
             table.load_state = TableLoadState.LOADED
             table.failing_since = None
-            self.problems.pop(client, None)
+            self.errors_by_client.pop(client, None)
             await self._run_transactions({client: table.frontend_table.initial_fill_transactions()} if is_new else {})
             self._request_conntrack_scan(client, table.frontend_table.frontends)
 
@@ -225,7 +227,7 @@ class ClientBalancerTables:
         """Request a conntrack scan for newly loaded frontends. TCP needs none: an untranslated connect fails soon."""
         if any(frontend.protocol == "udp" for frontend in frontends):
             self._clients_needing_conntrack_scan.add(client)
-            self.conntrack.trigger()
+            self.conntrack_reconciler.trigger()
 
     async def _delete_conntrack_entries_without_dnat(self) -> None:
         async with self._lock:  # waits for the load that has requested the scan
@@ -242,7 +244,7 @@ class ClientBalancerTables:
                     extra=fields(container=short_id(client.container), reason=error),
                 )
 
-    async def _run_nft(self, client: ServiceClient, job: Callable[[int], Awaitable[None]]) -> None:
+    async def _run_nft_in_netns(self, client: ServiceClient, job: Callable[[int], Awaitable[None]]) -> None:
         with namespace(client.netns) as descriptor:
             if error := (await run_in_client_namespaces([client], lambda _client, _netlink: None))[client]:
                 raise EnvironmentFailure(str(error))  # the path now names the namespace of another process
@@ -260,9 +262,9 @@ class ClientBalancerTables:
         if (
             now >= table.failing_since + WARNING_DELAY_S
             and table.frontend_table.frontends
-            and self.problems.get(client) != str(error)
+            and self.errors_by_client.get(client) != str(error)
         ):
-            self.problems[client] = str(error)
+            self.errors_by_client[client] = str(error)
             log.warning(
                 "a container cannot reach services", extra=fields(container=short_id(client.container), reason=error)
             )
@@ -271,7 +273,7 @@ class ClientBalancerTables:
 async def load_services_table(descriptor: int, content: Assignments, *, is_filled: bool = True) -> None:
     """Create or replace the table `weave_services` in a network namespace, in one transaction."""
     await nft.load(
-        replace_commands(_build_table(content, is_filled=is_filled)),
+        table_replacement_script(_build_table(content, is_filled=is_filled)),
         descriptor,
         f"load the nftables table {SERVICES} in a container",
         ADVICE,
@@ -280,7 +282,7 @@ async def load_services_table(descriptor: int, content: Assignments, *, is_fille
 
 async def _delete_table(descriptor: int) -> None:
     await nft.load(
-        delete_commands(SERVICES), descriptor, f"delete the nftables table {SERVICES} in a container", ADVICE
+        table_deletion_script(SERVICES), descriptor, f"delete the nftables table {SERVICES} in a container", ADVICE
     )
 
 
@@ -288,7 +290,7 @@ def _adopt_table(_client: ServiceClient, netlink: Netlink) -> _ContainerTable:
     with (kernel := Nftables()).keep_socket_open():
         if kernel.table_schema(SERVICES) is None:
             return _ContainerTable()
-        frontends = read_table(kernel, SERVICES)
+        frontends = read_frontends(kernel, SERVICES)
         table = _ContainerTable(FrontendTable(SERVICES, frontends))
         table.load_state = (
             TableLoadState.LOADED if frontends is not None and _is_intact(table, netlink) else TableLoadState.OUTDATED

@@ -9,7 +9,7 @@ from ipaddress import IPv4Address, IPv6Address
 from struct import Struct
 
 from weave.addresses import IPAddress, mac_bytes
-from weave.net.containers.frames import ETHERTYPE_ARP, ETHERTYPE_IPV4, ETHERTYPE_IPV6, ICMPV6, gratuitous_frame
+from weave.net.containers.frames import ETHERTYPE_ARP, ETHERTYPE_IPV4, ETHERTYPE_IPV6, ICMPV6, gratuitous_arp_ndp_frame
 from weave.system.checksum import with_checksum
 
 ARP_REQUEST = 1
@@ -35,11 +35,11 @@ class NeighbourPacket:
     """An ARP or NDP query or reply."""
 
     is_query: bool
-    address: IPAddress
+    target_ip: IPAddress
     """The address that is being resolved."""
-    mac: str
+    sender_mac: str
     """The MAC of the sender."""
-    source: IPAddress
+    sender_ip: IPAddress
     """The IP address of the sender; unspecified for DAD."""
 
 
@@ -63,17 +63,17 @@ def encode_reply(received: NeighbourPacket, mac: str, source: IPAddress) -> byte
     cannot overwrite the neighbour entry for the VIP's next owner.
     """
     own = mac_bytes(mac)
-    client = mac_bytes(received.mac)
-    address = received.address.packed
-    if received.address.version == 4:
-        return _ARP.pack(client, own, *_ARP_HEADER, ARP_REPLY, own, address, client, received.source.packed)
-    if received.source.is_unspecified:
-        return gratuitous_frame(own, address)
+    client = mac_bytes(received.sender_mac)
+    address = received.target_ip.packed
+    if received.target_ip.version == 4:
+        return _ARP.pack(client, own, *_ARP_HEADER, ARP_REPLY, own, address, client, received.sender_ip.packed)
+    if received.sender_ip.is_unspecified:
+        return gratuitous_arp_ndp_frame(own, address)
     return _encode_icmpv6(
         client,
         own,
         source.packed,
-        received.source.packed,
+        received.sender_ip.packed,
         _NDP.pack(ADVERTISEMENT, 0, 0, _SOLICITED, address) + _TARGET_MAC_OPTION + own,
     )
 

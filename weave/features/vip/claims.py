@@ -6,7 +6,7 @@ from weave.addresses import IPAddress
 from weave.controllers.lww import PerPeerMap
 from weave.controllers.replicated import GossipTable
 from weave.features.vip.election import VipClaim
-from weave.features.vip.gossip import CLAIMS, HOST_KEY, HOSTS, VipHostEntry
+from weave.features.vip.gossip import CLAIMS, HOST_KEY, HOSTS, HostGossipEntry
 from weave.mesh.gossip.entries import ChannelChange
 from weave.mesh.service import MeshService
 from weave.names import PeerName
@@ -19,43 +19,46 @@ class VipClaimTable:
         self._local_peer = me
         self._on_changed = on_changed
         self._claims = PerPeerMap[IPAddress, VipClaim]()
-        self._hosts = PerPeerMap[bytes, VipHostEntry]()
+        self._host_entries = PerPeerMap[bytes, HostGossipEntry]()
         self._claim_gossip = GossipTable(mesh, me, CLAIMS, self._claims, self._claims_changed)
-        self._host_gossip = GossipTable(mesh, me, HOSTS, self._hosts, lambda _keys: on_changed())
-        self._ever_owned: set[IPAddress] = set()
+        self._host_gossip = GossipTable(mesh, me, HOSTS, self._host_entries, lambda _keys: on_changed())
+        self._ever_owned_vips: set[IPAddress] = set()
 
     @property
     def invalid_entry_count(self) -> int:
         """Return the number of invalid gossip entries received."""
-        return self._claim_gossip.rejection_counts + self._host_gossip.rejection_counts
+        return self._claim_gossip.invalid_entry_count + self._host_gossip.invalid_entry_count
 
-    def for_vip(self, vip: IPAddress) -> Mapping[PeerName, VipClaim]:
+    def claims_for(self, vip: IPAddress) -> Mapping[PeerName, VipClaim]:
         """Return the claims for a VIP, by host."""
-        return self._claims.entries(vip)
+        return self._claims.entries_by_peer(vip)
 
     def local_claim(self, vip: IPAddress) -> VipClaim:
         """Return this host's claim for a VIP."""
-        return self.for_vip(vip).get(self._local_peer, VipClaim())
+        return self.claims_for(vip).get(self._local_peer, VipClaim())
 
     def claimed_vips(self) -> Collection[IPAddress]:
         """Return the VIPs for which this host has published a claim."""
         return self._claims.published_by(self._local_peer).keys()
 
-    def was_owned(self, vip: IPAddress) -> bool:
+    def has_had_owner(self, vip: IPAddress) -> bool:
         """Return whether any peer has owned a VIP since this router started."""
-        return vip in self._ever_owned
+        return vip in self._ever_owned_vips
 
     def is_claimed(self, vip: IPAddress) -> bool:
         """Return whether any peer owns a VIP, has owned it, or is acquiring it."""
-        return self.was_owned(vip) or any(claim.term for claim in self.for_vip(vip).values())
+        return self.has_had_owner(vip) or any(claim.term for claim in self.claims_for(vip).values())
 
     def peer_with_mac(self, mac: str) -> PeerName | None:
         """Return the peer that has an interface with this MAC."""
-        return min((peer for peer, host in self._hosts.entries(HOST_KEY).items() if mac in host.macs), default=None)
+        return min(
+            (peer for peer, host in self._host_entries.entries_by_peer(HOST_KEY).items() if mac in host.macs),
+            default=None,
+        )
 
     def drained_peers(self) -> list[PeerName]:
         """Return the hosts that are drained."""
-        return [peer for peer, host in self._hosts.entries(HOST_KEY).items() if host.is_drained]
+        return [peer for peer, host in self._host_entries.entries_by_peer(HOST_KEY).items() if host.is_drained]
 
     def receive(self, changes: Sequence[ChannelChange]) -> None:
         """Merge the VIP claims, MACs and drain flags that peers have gossiped."""
@@ -66,10 +69,12 @@ class VipClaimTable:
         """Publish this host's claim if it has changed. None withdraws the claim."""
         self._claim_gossip.publish(vip, claim)
 
-    def publish_host_entry(self, entry: VipHostEntry) -> None:
+    def publish_host_entry(self, entry: HostGossipEntry) -> None:
         """Publish this host's MACs and drain flag if they have changed."""
         self._host_gossip.publish(HOST_KEY, entry)
 
     def _claims_changed(self, vips: Sequence[IPAddress]) -> None:
-        self._ever_owned.update(vip for vip in vips if any(claim.is_owner for claim in self.for_vip(vip).values()))
+        self._ever_owned_vips.update(
+            vip for vip in vips if any(claim.is_owner for claim in self.claims_for(vip).values())
+        )
         self._on_changed()

@@ -38,17 +38,17 @@ def export_entries(vips: Collection[IPAddress], ranges: Collection[IPNetwork]) -
 def filter_locally_masqueraded(entries: Iterable[NatEntry]) -> list[NatEntry]:
     """Return the established connections whose backends send their replies to an address of this host."""
     local_addresses = _local_addresses()
-    return [entry for entry in entries if nat_entries.is_established(entry) and entry.source in local_addresses]
+    return [entry for entry in entries if nat_entries.is_established(entry) and entry.snat_address in local_addresses]
 
 
 def import_entries(entries: Sequence[NatEntry]) -> None:
     """Add the entries of another host. If this host has an entry for the same connection, the fresher entry wins."""
     local_addresses = _local_addresses()
-    entries = [*_apply_local_snat(entries)]
+    entries = [*_rewrite_snat_to_local_ip(entries)]
 
     def creation(entry: NatEntry) -> Message:
         # The replies go to the host that did the SNAT. On their way they must not match this entry (br_netfilter).
-        is_one_way = nat_entries.is_masqueraded(entry) and entry.source not in local_addresses
+        is_one_way = nat_entries.is_masqueraded(entry) and entry.snat_address not in local_addresses
         timeout_s = min(entry.timeout_s, MAX_TIMEOUT_S)
         return conntrack.create_entry(entry, timeout_s, reply_zone=HANDOVER_ZONE if is_one_way else 0)
 
@@ -56,11 +56,11 @@ def import_entries(entries: Sequence[NatEntry]) -> None:
         for error in netlink.run_collecting_errors([creation(entry) for entry in entries]):
             if error.code != errno.EEXIST:
                 raise NetlinkFailure("add a conntrack entry", error.code, error.reason)
-            _resolve_collision(netlink, entries[error.index], creation(entries[error.index]))
+            _resolve_tuple_collision(netlink, entries[error.message_index], creation(entries[error.message_index]))
         _disable_window_checks(netlink, entries)
 
 
-def _apply_local_snat(entries: Sequence[NatEntry]) -> Iterator[NatEntry]:
+def _rewrite_snat_to_local_ip(entries: Sequence[NatEntry]) -> Iterator[NatEntry]:
     """Give masqueraded UDP flows this host's source address. Omit a flow if this host has no route to its backend."""
     backends = {entry.server_address for entry in entries if nat_entries.needs_local_snat(entry)}
     with Netlink() as netlink:
@@ -69,7 +69,7 @@ def _apply_local_snat(entries: Sequence[NatEntry]) -> Iterator[NatEntry]:
         if not nat_entries.needs_local_snat(entry):
             yield entry
         elif source := sources[entry.server_address]:
-            yield entry._replace(source=source, source_port=0)
+            yield entry._replace(snat_address=source, snat_port=0)
 
 
 def _find_source_address(netlink: Netlink, backend: IPAddress) -> IPAddress | None:
@@ -82,7 +82,7 @@ def _find_source_address(netlink: Netlink, backend: IPAddress) -> IPAddress | No
     return None if route is None else route.source
 
 
-def _resolve_collision(netlink: Netlink, entry: NatEntry, creation: Message) -> None:
+def _resolve_tuple_collision(netlink: Netlink, entry: NatEntry, creation: Message) -> None:
     """Keep, refresh or replace the local entry that has one of the tuples of another host's entry."""
     present = _find_entry(netlink, entry.original_tuple)
     if present is None:
@@ -115,22 +115,22 @@ def delete_closed_entries(
     delete_stale_on_host(StaleEntryFilter(is_closed, frozenset(vips), has_dnat=True))
 
 
-def repair_bridged_entries(backends: Collection[IPAddress]) -> None:
+def repair_br_netfilter_entries(backends: Collection[IPAddress]) -> None:
     """Repair the entries that br_netfilter has for these backends, after packets have passed without their zone."""
     with Netlink(NETLINK_NETFILTER) as netlink:
         entries = [*read_entries(netlink, addresses=backends, has_dnat=False)]
-        delete_entries(netlink, nat_entries.find_unzoned_duplicates(entries))
+        delete_entries(netlink, nat_entries.find_br_netfilter_duplicates(entries))
         zoned = [entry for entry in entries if entry.zone == INGRESS_ZONE and entry.protocol == IPPROTO_TCP]
         _update_entries(netlink, [conntrack.set_tcp_liberal(entry.original_tuple, INGRESS_ZONE) for entry in zoned])
 
 
-def delete_shadowing_entries(vips: Collection[IPAddress]) -> None:
+def delete_entries_blocking_snat(vips: Collection[IPAddress]) -> None:
     """Delete the entries that keep the connections of these egress IPs from their SNAT."""
     with Netlink(NETLINK_NETFILTER) as netlink:
         entries = [
             entry
             for entry in read_entries(netlink, addresses=vips, has_dnat=False)
-            if entry.source in vips and nat_entries.is_open(entry)  # the kernel rejects a lookup of ICMP by ports
+            if entry.snat_address in vips and nat_entries.is_open(entry)  # the kernel rejects a lookup of ICMP by ports
         ]
         matches = [(_find_entry(netlink, entry.original_tuple), entry) for entry in entries]
         delete_entries(
@@ -148,18 +148,19 @@ def refresh_established_timeouts(entries: Sequence[NatEntry]) -> list[bool]:
         present = [_find_entry(netlink, entry.original_tuple) for entry in entries]
         results = [entry is not None and nat_entries.is_established(entry) for entry in present]
         _update_entries(
-            netlink, [*_refresh_messages(entry for entry, result in zip(entries, results, strict=True) if result)]
+            netlink, [*_build_refresh_messages(entry for entry, result in zip(entries, results, strict=True) if result)]
         )
     return results
 
 
 def _disable_window_checks(netlink: Netlink, entries: Iterable[NatEntry]) -> None:
     _update_entries(
-        netlink, [conntrack.set_tcp_liberal(*key) for entry in entries for key in nat_entries.tcp_lookup_keys(entry)]
+        netlink,
+        [conntrack.set_tcp_liberal(*key) for entry in entries for key in nat_entries.tcp_tuples_and_zones(entry)],
     )
 
 
-def _refresh_messages(entries: Iterable[NatEntry]) -> Iterator[Message]:
+def _build_refresh_messages(entries: Iterable[NatEntry]) -> Iterator[Message]:
     for entry in entries:
         yield conntrack.set_tcp_liberal(entry.original_tuple)
         yield conntrack.set_timeout(entry.original_tuple, MAX_TIMEOUT_S)
@@ -182,4 +183,4 @@ def _update_entries(netlink: Netlink, messages: Sequence[Message]) -> None:
 
 def _local_addresses() -> frozenset[IPAddress]:
     with Netlink() as netlink:
-        return frozenset(address.interface.ip for address in inspection.addresses(netlink))
+        return frozenset(address.interface.ip for address in inspection.list_addresses(netlink))

@@ -10,7 +10,7 @@ from weave.net.host.namespace import namespace, run_in_each_netns
 from weave.netlink.connection import Netlink
 from weave.netlink.messages import get_route
 from weave.netlink.replies import read_route
-from weave.system.resources import raise_if_exhausted
+from weave.system.resources import raise_if_out_of_resources
 
 ROUTE_CHECK_INTERVAL_S = 30.0
 """How long a caller may cache the result."""
@@ -35,6 +35,6 @@ async def routes_through_weave(attachment: ContainerAttachment, destination: IPA
         if isinstance(result, WeaveError):
             raise result
     except WeaveError as exc:
-        raise_if_exhausted(exc)
+        raise_if_out_of_resources(exc)
         return False
     return result

@@ -30,19 +30,34 @@ from weave.controllers.synced import SYNC_TIMEOUT_S, InitialGossipSync
 from weave.errors import LocalError, WeaveError
 from weave.features.vip import election
 from weave.features.vip.claims import VipClaimTable
-from weave.features.vip.election import ElectionAction, VipClaim, VipRequest, claimant_of, owner_of, rank_candidates
+from weave.features.vip.election import (
+    ElectionAction,
+    VipClaim,
+    VipRequest,
+    highest_term_claimant,
+    owner_of,
+    rank_candidates,
+)
 from weave.features.vip.eligibility import (
     HostEligibilityState,
     LanSnapshot,
     Nic,
-    default_route_ineligibility,
     forwarding_ineligibility_reason,
+    missing_default_route_reason,
 )
-from weave.features.vip.failover import FailureDetector, MonitoredVipGroup
-from weave.features.vip.gossip import CHANNEL, MAX_MACS, VipHostEntry
+from weave.features.vip.failover import MonitoredVipGroup, VipOwnerFailureDetector
+from weave.features.vip.gossip import CHANNEL, MAX_MACS, HostGossipEntry
 from weave.features.vip.handover import ConnectionHandover, Receivers
 from weave.features.vip.interfaces import PROBE_TIMEOUT_S, RENEWAL_S, VipInterfaces
-from weave.features.vip.reasons import BY_BGP, DRAINED, EXCLUDED, NO_INTERFACE, PARTITIONED, Reason, ReasonCode
+from weave.features.vip.reasons import (
+    BY_BGP,
+    DRAINED,
+    EXCLUDED,
+    NO_INTERFACE,
+    PARTITIONED,
+    IneligibilityCode,
+    IneligibilityReason,
+)
 from weave.features.vip.report import explain_ownerless_vip, vip_report
 from weave.logs import fields
 from weave.mesh.gossip.entries import ChannelChange
@@ -83,31 +98,33 @@ class VipController:
         self.handover = ConnectionHandover(mesh, me, settings.container_ranges)
         self._interfaces = VipInterfaces(settings.bridge, self._handle_dad_probe)
         self.on_lan_changed = self._interfaces.on_lan_changed
-        self._failure_detector = FailureDetector(mesh, me, self._interfaces, self._is_vip_in_use, self._take_over_vips)
+        self._failure_detector = VipOwnerFailureDetector(
+            mesh, me, self._interfaces, self._is_vip_in_use, self._take_over_vips
+        )
         self._claims = VipClaimTable(mesh, me, self._notify_subscribers)
         self._requests_by_feature: dict[str, Mapping[IPAddress, VipRequest]] = {}
         self._merged_requests: dict[IPAddress, VipRequest] = {}
         """The combined request of all features for each VIP, sorted by VIP."""
-        self._required_tables: dict[str, Reconciler] = {}
+        self._nft_reconcilers_by_feature: dict[str, Reconciler] = {}
         self._host_state: HostEligibilityState | None = None
         """The conditions at the last election."""
-        self._backoffs: dict[IPAddress, tuple[Reason, float]] = {}
+        self._acquire_backoffs: dict[IPAddress, tuple[IneligibilityReason, float]] = {}
         """Why this host failed to acquire the VIP, and the end of the backoff."""
         self._last_owners: dict[IPAddress, PeerName] = {}
-        self._moving_vips: set[IPAddress] = set()
+        self._vips_in_handover: set[IPAddress] = set()
         """The VIPs whose connections this host is handing over."""
         self._shutdown_finished = trio.Event()
         self._acquiring_vips: set[IPAddress] = set()
-        self._adopted_vips: dict[IPAddress, float] = {}
+        self._adopted_vip_deadlines: dict[IPAddress, float] = {}
         """The VIPs of the previous router process that have not been in an election yet, each with a deadline."""
         self._contested_vips: set[IPAddress] = set()
         """The owned VIPs that a superseded owner also claimed at the last election."""
-        self._failed_peers: dict[PeerName, float] = {}
+        self._failed_peer_expiry: dict[PeerName, float] = {}
         """The failed owners whose VIPs this host took over, each with an expiry time."""
         self._subscribers: list[Callable[[], None]] = []
-        self.kept_vips: frozenset[IPAddress] = frozenset()
+        self.vips_kept_at_shutdown: frozenset[IPAddress] = frozenset()
         """The VIPs that stay on this host after the shutdown."""
-        self._kept_routes: frozenset[IPAddress] = frozenset()
+        self._bgp_vips_kept_at_shutdown: frozenset[IPAddress] = frozenset()
         """The VIPs whose BGP routes stay after the shutdown. Their claims stay too."""
         self._is_stopping = self._is_drained = False
         self._election_reconciler = Reconciler(
@@ -119,7 +136,7 @@ class VipController:
         self._renewal_reconciler = Reconciler(
             "vip-renewal", self._renew_vips, impact="the VIPs of this host may expire", max_backoff_s=RENEWAL_S
         )
-        exposure.on_addresses.subscribe(lambda _addresses: self._election_reconciler.trigger())
+        exposure.on_bridge_addresses_published.subscribe(lambda _addresses: self._election_reconciler.trigger())
 
     @property
     def component(self) -> Component:
@@ -129,15 +146,15 @@ class VipController:
             name="VIPs",
             tasks=(self.run, rpc.run),
             on_graceful_shutdown=self.shut_down,
-            channel_handlers={CHANNEL: self._receive_claims},
+            gossip_handlers={CHANNEL: self._receive_claims},
             message_handlers={CHANNEL: rpc.receive_message},
-            peers_changed=lambda _reachable: self._election_reconciler.trigger(),
+            on_peers_changed=lambda _reachable: self._election_reconciler.trigger(),
             warnings=codes.VIP_FAULT.make_warnings_callback(self._warnings),
             metrics=self._metrics,
             explain_unreachable=lambda client, address: (
-                () if client else explain_ownerless_vip(self.reports(), address)
+                () if client else explain_ownerless_vip(self.vip_reports(), address)
             ),
-            refusal_counts=lambda: (
+            rejected_message_counts=lambda: (
                 rpc.rejection_counts + Counter({"malformed outside address": self._claims.invalid_entry_count})
             ),
         )
@@ -155,9 +172,9 @@ class VipController:
             self._merged_requests = {vip: election.merge_requests([*self._requests_for(vip)]) for vip in vips}
             self._election_reconciler.trigger()
 
-    def require_nft_tables(self, source: str, tables: Reconciler) -> None:
+    def add_nft_dependency(self, source: str, tables: Reconciler) -> None:
         """Make this host ineligible for the VIPs of the feature `source` while the reconciler `tables` is failing."""
-        self._required_tables[source] = tables
+        self._nft_reconcilers_by_feature[source] = tables
 
     def set_drained(self, is_drained: bool) -> None:
         """Make this host ineligible for all VIPs, or eligible again."""
@@ -169,10 +186,10 @@ class VipController:
 
         VIPs on kube-proxy's `kube-ipvs0` cannot stay, because only a running router answers ARP for them.
         """
-        self.kept_vips = (
-            self.owned_vips().intersection({*vips, *self._adopted_vips}) - self._interfaces.lan.ipvs_addresses
+        self.vips_kept_at_shutdown = (
+            self.owned_vips().intersection({*vips, *self._adopted_vip_deadlines}) - self._interfaces.lan.ipvs_addresses
         )
-        self._kept_routes = self.bgp_vips().intersection(vips)
+        self._bgp_vips_kept_at_shutdown = self.bgp_eligible_vips().intersection(vips)
 
     def subscribe(self, on_changed: Callable[[], None]) -> None:
         """Register a callback that runs when any host's claim in the VIP election changes. It must not block."""
@@ -189,56 +206,60 @@ class VipController:
 
     def owner(self, vip: IPAddress) -> PeerName | None:
         """Return the owner of a VIP, according to gossip."""
-        return owner_of(vip, self._claims.for_vip(vip))
+        return owner_of(vip, self._claims.claims_for(vip))
 
     def last_owner(self, vip: IPAddress) -> PeerName | None:
         """Return the owner of a VIP, or else its most recent owner. A restarting owner briefly has no claim."""
-        is_anycast = self._claims.local_claim(vip).ineligibility == BY_BGP
+        is_anycast = self._claims.local_claim(vip).ineligibility_reason == BY_BGP
         return self.owner(vip) or (None if is_anycast else self._last_owners.get(vip))
 
     def bgp_advertisers(self, vip: IPAddress) -> frozenset[PeerName]:
         """Return the hosts that may advertise a VIP by BGP, including those whose routers are restarting."""
-        return frozenset(peer for peer, claim in self._claims.for_vip(vip).items() if claim.ineligibility == BY_BGP)
+        return frozenset(
+            peer for peer, claim in self._claims.claims_for(vip).items() if claim.ineligibility_reason == BY_BGP
+        )
 
     def superseded_owners(self, vip: IPAddress) -> frozenset[PeerName]:
         """Return the former owners that still claim a VIP after its failover."""
         owner = self.owner(vip)
         return frozenset(
-            peer for peer, claim in self._claims.for_vip(vip).items() if claim.is_owner and owner not in (None, peer)
+            peer for peer, claim in self._claims.claims_for(vip).items() if claim.is_owner and owner not in (None, peer)
         )
 
     def owned_vips(self) -> frozenset[IPAddress]:
         """Return the VIPs that this host owns."""
         return self._interfaces.owned_vips
 
-    def bgp_vips(self) -> frozenset[IPAddress]:
+    def bgp_eligible_vips(self) -> frozenset[IPAddress]:
         """Return the VIPs that this host may advertise by BGP, because no host owns them on a LAN."""
         return frozenset(
             vip
             for vip in self.requested_vips()
-            if self._claims.local_claim(vip).ineligibility == BY_BGP and self.owner(vip) is None
+            if self._claims.local_claim(vip).ineligibility_reason == BY_BGP and self.owner(vip) is None
         )
 
     def failed_peers(self) -> frozenset[PeerName]:
         """Return the hosts whose VIPs this host has just taken over. The mesh may still list them as reachable."""
         now = trio.current_time()
-        self._failed_peers = {peer: expiry for peer, expiry in self._failed_peers.items() if now < expiry}
-        return frozenset(self._failed_peers)
+        self._failed_peer_expiry = {peer: expiry for peer, expiry in self._failed_peer_expiry.items() if now < expiry}
+        return frozenset(self._failed_peer_expiry)
 
-    async def wait_for_claims(self) -> None:
+    async def wait_until_claims_published(self) -> None:
         """Wait until this host has published a claim for each requested VIP."""
         await poll_until(
-            lambda: self._merged_requests.keys() <= {*self._claims.claimed_vips()}.difference(self._adopted_vips)
+            lambda: (
+                self._merged_requests.keys() <= {*self._claims.claimed_vips()}.difference(self._adopted_vip_deadlines)
+            )
         )
 
     async def wait_for_owners(self, vips: Collection[IPAddress]) -> None:
         """Wait until each VIP has an owner or no eligible host, for at most `FIRST_OWNER_TIMEOUT_S`."""
         with trio.move_on_after(FIRST_OWNER_TIMEOUT_S):
-            await poll_until(lambda: not any(map(self._is_electing, vips)))
+            await poll_until(lambda: not any(map(self._is_election_pending, vips)))
 
-    async def wait_until_released(self) -> None:
+    async def wait_until_vips_released(self) -> None:
         """Wait until this host owns no VIP, and has handed over all their connections."""
-        await poll_until(lambda: not self.owned_vips() and not self._moving_vips)
+        await poll_until(lambda: not self.owned_vips() and not self._vips_in_handover)
 
     async def wait_for_shutdown(self) -> None:
         """Wait until `shut_down` has passed this host's VIPs to their new owners."""
@@ -273,11 +294,11 @@ class VipController:
     async def is_on_lan(self, address: IPAddress) -> bool:
         """Return whether any reachable host may have an interface in the subnet of an address."""
         self._refresh_interfaces()
-        return self._interfaces.nic_or_reason(address) != NO_INTERFACE or await self._failure_detector.is_on_peer_lan(
+        return self._interfaces.nic_or_reason(
             address
-        )
+        ) != NO_INTERFACE or await self._failure_detector.may_be_in_peer_subnet(address)
 
-    def reports(self) -> list[VipReport]:
+    def vip_reports(self) -> list[VipReport]:
         """Return each requested VIP with its owner and the state of all hosts."""
         nicknames = self._mesh.core.nicknames()
         reachable = self._reachable_peers()
@@ -285,7 +306,7 @@ class VipController:
             vip_report(
                 vip,
                 (request.purpose for request in self._requests_for(vip)),
-                self._claims.for_vip(vip),
+                self._claims.claims_for(vip),
                 reachable,
                 self._preferred_owners(vip),
                 nicknames,
@@ -298,8 +319,8 @@ class VipController:
         """Return the sorted nicknames of the drained hosts, whether they are reachable or not."""
         return sorted(map(self._nickname, self._claims.drained_peers()))
 
-    def _is_electing(self, vip: IPAddress) -> bool:
-        claims = self._claims.for_vip(vip)
+    def _is_election_pending(self, vip: IPAddress) -> bool:
+        claims = self._claims.claims_for(vip)
         reachable = self._reachable_peers()
         return self.owner(vip) is None and (
             not reachable <= claims.keys() or bool(rank_candidates(vip, claims, reachable))
@@ -310,7 +331,7 @@ class VipController:
 
     def _preferred_owners(self, vip: IPAddress) -> frozenset[PeerName]:
         request = self._merged_requests[vip]
-        return self._nicknames_to_peers(request.owner_policy.preferred) or request.preferred_owners
+        return self._nicknames_to_peers(request.owner_policy.preferred_hosts) or request.preferred_owners
 
     def _nicknames_to_peers(self, names: Collection[str]) -> frozenset[PeerName]:
         """Return the peers with these nicknames, which must be in lower case."""
@@ -324,7 +345,7 @@ class VipController:
         return self._mesh.core.nicknames().get(peer) or peer
 
     def _warnings(self) -> Iterable[str]:
-        return unowned_vip_warnings(self.reports())
+        return unowned_vip_warnings(self.vip_reports())
 
     def _metrics(self) -> Iterable[Metric]:
         yield Sample("weave_host_drained", "Whether this host is drained.", SampleKind.GAUGE, self._is_drained)
@@ -339,7 +360,7 @@ class VipController:
 
     def _receive_claims(self, changes: Sequence[ChannelChange]) -> None:
         for change in changes:
-            self._failed_peers.pop(change.owner, None)
+            self._failed_peer_expiry.pop(change.owner, None)
         self._claims.receive(changes)
 
     def _notify_subscribers(self) -> None:
@@ -350,11 +371,13 @@ class VipController:
     # --- eligibility ---------------------------------------------------------------------------------------------
 
     def _refresh_interfaces(self) -> None:
-        if self._interfaces.refresh():
+        if self._interfaces.refresh_if_lan_changed():
             self._election_reconciler.trigger()
 
     def _publish_host_entry(self) -> None:
-        self._claims.publish_host_entry(VipHostEntry(frozenset(self._interfaces.lan.macs[:MAX_MACS]), self._is_drained))
+        self._claims.publish_host_entry(
+            HostGossipEntry(frozenset(self._interfaces.lan.local_macs[:MAX_MACS]), self._is_drained)
+        )
 
     def _read_host_state(self) -> HostEligibilityState:
         exposed = frozenset(filter(self._exposure.is_exposed_for_ip_version, (4, 6)))
@@ -363,34 +386,36 @@ class VipController:
             exposed,
             frozenset(filter(is_forwarding, exposed)),
             self._is_drained,
-            {source: tables.error for source, tables in self._required_tables.items() if tables.error},
+            {source: tables.error for source, tables in self._nft_reconcilers_by_feature.items() if tables.error},
             frozenset(filter(self._interfaces.has_default_route, exposed)),
         )
 
-    def _ineligibility_reason(self, vip: IPAddress, host: HostEligibilityState) -> Reason | None:
+    def _ineligibility_reason(self, vip: IPAddress, host: HostEligibilityState) -> IneligibilityReason | None:
         """Return why this host is ineligible to own a VIP; None if it is eligible."""
         request = self._merged_requests[vip]
         nic = self._interfaces.nic_or_reason(vip)
         if host.is_drained:
             return DRAINED
-        if self._local_peer in self._nicknames_to_peers(request.owner_policy.excluded):
+        if self._local_peer in self._nicknames_to_peers(request.owner_policy.excluded_hosts):
             return EXCLUDED
         if nic == NO_INTERFACE and self._settings.bgp_peers and request.allows_bgp:
             return BY_BGP
-        if isinstance(nic, Reason):
+        if isinstance(nic, IneligibilityReason):
             return nic
         reachable = self._reachable_peers()
-        claims = {peer: claim for peer, claim in self._claims.for_vip(vip).items() if peer in reachable}
-        if self._are_backends_unreachable(vip) and any(claim.ineligibility == PARTITIONED for claim in claims.values()):
+        claims = {peer: claim for peer, claim in self._claims.claims_for(vip).items() if peer in reachable}
+        if self._are_backends_unreachable(vip) and any(
+            claim.ineligibility_reason == PARTITIONED for claim in claims.values()
+        ):
             return PARTITIONED  # `_handle_dad_probe` has proved the partition, on this host or on a peer on this side
         errors = [
             error for source, error in host.nft_table_errors.items() if vip in self._requests_by_feature.get(source, ())
         ]
         return (
             forwarding_ineligibility_reason(vip, request, host, self._settings.ipalloc_default_subnet)
-            or (Reason(ReasonCode.OTHER, (errors[0],)) if errors else None)
+            or (IneligibilityReason(IneligibilityCode.OTHER, (errors[0],)) if errors else None)
             or self._backoff_reason(vip)
-            or default_route_ineligibility(
+            or missing_default_route_reason(
                 vip, host, (claim for peer, claim in claims.items() if peer != self._local_peer)
             )
         )
@@ -408,18 +433,18 @@ class VipController:
         """
         peer = self._claims.peer_with_mac(mac)
         if peer is not None and peer not in self._reachable_peers() and self._are_backends_unreachable(vip):
-            self._claims.publish(vip, replace(self._claims.local_claim(vip), ineligibility=PARTITIONED))
+            self._claims.publish(vip, replace(self._claims.local_claim(vip), ineligibility_reason=PARTITIONED))
 
-    def _backoff_reason(self, vip: IPAddress) -> Reason | None:
+    def _backoff_reason(self, vip: IPAddress) -> IneligibilityReason | None:
         """Return why the last attempt to acquire a VIP failed; None once the backoff is over."""
-        if vip not in self._backoffs:
+        if vip not in self._acquire_backoffs:
             return None
-        reason, until = self._backoffs[vip]
-        is_peer = reason.code is ReasonCode.ADDRESS_CONFLICT and self._claims.peer_with_mac(
+        reason, until = self._acquire_backoffs[vip]
+        is_peer = reason.code is IneligibilityCode.ADDRESS_CONFLICT and self._claims.peer_with_mac(
             reason.message_args[0]
         )  # by new gossip
         if trio.current_time() >= until or is_peer:
-            del self._backoffs[vip]
+            del self._acquire_backoffs[vip]
             return None
         self._election_reconciler.trigger_at(until)
         return reason
@@ -434,8 +459,8 @@ class VipController:
                     await self._interfaces.adopt_vips()
                 except WeaveError as exc:
                     log.warning("cannot adopt the VIPs of the previous router process", extra=fields(reason=exc))
-                self._adopted_vips = dict.fromkeys(self.owned_vips(), trio.current_time() + ADOPTION_S)
-                for vip in self._adopted_vips:
+                self._adopted_vip_deadlines = dict.fromkeys(self.owned_vips(), trio.current_time() + ADOPTION_S)
+                for vip in self._adopted_vip_deadlines:
                     log.info("adopted a VIP of the previous router process", extra=fields(address=vip))
                 for reconciler in (
                     self._election_reconciler,
@@ -453,12 +478,12 @@ class VipController:
 
         The VIPs that were passed to `keep_routes_at_shutdown` stay on this host.
         """
-        self.kept_vips &= self.owned_vips()
-        successors = self._find_successors(self.owned_vips() - self.kept_vips)
+        self.vips_kept_at_shutdown &= self.owned_vips()
+        successors = self._find_next_owners(self.owned_vips() - self.vips_kept_at_shutdown)
         try:
             await self.handover.send_conntrack_entries(successors)
             await self._withdraw_claims_at_shutdown()
-            await self._finish_handover(successors)
+            await self._finish_conntrack_handover(successors)
         except WeaveError as exc:
             log.warning(
                 "graceful shutdown of the VIPs failed; the VIPs fail over when their leases expire",
@@ -470,31 +495,33 @@ class VipController:
     async def _withdraw_claims_at_shutdown(self) -> None:
         self._is_stopping = True
         has_withdrawn = self._withdraw_claims(
-            {*self._claims.claimed_vips(), *self.owned_vips()} - self.kept_vips - self._kept_routes
+            {*self._claims.claimed_vips(), *self.owned_vips()}
+            - self.vips_kept_at_shutdown
+            - self._bgp_vips_kept_at_shutdown
         )
-        if self.kept_vips:
-            log.info("keeping VIPs during the restart", extra=fields(count=len(self.kept_vips)))
-            await self._interfaces.keep_for_restart()
+        if self.vips_kept_at_shutdown:
+            log.info("keeping VIPs during the restart", extra=fields(count=len(self.vips_kept_at_shutdown)))
+            await self._interfaces.keep_vips_for_restart()
         if has_withdrawn:
             await trio.sleep(GOSSIP_FLUSH_S)
 
     async def _run_election(self) -> None:
         requested = {} if self._is_stopping else self._merged_requests
         now = trio.current_time()
-        self._adopted_vips = {
-            vip: until for vip, until in self._adopted_vips.items() if now < until and vip in self.owned_vips()
+        self._adopted_vip_deadlines = {
+            vip: until for vip, until in self._adopted_vip_deadlines.items() if now < until and vip in self.owned_vips()
         }
-        self._election_reconciler.trigger_at(min(self._adopted_vips.values(), default=inf))
+        self._election_reconciler.trigger_at(min(self._adopted_vip_deadlines.values(), default=inf))
         self._withdraw_claims(
             {*self._claims.claimed_vips(), *self.owned_vips()}
-            - {*requested, *self._adopted_vips, *self.kept_vips, *self._kept_routes}
+            - {*requested, *self._adopted_vip_deadlines, *self.vips_kept_at_shutdown, *self._bgp_vips_kept_at_shutdown}
         )
-        if requested or self._adopted_vips:
+        if requested or self._adopted_vip_deadlines:
             self._renewal_reconciler.trigger_at(ceil(now) + 1)
-            self._interfaces.refresh()
+            self._interfaces.refresh_if_lan_changed()
             self._publish_host_entry()
             self._host_state = host = self._read_host_state()
-            for vip in self._adopted_vips:
+            for vip in self._adopted_vip_deadlines:
                 self._claim_adopted_vip(vip, host)
         owned = self.owned_vips()
         actions = {vip: self._elect_vip_owner(vip, host, is_owned=vip in owned) for vip in requested}
@@ -513,27 +540,27 @@ class VipController:
 
         The claim does not wait for the sync, because peers that restart at the same time would elect another owner.
         """
-        claims = {peer: claim for peer, claim in self._claims.for_vip(vip).items() if peer != self._local_peer}
+        claims = {peer: claim for peer, claim in self._claims.claims_for(vip).items() if peer != self._local_peer}
         if owner_of(vip, claims) in self._reachable_peers():
             self._claims.publish(vip, None)
-        elif claimant_of(vip, self._claims.for_vip(vip)) != self._local_peer:
+        elif highest_term_claimant(vip, self._claims.claims_for(vip)) != self._local_peer:
             term = election.next_term(claims) + 1  # outranks a peer that claims the VIP at the same time
             has_default_route = vip.version in host.default_route_ip_versions
             self._claims.publish(vip, VipClaim(term, is_owner=True, has_default_route=has_default_route))
 
     def _elect_vip_owner(self, vip: IPAddress, host: HostEligibilityState, *, is_owned: bool) -> ElectionAction:
         """Publish this host's claim for a VIP, and return the next action. The caller releases the VIP."""
-        if vip in self._adopted_vips:
-            if not self._initial_sync.is_set():
+        if vip in self._adopted_vip_deadlines:
+            if not self._initial_sync.is_finished():
                 return ElectionAction.NONE
-            del self._adopted_vips[vip]
+            del self._adopted_vip_deadlines[vip]
         claim = replace(
             self._claims.local_claim(vip),
-            ineligibility=self._ineligibility_reason(vip, host),
+            ineligibility_reason=self._ineligibility_reason(vip, host),
             has_default_route=vip.version in host.default_route_ip_versions,
         )
         self._claims.publish(vip, claim)
-        action = self._decide_action(vip)
+        action = self._decide_election_action(vip)
         is_justified = action is ElectionAction.KEEP and (is_owned or vip in self._acquiring_vips)
         if (is_owned or claim.term) and not is_justified:
             return ElectionAction.RELEASE
@@ -541,11 +568,11 @@ class VipController:
             self._start_acquiring(vip)
         return action
 
-    def _decide_action(self, vip: IPAddress) -> ElectionAction:
+    def _decide_election_action(self, vip: IPAddress) -> ElectionAction:
         if vip not in self._merged_requests or self._is_stopping:
             return ElectionAction.RELEASE
-        return election.decide_action(
-            vip, self._local_peer, self._claims.for_vip(vip), self._reachable_peers(), self._preferred_owners(vip)
+        return election.decide_election_action(
+            vip, self._local_peer, self._claims.claims_for(vip), self._reachable_peers(), self._preferred_owners(vip)
         )
 
     def _record_vip_owners(self) -> None:
@@ -554,58 +581,62 @@ class VipController:
         for vip, owner in self._last_owners.items() - before.items():
             self.handover.owner_changed(vip, owner)
 
-    def _find_successors(self, vips: Iterable[IPAddress]) -> Receivers:
+    def _find_next_owners(self, vips: Iterable[IPAddress]) -> Receivers:
         """Return the next owner of each VIP that this host still owns and can pass to another host."""
         successors = {}
         for vip in self.owned_vips().intersection(vips, self._merged_requests):
-            claims = self._claims.for_vip(vip)
+            claims = self._claims.claims_for(vip)
             order = rank_candidates(
                 vip, claims, self._reachable_peers() - {self._local_peer}, self._preferred_owners(vip)
             )
-            if order and claimant_of(vip, claims) == self._local_peer:
+            if order and highest_term_claimant(vip, claims) == self._local_peer:
                 successors[vip] = {order[0]}
         return successors
 
     def _release_vips(self, vips: set[IPAddress]) -> None:
         """Release VIPs: after a handover of their connections if they have a successor, otherwise at once."""
-        successors = self._find_successors(vips)
+        successors = self._find_next_owners(vips)
         for vip in vips - successors.keys():
             self._release_vip(vip)
-        if starting := {vip: peers for vip, peers in successors.items() if vip not in self._moving_vips}:
-            self._moving_vips |= starting.keys()
+        if starting := {vip: peers for vip, peers in successors.items() if vip not in self._vips_in_handover}:
+            self._vips_in_handover |= starting.keys()
             self._nursery.start_soon(self._hand_over_vips, starting)
 
     async def _hand_over_vips(self, successors: Receivers) -> None:
         try:
             await self.handover.send_conntrack_entries(successors)
             released = {
-                vip: peers for vip, peers in successors.items() if self._decide_action(vip) is ElectionAction.RELEASE
+                vip: peers
+                for vip, peers in successors.items()
+                if self._decide_election_action(vip) is ElectionAction.RELEASE
             }
-            for vip in released.keys() & self.owned_vips() - self.kept_vips:
+            for vip in released.keys() & self.owned_vips() - self.vips_kept_at_shutdown:
                 self._release_vip(vip)
-            await self._finish_handover(released)
+            await self._finish_conntrack_handover(released)
         except WeaveError as exc:
             log.warning("cannot release a VIP; retrying", extra=fields(reason=exc))
             await trio.sleep(RENEWAL_S)
         finally:
-            self._moving_vips -= successors.keys()
+            self._vips_in_handover -= successors.keys()
             self._election_reconciler.trigger()
 
-    async def _finish_handover(self, vips: Collection[IPAddress]) -> None:
+    async def _finish_conntrack_handover(self, vips: Collection[IPAddress]) -> None:
         """Wait for the new owners of released VIPs, and send them the connections that began in the meantime."""
         if not vips:
             return
         with trio.move_on_after(FIRST_OWNER_TIMEOUT_S):
             await poll_until(lambda: all(map(self.owner, vips)), ANNOUNCEMENT_S / 10)
         await trio.sleep(ANNOUNCEMENT_S)
-        await self.handover.send_new_entries({vip: {owner} for vip in vips if (owner := self.owner(vip)) is not None})
+        await self.handover.send_new_conntrack_entries(
+            {vip: {owner} for vip in vips if (owner := self.owner(vip)) is not None}
+        )
 
     def _release_vip(self, vip: IPAddress) -> None:
         """Stop answering ARP and NDP for a VIP, then publish the release so that the standby takes over immediately."""
         claim = self._claims.local_claim(vip)
         if vip in self.owned_vips():
             self._interfaces.remove_vips([vip])
-            reason = {} if claim.ineligibility is None else {"reason": claim.ineligibility.message}
+            reason = {} if claim.ineligibility_reason is None else {"reason": claim.ineligibility_reason.message}
             log.info("released a VIP", extra=fields(address=vip, **reason))
         self._claims.publish(vip, replace(claim, term=0, is_owner=False))
 
@@ -614,30 +645,33 @@ class VipController:
         for vip in vips:
             self._release_vip(vip)
             self._claims.publish(vip, None)
-            self._backoffs.pop(vip, None)
+            self._acquire_backoffs.pop(vip, None)
         return bool(vips)
 
     def _start_acquiring(self, vip: IPAddress) -> None:
-        if vip not in self._acquiring_vips and self._decide_action(vip) in (
+        if vip not in self._acquiring_vips and self._decide_election_action(vip) in (
             ElectionAction.ACQUIRE,
             ElectionAction.MONITOR,
         ):
             self._acquiring_vips.add(vip)
-            term = election.next_term(self._claims.for_vip(vip))
+            term = election.next_term(self._claims.claims_for(vip))
             self._claims.publish(vip, replace(self._claims.local_claim(vip), term=term, is_owner=False))
             self._nursery.start_soon(self._acquire_vip, vip)
 
     async def _acquire_vip(self, vip: IPAddress) -> None:
         """Probe a claimed VIP for an address conflict, start answering ARP and NDP for the VIP, and announce it."""
         try:
-            if await self._probe_vip_is_free(vip) and self._decide_action(vip) is ElectionAction.KEEP:
+            if await self._probe_vip_is_free(vip) and self._decide_election_action(vip) is ElectionAction.KEEP:
                 self._interfaces.add_vip(vip)
                 log.info("acquired a VIP", extra=fields(address=vip))
                 self._claims.publish(vip, replace(self._claims.local_claim(vip), is_owner=True))
                 self._interfaces.announce(vip)
         except WeaveError as exc:
             log.warning("cannot acquire a VIP", extra=fields(address=vip, reason=exc))
-            self._backoffs[vip] = Reason(ReasonCode.OTHER, (str(exc),)), trio.current_time() + BACKOFF_S
+            self._acquire_backoffs[vip] = (
+                IneligibilityReason(IneligibilityCode.OTHER, (str(exc),)),
+                trio.current_time() + BACKOFF_S,
+            )
         finally:
             self._acquiring_vips.discard(vip)
             self._election_reconciler.trigger()
@@ -647,9 +681,9 @@ class VipController:
 
         If the reply comes from another weave host, keep probing until that host has released the VIP.
         """
-        remaining = 1 if self._claims.was_owned(vip) else FIRST_PROBES
+        remaining = 1 if self._claims.has_had_owner(vip) else FIRST_PROBES
         is_peer_replying = False
-        while remaining and self._decide_action(vip) is ElectionAction.KEEP:
+        while remaining and self._decide_election_action(vip) is ElectionAction.KEEP:
             mac = await self._interfaces.probe(
                 vip, with_dad=is_peer_replying and not self._are_backends_unreachable(vip)
             )
@@ -660,13 +694,16 @@ class VipController:
                 remaining = FIRST_PROBES  # a busy router may miss a probe
                 await trio.sleep(PROBE_TIMEOUT_S)
             else:
-                self._record_conflict(vip, mac)
+                self._record_address_conflict(vip, mac)
                 return False
         return not remaining
 
-    def _record_conflict(self, vip: IPAddress, mac: str) -> None:
+    def _record_address_conflict(self, vip: IPAddress, mac: str) -> None:
         log.warning("address conflict: another machine on the LAN is using a VIP", extra=fields(address=vip, mac=mac))
-        self._backoffs[vip] = Reason(ReasonCode.ADDRESS_CONFLICT, (mac,)), trio.current_time() + BACKOFF_S
+        self._acquire_backoffs[vip] = (
+            IneligibilityReason(IneligibilityCode.ADDRESS_CONFLICT, (mac,)),
+            trio.current_time() + BACKOFF_S,
+        )
         self._election_reconciler.trigger()
 
     async def _renew_vips(self) -> None:
@@ -677,17 +714,17 @@ class VipController:
         self._renewal_reconciler.trigger_at(int(trio.current_time()) + RENEWAL_S)  # a whole second, to share a wake-up
         try:
             self._refresh_interfaces()
-            for vip, mac in self._interfaces.renew_vips().items():
-                self._resolve_conflict(vip, mac)
+            for vip, mac in self._interfaces.renew_and_find_conflicts().items():
+                self._resolve_address_conflict(vip, mac)
         finally:
             if self.owned_vips() != owned or self._read_host_state() != self._host_state:
                 self._election_reconciler.trigger()
 
-    def _resolve_conflict(self, vip: IPAddress, mac: str) -> None:
+    def _resolve_address_conflict(self, vip: IPAddress, mac: str) -> None:
         """Resolve an address conflict for an owned VIP. Between reachable peers, the higher election term wins."""
         peer = self._claims.peer_with_mac(mac)
         if peer is None:
-            self._record_conflict(vip, mac)
+            self._record_address_conflict(vip, mac)
             return
         both = frozenset({self._local_peer, peer})
         if (
@@ -705,7 +742,7 @@ class VipController:
         groups = dict[tuple[PeerName, Nic, IPAddress | None], list[IPAddress]]()
         reachable = self._reachable_peers()
         for vip in vips:
-            owner = claimant_of(vip, self._claims.for_vip(vip))
+            owner = highest_term_claimant(vip, self._claims.claims_for(vip))
             nic = self._interfaces.nic(vip)
             if owner is not None and nic is not None:
                 groups.setdefault((owner, nic, None if owner in reachable else vip), []).append(vip)
@@ -721,7 +758,7 @@ class VipController:
             "failover: the VIP owner is not responding; taking over its VIPs",
             extra=fields(owner=self._nickname(group.owner), addresses=",".join(map(str, group.vips))),
         )
-        self._failed_peers[group.owner] = trio.current_time() + FAILED_PEER_TTL_S
+        self._failed_peer_expiry[group.owner] = trio.current_time() + FAILED_PEER_TTL_S
         for vip in group.vips:
             self._start_acquiring(vip)
 

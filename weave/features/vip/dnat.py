@@ -21,18 +21,18 @@ from weave.features.balancing.connections import BackendPoolSnapshot, BackendTra
 from weave.features.balancing.conntrack import end_stale_connections
 from weave.features.balancing.host_table import LoadBalancerTable
 from weave.features.balancing.pools import PoolChanges, PoolRegistry, Pools
-from weave.features.balancing.slots import assign_changed_pools
-from weave.features.vip.conntrack import repair_bridged_entries
+from weave.features.balancing.slots import assign_slots_for_changes
+from weave.features.vip.conntrack import repair_br_netfilter_entries
 from weave.features.vip.controller import VipController
 from weave.features.vip.former_backends import find_connected_backends
 from weave.features.vip.handover import REBALANCE_DELAY_S
-from weave.features.vip.relay import find_relays, relay_tables
-from weave.features.vip.return_path import UnreachableHosts
+from weave.features.vip.relay import ingress_relay_configs, ingress_relay_tables
+from weave.features.vip.return_path import UnreachableHostTracker
 from weave.features.vip.ruleset import (
     MAX_NEXT_HOPS,
     OVERFLOW,
     ReturnPathConfig,
-    missing_backend_elements,
+    missing_backend_set_elements,
     return_path_tables,
 )
 from weave.hooks import Hook
@@ -43,7 +43,7 @@ from weave.net import Endpoint
 from weave.net.naming import bridge_mac
 from weave.netlink.connection import Netlink
 from weave.netlink.constants import NETLINK_NETFILTER
-from weave.netlink.nftables import transaction
+from weave.netlink.nftables import element_transaction
 from weave.nft.conntrack import DEBOUNCE_S as CONNTRACK_DEBOUNCE_S
 from weave.nft.hooks import RELAYS, VIP_DNAT, VIP_RETURN_PATH, VIP_SNAT, TableName
 from weave.nft.managed import ManagedTable
@@ -72,93 +72,95 @@ class DnatController:
         attachments: Callable[[], Iterable[ContainerAttachment]] = tuple,
     ) -> None:
         """`ranges` are the container ranges. `endpoints` returns the endpoints of all hosts."""
-        self._ranges = tuple(ranges)
+        self._container_ranges = tuple(ranges)
         self._bridge = bridge
         self._mesh = mesh
         self._local_peer = me
         self._vips = vips
-        self._endpoints = endpoints
-        self._attachments = attachments
-        self._previously_idle_backends: set[IPAddress] = set()
+        self._list_endpoints = endpoints
+        self._list_attachments = attachments
+        self._previous_idle_former_backends: set[IPAddress] = set()
         """The former backends that had no open connections at the last check."""
-        self._idle_backends: set[IPAddress] = set()
+        self._idle_former_backends: set[IPAddress] = set()
         """The former backends that the next reconcile removes from the return path."""
-        self.on_vips = Hook[[frozenset[IPAddress]]]()
+        self.on_vips_changed = Hook[[frozenset[IPAddress]]]()
         """Called with all external IPs when a frontend is added or removed."""
-        self._registry = PoolRegistry()
-        self._backends = BackendTracker()
-        self._pending_pool_sources: set[str] = set()
+        self._pool_registry = PoolRegistry()
+        self._backend_tracker = BackendTracker()
+        self._features_awaiting_pools: set[str] = set()
         self._return_path: ReturnPathConfig | None = None
         """None while the tables of the previous router process must stay unchanged."""
-        self._applied_path: ReturnPathConfig | None = None
-        self._awaits_snat = False
-        self._unreachable_hosts = UnreachableHosts()
-        self._relayed_owners: Mapping[IPAddress, PeerName | None] = {}
+        self._applied_return_path: ReturnPathConfig | None = None
+        self._is_waiting_for_snat_rules = False
+        self._unreachable_host_tracker = UnreachableHostTracker()
+        self._last_vip_owners: Mapping[IPAddress, PeerName | None] = {}
         """The VIP owners at the last reconcile."""
         self._dnat_table = LoadBalancerTable("external-ips-dnat", VIP_DNAT, impact=IMPACT)
-        self.return_tables = ManagedTable(
-            "external-ips-return", (VIP_SNAT, VIP_RETURN_PATH), self._build_return_tables, impact=IMPACT
+        self.return_path_nft_tables = ManagedTable(
+            "external-ips-return", (VIP_SNAT, VIP_RETURN_PATH), self._build_return_path_tables, impact=IMPACT
         )
-        self._dnat_table.restore_after(self.return_tables)  # the first packet of a connection fixes its SNAT
-        self._relay_table = ManagedTable(
+        self._dnat_table.add_restore_dependency(
+            self.return_path_nft_tables
+        )  # the first packet of a connection fixes its SNAT
+        self._ingress_relay_table = ManagedTable(
             "external-ips-relay",
             [*RELAYS.values()],
-            self._relay_tables,
+            self._build_ingress_relay_tables,
             impact="idle connections to external IPs may stall",
             debounce_s=RELAY_DEBOUNCE_S,
         )
         self.reconciler = Reconciler("external-ips", self._reconcile, impact=IMPACT, debounce_s=DEBOUNCE_S)
-        self._conntrack = Reconciler(
+        self._conntrack_reconciler = Reconciler(
             "vip-conntrack", self._update_conntrack, impact="connections to removed backends of external IPs may hang"
         )
         self._former_backend_reconciler = Reconciler(
             "vip-former-backends",
-            self._find_idle_backends,
+            self._find_idle_former_backends,
             impact="former backends of external IPs stay in the nftables tables",
             debounce_s=FORMER_CHECK_S,
         )
-        self._were_tables_missing = True
+        self._needs_conntrack_repair = True
         """Whether packets may have passed without the return path tables since the last repair of their entries."""
-        self._zone_repair_reconciler = Reconciler(
+        self._conntrack_repair_reconciler = Reconciler(
             "vip-zones",
-            self._repair_bridged_entries,
+            self._repair_br_netfilter_entries,
             impact="connections to external IPs may hang after a firewall reload",
             debounce_s=CONNTRACK_DEBOUNCE_S,
         )
-        self.return_tables.on_damaged.subscribe(self._on_return_tables_damaged)
-        self.return_tables.on_applied.subscribe(self._zone_repair_reconciler.trigger)
+        self.return_path_nft_tables.on_drift.subscribe(self._on_return_path_tables_damaged)
+        self.return_path_nft_tables.on_applied.subscribe(self._conntrack_repair_reconciler.trigger)
         vips.subscribe(self._owners_changed)
-        vips.handover.on_udp_imported.subscribe(self._rebalance_imported_flows)
-        vips.handover.on_incoming.subscribe(self._dnat_table.drop_untracked_during_handover)
+        vips.handover.on_udp_flows_imported.subscribe(self._schedule_udp_flow_rebalance)
+        vips.handover.on_vips_incoming.subscribe(self._dnat_table.drop_untracked_during_handover)
 
     @property
     def component(self) -> Component:
         """Return the tasks and handlers that the router runs for this controller."""
         return Component(
             name="external IPs",
-            peers_changed=self._peers_changed,
-            containers_changed=self.containers_changed,
+            on_peers_changed=self._peers_changed,
+            on_containers_changed=self.containers_changed,
             tasks=(
                 self._dnat_table.run,
-                self.return_tables.run,
-                self._relay_table.run,
+                self.return_path_nft_tables.run,
+                self._ingress_relay_table.run,
                 self.reconciler.run,
-                self._conntrack.run,
+                self._conntrack_reconciler.run,
                 self._former_backend_reconciler.run,
-                self._zone_repair_reconciler.run,
+                self._conntrack_repair_reconciler.run,
             ),
-            channel_handlers={ENDPOINTS: self._endpoints_changed},
+            gossip_handlers={ENDPOINTS: self._endpoints_changed},
             warnings=self._warnings,
         )
 
-    def add_pending_pool_source(self, source: str) -> None:
-        """Keep the previous router process's DNAT tables until the feature `source` calls `mark_pool_source_ready`."""
-        self._pending_pool_sources.add(source)
+    def expect_backend_pools(self, source: str) -> None:
+        """Keep the previous router process's DNAT tables until `source` calls `mark_backend_pools_complete`."""
+        self._features_awaiting_pools.add(source)
 
-    def mark_pool_source_ready(self, source: str) -> None:
+    def mark_backend_pools_complete(self, source: str) -> None:
         """Record that a feature has set all of its backend pools."""
-        if source in self._pending_pool_sources:
-            self._pending_pool_sources.remove(source)
+        if source in self._features_awaiting_pools:
+            self._features_awaiting_pools.remove(source)
             self.reconciler.trigger()
 
     def set_pools(self, service: str, pools: Pools) -> None:
@@ -166,74 +168,78 @@ class DnatController:
         if (
             self._return_path is not None
             and self._return_path.backends_by_frontend
-            and (added := missing_backend_elements(self._return_path, pools))
+            and (added := missing_backend_set_elements(self._return_path, pools))
         ):
             # Another host may DNAT to a new backend before `nft` has updated the return path here.
             with suppress(WeaveError):  # the next pass reloads the table, and reports an error
-                self.return_tables.update_elements(transaction([], added))
-        self._registry.set_pools(service, pools)
-        if self._registry.has_changes:
+                self.return_path_nft_tables.update_elements(element_transaction([], added))
+        self._pool_registry.set_pools(service, pools)
+        if self._pool_registry.has_changes:
             self.reconciler.trigger()
 
     def containers_changed(self) -> None:
         """Trigger a reconcile after a container change, if a removed backend may still have open connections."""
-        if self._backends.former_backends:
+        if self._backend_tracker.former_backends:
             self.reconciler.trigger()
 
     def vips_with_backend(self, addresses: Collection[IPAddress]) -> frozenset[IPAddress]:
         """Return the VIPs that the loaded rules DNAT to any of these addresses."""
         return self._dnat_table.vips_with_backend(addresses)
 
-    def is_applied(self) -> bool:
+    def are_rules_up_to_date(self) -> bool:
         """Return whether the loaded rules are up to date."""
-        return not self._registry.has_changes and not self._awaits_snat and self._dnat_table.is_applied
+        return (
+            not self._pool_registry.has_changes and not self._is_waiting_for_snat_rules and self._dnat_table.is_applied
+        )
 
     async def _reconcile(self) -> None:
-        if self._return_path is None and self._pending_pool_sources and self._dnat_table.exists():
+        if self._return_path is None and self._features_awaiting_pools and self._dnat_table.exists_in_kernel():
             return
-        changes = self._registry.take_changes()
+        changes = self._pool_registry.take_changes()
         before = self._return_path
         self._return_path = path = self._compute_return_path(changes)
-        self._relayed_owners = self._vip_owners()
-        self._relay_table.trigger()
+        self._last_vip_owners = self._vip_owners()
+        self._ingress_relay_table.trigger()
         if before is None or before.backends_by_frontend.keys() != path.backends_by_frontend.keys():
-            self.on_vips(frozenset(frontend.address for frontend in path.backends_by_frontend))
+            self.on_vips_changed(frozenset(frontend.address for frontend in path.backends_by_frontend))
         # The first packet of a connection fixes its SNAT, so the SNAT rules must be loaded before the DNAT rules.
-        self._awaits_snat = (
+        self._is_waiting_for_snat_rules = (
             before is None
             or not before.backends_by_frontend
             or not path.masqueraded_backends <= before.masqueraded_backends
         )
         try:
-            if self._awaits_snat:
+            if self._is_waiting_for_snat_rules:
                 await self._apply_return_path()
         finally:
-            self._awaits_snat = False
-            self._dnat_table.update(assign_changed_pools(changes))
+            self._is_waiting_for_snat_rules = False
+            self._dnat_table.update(assign_slots_for_changes(changes))
         await self._apply_return_path()
         await self._dnat_table.wait_until_applied()
-        self._conntrack.trigger()
+        self._conntrack_reconciler.trigger()
 
     def _compute_return_path(self, changes: PoolChanges) -> ReturnPathConfig:
         """Return the content of the nftables return path tables after applying these changes to the backend pools."""
-        pools = self._registry.pools
-        changed = {*changes, *self._backends.former_backends}
-        self._backends.forget_idle_backends(self._idle_backends)
-        self._idle_backends = set()
-        self._backends.update(changes)
-        if self._backends.former_backends:
-            self._backends.prune_removed_containers(self._container_addresses())
+        pools = self._pool_registry.pools
+        changed = {*changes, *self._backend_tracker.former_backends}
+        self._backend_tracker.forget_idle_backends(self._idle_former_backends)
+        self._idle_former_backends = set()
+        self._backend_tracker.update(changes)
+        if self._backend_tracker.former_backends:
+            self._backend_tracker.forget_deleted_containers(self._container_addresses())
             self._former_backend_reconciler.trigger()
         members = {} if self._return_path is None else dict(self._return_path.backends_by_frontend)
         for frontend in changed:
             if frontend in pools:
-                members[frontend] = pools[frontend].all_backends.union(self._backends.former_backends.get(frontend, ()))
+                members[frontend] = pools[frontend].all_backends.union(
+                    self._backend_tracker.former_backends.get(frontend, ())
+                )
             else:
                 members.pop(frontend, None)
         return ReturnPathConfig(
             members,
             frozenset(address for pool in pools.values() for address in pool.masqueraded_backends),
-            self._ranges,
+            self._container_ranges,
             self._bridge,
             bridge_mac(self._local_peer),
             self._failed_ingress_macs(),
@@ -241,33 +247,33 @@ class DnatController:
 
     async def _apply_return_path(self) -> None:
         """Reload the return path tables if their content has changed. Health checks do not affect these tables."""
-        if (path := self._return_path) != self._applied_path:
-            self._applied_path = None
-            await self.return_tables.apply()
-            self._applied_path = path
+        if (path := self._return_path) != self._applied_return_path:
+            self._applied_return_path = None
+            await self.return_path_nft_tables.apply()
+            self._applied_return_path = path
 
-    def _build_return_tables(self) -> list[Table] | None:
+    def _build_return_path_tables(self) -> list[Table] | None:
         if self._return_path is None:
             return None
         return return_path_tables(self._return_path) if self._return_path.backends_by_frontend else []
 
-    def _relay_tables(self) -> list[Table] | None:
+    def _build_ingress_relay_tables(self) -> list[Table] | None:
         if self._return_path is None or not self._return_path.backends_by_frontend:
             return None if self._return_path is None else []
-        return relay_tables(
-            find_relays(
+        return ingress_relay_tables(
+            ingress_relay_configs(
                 self._return_path.backends_by_frontend,
                 self._vip_owners(),
                 self._local_peer,
                 *self._map_endpoints_to_hosts(),
             ),
-            self._ranges,
+            self._container_ranges,
             self._bridge,
         )
 
     def _map_endpoints_to_hosts(self) -> tuple[dict[IPAddress, str], dict[tuple[str, int], IPAddress]]:
         """Return two maps: container IP to host, and (host, IP version) to that host's on-link bridge address."""
-        endpoints = [(endpoint.peer or self._local_peer, endpoint) for endpoint in self._endpoints()]
+        endpoints = [(endpoint.peer or self._local_peer, endpoint) for endpoint in self._list_endpoints()]
         bridges = [
             (peer, address)
             for peer, endpoint in endpoints
@@ -281,62 +287,64 @@ class DnatController:
         )
 
     async def _update_conntrack(self) -> None:
-        if not self._backends.needs_conntrack_scan or not self.is_applied():
+        if not self._backend_tracker.needs_conntrack_scan or not self.are_rules_up_to_date():
             return
-        if (snapshot := self._backends.take_snapshot(self._container_addresses, is_complete=False)) is not None:
+        if (snapshot := self._backend_tracker.take_snapshot(self._container_addresses, is_complete=False)) is not None:
             containers = [
                 address
                 for address in snapshot.deleted_container_backends
-                if any(address in network for network in self._ranges)
+                if any(address in network for network in self._container_ranges)
             ]
             await trio.to_thread.run_sync(
                 _end_stale_connections, replace(snapshot, deleted_container_backends=containers)
             )
 
-    def _on_return_tables_damaged(self, _table: TableName) -> None:
-        self._were_tables_missing = True
+    def _on_return_path_tables_damaged(self, _table: TableName) -> None:
+        self._needs_conntrack_repair = True
 
-    async def _repair_bridged_entries(self) -> None:
+    async def _repair_br_netfilter_entries(self) -> None:
         path = self._return_path
-        if not self._were_tables_missing or path is None or not self.return_tables.loaded_table(VIP_SNAT):
+        if not self._needs_conntrack_repair or path is None or not self.return_path_nft_tables.loaded_table(VIP_SNAT):
             return
         backends = {target.address for targets in path.backends_by_frontend.values() for target in targets}
-        backends &= {address.ip for attachment in self._attachments() for address in attachment.addresses}
-        loads = self.return_tables.transaction_count
+        backends &= {address.ip for attachment in self._list_attachments() for address in attachment.addresses}
+        loads = self.return_path_nft_tables.transaction_count
         if backends:
-            await trio.to_thread.run_sync(repair_bridged_entries, backends, abandon_on_cancel=True)
-        self._were_tables_missing = loads != self.return_tables.transaction_count
+            await trio.to_thread.run_sync(repair_br_netfilter_entries, backends, abandon_on_cancel=True)
+        self._needs_conntrack_repair = loads != self.return_path_nft_tables.transaction_count
 
     def _warnings(self) -> Iterable[Finding]:
-        if self.return_tables.loaded_table(VIP_RETURN_PATH) and self.return_tables.nft_client.element_keys(
-            VIP_RETURN_PATH, OVERFLOW
-        ):
+        if self.return_path_nft_tables.loaded_table(
+            VIP_RETURN_PATH
+        ) and self.return_path_nft_tables.nft_client.element_keys(VIP_RETURN_PATH, OVERFLOW):
             yield codes.RETURN_PATH_FULL.finding(limit=MAX_NEXT_HOPS)
 
-    async def _find_idle_backends(self) -> None:
+    async def _find_idle_former_backends(self) -> None:
         """Request the removal of the former backends that had no connections at two consecutive checks."""
-        former = dict(self._backends.former_backends)
+        former = dict(self._backend_tracker.former_backends)
         idle = {target.address for targets in former.values() for target in targets}
         if idle:
-            idle -= await find_connected_backends(former, self._attachments())
+            idle -= await find_connected_backends(former, self._list_attachments())
             self._former_backend_reconciler.trigger()
-        self._idle_backends = idle & self._previously_idle_backends
-        self._previously_idle_backends = idle - self._idle_backends
-        if self._idle_backends:
+        self._idle_former_backends = idle & self._previous_idle_former_backends
+        self._previous_idle_former_backends = idle - self._idle_former_backends
+        if self._idle_former_backends:
             self.reconciler.trigger()
 
     def _container_addresses(self) -> Collection[IPAddress]:
-        return {address.ip for endpoint in self._endpoints() for address in endpoint.addresses}
+        return {address.ip for endpoint in self._list_endpoints() for address in endpoint.addresses}
 
     def _endpoints_changed(self, _changes: Sequence[ChannelChange]) -> None:
         self.containers_changed()
 
-    def _rebalance_imported_flows(self) -> None:
-        self._backends.request_conntrack_scan()
-        self._conntrack.trigger_at(trio.current_time() + REBALANCE_DELAY_S)
+    def _schedule_udp_flow_rebalance(self) -> None:
+        self._backend_tracker.request_conntrack_scan()
+        self._conntrack_reconciler.trigger_at(trio.current_time() + REBALANCE_DELAY_S)
 
     def _peers_changed(self, reachable: frozenset[PeerName]) -> None:
-        self._unreachable_hosts.update([peer.name for peer in self._mesh.core.peers()], reachable, trio.current_time())
+        self._unreachable_host_tracker.update(
+            [peer.name for peer in self._mesh.core.peers()], reachable, trio.current_time()
+        )
         self._owners_changed()
 
     def _owners_changed(self) -> None:
@@ -345,20 +353,20 @@ class DnatController:
             and self._return_path.backends_by_frontend
             and (
                 self._failed_ingress_macs() != self._return_path.failed_ingress_macs
-                or self._relayed_owners != self._vip_owners()
+                or self._last_vip_owners != self._vip_owners()
             )
         ):
             self.reconciler.trigger()
 
     def _vip_owners(self) -> Mapping[IPAddress, PeerName | None]:
-        return {vip: self._vips.last_owner(vip) for vip in {frontend.address for frontend in self._registry.pools}}
+        return {vip: self._vips.last_owner(vip) for vip in {frontend.address for frontend in self._pool_registry.pools}}
 
     def _failed_ingress_macs(self) -> frozenset[str]:
         """Return the bridge MACs of the failed ingress hosts, to which replies must no longer be sent."""
         owners = self._vip_owners()
         superseded = frozenset[PeerName]().union(*map(self._vips.superseded_owners, owners))
         advertisers = frozenset[PeerName]().union(*map(self._vips.bgp_advertisers, owners))
-        dead = self._unreachable_hosts.dead_ingress_hosts(
+        dead = self._unreachable_host_tracker.dead_ingress_hosts(
             {*filter(None, owners.values())}, superseded, trio.current_time(), advertisers
         )
         return frozenset(map(bridge_mac, dead - {self._local_peer}))

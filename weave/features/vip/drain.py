@@ -14,7 +14,7 @@ import trio
 from store import Store
 from store.changes import Delete, Put
 from weave.api.services import ServiceReport
-from weave.api.vip import DrainReport, OpenConnections, unowned_vip_warnings
+from weave.api.vip import DrainReport, OpenConnectionCount, unowned_vip_warnings
 from weave.controllers.component import Component
 from weave.errors import EnvironmentFailure
 from weave.features.vip.controller import VipController
@@ -37,20 +37,20 @@ class HostDrain:
         self._nickname = nickname
         self._is_drained = False
         self._lock = trio.Lock()
-        self.on_changed = Hook[[bool]]()
+        self.on_drain_changed = Hook[[bool]]()
         """Called with the setting at start-up and after each command."""
-        self.on_changed.subscribe(vips.set_drained)
-        self.services = QueryHook[[], Iterable[ServiceReport]]()
+        self.on_drain_changed.subscribe(vips.set_drained)
+        self.get_service_reports = QueryHook[[], Iterable[ServiceReport]]()
         """Returns the services whose backends a drain affects."""
         self.count_backend_connections = QueryHook[[], Awaitable[Mapping[str, int]]]()
         """Counts the established connections of this host's backends, by service."""
-        self.update_routes = AsyncHook[[]]()
+        self.update_bgp_routes = AsyncHook[[]]()
         """Returns once the BGP routes match the setting."""
 
     @property
     def component(self) -> Component:
         """Return the tasks and handlers that the router runs for `weave drain`."""
-        return Component(name="drain", recover=self._recover)
+        return Component(name="drain", restore_state=self._restore_drain_state)
 
     async def set_drained(self, *, is_drained: bool) -> DrainReport:
         """Drain or undrain this host. Wait until the setting is stored and the host's VIPs have failed over."""
@@ -62,16 +62,16 @@ class HostDrain:
             log.info("host drained" if is_drained else "host drain undone")
             with trio.move_on_after(RELEASE_TIMEOUT_S) as scope:
                 if is_drained:
-                    await self._vips.wait_until_released()
+                    await self._vips.wait_until_vips_released()
             if scope.cancelled_caught:
                 raise EnvironmentFailure(
                     "this host is marked as drained, but has not released its VIPs within "
                     f"{RELEASE_TIMEOUT_S:g} s; for the cause, run `weave status`"
                 )
             await self._vips.wait_for_owners(owned)
-            await self.update_routes()
+            await self.update_bgp_routes()
         released = set(map(str, owned))
-        moved = [vip for vip in self._vips.reports() if vip["Address"] in released]
+        moved = [vip for vip in self._vips.vip_reports() if vip["Address"] in released]
         return {
             "Drained": is_drained,
             "Outside": moved,
@@ -88,7 +88,7 @@ class HostDrain:
             "Connections": await self._count_open_connections(),
         }
 
-    async def _count_open_connections(self) -> list[OpenConnections]:
+    async def _count_open_connections(self) -> list[OpenConnectionCount]:
         if not self._is_drained:
             return []
         counts = {
@@ -100,10 +100,10 @@ class HostDrain:
 
     def _apply_drain(self, *, is_drained: bool) -> None:
         self._is_drained = is_drained
-        self.on_changed(is_drained)
+        self.on_drain_changed(is_drained)
 
     def _service_warnings(self) -> Iterator[str]:
-        for service in chain.from_iterable(self.services.all_results()):
+        for service in chain.from_iterable(self.get_service_reports.all_results()):
             hosts = {backend["NickName"] for backend in service["Backends"]}
             serving = {backend["NickName"] for backend in service["Backends"] if backend["State"] == "up"}
             if self._nickname in hosts and serving <= {self._nickname}:
@@ -111,7 +111,7 @@ class HostDrain:
                     f"the service {service['Name']} has no ready backend on another host, so it refuses new connections"
                 )
 
-    async def _recover(self) -> None:
+    async def _restore_drain_state(self) -> None:
         if KEY in await self._store.read(TABLE):
             log.warning("this host is drained; to end the maintenance, run `weave drain --undo`")
             self._apply_drain(is_drained=True)

@@ -16,8 +16,8 @@ from enum import Enum, auto
 from hashlib import blake2b
 
 from weave.addresses import IPAddress, IPNetwork
-from weave.api.vip import ANY_OWNER, OwnerPolicy
-from weave.features.vip.reasons import Reason
+from weave.api.vip import ANY_OWNER, VipOwnerPolicy
+from weave.features.vip.reasons import IneligibilityReason
 from weave.names import PeerName
 
 
@@ -33,7 +33,7 @@ class VipRequest:
     """The hosts with a ready backend or an egress client, whether they are reachable or not."""
     backend_subnets: frozenset[IPNetwork] = frozenset()
     """The subnets of the backends. The owner needs an address in one of these subnets, if there are any."""
-    owner_policy: OwnerPolicy = ANY_OWNER
+    owner_policy: VipOwnerPolicy = ANY_OWNER
     """The operator's choice of owners. Its preferred hosts take precedence over `preferred_owners`."""
     allows_bgp: bool = True
     """Whether hosts outside the VIP's subnet may advertise the VIP by BGP."""
@@ -47,7 +47,7 @@ class VipClaim:
     """The election term; positive while the host owns or is acquiring the VIP. Each new owner uses a higher term."""
     is_owner: bool = False
     """Whether the host already answers for the VIP."""
-    ineligibility: Reason | None = None
+    ineligibility_reason: IneligibilityReason | None = None
     """Why the host is ineligible; None if it is eligible."""
     has_default_route: bool = False
     """Whether the host can reach clients beyond its LANs. Older routers do not report it."""
@@ -74,15 +74,18 @@ def merge_requests(requests: Sequence[VipRequest]) -> VipRequest:
         next((request.preferred_owners for request in requests if request.preferred_owners), frozenset()),
         frozenset(host for request in requests for host in request.backend_hosts),
         frozenset(subnet for request in requests for subnet in request.backend_subnets),
-        OwnerPolicy(
-            next((request.owner_policy.preferred for request in requests if request.owner_policy.preferred), ()),
-            tuple(sorted({name for request in requests for name in request.owner_policy.excluded})),
+        VipOwnerPolicy(
+            next(
+                (request.owner_policy.preferred_hosts for request in requests if request.owner_policy.preferred_hosts),
+                (),
+            ),
+            tuple(sorted({name for request in requests for name in request.owner_policy.excluded_hosts})),
         ),
         allows_bgp=any(request.allows_bgp for request in requests),
     )
 
 
-def decide_action(
+def decide_election_action(
     vip: IPAddress,
     me: PeerName,
     claims: Mapping[PeerName, VipClaim],
@@ -91,7 +94,7 @@ def decide_action(
 ) -> ElectionAction:
     """Return this host's next action in the election for a requested VIP."""
     order = rank_candidates(vip, claims, reachable | {me}, preferred)
-    claimant = claimant_of(vip, claims)
+    claimant = highest_term_claimant(vip, claims)
     if claims.get(me, VipClaim()).term:
         return ElectionAction.KEEP if claimant == me and me in order else ElectionAction.RELEASE
     if next((peer for peer in order if peer != claimant), None) != me:
@@ -106,11 +109,11 @@ def rank_candidates(
     preferred: frozenset[PeerName] = frozenset(),
 ) -> list[PeerName]:
     """Return the hosts eligible to own a VIP, best first. If any preferred host is eligible, omit all other hosts."""
-    eligible = {peer for peer, claim in claims.items() if peer in reachable and claim.ineligibility is None}
+    eligible = {peer for peer, claim in claims.items() if peer in reachable and claim.ineligibility_reason is None}
     return sorted(eligible & preferred or eligible, key=lambda peer: _rendezvous_hash(vip, peer), reverse=True)
 
 
-def claimant_of(vip: IPAddress, claims: Mapping[PeerName, VipClaim]) -> PeerName | None:
+def highest_term_claimant(vip: IPAddress, claims: Mapping[PeerName, VipClaim]) -> PeerName | None:
     """Return the host whose claim for a VIP has the highest election term, even if that host has failed."""
     claimed = [peer for peer, claim in claims.items() if claim.term]
     return max(claimed, key=lambda peer: (claims[peer].term, _rendezvous_hash(vip, peer)), default=None)
@@ -118,7 +121,7 @@ def claimant_of(vip: IPAddress, claims: Mapping[PeerName, VipClaim]) -> PeerName
 
 def owner_of(vip: IPAddress, claims: Mapping[PeerName, VipClaim]) -> PeerName | None:
     """Return the owner of a VIP, according to the claims."""
-    return claimant_of(vip, {peer: claim for peer, claim in claims.items() if claim.is_owner})
+    return highest_term_claimant(vip, {peer: claim for peer, claim in claims.items() if claim.is_owner})
 
 
 def next_term(claims: Mapping[PeerName, VipClaim]) -> int:

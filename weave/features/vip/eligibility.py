@@ -9,7 +9,7 @@ from dataclasses import dataclass
 
 from weave.addresses import IPAddress, IPNetwork
 from weave.features.vip.election import VipClaim, VipRequest
-from weave.features.vip.reasons import NO_INTERFACE, Reason, ReasonCode
+from weave.features.vip.reasons import NO_INTERFACE, IneligibilityCode, IneligibilityReason
 from weave.netlink.constants import RT_SCOPE_UNIVERSE
 from weave.netlink.policy_routing import Rule
 from weave.netlink.replies import Address, KernelRoute, NetworkDevice
@@ -22,8 +22,8 @@ IPVS_DEVICE = "kube-ipvs0"
 class Nic:
     """An interface of this host in the subnet of a VIP."""
 
-    index: int
-    device: str
+    ifindex: int
+    ifname: str
     mac: str
     address: IPAddress
     """The host's own address in that subnet."""
@@ -33,11 +33,11 @@ class Nic:
 class HostEligibilityState:
     """The host-wide conditions for eligibility to own a VIP."""
 
-    subnets: frozenset[IPNetwork]
+    bridge_subnets: frozenset[IPNetwork]
     """The container subnets in which the bridge has an address."""
     exposed_ip_versions: frozenset[int]
     """The IP versions for which the host is exposed."""
-    forwarded_ip_versions: frozenset[int]
+    forwarding_ip_versions: frozenset[int]
     """The IP versions that the host forwards."""
     is_drained: bool
     nft_table_errors: Mapping[str, str]
@@ -59,9 +59,9 @@ class LanSnapshot:
     ) -> None:
         """`routes` add on-link subnets. With stateful DHCPv6, the address is a /128 and only a route has the prefix."""
         self._devices = {device.index: device for device in devices}
-        self._source_tables = [(rule.source, rule.table) for rule in rules if rule.source is not None]
-        self.bridge_index = next((device.index for device in devices if device.name == bridge), 0)
-        self.expiring_addresses = [address for address in addresses if address.is_vip]
+        self._source_routing_tables = [(rule.source, rule.table) for rule in rules if rule.source is not None]
+        self.bridge_ifindex = next((device.index for device in devices if device.name == bridge), 0)
+        self.vip_lease_addresses = [address for address in addresses if address.is_vip]
         """The lease address, and the VIPs that a graceful restart or an older release added to a NIC."""
         present = [address for address in addresses if not address.is_vip and address.ifindex in self._devices]
         self.ipvs_addresses = frozenset(
@@ -90,7 +90,7 @@ class LanSnapshot:
             and address.interface.ip in route.destination
         ]
         addressed = [self._devices[address.ifindex] for address in self._connected_addresses]
-        self.macs = tuple(
+        self.local_macs = tuple(
             dict.fromkeys(
                 device.mac
                 for device in (*addressed, *devices)
@@ -102,23 +102,23 @@ class LanSnapshot:
     def _interface_name(self, address: Address) -> str:
         return self._devices[address.ifindex].name
 
-    def find_nic(self, vip: IPAddress) -> Nic | Reason:
+    def find_nic(self, vip: IPAddress) -> Nic | IneligibilityReason:
         """Return the NIC for a VIP, or the reason why there is none."""
         if vip in self.permanent_addresses:
-            return Reason(ReasonCode.PERMANENT_ADDRESS, (self.permanent_addresses[vip],))
+            return IneligibilityReason(IneligibilityCode.PERMANENT_ADDRESS, (self.permanent_addresses[vip],))
         reason = NO_INTERFACE
         for subnet, address in self._subnets:
             if vip not in subnet:
                 continue
             device = self._devices[address.ifindex]
-            if address.ifindex == self.bridge_index:
-                return Reason(ReasonCode.CONTAINER_SUBNET)
+            if address.ifindex == self.bridge_ifindex:
+                return IneligibilityReason(IneligibilityCode.CONTAINER_SUBNET)
             if role := self.describe_reserved_address(vip):
-                return Reason(ReasonCode.RESERVED_ADDRESS, (role,))
+                return IneligibilityReason(IneligibilityCode.RESERVED_ADDRESS, (role,))
             if not (device.is_up and device.has_carrier):
-                reason = Reason(ReasonCode.NO_CARRIER, (device.name,))
+                reason = IneligibilityReason(IneligibilityCode.NO_CARRIER, (device.name,))
             elif not device.has_arp or device.is_loopback:
-                reason = Reason(ReasonCode.NO_ARP, (device.name,))
+                reason = IneligibilityReason(IneligibilityCode.NO_ARP, (device.name,))
             else:
                 return Nic(device.index, device.name, device.mac, address.interface.ip)
         return reason
@@ -126,7 +126,12 @@ class LanSnapshot:
     def find_source_routing_table(self, vip: IPAddress, nic: Nic) -> int | None:
         """Return the table of the first rule `from PREFIX lookup TABLE` for a VIP, or else for its NIC's address."""
         return next(
-            (table for address in (vip, nic.address) for source, table in self._source_tables if address in source),
+            (
+                table
+                for address in (vip, nic.address)
+                for source, table in self._source_routing_tables
+                if address in source
+            ),
             None,
         )
 
@@ -144,29 +149,31 @@ class LanSnapshot:
 
 def forwarding_ineligibility_reason(
     vip: IPAddress, request: VipRequest, host: HostEligibilityState, defaults: Collection[IPNetwork]
-) -> Reason | None:
+) -> IneligibilityReason | None:
     """Return why this host cannot forward to the backends of a VIP, or None. `defaults` are the default subnets."""
     version = vip.version
     default = next((subnet for subnet in defaults if subnet.version == version), None)
     if default is None:
-        return Reason(ReasonCode.NO_CONTAINER_SUBNET, (str(version),))
+        return IneligibilityReason(IneligibilityCode.NO_CONTAINER_SUBNET, (str(version),))
     if version not in host.exposed_ip_versions:
         command = "weave expose" if version == 4 else f"weave expose net:{default}"
-        return Reason(ReasonCode.NOT_EXPOSED, (str(version), command))
-    if version not in host.forwarded_ip_versions:
-        return Reason(ReasonCode.IPV4_FORWARDING_OFF if version == 4 else ReasonCode.IPV6_FORWARDING_OFF)
+        return IneligibilityReason(IneligibilityCode.NOT_EXPOSED, (str(version), command))
+    if version not in host.forwarding_ip_versions:
+        return IneligibilityReason(
+            IneligibilityCode.IPV4_FORWARDING_OFF if version == 4 else IneligibilityCode.IPV6_FORWARDING_OFF
+        )
     needed = sorted((subnet for subnet in request.backend_subnets if subnet.version == version), key=str)
-    if needed and host.subnets.isdisjoint(needed):
-        return Reason(ReasonCode.NOT_IN_SERVICE_SUBNET, (str(needed[0]),))
+    if needed and host.bridge_subnets.isdisjoint(needed):
+        return IneligibilityReason(IneligibilityCode.NOT_IN_SERVICE_SUBNET, (str(needed[0]),))
     return None
 
 
-def default_route_ineligibility(
+def missing_default_route_reason(
     vip: IPAddress, host: HostEligibilityState, others: Iterable[VipClaim]
-) -> Reason | None:
+) -> IneligibilityReason | None:
     """Return a reason if this host has no default route, while one of the `others` is eligible and has one."""
     if vip.version in host.default_route_ip_versions:
         return None
-    if any(claim.has_default_route and claim.ineligibility is None for claim in others):
-        return Reason(ReasonCode.NO_DEFAULT_ROUTE, (str(vip.version),))
+    if any(claim.has_default_route and claim.ineligibility_reason is None for claim in others):
+        return IneligibilityReason(IneligibilityCode.NO_DEFAULT_ROUTE, (str(vip.version),))
     return None

@@ -49,15 +49,15 @@ class MonitoredVipGroup:
     owner: PeerName
     nic: Nic
     vips: tuple[IPAddress, ...]
-    sends_dad: bool
+    sends_dad_probes: bool
     """Whether the standby asks a partitioned owner to release the VIP."""
 
 
 @dataclass(slots=True)
 class _ProbeState:
-    last_probe_number: int = 0
+    last_probe_seq: int = 0
     """The number of the last probe; 0 before the first probe."""
-    missed_count: int = 0
+    missed_probe_count: int = 0
     owner_address: IPAddress | None = None
     """The owner's own address, from which its router answers NDP; None for IPv4."""
 
@@ -72,7 +72,7 @@ def is_failure_confirmed(witnesses: Collection[str], results: Mapping[str, bool]
     return not any(results.values()) and (not witnesses or any(peer in results for peer in witnesses))
 
 
-class FailureDetector:
+class VipOwnerFailureDetector:
     """Monitors the owners of the VIPs for which this host is the standby. Also probes a VIP when another peer asks."""
 
     def __init__(
@@ -102,7 +102,7 @@ class FailureDetector:
         if groups:
             self.reconciler.trigger_at(trio.current_time() + MONITOR_INTERVAL_S)
 
-    async def is_on_peer_lan(self, address: IPAddress) -> bool:
+    async def may_be_in_peer_subnet(self, address: IPAddress) -> bool:
         """Return whether any peer may have an interface in the subnet of an address."""
         results, failures = await call_all_hosts(
             {peer: peer for peer in self._reachable_peers()},
@@ -117,7 +117,7 @@ class FailureDetector:
     async def _monitor_owners(self) -> None:
         suspects = [(group, probes) for group, probes in self._probe_states.items() if self._probe_owner(group, probes)]
         now = trio.current_time()
-        if any(probes.missed_count for probes in self._probe_states.values()):
+        if any(probes.missed_probe_count for probes in self._probe_states.values()):
             self.reconciler.trigger_at(now + RETRY_INTERVAL_S)
         elif self._probe_states:  # on a fixed grid, to share wake-ups with the other timers
             self.reconciler.trigger_at((round(now / MONITOR_INTERVAL_S) + 1) * MONITOR_INTERVAL_S)
@@ -130,18 +130,18 @@ class FailureDetector:
         """Check the reply to the last probe of a VIP, and probe again; return whether too many replies are missing."""
         prober = self._interfaces.prober
         vip = group.vips[0]
-        if reply := prober.read_reply(group.nic, vip, probes.last_probe_number):
-            probes.missed_count = 0
-            if reply.source != vip:  # the kernel replies from the VIP, also for IPv6 while the router restarts
-                probes.owner_address = reply.source
-        elif probes.last_probe_number:
-            probes.missed_count += 1
+        if reply := prober.read_reply(group.nic, vip, probes.last_probe_seq):
+            probes.missed_probe_count = 0
+            if reply.sender_ip != vip:  # the kernel replies from the VIP, also for IPv6 while the router restarts
+                probes.owner_address = reply.sender_ip
+        elif probes.last_probe_seq:
+            probes.missed_probe_count += 1
         try:
-            probes.last_probe_number = prober.send_probe(group.nic, vip, with_dad=group.sends_dad)
+            probes.last_probe_seq = prober.send_probe(group.nic, vip, with_dad=group.sends_dad_probes)
         except WeaveError as exc:  # a NIC that is down makes this host ineligible at the next election
             log.debug("cannot probe the owner of a VIP", extra=fields(address=vip, reason=exc))
-            probes.last_probe_number = probes.missed_count = 0
-        return probes.missed_count >= MISSED_PROBES
+            probes.last_probe_seq = probes.missed_probe_count = 0
+        return probes.missed_probe_count >= MISSED_PROBES
 
     async def _confirm_failure(self, group: MonitoredVipGroup, probes: _ProbeState) -> None:
         """Ask the other peers to probe the VIP, and report the owner as failed if they also get no reply."""
@@ -162,7 +162,7 @@ class FailureDetector:
 
         A slow owner answers an ARP or NDP probe for its own IP, and has missed the VIP's probes for at most `LEASE_S`.
         """
-        if probes.owner_address is None or probes.missed_count * RETRY_INTERVAL_S > LEASE_S:
+        if probes.owner_address is None or probes.missed_probe_count * RETRY_INTERVAL_S > LEASE_S:
             return False
         try:
             number = self._interfaces.prober.send_probe(group.nic, probes.owner_address)

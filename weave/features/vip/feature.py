@@ -11,9 +11,9 @@ from weave.controllers.synced import InitialGossipSync
 from weave.features.vip.controller import VipController, poll_until
 from weave.features.vip.dnat import DnatController
 from weave.features.vip.drain import HostDrain
-from weave.features.vip.load_balancers import LoadBalancers
-from weave.features.vip.reply_routes import ReplyRoutes
-from weave.features.vip.reverse_path import ReversePathRoute
+from weave.features.vip.load_balancers import LoadBalancerTracker
+from weave.features.vip.reply_routes import ReplyRouteController
+from weave.features.vip.reverse_path import RpFilterRuleController
 from weave.mesh.service import MeshService
 from weave.names import PeerName
 from weave.net import Endpoint
@@ -42,9 +42,9 @@ class VipFeature:
         self.dnat = DnatController(
             settings.container_ranges, settings.bridge, mesh, me, self.controller, endpoints, attachments
         )
-        reply_routes = ReplyRoutes(settings.bridge, [peer.address for peer in settings.bgp_peers])
-        self.dnat.on_vips.subscribe(reply_routes.set_vips)
-        self.load_balancers = LoadBalancers(
+        reply_routes = ReplyRouteController(settings.bridge, [peer.address for peer in settings.bgp_peers])
+        self.dnat.on_vips_changed.subscribe(reply_routes.set_vips)
+        self.load_balancers = LoadBalancerTracker(
             store,
             self.controller,
             self.dnat,
@@ -52,7 +52,7 @@ class VipFeature:
             lambda: {**mesh.core.nicknames(), me: settings.nickname},
         )
         for source in ("services", "kubernetes"):
-            self.controller.require_nft_tables(source, self.dnat.reconciler)
+            self.controller.add_nft_dependency(source, self.dnat.reconciler)
         self.drain = HostDrain(drain_store, self.controller, settings.nickname)
         self.components = (
             self.drain.component,
@@ -60,7 +60,7 @@ class VipFeature:
             self.controller.component,
             self.dnat.component,
             reply_routes.component,
-            ReversePathRoute(settings.bridge, settings.container_ranges, self.controller).component,
+            RpFilterRuleController(settings.bridge, settings.container_ranges, self.controller).component,
             self.load_balancers.component,
         )
 
@@ -75,11 +75,11 @@ class VipFeature:
 
     def advertised_vips(self, local_containers: Collection[IPAddress]) -> frozenset[IPAddress]:
         """Return the VIPs to advertise by BGP: VIPs that have a local backend and no eligible owner."""
-        return self.controller.bgp_vips() & (
+        return self.controller.bgp_eligible_vips() & (
             self.load_balancers.vips_with_local_pod | self.dnat.vips_with_backend(local_containers)
         )
 
     async def wait_until_ready(self) -> None:
         """Wait until `advertised_vips` reflects all currently requested VIPs."""
-        await self.controller.wait_for_claims()
-        await poll_until(self.dnat.is_applied)
+        await self.controller.wait_until_claims_published()
+        await poll_until(self.dnat.are_rules_up_to_date)

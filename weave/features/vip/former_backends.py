@@ -49,7 +49,7 @@ def _has_port_in_ranges(ports: Collection[int], ranges: Iterable[range]) -> bool
 def _find_backends_in_conntrack(addresses: Collection[IPAddress]) -> set[IPAddress]:
     with Netlink(NETLINK_NETFILTER) as netlink:
         entries = read_entries(netlink, addresses=addresses, has_dnat=True)
-        return {entry.server_address for entry in entries if entry.is_answered_tcp}
+        return {entry.server_address for entry in entries if entry.is_tcp_with_reply}
 
 
 async def _read_connected_ports(netns: Path) -> set[int]:

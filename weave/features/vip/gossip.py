@@ -12,11 +12,11 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 
 from weave.addresses import IPAddress, ip_address, mac_bytes
-from weave.api.vip import MAX_NAMED_HOSTS, MAX_NICKNAME_CHARACTERS, OwnerPolicy, parse_owner_policy
+from weave.api.vip import MAX_NAMED_HOSTS, MAX_NICKNAME_CHARACTERS, VipOwnerPolicy, parse_owner_policy
 from weave.controllers.lww import ChannelCodec
 from weave.errors import LocalError
 from weave.features.vip.election import VipClaim
-from weave.features.vip.reasons import BY_BGP, PARTITIONED, TEMPLATES, Reason, ReasonCode
+from weave.features.vip.reasons import BY_BGP, PARTITIONED, TEMPLATES, IneligibilityCode, IneligibilityReason
 from weave.wire import (
     Plain,
     WireError,
@@ -46,7 +46,7 @@ _CONFLICT_PREFIX = "the address is used by "
 
 
 @dataclass(frozen=True, slots=True)
-class VipHostEntry:
+class HostGossipEntry:
     """A host's gossip entry for the VIP election: its MACs and its drain flag."""
 
     macs: frozenset[str]
@@ -65,7 +65,7 @@ def decode_vip(packed: bytes) -> IPAddress:
 def encode_claim(claim: VipClaim) -> bytes:
     """Encode a host's claim for a VIP."""
     body: dict[str, Plain] = {"t": claim.term, "h": claim.is_owner, "p": "", "r": claim.has_default_route}
-    if (reason := claim.ineligibility) is not None:
+    if (reason := claim.ineligibility_reason) is not None:
         body |= {
             "p": _sanitise_reason_text(_legacy_reason_text(reason)),
             "c": reason.code.value,
@@ -89,13 +89,13 @@ def _sanitise_reason_text(text: str) -> str:
     return (text if text.isprintable() else repr(text))[:MAX_REASON_CHARACTERS]
 
 
-def _legacy_reason_text(reason: Reason) -> str:
-    if reason.code is ReasonCode.ADDRESS_CONFLICT:
+def _legacy_reason_text(reason: IneligibilityReason) -> str:
+    if reason.code is IneligibilityCode.ADDRESS_CONFLICT:
         return _CONFLICT_PREFIX + reason.message_args[0]
     return _COMPARED_TEXTS.get(reason) or reason.message or reason.code.value  # an empty text means eligible
 
 
-def _decode_reason(body: Mapping[str, object]) -> Reason | None:
+def _decode_reason(body: Mapping[str, object]) -> IneligibilityReason | None:
     """Decode the reason of a claim. For an older or newer router without a known code, translate or keep its text."""
     text = expect_str(body.get("p", ""), "the reason in a VIP claim", max_len=MAX_REASON_CHARACTERS)
     code = expect_str(body.get("c", ""), "the code of a reason")
@@ -103,25 +103,25 @@ def _decode_reason(body: Mapping[str, object]) -> Reason | None:
         expect_str(value, "the data of a reason", max_len=MAX_REASON_CHARACTERS)
         for value in expect_list(body.get("a", []), "the data of a reason", max_len=MAX_REASON_DATA)
     )
-    if code in TEMPLATES and len(data) >= TEMPLATES[ReasonCode(code)].count("{}"):
-        return Reason(ReasonCode(code), data)
+    if code in TEMPLATES and len(data) >= TEMPLATES[IneligibilityCode(code)].count("{}"):
+        return IneligibilityReason(IneligibilityCode(code), data)
     if text.startswith(_CONFLICT_PREFIX):
-        return Reason(ReasonCode.ADDRESS_CONFLICT, (text.removeprefix(_CONFLICT_PREFIX),))
+        return IneligibilityReason(IneligibilityCode.ADDRESS_CONFLICT, (text.removeprefix(_CONFLICT_PREFIX),))
     for reason, compared in _COMPARED_TEXTS.items():
         if text == compared:
             return reason
-    return Reason(ReasonCode.OTHER, (text,)) if text else None
+    return IneligibilityReason(IneligibilityCode.OTHER, (text,)) if text else None
 
 
-def encode_host(entry: VipHostEntry) -> bytes:
+def encode_host_entry(entry: HostGossipEntry) -> bytes:
     """Encode a host's MACs and drain flag for gossip."""
     return pack({"m": [mac_bytes(mac) for mac in sorted(entry.macs)[:MAX_MACS]], "d": entry.is_drained})
 
 
-def decode_host(value: bytes) -> VipHostEntry:
+def decode_host_entry(value: bytes) -> HostGossipEntry:
     """Decode a host's MACs and drain flag; raise `WireError` if they are invalid."""
     body = expect_map(unpack(value), "the MACs of a host")
-    return VipHostEntry(
+    return HostGossipEntry(
         frozenset(
             expect_bytes(mac, "a MAC", size=MAC_BYTES).hex(":")
             for mac in expect_list(body.get("m"), "MACs", max_len=MAX_MACS)
@@ -130,12 +130,12 @@ def decode_host(value: bytes) -> VipHostEntry:
     )
 
 
-def encode_owner_policy(policy: OwnerPolicy) -> dict[str, Plain]:
+def encode_owner_policy(policy: VipOwnerPolicy) -> dict[str, Plain]:
     """Encode the preferred and excluded VIP owners as the gossip fields "hp" and "hx", omitting an empty list."""
-    return {key: [*names] for key, names in (("hp", policy.preferred), ("hx", policy.excluded)) if names}
+    return {key: [*names] for key, names in (("hp", policy.preferred_hosts), ("hx", policy.excluded_hosts)) if names}
 
 
-def decode_owner_policy(body: Mapping[str, object]) -> OwnerPolicy:
+def decode_owner_policy(body: Mapping[str, object]) -> VipOwnerPolicy:
     """Decode the preferred and excluded VIP owners of a service or an egress rule; raise `WireError` if invalid."""
     preferred, excluded = (
         [
@@ -153,6 +153,6 @@ def decode_owner_policy(body: Mapping[str, object]) -> OwnerPolicy:
 CLAIMS: ChannelCodec[IPAddress, VipClaim] = ChannelCodec(
     CHANNEL, lambda vip: vip.packed, decode_vip, encode_claim, lambda _vip, value: decode_claim(value)
 )
-HOSTS: ChannelCodec[bytes, VipHostEntry] = ChannelCodec(
-    CHANNEL, bytes, bytes, encode_host, lambda _key, value: decode_host(value)
+HOSTS: ChannelCodec[bytes, HostGossipEntry] = ChannelCodec(
+    CHANNEL, bytes, bytes, encode_host_entry, lambda _key, value: decode_host_entry(value)
 )

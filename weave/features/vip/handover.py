@@ -2,7 +2,7 @@
 
 1. `send_conntrack_entries`: the sender copies its entries to the receivers, which then drop unknown TCP segments.
 2. The caller moves the VIP: by gratuitous ARP, or by a BGP update.
-3. `send_new_entries`: the sender copies the entries of the connections that began between the steps 1 and 2.
+3. `send_new_conntrack_entries`: the sender copies the entries of the connections that began between the steps 1 and 2.
 
 A handover that fails or times out is logged, and the VIP moves anyway. The new host then balances the remaining
 connections again, as after a power cut.
@@ -72,7 +72,7 @@ class ConntrackThreadRunner(Protocol):
         """Call the function without blocking the event loop."""
 
 
-async def _in_thread(function: Callable[[*Args], R], /, *args: *Args) -> R:
+async def _run_sync_in_thread(function: Callable[[*Args], R], /, *args: *Args) -> R:
     return await trio.to_thread.run_sync(function, *args, abandon_on_cancel=True)
 
 
@@ -84,16 +84,16 @@ class ConnectionHandover:
         mesh: MeshService,
         me: PeerName,
         ranges: Collection[IPNetwork],
-        run_in_thread: ConntrackThreadRunner = _in_thread,
+        run_in_thread: ConntrackThreadRunner = _run_sync_in_thread,
     ) -> None:
         """`ranges` are the container ranges."""
         self._mesh = mesh
         self._local_peer = me
-        self._ranges = ranges
+        self._container_ranges = ranges
         self._run_in_thread = run_in_thread
-        self.on_incoming = Hook[[Collection[IPAddress]]]()
+        self.on_vips_incoming = Hook[[Collection[IPAddress]]]()
         """Called with the VIPs whose packets are about to arrive, while some of their entries are still missing."""
-        self.on_udp_imported = Hook[[]]()
+        self.on_udp_flows_imported = Hook[[]]()
         """Called when UDP flows have been copied to this host. Their backends may be draining already."""
         self._rpc = RpcChannel(mesh, CONNTRACK, self._handle_conntrack_request)
         self._receivers_by_vip: dict[IPAddress, Set[PeerName]] = {}
@@ -102,15 +102,17 @@ class ConnectionHandover:
         """The receiver and the key of each entry that the last `send_conntrack_entries` has copied."""
         self._received_connections: dict[IPAddress, set[FiveTuple]] = {}
         """The masqueraded TCP connections of each VIP that have arrived since the VIP's last handover."""
-        self._inherited_vips: set[IPAddress] = set()
+        self._vips_received_by_handover: set[IPAddress] = set()
         """The VIPs that came with a handover. After a failover, only the previous owner has the idle connections."""
         self._refresh_reconciler = Reconciler(
-            "vip-handover", self._refresh_entries, impact="connections that have moved to another host may stall"
+            "vip-handover",
+            self._refresh_conntrack_timeouts,
+            impact="connections that have moved to another host may stall",
         )
-        self._acquired_vips: set[IPAddress] = set()
+        self._vips_needing_conntrack_cleanup: set[IPAddress] = set()
         """The VIPs that have moved to this host since the last cleanup."""
         self._cleanup_reconciler = Reconciler(
-            "vip-takeover", self._delete_shadowing_entries, impact="connections of an egress IP may stall"
+            "vip-takeover", self._delete_entries_blocking_snat, impact="connections of an egress IP may stall"
         )
 
     @property
@@ -121,10 +123,10 @@ class ConnectionHandover:
             tasks=(self._rpc.run, self._refresh_reconciler.run, self._cleanup_reconciler.run),
             message_handlers={CONNTRACK: self._rpc.receive_message},
             capabilities={CONNTRACK: True},
-            refusal_counts=lambda: self._rpc.rejection_counts,
+            rejected_message_counts=lambda: self._rpc.rejection_counts,
         )
 
-    def capable_peers(self) -> frozenset[PeerName]:
+    def handover_capable_peers(self) -> frozenset[PeerName]:
         """Return the other reachable hosts whose routers support handovers."""
         return frozenset(
             peer.name
@@ -136,11 +138,11 @@ class ConnectionHandover:
         """Record the new owner of a VIP. This also prepares this host's entries for a failback after a failover."""
         if owner == self._local_peer:
             self._receivers_by_vip.pop(vip, None)
-            self._acquired_vips.add(vip)
+            self._vips_needing_conntrack_cleanup.add(vip)
             self._cleanup_reconciler.trigger_at(trio.current_time() + SETTLE_S)
         else:
             self._receivers_by_vip[vip] = {owner}
-            self._inherited_vips.discard(vip)
+            self._vips_received_by_handover.discard(vip)
             self._refresh_reconciler.trigger()
 
     async def send_conntrack_entries(self, receivers: Receivers) -> None:
@@ -148,10 +150,10 @@ class ConnectionHandover:
         for vip in receivers:
             self._received_connections.pop(vip, None)
         await self._send_conntrack_entries(
-            receivers, is_first=True, with_copies=True, complete_vips=frozenset(self._inherited_vips)
+            receivers, is_first=True, with_copies=True, complete_vips=frozenset(self._vips_received_by_handover)
         )
 
-    async def send_new_entries(self, receivers: Receivers) -> None:
+    async def send_new_conntrack_entries(self, receivers: Receivers) -> None:
         """Copy the entries that are newer than the last `send_conntrack_entries`, after VIPs have moved."""
         await self._send_conntrack_entries(receivers, is_first=False, with_copies=False)
         self._sent_entries = set()
@@ -160,7 +162,7 @@ class ConnectionHandover:
         self, vips: Collection[IPAddress], senders: Set[PeerName], receivers: Set[PeerName], *, is_first: bool
     ) -> None:
         """Make each sender send its entries to all receivers, because ECMP may move any connection."""
-        available = self.capable_peers() | {self._local_peer}
+        available = self.handover_capable_peers() | {self._local_peer}
         ordered = sorted(senders & available)
         targets = sorted(receivers & available)[:MAX_RECEIVERS]
 
@@ -195,33 +197,33 @@ class ConnectionHandover:
                 results = expect_bytes(reply.get("established"), "the states of connections", size=len(batch))
                 closed.update(entry for entry, is_established in zip(batch, results, strict=True) if not is_established)
 
-        await call_all_hosts({peer: peer for peer in self._capable_receivers(moved)}, ask, ROUND_TIMEOUT_S)
+        await call_all_hosts({peer: peer for peer in self._handover_capable_receivers(moved)}, ask, ROUND_TIMEOUT_S)
         still_open = [entry for entry in entries if entry not in closed]
         await self._run_in_thread(conntrack.refresh_established_timeouts, still_open)
         return Counter(map(vip_of, still_open))
 
-    async def _delete_shadowing_entries(self) -> None:
+    async def _delete_entries_blocking_snat(self) -> None:
         """Clean up after the packets that the previous owner forwarded during the move."""
-        if vips := frozenset(self._acquired_vips):
-            await self._run_in_thread(conntrack.delete_shadowing_entries, vips)
-            self._acquired_vips -= vips
+        if vips := frozenset(self._vips_needing_conntrack_cleanup):
+            await self._run_in_thread(conntrack.delete_entries_blocking_snat, vips)
+            self._vips_needing_conntrack_cleanup -= vips
 
-    async def _refresh_entries(self) -> None:
+    async def _refresh_conntrack_timeouts(self) -> None:
         if await self.count_transit_connections():
             self._refresh_reconciler.trigger_at(trio.current_time() + REFRESH_INTERVAL_S)
 
     async def _export_entries(self, vips: Collection[IPAddress]) -> list[NatEntry]:
-        return await self._run_in_thread(conntrack.export_entries, frozenset(vips), self._ranges)
+        return await self._run_in_thread(conntrack.export_entries, frozenset(vips), self._container_ranges)
 
-    def _capable_receivers(self, receivers: Receivers) -> frozenset[PeerName]:
-        return self.capable_peers() & {peer for peers in receivers.values() for peer in peers}
+    def _handover_capable_receivers(self, receivers: Receivers) -> frozenset[PeerName]:
+        return self.handover_capable_peers() & {peer for peers in receivers.values() for peer in peers}
 
     async def _send_conntrack_entries(
         self, receivers: Receivers, *, is_first: bool, with_copies: bool, complete_vips: Set[IPAddress] = frozenset()
     ) -> None:
         if is_first:
             self._sent_entries = set()
-        peers = self._capable_receivers(receivers)
+        peers = self._handover_capable_receivers(receivers)
         if not peers:
             return
         deadline = trio.current_time() + ROUND_TIMEOUT_S
@@ -240,14 +242,14 @@ class ConnectionHandover:
             unsent = [
                 entry
                 for entry in entries
-                if peer in receivers[vip_of(entry)] and (peer, entry.key) not in self._sent_entries
+                if peer in receivers[vip_of(entry)] and (peer, entry.id_attributes) not in self._sent_entries
             ]
             for batch in _chunks(unsent, ENTRIES_PER_REQUEST):
                 reply = await self._rpc.call(peer, {"add": encode_entries(batch)})
                 if "error" in reply:
                     self._log_errors({peer: expect_str(reply["error"], "an error")})
                     return
-                self._sent_entries.update((peer, entry.key) for entry in batch)
+                self._sent_entries.update((peer, entry.id_attributes) for entry in batch)
             for vips in _chunks([vip for vip in receivers if is_first and peer in receivers[vip]], VIPS_PER_REQUEST):
                 complete: list[Plain] = [vip.packed for vip in vips if vip in complete_vips]
                 await self._rpc.call(peer, {"incoming": [vip.packed for vip in vips], "complete": complete})
@@ -267,31 +269,35 @@ class ConnectionHandover:
                 extra=fields(host=nicknames.get(PeerName(peer)) or peer, reason=reason),
             )
 
-    async def _expect_vip_traffic(self, vips: Collection[IPAddress], complete_vips: Collection[IPAddress]) -> None:
+    async def _prepare_for_incoming_vips(
+        self, vips: Collection[IPAddress], complete_vips: Collection[IPAddress]
+    ) -> None:
         """Expect the packets of these VIPs. For `complete_vips`, the owner has sent every open connection."""
-        self.on_incoming(vips)
-        self._inherited_vips.update(vips)
+        self.on_vips_incoming(vips)
+        self._vips_received_by_handover.update(vips)
         received = {five_tuple for vip in vips for five_tuple in self._received_connections.pop(vip, ())}
         if remote_vips := self._receivers_by_vip.keys() & complete_vips:
-            await self._run_in_thread(conntrack.delete_closed_entries, remote_vips, self._ranges, received)
+            await self._run_in_thread(conntrack.delete_closed_entries, remote_vips, self._container_ranges, received)
 
     async def _handle_conntrack_request(self, request: Body) -> Mapping[str, Plain]:
         try:
-            return await self._execute_request(request)
+            return await self._execute_conntrack_request(request)
         except EnvironmentFailure as exc:
             self._log_errors({self._local_peer: str(exc)})
             return {"error": "cannot update conntrack; see the log of that host"}
 
-    async def _execute_request(self, request: Body) -> Mapping[str, Plain]:
+    async def _execute_conntrack_request(self, request: Body) -> Mapping[str, Plain]:
         if "add" in request:
             entries = _parse_entries(request["add"])
             await self._run_in_thread(conntrack.import_entries, entries)
             for entry in filter(is_masqueraded_tcp, entries):
                 self._received_connections.setdefault(entry.original_destination, set()).add(entry.original_tuple)
             if any(entry.protocol == IPPROTO_UDP and entry.is_dnat for entry in entries):
-                self.on_udp_imported()
+                self.on_udp_flows_imported()
         elif "incoming" in request:
-            await self._expect_vip_traffic(_parse_vips(request["incoming"]), _parse_vips(request.get("complete", [])))
+            await self._prepare_for_incoming_vips(
+                _parse_vips(request["incoming"]), _parse_vips(request.get("complete", []))
+            )
         elif "refresh" in request:
             results = await self._run_in_thread(
                 conntrack.refresh_established_timeouts, _parse_entries(request["refresh"])
@@ -305,7 +311,7 @@ class ConnectionHandover:
                 with_copies = expect_bool(request.get("copies"), "the flag for copies")
                 await self._send_conntrack_entries(receivers, is_first=True, with_copies=with_copies)
             else:
-                await self.send_new_entries(receivers)
+                await self.send_new_conntrack_entries(receivers)
         else:
             raise WireError("unknown conntrack request")
         return {}

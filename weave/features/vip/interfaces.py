@@ -20,7 +20,7 @@ from weave.features.vip.arp_ndp import NeighbourPacket
 from weave.features.vip.eligibility import LanSnapshot, Nic
 from weave.features.vip.lan import LEASE_ADDRESS, LEASE_S
 from weave.features.vip.packet_sockets import ArpNdpProber, ArpNdpResponder, FrameFilter
-from weave.features.vip.reasons import Reason, ReasonCode
+from weave.features.vip.reasons import IneligibilityCode, IneligibilityReason
 from weave.hooks import Hook
 from weave.logs import fields
 from weave.net.host.sysctl import answers_arp_for_other_interfaces
@@ -50,21 +50,21 @@ class VipInterfaces:
     def __init__(self, bridge: str, on_dad: Callable[[IPAddress, str], None]) -> None:
         """`on_dad` gets the owned VIP of a DAD probe, and the sender's MAC."""
         self._bridge = bridge
-        self._on_dad = on_dad
+        self._on_dad_probe = on_dad
         self.lan = LanSnapshot((), (), bridge)
         self.on_lan_changed = Hook[[]]()
-        """Called when `refresh` has reread the interfaces, addresses and ip rules."""
-        self.prober = ArpNdpProber(lambda: self.lan.macs)
-        self._nic_cache: dict[IPAddress, Nic | Reason] = {}
+        """Called when `refresh_if_lan_changed` has reread the interfaces, addresses and ip rules."""
+        self.prober = ArpNdpProber(lambda: self.lan.local_macs)
+        self._nic_cache: dict[IPAddress, Nic | IneligibilityReason] = {}
         """A cache of `nic_or_reason`."""
         self._nic_by_owned_vip: dict[IPAddress, Nic] = {}
-        self._expires_at = self._resync_at = -inf
-        self._conflict_probes: dict[IPAddress, int] = {}
+        self._lease_expires_at = self._resync_at = -inf
+        self._probe_seq_by_vip: dict[IPAddress, int] = {}
         self._unprobed_vips: list[IPAddress] = []
         """The VIPs that remain in the current round of conflict probes."""
-        self._listener: socket.socket | None = None
-        self._is_stale = True
-        """Whether the interfaces have changed since the last successful `refresh`."""
+        self._lan_change_listener: socket.socket | None = None
+        self._is_lan_snapshot_stale = True
+        """Whether the interfaces have changed since the last successful `refresh_if_lan_changed`."""
 
     @contextmanager
     def open_sockets(self, nursery: trio.Nursery) -> Iterator[None]:
@@ -72,7 +72,7 @@ class VipInterfaces:
         self._nursery = nursery
         self._responder = ArpNdpResponder(nursery, self._should_answer)
         with ExitStack() as self._cleanup, Netlink() as self._netlink:
-            self._cleanup.callback(self.prober.retain_sockets, ())
+            self._cleanup.callback(self.prober.close_sockets_except, ())
             yield
 
     @property
@@ -80,16 +80,16 @@ class VipInterfaces:
         """Return the VIPs for which this host answers ARP and NDP."""
         return frozenset(self._nic_by_owned_vip)
 
-    def refresh(self) -> bool:
+    def refresh_if_lan_changed(self) -> bool:
         """Reread the host's interfaces and reassign the owned VIPs to NICs. Return False if nothing has changed."""
-        if self._listener is None:
-            self._listener = self._cleanup.enter_context(lan.open_lan_change_listener())
-        self._is_stale |= lan.has_lan_changed(self._listener)
-        if not self._is_stale:
+        if self._lan_change_listener is None:
+            self._lan_change_listener = self._cleanup.enter_context(lan.open_lan_change_listener())
+        self._is_lan_snapshot_stale |= lan.has_lan_changed(self._lan_change_listener)
+        if not self._is_lan_snapshot_stale:
             return False
         known = [*self._nic_cache]
         self._read_lan()
-        self.prober.retain_sockets({nic for vip in known if (nic := self.nic(vip)) is not None})
+        self.prober.close_sockets_except({nic for vip in known if (nic := self.nic(vip)) is not None})
         self._release_if_lease_expired()
         before = self._nic_by_owned_vip
         self._nic_by_owned_vip = {vip: nic for vip in self._nic_by_owned_vip if (nic := self.nic(vip)) is not None}
@@ -103,7 +103,7 @@ class VipInterfaces:
             raise
         for vip, _ in self._nic_by_owned_vip.items() - before.items():
             self.announce(vip)
-        self._is_stale = False
+        self._is_lan_snapshot_stale = False
         self.on_lan_changed()
         return True
 
@@ -111,8 +111,8 @@ class VipInterfaces:
         self.lan = lan.read_lan(self._netlink, self._bridge)
         self._nic_cache = {}
 
-    def nic_or_reason(self, vip: IPAddress) -> Nic | Reason:
-        """Return the NIC for a VIP, or the reason why there is none, as of the last `refresh`."""
+    def nic_or_reason(self, vip: IPAddress) -> Nic | IneligibilityReason:
+        """Return the NIC for a VIP, or the reason why there is none, as of the last `refresh_if_lan_changed`."""
         if vip not in self._nic_cache:
             self._nic_cache[vip] = self.lan.find_nic(vip)
         nic = self._nic_cache[vip]
@@ -120,9 +120,9 @@ class VipInterfaces:
             isinstance(nic, Nic)
             and vip.version == 4
             and vip in self.lan.ipvs_addresses
-            and answers_arp_for_other_interfaces(nic.device)
+            and answers_arp_for_other_interfaces(nic.ifname)
         ):
-            return Reason(ReasonCode.NEEDS_STRICT_ARP)
+            return IneligibilityReason(IneligibilityCode.NEEDS_STRICT_ARP)
         return nic
 
     def nic(self, vip: IPAddress) -> Nic | None:
@@ -142,7 +142,7 @@ class VipInterfaces:
         number = self.prober.send_probe(nic, vip, with_dad=with_dad)
         await trio.sleep(PROBE_TIMEOUT_S)
         reply = self.prober.read_reply(nic, vip, number)
-        return None if reply is None else reply.mac
+        return None if reply is None else reply.sender_mac
 
     async def find_address_conflict(self, address: IPAddress) -> str:
         """Return who already uses an IP: an interface of this host, or another machine's MAC; empty if unused."""
@@ -156,14 +156,14 @@ class VipInterfaces:
     async def adopt_vips(self) -> None:
         """Adopt the previous router process's VIPs whose lease has not expired, and remove its other VIPs.
 
-        `keep_for_restart` and older releases configure a VIP as an address of the NIC. Such an address is removed once
-        the VIP's route and proxy neighbour entry are in place.
+        `keep_vips_for_restart` and older releases configure a VIP as an address of the NIC. Such an address is removed
+        once the VIP's route and proxy neighbour entry are in place.
         """
         routed = lan.read_vip_routes(self._netlink)
         self._read_lan()
-        previous = {address.interface.ip for address in self.lan.expiring_addresses}
+        previous = {address.interface.ip for address in self.lan.vip_lease_addresses}
         if LEASE_ADDRESS in previous:
-            previous |= {vip for vip, device in routed.items() if device == self.lan.bridge_index}
+            previous |= {vip for vip, device in routed.items() if device == self.lan.bridge_ifindex}
         nics = {vip: nic for vip in previous - {LEASE_ADDRESS} if (nic := self.nic(vip)) is not None}
         probes = {vip: self.prober.send_probe(nic, vip) for vip, nic in nics.items()}
         if probes:
@@ -183,7 +183,7 @@ class VipInterfaces:
         try:
             self._renew_lease()
             self._update_responder()
-            lan.add_vips(self._netlink, {vip: nic}, self.lan.bridge_index)
+            lan.add_vips(self._netlink, {vip: nic}, self.lan.bridge_ifindex)
             self._sync_ip_rules()
         except EnvironmentFailure:
             self.remove_vips([vip])
@@ -191,14 +191,14 @@ class VipInterfaces:
 
     def remove_vips(self, vips: Collection[IPAddress]) -> None:
         """Stop answering ARP and NDP for these owned VIPs."""
-        lan.remove_vips(self._netlink, {vip: self._nic_by_owned_vip[vip] for vip in vips}, self.lan.bridge_index)
+        lan.remove_vips(self._netlink, {vip: self._nic_by_owned_vip[vip] for vip in vips}, self.lan.bridge_ifindex)
         for vip in vips:
             del self._nic_by_owned_vip[vip]
-            self._conflict_probes.pop(vip, None)
+            self._probe_seq_by_vip.pop(vip, None)
         self._update_responder()
         self._sync_ip_rules()
 
-    async def keep_for_restart(self) -> None:
+    async def keep_vips_for_restart(self) -> None:
         """Let the kernel answer ARP and NDP for this host's VIPs until the next router process adopts the VIPs."""
         kept = self._nic_by_owned_vip
         self._nic_by_owned_vip = {}
@@ -219,7 +219,7 @@ class VipInterfaces:
         self._announce_once(vip)
         self._nursery.start_soon(self._repeat_announcement, vip)
 
-    def renew_vips(self) -> Mapping[IPAddress, str]:
+    def renew_and_find_conflicts(self) -> Mapping[IPAddress, str]:
         """Renew the lease of the owned VIPs. Return the VIPs in an address conflict, with the conflicting MAC."""
         self._release_if_lease_expired()
         if not self._nic_by_owned_vip:
@@ -230,38 +230,38 @@ class VipInterfaces:
             self._resync_at = trio.current_time() + RESYNC_S
             for vip in self._nic_by_owned_vip:
                 self._announce_once(vip)
-        return self._find_conflicts()
+        return self._poll_address_conflicts()
 
     def _release_if_lease_expired(self) -> None:
         """Release all VIPs if the router stalled past the lease expiry, because the VIPs may have failed over."""
-        if self._nic_by_owned_vip and trio.current_time() > self._expires_at:
+        if self._nic_by_owned_vip and trio.current_time() > self._lease_expires_at:
             log.warning("the router was stalled and its VIP lease has expired; releasing all VIPs")
             self.remove_vips(self.owned_vips)
 
     def _renew_lease(self) -> None:
         lan.renew_vip_lease(self._netlink)
-        self._expires_at = trio.current_time() + LEASE_S - EXPIRY_MARGIN_S
+        self._lease_expires_at = trio.current_time() + LEASE_S - EXPIRY_MARGIN_S
 
     def _sync_kernel_state(self) -> None:
         """Make the kernel's routes and proxy neighbour entries, and the ARP and NDP responder, match the owned VIPs."""
         if self._nic_by_owned_vip:
             self._renew_lease()
-        lan.add_vips(self._netlink, self._nic_by_owned_vip, self.lan.bridge_index)
+        lan.add_vips(self._netlink, self._nic_by_owned_vip, self.lan.bridge_ifindex)
         self._update_responder()
         self._sync_ip_rules()
         lan.remove_stale_vips(
             self._netlink,
             self._nic_by_owned_vip,
-            self.lan.bridge_index,
+            self.lan.bridge_ifindex,
             [
                 address
-                for address in self.lan.expiring_addresses
+                for address in self.lan.vip_lease_addresses
                 if address.interface.ip != LEASE_ADDRESS and self.nic(address.interface.ip) is not None
             ],
         )
 
     def _sync_ip_rules(self) -> None:
-        lan.sync_vip_rules(self._netlink, self._nic_by_owned_vip, self.lan.bridge_index)
+        lan.sync_vip_ip_rules(self._netlink, self._nic_by_owned_vip, self.lan.bridge_ifindex)
 
     def _update_responder(self) -> None:
         frames = {
@@ -279,38 +279,38 @@ class VipInterfaces:
 
     def _should_answer(self, nic: Nic, query: NeighbourPacket) -> bool:
         if (
-            self._nic_by_owned_vip.get(query.address) != nic
-            or trio.current_time() > self._expires_at
-            or query.mac in self.lan.macs
-            or query.source == query.address
+            self._nic_by_owned_vip.get(query.target_ip) != nic
+            or trio.current_time() > self._lease_expires_at
+            or query.sender_mac in self.lan.local_macs
+            or query.sender_ip == query.target_ip
         ):
             return False
-        if query.source.is_unspecified:
-            self._on_dad(query.address, query.mac)
+        if query.sender_ip.is_unspecified:
+            self._on_dad_probe(query.target_ip, query.sender_mac)
         return True
 
-    def _find_conflicts(self) -> Mapping[IPAddress, str]:
+    def _poll_address_conflicts(self) -> Mapping[IPAddress, str]:
         """Return the owned VIPs for which another machine answered the last probes, each with that machine's MAC.
 
         Also send probes for the next batch of owned VIPs.
         """
         replies = {
             vip: self.prober.read_reply(self._nic_by_owned_vip[vip], vip, number)
-            for vip, number in self._conflict_probes.items()
+            for vip, number in self._probe_seq_by_vip.items()
             if vip in self._nic_by_owned_vip
         }
         self._unprobed_vips = self._unprobed_vips or [*self._nic_by_owned_vip]
         chosen = self._unprobed_vips[:PROBES_PER_RENEWAL]
         self._unprobed_vips = self._unprobed_vips[PROBES_PER_RENEWAL:]
-        self._conflict_probes = {
+        self._probe_seq_by_vip = {
             vip: self.prober.send_probe(self._nic_by_owned_vip[vip], vip)
             for vip in chosen
             if vip in self._nic_by_owned_vip
         }
-        return {vip: reply.mac for vip, reply in replies.items() if reply is not None}
+        return {vip: reply.sender_mac for vip, reply in replies.items() if reply is not None}
 
     def _announce_once(self, vip: IPAddress) -> None:
-        if vip not in self._nic_by_owned_vip or trio.current_time() > self._expires_at:
+        if vip not in self._nic_by_owned_vip or trio.current_time() > self._lease_expires_at:
             return
         try:
             self.prober.announce(self._nic_by_owned_vip[vip], vip)

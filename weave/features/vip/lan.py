@@ -26,7 +26,7 @@ from weave.addresses import IPAddress, IPNetwork, ip_network
 from weave.features.vip.eligibility import LanSnapshot, Nic
 from weave.features.vip.uplinks import CONFIGURED_PROTOCOLS, RULE_PRIORITY
 from weave.net.host import inspection
-from weave.net.host.sysctl import has_ipv6
+from weave.net.host.sysctl import kernel_supports_ipv6
 from weave.netlink import constants as nl
 from weave.netlink import messages, policy_routing, vips
 from weave.netlink.codec import KernelReply, Message, read_header
@@ -49,11 +49,15 @@ def read_lan(netlink: Netlink, bridge: str) -> LanSnapshot:
     addresses = map(read_address, netlink.dump(messages.dump_addresses(), "list addresses"))
     routes = (
         read_route(body)
-        for protocol in (sorted(CONFIGURED_PROTOCOLS) if has_ipv6() else ())  # a routing daemon may have a million
+        for protocol in (
+            sorted(CONFIGURED_PROTOCOLS) if kernel_supports_ipv6() else ()
+        )  # a routing daemon may have a million
         for body in netlink.dump(vips.dump_routes(6, protocol), "list the on-link IPv6 routes")
     )
-    rules = [rule for version in enabled_ip_versions() for rule in read_rules(netlink, version)]
-    return LanSnapshot(inspection.links(netlink), [*filter(None, addresses)], bridge, [*filter(None, routes)], rules)
+    rules = [rule for version in enabled_ip_versions() for rule in read_ip_rules(netlink, version)]
+    return LanSnapshot(
+        inspection.list_links(netlink), [*filter(None, addresses)], bridge, [*filter(None, routes)], rules
+    )
 
 
 def has_default_route(netlink: Netlink, version: int) -> bool:
@@ -116,7 +120,7 @@ def extend_lease_for_restart(netlink: Netlink, nics: Mapping[IPAddress, Nic]) ->
         [
             vips.set_vip_lease(LEASE_ADDRESS, RESTART_LEASE_S),
             *(
-                vips.set_expiring_address(nic.index, vip, RESTART_LEASE_S)
+                vips.set_expiring_address(nic.ifindex, vip, RESTART_LEASE_S)
                 for vip, nic in nics.items()
                 if vip.version == 6
             ),
@@ -127,7 +131,7 @@ def extend_lease_for_restart(netlink: Netlink, nics: Mapping[IPAddress, Nic]) ->
 
 def delete_local_route(netlink: Netlink, vip: IPAddress, nic: Nic) -> bool:
     """Delete the local route of an IPv6 VIP. Return False if the kernel, which adds it asynchronously, has none yet."""
-    for error in netlink.run_collecting_errors([vips.delete_local_route(nic.index, vip)]):
+    for error in netlink.run_collecting_errors([vips.delete_local_route(nic.ifindex, vip)]):
         if error.code != errno.ESRCH:
             raise NetlinkFailure(f"delete the local route of the VIP {vip}", error.code, error.reason)
         return False
@@ -140,7 +144,7 @@ def end_vip_lease(netlink: Netlink) -> None:
         netlink,
         [
             messages.delete_address(address.ifindex, address.interface)
-            for address in read_lan(netlink, "").expiring_addresses
+            for address in read_lan(netlink, "").vip_lease_addresses
         ],
     )
 
@@ -148,12 +152,12 @@ def end_vip_lease(netlink: Netlink) -> None:
 def add_vips(netlink: Netlink, nics: Mapping[IPAddress, Nic], bridge: int) -> None:
     """Add the routes and proxy entries of VIPs, unless they exist. `bridge` is the index of the container bridge."""
     for nic in {nic for vip, nic in nics.items() if vip.version == 4}:
-        netlink.run([vips.disable_proxy_delay(nic.index)], f"set proxy_delay=0 on {nic.device}")
+        netlink.run([vips.disable_proxy_delay(nic.ifindex)], f"set proxy_delay=0 on {nic.ifname}")
     for vip, nic in nics.items():
         netlink.run(
             [
-                vips.set_route(bridge, vip, LEASE_ADDRESS if vip.version == 4 else None),
-                vips.set_proxy_neighbour(nic.index, vip),
+                vips.set_host_route(bridge, vip, LEASE_ADDRESS if vip.version == 4 else None),
+                vips.set_proxy_neighbour(nic.ifindex, vip),
             ],
             f"add the route and the proxy neighbour entry of the VIP {vip}",
         )
@@ -166,7 +170,7 @@ def remove_vips(netlink: Netlink, nics: Mapping[IPAddress, Nic], bridge: int) ->
         [
             message
             for vip, nic in nics.items()
-            for message in (vips.delete_proxy_neighbour(nic.index, vip), vips.delete_route(bridge, vip))
+            for message in (vips.delete_proxy_neighbour(nic.ifindex, vip), vips.delete_host_route(bridge, vip))
         ],
     )
 
@@ -198,28 +202,32 @@ def remove_stale_vips(netlink: Netlink, keep: Mapping[IPAddress, Nic], bridge: i
         [
             *(messages.delete_address(address.ifindex, address.interface) for address in legacy),
             *(
-                vips.delete_proxy_neighbour(proxy.device, proxy.address)
+                vips.delete_proxy_neighbour(proxy.ifindex, proxy.address)
                 for proxy in proxies
                 if proxy is not None
                 and proxy.protocol == messages.PROTOCOL
                 and routed.get(proxy.address, bridge) == bridge
-                and (proxy.address not in keep or keep[proxy.address].index != proxy.device)
+                and (proxy.address not in keep or keep[proxy.address].ifindex != proxy.ifindex)
             ),
-            *(vips.delete_route(bridge, vip) for vip, device in routed.items() if device == bridge and vip not in keep),
+            *(
+                vips.delete_host_route(bridge, vip)
+                for vip, device in routed.items()
+                if device == bridge and vip not in keep
+            ),
         ],
     )
 
 
-def sync_vip_rules(netlink: Netlink, owned: Collection[IPAddress], bridge: int) -> None:
+def sync_vip_ip_rules(netlink: Netlink, owned: Collection[IPAddress], bridge: int) -> None:
     """Route packets to the owned VIPs by the main table, if the host has ip rules of its own."""
     sync_lookup_main_rules(
         netlink,
         [*map(ip_network, owned)],
-        lambda destination: destination.num_addresses == 1 and _is_only_router(netlink, bridge),
+        lambda destination: destination.num_addresses == 1 and _are_all_vip_routes_on_bridge(netlink, bridge),
     )
 
 
-def _is_only_router(netlink: Netlink, bridge: int) -> bool:
+def _are_all_vip_routes_on_bridge(netlink: Netlink, bridge: int) -> bool:
     return all(device == bridge for device in read_vip_routes(netlink).values())
 
 
@@ -231,7 +239,7 @@ def sync_lookup_main_rules(
     Delete weave's other rules of this form, if `may_delete` is true for their destination.
     """
     for version in enabled_ip_versions():
-        rules = read_rules(netlink, version)
+        rules = read_ip_rules(netlink, version)
         present = {(rule.priority, rule.destination) for rule in rules if rule.is_added_by_weave and rule.destination}
         foreign = [
             rule.priority
@@ -248,7 +256,7 @@ def sync_lookup_main_rules(
         _run_deletions(netlink, [policy_routing.delete_lookup_main_rule(*rule) for rule in obsolete])
 
 
-def read_rules(netlink: Netlink, version: int) -> list[policy_routing.Rule]:
+def read_ip_rules(netlink: Netlink, version: int) -> list[policy_routing.Rule]:
     """Return the ip rules of one IP version, in the order in which the kernel tries them."""
     try:
         return [*map(policy_routing.read_rule, netlink.dump(policy_routing.dump_rules(version), "list ip rules"))]
@@ -269,7 +277,7 @@ def remove_leftover_vips() -> None:
 
 def enabled_ip_versions() -> tuple[int, ...]:
     """Return the IP versions that the kernel supports."""
-    return (4, 6) if has_ipv6() else (4,)
+    return (4, 6) if kernel_supports_ipv6() else (4,)
 
 
 def _run_deletions(netlink: Netlink, deletions: Sequence[Message]) -> None:

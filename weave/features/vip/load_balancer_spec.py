@@ -10,7 +10,7 @@ from ipaddress import collapse_addresses
 from itertools import product
 
 from weave.addresses import IPAddress, IPNetwork, parse_address, parse_network
-from weave.api.vip import OwnerPolicy
+from weave.api.vip import VipOwnerPolicy
 from weave.api.virtual_servers import VirtualServer
 from weave.cni.reading import JsonFields, invalid_config_error
 from weave.defaults import MAX_PORT
@@ -24,7 +24,7 @@ MAX_NAMES = 3
 
 
 @dataclass(frozen=True, slots=True)
-class Pod:
+class PodBackend:
     """One backend of a service port."""
 
     node: str
@@ -40,29 +40,29 @@ class LoadBalancerService:
 
     name: str
     addresses: tuple[IPAddress, ...]
-    ports: Mapping[tuple[str, int], tuple[Pod, ...]]
+    pods_by_port: Mapping[tuple[str, int], tuple[PodBackend, ...]]
     """The pods behind each port, by protocol and number."""
-    ready_nodes: frozenset[str]
+    nodes_with_ready_pods: frozenset[str]
     """The nodes with ready pods."""
     has_local_traffic_policy: bool
     """Whether the service has `externalTrafficPolicy: Local`."""
-    is_sticky: bool
+    has_session_affinity: bool
     source_ranges: tuple[IPNetwork, ...] | None = None
     """The `loadBalancerSourceRanges`; None if all clients may connect."""
     excluded_nodes: frozenset[str] = frozenset()
     """The nodes that must not own or advertise the VIPs, in lower case."""
 
 
-def read_service(document: JsonFields) -> LoadBalancerService:
+def parse_service(document: JsonFields) -> LoadBalancerService:
     """Parse a LoadBalancer service that the Kubernetes agent has sent; raise `LocalError` if it is invalid."""
     ports = {}
-    for port in (*document.object_list("ports"), *document.object_list("extended_ports")):
+    for port in (*document.get_objects("ports"), *document.get_objects("extended_ports")):
         protocol = port.get_string("protocol")
         if protocol not in PROTOCOL_NUMBERS:
             raise invalid_config_error(f"{port.key_path('protocol')} should be one of {', '.join(PROTOCOL_NUMBERS)}")
         ports[protocol, _parse_port(port)] = tuple(
-            Pod(backend.get_string("node"), address, _parse_port(backend), bool(backend.get_bool("host")))
-            for backend in port.object_list("backends")
+            PodBackend(backend.get_string("node"), address, _parse_port(backend), bool(backend.get_bool("host")))
+            for backend in port.get_objects("backends")
             for address in _parse_addresses(backend)
         )
     return LoadBalancerService(
@@ -71,14 +71,14 @@ def read_service(document: JsonFields) -> LoadBalancerService:
         ports,
         frozenset(document.get_strings("nodes")),
         has_local_traffic_policy=bool(document.get_bool("local")),
-        is_sticky=bool(document.get_bool("sticky")),
+        has_session_affinity=bool(document.get_bool("sticky")),
         source_ranges=_parse_source_ranges(document),
         excluded_nodes=frozenset(map(str.lower, document.get_strings("excluded"))),
     )
 
 
 def _parse_port(document: JsonFields) -> int:
-    number = document.number("port", MAX_PORT)
+    number = document.get_int("port", MAX_PORT)
     if not number:
         raise invalid_config_error(f"{document.key_path('port')} must be a port number from 1 to {MAX_PORT}")
     return number
@@ -108,14 +108,16 @@ def vip_requests(services: Iterable[LoadBalancerService], nodes: Mapping[PeerNam
     for address, sharing in by_vip.items():
         names = sorted(service.name for service in sharing)
         purpose = f"service {', '.join(names[:MAX_NAMES])}{' and others' if len(names) > MAX_NAMES else ''}"
-        preferred = {node for service in sharing if service.has_local_traffic_policy for node in service.ready_nodes}
-        serving = {node for service in sharing for node in service.ready_nodes}
+        preferred = {
+            node for service in sharing if service.has_local_traffic_policy for node in service.nodes_with_ready_pods
+        }
+        serving = {node for service in sharing for node in service.nodes_with_ready_pods}
         excluded = tuple(sorted({node for service in sharing for node in service.excluded_nodes}))
         requests[address] = VipRequest(
             purpose,
             frozenset(peer for peer, name in nodes.items() if name in preferred),
             frozenset(peer for peer, name in nodes.items() if name in serving),
-            owner_policy=OwnerPolicy(excluded=excluded),
+            owner_policy=VipOwnerPolicy(excluded_hosts=excluded),
         )
     return requests
 
@@ -123,7 +125,7 @@ def vip_requests(services: Iterable[LoadBalancerService], nodes: Mapping[PeerNam
 def virtual_servers(services: Iterable[LoadBalancerService]) -> Iterator[VirtualServer]:
     """Yield a `VirtualServer` (frontend and backend pods) for each VIP and each TCP or UDP port of the services."""
     for service in services:
-        for address, ((protocol, port), pods) in product(service.addresses, service.ports.items()):
+        for address, ((protocol, port), pods) in product(service.addresses, service.pods_by_port.items()):
             usable = [pod for pod in pods if pod.address.version == address.version]
             target = usable[0].port if usable else port  # a named port can differ between pods
             if protocol in ("tcp", "udp"):
@@ -133,12 +135,12 @@ def virtual_servers(services: Iterable[LoadBalancerService]) -> Iterator[Virtual
                     {(protocol, port): target},
                     backends=tuple(pod.address for pod in usable if pod.port == target),
                     is_external=True,
-                    has_client_affinity=service.has_local_traffic_policy or service.is_sticky,
+                    has_client_affinity=service.has_local_traffic_policy or service.has_session_affinity,
                     has_source_ranges=service.source_ranges is not None,
                 )
 
 
-def build_pools(service: LoadBalancerService, node: str, reachable: Set[str]) -> dict[Frontend, Pool]:
+def build_backend_pools(service: LoadBalancerService, node: str, reachable: Set[str]) -> dict[Frontend, Pool]:
     """Return this node's backend pool for each frontend of a service.
 
     Pods on nodes that the mesh cannot reach get no new connections, unless no other pod exists. The mesh detects a
@@ -155,14 +157,14 @@ def build_pools(service: LoadBalancerService, node: str, reachable: Set[str]) ->
                 )
             )
         )
-        for (protocol, number), pods in service.ports.items():
+        for (protocol, number), pods in service.pods_by_port.items():
             same_family = [pod for pod in pods if pod.address.version == address.version]
             usable = [pod for pod in same_family if pod.node in reachable] or same_family
             local = [pod for pod in usable if pod.node == node] if service.has_local_traffic_policy else []
             ready = tuple(BackendAddress(pod.address, pod.port) for pod in local or usable)
             by_frontend[Frontend(address, protocol, number)] = Pool(
                 ready,
-                service.is_sticky,
+                service.has_session_affinity,
                 frozenset(BackendAddress(pod.address, pod.port) for pod in same_family) - {*ready},
                 masqueraded_backends=frozenset(pod.address for pod in same_family if pod.is_host_network),
                 source_ranges=allowed,

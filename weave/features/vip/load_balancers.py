@@ -10,15 +10,15 @@ from collections.abc import Callable, Collection, Mapping
 from store import Store
 from store.changes import Change, Delete, Put
 from weave.addresses import IPAddress
-from weave.cni.reading import JsonFields, decode_config
+from weave.cni.reading import JsonFields, decode_cni_config
 from weave.controllers.component import Component
 from weave.errors import LocalError
 from weave.features.vip.controller import VipController
 from weave.features.vip.dnat import DnatController
 from weave.features.vip.load_balancer_spec import (
     LoadBalancerService,
-    build_pools,
-    read_service,
+    build_backend_pools,
+    parse_service,
     vip_requests,
     virtual_servers,
 )
@@ -34,7 +34,7 @@ MAX_SERVICES = 4096
 """The maximum number of services in one message from the Kubernetes agent."""
 
 
-class LoadBalancers:
+class LoadBalancerTracker:
     """Tracks the cluster's services of type LoadBalancer."""
 
     def __init__(
@@ -50,13 +50,13 @@ class LoadBalancers:
         self._vips = vips
         self._dnat = dnat
         self._node = node
-        self._nodes = nodes
+        self._node_names_by_peer = nodes
         self._reachable_peers: frozenset[PeerName] = frozenset()
         self._last_live_peers: frozenset[PeerName] = frozenset()
         """The peers that were alive when the pools were last computed."""
-        self._usable_nodes: set[str] = set()
+        self._last_live_nodes: set[str] = set()
         self._services: dict[str, LoadBalancerService] = {}
-        self._has_all_services = False
+        self._has_full_sync = False
         """Whether the agent has sent a full sync since this router started."""
         self._services_seen_in_sync: set[str] = set()
         """The services that the current full sync has listed so far."""
@@ -67,8 +67,8 @@ class LoadBalancers:
         """Return the tasks and handlers that the router runs for this controller."""
         return Component(
             name="Kubernetes load balancers",
-            recover=self.recover,
-            peers_changed=self._peers_changed,
+            restore_state=self.load_stored_services,
+            on_peers_changed=self._peers_changed,
             virtual_servers=lambda: virtual_servers(self._services.values()),
         )
 
@@ -83,15 +83,15 @@ class LoadBalancers:
         return frozenset(
             address
             for service in self._services.values()
-            if self._node in service.ready_nodes
+            if self._node in service.nodes_with_ready_pods
             for address in service.addresses
         )
 
-    async def recover(self) -> None:
+    async def load_stored_services(self) -> None:
         """Load the services that the previous router process stored."""
         for key, document in sorted((await self._store.read(TABLE)).items()):
             try:
-                self._services[key.decode()] = read_service(decode_config(document))
+                self._services[key.decode()] = parse_service(decode_cni_config(document))
             except LocalError as exc:  # written by another version; the agent sends it again
                 log.warning(
                     "ignoring an invalid LoadBalancer service in the state file",
@@ -99,7 +99,7 @@ class LoadBalancers:
                 )
         self._apply_services(self._services)
 
-    async def update(self, data: bytes) -> Mapping[str, object]:
+    async def update_services(self, data: bytes) -> Mapping[str, object]:
         """Apply an update of the LoadBalancer services from the Kubernetes agent.
 
         In the message `data`, the key `changed` lists services, and `gone` lists the names of deleted services. A full
@@ -107,18 +107,18 @@ class LoadBalancers:
         sync has arrived (`complete`), the VIPs that this host owns (`held`), and why other VIPs have no eligible host
         (`vacant`).
         """
-        message = decode_config(data)
+        message = decode_cni_config(data)
         if message.get_bool("begins"):
             self._services_seen_in_sync = set()
         changed = {
-            document.get_string("service"): (read_service(document), document)
-            for document in message.object_list("changed", MAX_SERVICES)
+            document.get_string("service"): (parse_service(document), document)
+            for document in message.get_objects("changed", MAX_SERVICES)
         }
         self._services_seen_in_sync |= changed.keys()
         gone = {name for name in message.get_strings("gone") if name in self._services}
         if message.get_bool("ends"):
             gone |= self._services.keys() - self._services_seen_in_sync
-            self._has_all_services = True
+            self._has_full_sync = True
         await self._store_changes(
             {name: item for name, (service, item) in changed.items() if service != self._services.get(name)}, gone
         )
@@ -128,9 +128,9 @@ class LoadBalancers:
         if changed or gone or self._last_live_peers != self._live_peers:  # a failed host may have recovered
             self._apply_services({*changed, *gone})
         return {
-            "complete": self._has_all_services,
+            "complete": self._has_full_sync,
             "held": sorted(map(str, self._vips.owned_vips())),
-            "vacant": find_vips_without_eligible_host(self._vips.reports()),
+            "vacant": find_vips_without_eligible_host(self._vips.vip_reports()),
         }
 
     async def _store_changes(self, changed: Mapping[str, JsonFields], gone: set[str]) -> None:
@@ -152,11 +152,11 @@ class LoadBalancers:
 
     def _apply_services(self, changed: Collection[str] = ()) -> None:
         services = [service for _, service in sorted(self._services.items())]
-        nodes = self._nodes()
+        nodes = self._node_names_by_peer()
         self._last_live_peers = self._live_peers
         reachable = {self._node, *(name for peer, name in nodes.items() if peer in self._last_live_peers)}
-        for name in {*changed, *(self._services if reachable != self._usable_nodes else ())}:
+        for name in {*changed, *(self._services if reachable != self._last_live_nodes else ())}:
             service = self._services.get(name)
-            self._dnat.set_pools(name, {} if service is None else build_pools(service, self._node, reachable))
-        self._usable_nodes = reachable
+            self._dnat.set_pools(name, {} if service is None else build_backend_pools(service, self._node, reachable))
+        self._last_live_nodes = reachable
         self._vips.request_vips(SOURCE, vip_requests(services, nodes))

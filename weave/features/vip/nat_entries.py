@@ -25,7 +25,7 @@ MAX_TIMEOUT_S = 86400
 
 def vip_of(entry: NatEntry) -> IPAddress:
     """Return the address that an external machine uses for this connection: an external IP or an egress IP."""
-    return entry.original_destination if entry.is_dnat else entry.source
+    return entry.original_destination if entry.is_dnat else entry.snat_address
 
 
 def needs_handover(entry: NatEntry, local_addresses: Collection[IPAddress], ranges: Iterable[IPNetwork]) -> bool:
@@ -33,7 +33,7 @@ def needs_handover(entry: NatEntry, local_addresses: Collection[IPAddress], rang
     if not is_open(entry) or entry.zone:
         return False
     if not entry.is_dnat:
-        return entry.source != entry.client_address
+        return entry.snat_address != entry.client_address
     return entry.client_address not in local_addresses and not any(
         entry.client_address in network for network in ranges
     )
@@ -56,7 +56,7 @@ def is_unused_imported_entry(entry: NatEntry) -> bool:
 
 def is_masqueraded(entry: NatEntry) -> bool:
     """Return whether the backend sends its replies to the address of the host that accepted the connection."""
-    return entry.is_dnat and entry.source != entry.client_address
+    return entry.is_dnat and entry.snat_address != entry.client_address
 
 
 def is_masqueraded_tcp(entry: NatEntry) -> bool:
@@ -66,7 +66,7 @@ def is_masqueraded_tcp(entry: NatEntry) -> bool:
 
 def has_same_nat(present: NatEntry, entry: NatEntry) -> bool:
     """Return whether two entries translate the same connection in the same way. `entry` may leave its port open."""
-    entry = entry._replace(source_port=entry.source_port or present.source_port)
+    entry = entry._replace(snat_port=entry.snat_port or present.snat_port)
     return (present.original_tuple, present.reply_tuple) == (entry.original_tuple, entry.reply_tuple)
 
 
@@ -79,7 +79,7 @@ def needs_local_snat(entry: NatEntry) -> bool:
     return entry.protocol == IPPROTO_UDP and is_masqueraded(entry)
 
 
-def tcp_lookup_keys(entry: NatEntry) -> list[tuple[FiveTuple, int]]:
+def tcp_tuples_and_zones(entry: NatEntry) -> list[tuple[FiveTuple, int]]:
     """Return the tuple and zone of each entry that a host may have for the TCP connection of `entry`.
 
     With br_netfilter, the container's host has a second entry for the bridged frames. That entry sees no packets while
@@ -92,7 +92,7 @@ def tcp_lookup_keys(entry: NatEntry) -> list[tuple[FiveTuple, int]]:
     return [(entry.original_tuple, 0), (entry.reply_tuple, 0 if is_masqueraded(entry) else INGRESS_ZONE)]
 
 
-def find_unzoned_duplicates(entries: Collection[NatEntry]) -> list[NatEntry]:
+def find_br_netfilter_duplicates(entries: Collection[NatEntry]) -> list[NatEntry]:
     """Return the entries without NAT that duplicate an entry in `INGRESS_ZONE`.
 
     br_netfilter creates them while the nftables tables are missing. They would let a backend's replies leave its host
@@ -145,11 +145,11 @@ def encode_entries(entries: Iterable[NatEntry]) -> bytes:
             entry.client_address.packed,
             entry.original_destination.packed,
             entry.server_address.packed,
-            entry.source.packed,
+            entry.snat_address.packed,
             entry.client_port,
-            entry.port,
+            entry.original_destination_port,
             entry.server_port,
-            entry.source_port,
+            entry.snat_port,
         )
         for entry in entries
     )

@@ -18,7 +18,7 @@ from weave.features.vip import arp_ndp
 from weave.features.vip.arp_ndp import NeighbourPacket
 from weave.features.vip.eligibility import Nic
 from weave.logs import fields
-from weave.net.containers.frames import ETHERTYPE_ARP, ETHERTYPE_IPV6, ICMPV6, gratuitous_frame
+from weave.net.containers.frames import ETHERTYPE_ARP, ETHERTYPE_IPV6, ICMPV6, gratuitous_arp_ndp_frame
 from weave.system.sockets import JUMP_IF_EQUAL, LOAD_BYTE, LOAD_HALF, LOAD_WORD, RETURN, Instruction, attach_filter
 
 log = logging.getLogger("weave.vip")
@@ -50,12 +50,12 @@ def _open_socket(nic: Nic, frames: FrameFilter) -> socket.socket:
     try:
         sock = socket.socket(socket.AF_PACKET, socket.SOCK_RAW | socket.SOCK_NONBLOCK, 0)
         attach_filter(sock, program)
-        sock.bind((nic.device, ethertype))
+        sock.bind((nic.ifname, ethertype))
     except OSError as exc:
         if sock is not None:
             sock.close()
         fix = "; run the router with CAP_NET_RAW" if isinstance(exc, PermissionError) else ""
-        raise EnvironmentFailure(f"cannot open a packet socket on {nic.device}: {exc.strerror}{fix}") from exc
+        raise EnvironmentFailure(f"cannot open a packet socket on {nic.ifname}: {exc.strerror}{fix}") from exc
     return sock
 
 
@@ -95,9 +95,9 @@ class ArpNdpProber:
 
     def announce(self, nic: Nic, address: IPAddress) -> None:
         """Send a gratuitous ARP or an unsolicited neighbour advertisement for an address."""
-        self._send_frame(nic, gratuitous_frame(mac_bytes(nic.mac), address.packed), "announce", address)
+        self._send_frame(nic, gratuitous_arp_ndp_frame(mac_bytes(nic.mac), address.packed), "announce", address)
 
-    def retain_sockets(self, nics: Collection[Nic]) -> None:
+    def close_sockets_except(self, nics: Collection[Nic]) -> None:
         """Close the sockets of all NICs except `nics`."""
         for nic in self._sockets.keys() - nics:
             self._sockets.pop(nic).close()
@@ -110,13 +110,13 @@ class ArpNdpProber:
         try:
             self._sockets[nic].send(frame)
         except OSError as exc:
-            raise EnvironmentFailure(f"cannot {verb} {address} on {nic.device}: {exc.strerror}") from exc
+            raise EnvironmentFailure(f"cannot {verb} {address} on {nic.ifname}: {exc.strerror}") from exc
 
     def _read_replies(self, nic: Nic) -> None:
         for packet in _receive_packets(self._sockets[nic]) if nic in self._sockets else ():
-            if packet.mac not in self._own_macs():
-                self._replies.pop(packet.address, None)
-                self._replies[packet.address] = self._sent_probe_count, packet
+            if packet.sender_mac not in self._own_macs():
+                self._replies.pop(packet.target_ip, None)
+                self._replies[packet.target_ip] = self._sent_probe_count, packet
                 if len(self._replies) > MAX_REPLIES:
                     del self._replies[next(iter(self._replies))]
 
@@ -147,4 +147,4 @@ class ArpNdpResponder:
                         try:
                             sock.send(arp_ndp.encode_reply(packet, nic.mac, nic.address))
                         except OSError as exc:  # the client repeats its query
-                            log.debug("cannot answer for a VIP", extra=fields(address=packet.address, reason=exc))
+                            log.debug("cannot answer for a VIP", extra=fields(address=packet.target_ip, reason=exc))

@@ -9,7 +9,7 @@ from enum import StrEnum
 from weave.api.vip import ADDRESS_CONFLICT
 
 
-class ReasonCode(StrEnum):
+class IneligibilityCode(StrEnum):
     """The kind of a reason. The values are gossiped, and shown in reports."""
 
     ADDRESS_CONFLICT = ADDRESS_CONFLICT
@@ -35,42 +35,46 @@ class ReasonCode(StrEnum):
 
 
 TEMPLATES = {
-    ReasonCode.ADDRESS_CONFLICT: "the address is used by {}",
-    ReasonCode.BY_BGP: "it has no interface in the subnet, and announces the address by BGP",
-    ReasonCode.CONTAINER_SUBNET: "the address is in a container subnet",
-    ReasonCode.DRAINED: "the host is drained; to end the maintenance, run `weave drain --undo`",
-    ReasonCode.EXCLUDED: (
+    IneligibilityCode.ADDRESS_CONFLICT: "the address is used by {}",
+    IneligibilityCode.BY_BGP: "it has no interface in the subnet, and announces the address by BGP",
+    IneligibilityCode.CONTAINER_SUBNET: "the address is in a container subnet",
+    IneligibilityCode.DRAINED: "the host is drained; to end the maintenance, run `weave drain --undo`",
+    IneligibilityCode.EXCLUDED: (
         "the host is excluded by --exclude-host, or by the node label exclude-from-external-load-balancers"
     ),
-    ReasonCode.IPV4_FORWARDING_OFF: "IPv4 forwarding is disabled; set net.ipv4.ip_forward=1",
-    ReasonCode.IPV6_FORWARDING_OFF: (
+    IneligibilityCode.IPV4_FORWARDING_OFF: "IPv4 forwarding is disabled; set net.ipv4.ip_forward=1",
+    IneligibilityCode.IPV6_FORWARDING_OFF: (
         "IPv6 forwarding is disabled; first set accept_ra=2 on the uplink, so that the host keeps its default "
         "route, then set net.ipv6.conf.all.forwarding=1"
     ),
-    ReasonCode.NEEDS_STRICT_ARP: (
+    IneligibilityCode.NEEDS_STRICT_ARP: (
         "kube-proxy makes every node answer ARP for the address; set `ipvs.strictARP: true` in kube-proxy"
     ),
-    ReasonCode.NO_ARP: "{} does not use ARP or NDP",
-    ReasonCode.NO_CARRIER: "{} has no carrier",
-    ReasonCode.NO_CLAIM: "the router has just started, or its version does not support VIPs",
-    ReasonCode.NO_CONTAINER_SUBNET: "the container network has no IPv{} subnet",
-    ReasonCode.NO_DEFAULT_ROUTE: "the host has no IPv{} default route, and another host has one; add a default route",
-    ReasonCode.NO_INTERFACE: "no interface in its subnet",
-    ReasonCode.NOT_EXPOSED: "the host has no IPv{} address on the container network; run `{}`",
-    ReasonCode.NOT_IN_SERVICE_SUBNET: "the host has no address in the service's subnet; run `weave expose net:{}`",
-    ReasonCode.OTHER: "{}",
-    ReasonCode.PARTITIONED: "the host is partitioned from all hosts with a backend; run `weave check`",
-    ReasonCode.PERMANENT_ADDRESS: "the address is a permanent address of {}",
-    ReasonCode.RESERVED_ADDRESS: "the address is {}",
+    IneligibilityCode.NO_ARP: "{} does not use ARP or NDP",
+    IneligibilityCode.NO_CARRIER: "{} has no carrier",
+    IneligibilityCode.NO_CLAIM: "the router has just started, or its version does not support VIPs",
+    IneligibilityCode.NO_CONTAINER_SUBNET: "the container network has no IPv{} subnet",
+    IneligibilityCode.NO_DEFAULT_ROUTE: (
+        "the host has no IPv{} default route, and another host has one; add a default route"
+    ),
+    IneligibilityCode.NO_INTERFACE: "no interface in its subnet",
+    IneligibilityCode.NOT_EXPOSED: "the host has no IPv{} address on the container network; run `{}`",
+    IneligibilityCode.NOT_IN_SERVICE_SUBNET: (
+        "the host has no address in the service's subnet; run `weave expose net:{}`"
+    ),
+    IneligibilityCode.OTHER: "{}",
+    IneligibilityCode.PARTITIONED: "the host is partitioned from all hosts with a backend; run `weave check`",
+    IneligibilityCode.PERMANENT_ADDRESS: "the address is a permanent address of {}",
+    IneligibilityCode.RESERVED_ADDRESS: "the address is {}",
 }
 """The message of each code, with a field for each item of the data."""
 
 
 @dataclass(frozen=True, slots=True)
-class Reason:
-    """Why a host is ineligible. `ReasonCode.OTHER` has the text of an error, or of a router that sent no known code."""
+class IneligibilityReason:
+    """Why a host is ineligible. The code `OTHER` has the text of an error, or of a router that sent no known code."""
 
-    code: ReasonCode
+    code: IneligibilityCode
     message_args: tuple[str, ...] = ()
 
     @property
@@ -79,9 +83,9 @@ class Reason:
         return TEMPLATES[self.code].format(*self.message_args)
 
 
-BY_BGP = Reason(ReasonCode.BY_BGP)
-DRAINED = Reason(ReasonCode.DRAINED)
-EXCLUDED = Reason(ReasonCode.EXCLUDED)
-NO_CLAIM = Reason(ReasonCode.NO_CLAIM)
-NO_INTERFACE = Reason(ReasonCode.NO_INTERFACE)
-PARTITIONED = Reason(ReasonCode.PARTITIONED)
+BY_BGP = IneligibilityReason(IneligibilityCode.BY_BGP)
+DRAINED = IneligibilityReason(IneligibilityCode.DRAINED)
+EXCLUDED = IneligibilityReason(IneligibilityCode.EXCLUDED)
+NO_CLAIM = IneligibilityReason(IneligibilityCode.NO_CLAIM)
+NO_INTERFACE = IneligibilityReason(IneligibilityCode.NO_INTERFACE)
+PARTITIONED = IneligibilityReason(IneligibilityCode.PARTITIONED)

@@ -27,19 +27,21 @@ _IS_ERROR = {4: "icmp type destination-unreachable", 6: "icmpv6 type { destinati
 
 
 @dataclass(frozen=True, slots=True)
-class FrontendRelay:
+class IngressRelayConfig:
     """A frontend with backends on this host, and the other ingress hosts to which its packets are copied."""
 
     frontend: Frontend
-    backends: Collection[BackendAddress]
+    local_backends: Collection[BackendAddress]
     """The local backends."""
-    ingress_hosts: Collection[IPAddress]
+    other_ingress_host_ips: Collection[IPAddress]
     """The bridge addresses of the other ingress hosts."""
-    anycast_source: IPAddress | None
+    icmp_source_ip: IPAddress | None
     """This host's bridge address, if this host and the other hosts may advertise the VIP by BGP."""
 
 
-def relay_tables(relays: Collection[FrontendRelay], ranges: Collection[IPNetwork], bridge: str) -> list[Table]:
+def ingress_relay_tables(
+    relays: Collection[IngressRelayConfig], ranges: Collection[IPNetwork], bridge: str
+) -> list[Table]:
     """Return the nftables tables that copy packets to other ingress hosts: one per IP version in `relays`."""
     tables = []
     for version, name in RELAYS.items():
@@ -48,45 +50,45 @@ def relay_tables(relays: Collection[FrontendRelay], ranges: Collection[IPNetwork
             continue
         rules = [
             "ct state established,related,untracked accept",
-            *_icmp_relay_rules(own, version, bridge),
+            *_icmp_error_relay_rules(own, version, bridge),
             f"meta mark & {FROM_EXTERNAL} != 0 accept",
             f"{IP[version]} daddr {internal} accept",
             "tcp flags & (syn | ack) == syn accept",
-            *_orphan_reply_rules(own, version, bridge),
+            *_reply_relay_rules(own, version, bridge),
         ]
         chains = [base_chain(name, "relay", rules)]
-        if forwarding := [*_icmp_forwarding_rules(own, version, bridge)]:
+        if forwarding := [*_icmp_error_to_backend_rules(own, version, bridge)]:
             chains.append(base_chain(name, "forward_errors", forwarding))
         tables.append(Table(name, [], chains))
     return tables
 
 
-def _icmp_forwarding_rules(relays: Collection[FrontendRelay], version: int, bridge: str) -> Iterator[str]:
+def _icmp_error_to_backend_rules(relays: Collection[IngressRelayConfig], version: int, bridge: str) -> Iterator[str]:
     ip = IP[version]
-    if vips := ", ".join(map(str, sorted({relay.frontend.address for relay in relays if relay.anycast_source}))):
+    if vips := ", ".join(map(str, sorted({relay.frontend.address for relay in relays if relay.icmp_source_ip}))):
         yield (
             f'{_IS_ERROR[version]} iifname "{bridge}" ct direction original ct status dnat '
             f"ct original {ip} daddr {{ {vips} }} dup to {ip} daddr drop"
         )
 
 
-def _icmp_relay_rules(relays: Collection[FrontendRelay], version: int, bridge: str) -> Iterator[str]:
+def _icmp_error_relay_rules(relays: Collection[IngressRelayConfig], version: int, bridge: str) -> Iterator[str]:
     ip = IP[version]
-    anycast = {relay.frontend.address: relay for relay in relays if relay.anycast_source}
+    anycast = {relay.frontend.address: relay for relay in relays if relay.icmp_source_ip}
     for vip in sorted(anycast):
-        copies = " ".join(f"dup to {host}" for host in sorted(anycast[vip].ingress_hosts)[:MAX_INGRESS_HOSTS])
+        copies = " ".join(f"dup to {host}" for host in sorted(anycast[vip].other_ingress_host_ips)[:MAX_INGRESS_HOSTS])
         yield (
             f'iifname != "{bridge}" {ip} daddr {vip} {_IS_ERROR[version]} limit rate {ERRORS_PER_SECOND}/second '
-            f"{ip} saddr set {anycast[vip].anycast_source} {copies} drop"
+            f"{ip} saddr set {anycast[vip].icmp_source_ip} {copies} drop"
         )
 
 
-def _orphan_reply_rules(relays: Collection[FrontendRelay], version: int, bridge: str) -> Iterator[str]:
+def _reply_relay_rules(relays: Collection[IngressRelayConfig], version: int, bridge: str) -> Iterator[str]:
     backends: dict[tuple[IPAddress, str], set[IPAddress]] = {}
     for relay in relays:
-        for target in relay.backends if relay.frontend.protocol == "tcp" else ():
+        for target in relay.local_backends if relay.frontend.protocol == "tcp" else ():
             ports = relay.frontend.port_range_text if relay.frontend.last_port else str(target.port)
-            for host in sorted(relay.ingress_hosts)[:MAX_INGRESS_HOSTS]:
+            for host in sorted(relay.other_ingress_host_ips)[:MAX_INGRESS_HOSTS]:
                 backends.setdefault((host, ports), set()).add(target.address)
     matches = [
         (
@@ -100,14 +102,14 @@ def _orphan_reply_rules(relays: Collection[FrontendRelay], version: int, bridge:
     yield from dict.fromkeys(f"{match} ct state invalid drop" for match, _ in matches)
 
 
-def find_relays(
+def ingress_relay_configs(
     members: Mapping[Frontend, Collection[BackendAddress]],
     owners: Mapping[IPAddress, str | None],
     me: str,
     hosts: Mapping[IPAddress, str],
     gateways: Mapping[tuple[str, int], IPAddress],
-) -> list[FrontendRelay]:
-    """Return a `FrontendRelay` for each frontend that has a local backend, and that clients may enter at another host.
+) -> list[IngressRelayConfig]:
+    """Return the relay configuration of each frontend with a local backend that clients may enter at another host.
 
     The ingress host is the VIP's owner. If a VIP has no owner, every host with a backend may advertise it by BGP.
 
@@ -121,6 +123,6 @@ def find_relays(
         others = [gateways[peer, version] for peer in peers - {me} if (peer, version) in gateways]
         if others and (local := [target for target in targets if hosts.get(target.address) == me]):
             relays.append(
-                FrontendRelay(frontend, local, others, gateways.get((me, version)) if owner is None else None)
+                IngressRelayConfig(frontend, local, others, gateways.get((me, version)) if owner is None else None)
             )
     return relays

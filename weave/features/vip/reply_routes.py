@@ -39,7 +39,7 @@ _GROUPS = (nl.RTNLGRP_IPV4_ROUTE, nl.RTNLGRP_IPV6_ROUTE, nl.RTNLGRP_IPV4_RULE, n
 IMPACT = "clients behind the router of a second NIC may not reach external IPs"
 
 
-class ReplyRoutes:
+class ReplyRouteController:
     """Owns the table `weave_uplinks`, and the routing rules and tables of the secondary uplinks."""
 
     def __init__(self, bridge: str, bgp_peers: Collection[IPAddress]) -> None:
@@ -49,8 +49,8 @@ class ReplyRoutes:
         """None while the state of the previous router process must stay unchanged."""
         self._configured_uplinks: Sequence[Uplink] = ()
         """The uplinks without learned gateways."""
-        self._read_due = 0.0
-        self._is_stale = False
+        self._resync_at = 0.0
+        self._are_uplinks_stale = False
         """Whether the external IPs or the host's routing have changed since the last read began."""
         self._uplinks: Sequence[Uplink] | None = None
         self._table = ManagedTable("uplink-marks", (UPLINKS,), self._desired_tables, impact=IMPACT)
@@ -66,7 +66,7 @@ class ReplyRoutes:
             self._resync()
 
     def _resync(self) -> None:
-        self._is_stale = True
+        self._are_uplinks_stale = True
         self._reconciler.trigger()
 
     async def _watch_routing_changes(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
@@ -90,35 +90,35 @@ class ReplyRoutes:
             return
         now = trio.current_time()
         before = self._uplinks
-        if self._is_stale:
-            self._is_stale = False
-            self._read_due = 0.0
-        if is_resync := now >= self._read_due:
+        if self._are_uplinks_stale:
+            self._are_uplinks_stale = False
+            self._resync_at = 0.0
+        if is_resync := now >= self._resync_at:
             vips = self._vips
             self._configured_uplinks = await trio.to_thread.run_sync(self._read_uplinks, vips) if vips else ()
-            self._read_due = ceil(now + RESYNC_S)
+            self._resync_at = ceil(now + RESYNC_S)
         uplinks = [
             uplink if uplink.gateway else replace(uplink, gateway=self._learn_gateway(uplink))
             for uplink in self._configured_uplinks
         ]
         if is_resync or uplinks != before:
-            due = self._read_due
-            self._read_due = 0.0  # if this pass fails, the retry writes everything again
+            due = self._resync_at
+            self._resync_at = 0.0  # if this pass fails, the retry writes everything again
             had_table = before is None and self._table.nft_client.table_schema(UPLINKS) is not None
             _sync_rules_and_routes(
                 uplinks, _all_routing_table_keys() if had_table else map(_routing_table_key, before or ()), self._bridge
             )
             self._uplinks = uplinks
             await self._table.apply()
-            self._read_due = due
+            self._resync_at = due
         if self._vips:
             is_learning = any(uplink.gateway is None for uplink in uplinks)
-            self._reconciler.trigger_at(ceil(now + LEARN_INTERVAL_S) if is_learning else self._read_due)
+            self._reconciler.trigger_at(ceil(now + LEARN_INTERVAL_S) if is_learning else self._resync_at)
 
     def _read_uplinks(self, vips: Collection[IPAddress]) -> list[Uplink]:
         with Netlink() as netlink:
-            devices = {link.index: link.name for link in inspection.links(netlink) if link.name != self._bridge}
-            addresses = inspection.addresses(netlink)
+            devices = {link.index: link.name for link in inspection.list_links(netlink) if link.name != self._bridge}
+            addresses = inspection.list_addresses(netlink)
             routes = [
                 route
                 for version in sorted({vip.version for vip in vips})
@@ -146,7 +146,7 @@ class ReplyRoutes:
             (
                 neighbour.address
                 for neighbour in map(read_neighbour, bodies)
-                if neighbour is not None and (neighbour.device, neighbour.mac) == (uplink.ifindex, macs[0])
+                if neighbour is not None and (neighbour.ifindex, neighbour.mac) == (uplink.ifindex, macs[0])
             ),
             previous,
         )
@@ -158,7 +158,7 @@ def remove_reply_routes(bridge: str) -> None:
 
 
 def _routing_table_key(uplink: Uplink) -> tuple[int, int]:
-    return uplink.ip_version, FIRST_TABLE + uplink.number
+    return uplink.ip_version, FIRST_TABLE + uplink.fwmark_index
 
 
 def _all_routing_table_keys() -> list[tuple[int, int]]:
@@ -193,5 +193,7 @@ def _rule_and_route_messages(uplink: Uplink, bridge: str) -> Iterator[Message]:
     if version == 4:
         yield policy_routing.set_src_valid_mark(uplink.ifindex)
     for iif in (bridge, "lo"):
-        yield policy_routing.add_rule(version, RULE_PRIORITY, table, mark=uplink.fwmark, mask=UPLINK_MASK, iif=iif)
+        yield policy_routing.add_fwmark_rule(
+            version, RULE_PRIORITY, table, mark=uplink.fwmark, mask=UPLINK_MASK, iif=iif
+        )
     yield policy_routing.set_default_route(version, table, uplink.ifindex, uplink.gateway)

@@ -5,9 +5,9 @@ from collections.abc import Iterable, Iterator, Mapping
 from weave.addresses import IPAddress
 from weave.api import codes
 from weave.api.findings import Finding
-from weave.api.vip import ANY_OWNER, OwnerPolicy, VipCandidateReport, VipReport, format_ineligibility_reasons
-from weave.features.vip.election import VipClaim, claimant_of, owner_of, rank_candidates
-from weave.features.vip.reasons import BY_BGP, NO_CLAIM, Reason
+from weave.api.vip import ANY_OWNER, VipCandidateReport, VipOwnerPolicy, VipReport, format_ineligibility_reasons
+from weave.features.vip.election import VipClaim, highest_term_claimant, owner_of, rank_candidates
+from weave.features.vip.reasons import BY_BGP, NO_CLAIM, IneligibilityReason
 from weave.names import PeerName
 
 
@@ -18,24 +18,24 @@ def vip_report(
     reachable: frozenset[PeerName],
     preferred: frozenset[PeerName],
     nicknames: Mapping[PeerName, str],
-    owners: OwnerPolicy = ANY_OWNER,
+    owners: VipOwnerPolicy = ANY_OWNER,
 ) -> VipReport:
     """Report the owner of a VIP, and the state of every other host."""
     owner = owner_of(address, claims)
     order = rank_candidates(address, claims, reachable, preferred)
     standby = next((peer for peer in order if peer != owner), None)
 
-    def state_of(peer: PeerName) -> tuple[str, Reason | None]:
-        claim = claims.get(peer, VipClaim(ineligibility=NO_CLAIM))
+    def state_of(peer: PeerName) -> tuple[str, IneligibilityReason | None]:
+        claim = claims.get(peer, VipClaim(ineligibility_reason=NO_CLAIM))
         if peer not in reachable:
             return "unreachable", None
         if peer == owner:
             return "holds", None
-        if claim.ineligibility == BY_BGP:
+        if claim.ineligibility_reason == BY_BGP:
             return "by BGP", None
-        if claim.ineligibility is not None:
-            return "cannot", claim.ineligibility
-        if claim.term and peer == claimant_of(address, claims):
+        if claim.ineligibility_reason is not None:
+            return "cannot", claim.ineligibility_reason
+        if claim.term and peer == highest_term_claimant(address, claims):
             return "takes it", None
         return "next" if peer == standby else "ready", None
 
@@ -56,8 +56,8 @@ def vip_report(
         "Hosts": hosts,
     }
     if owners != ANY_OWNER:
-        report["PreferredHosts"] = [*owners.preferred]
-        report["ExcludedHosts"] = [*owners.excluded]
+        report["PreferredHosts"] = [*owners.preferred_hosts]
+        report["ExcludedHosts"] = [*owners.excluded_hosts]
     return report
 
 

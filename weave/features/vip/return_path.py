@@ -10,7 +10,7 @@ GRACEFUL_RESTART_S = 150.0
 """The time after which an unreachable host gets no BGP traffic. Graceful restart retains its routes for 120 s."""
 
 
-class UnreachableHosts:
+class UnreachableHostTracker:
     """Tracks unreachable hosts, including hosts that have left the mesh permanently."""
 
     def __init__(self) -> None:

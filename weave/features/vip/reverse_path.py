@@ -35,12 +35,12 @@ from weave.system.reconciler import Reconciler
 RESYNC_S = 30.0
 
 
-class ReversePathRoute:
+class RpFilterRuleController:
     """Owns the ip rules and the route. Those of an IP version exist while any VIP of that version is requested."""
 
     def __init__(self, bridge: str, ranges: Collection[IPNetwork], vips: VipController) -> None:
         self._bridge = bridge
-        self._ranges = ranges
+        self._container_ranges = ranges
         self._vips = vips
         self._ranges_with_rules: set[IPNetwork] = set()
         """The container ranges that may have rules. The rules of other ranges are left unchanged."""
@@ -53,23 +53,23 @@ class ReversePathRoute:
         vips.subscribe(self._claims_changed)
         vips.on_lan_changed.subscribe(self._reconciler.trigger)
 
-    def _needed_ranges(self) -> set[IPNetwork]:
+    def _ranges_needing_rules(self) -> set[IPNetwork]:
         versions = {vip.version for vip in self._vips.requested_vips()}
-        return {network for network in self._ranges if network.version in versions}
+        return {network for network in self._container_ranges if network.version in versions}
 
     def _claims_changed(self) -> None:
-        if self._needed_ranges() != self._ranges_with_rules:
+        if self._ranges_needing_rules() != self._ranges_with_rules:
             self._reconciler.trigger()
 
     async def _remove_leftover_rules(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Remove the unneeded rules of the previous router process, once the features have requested their VIPs."""
         task_status.started()
         await trio.sleep(ADOPTION_S)
-        self._ranges_with_rules.update(self._ranges)
+        self._ranges_with_rules.update(self._container_ranges)
         self._reconciler.trigger()
 
     async def _reconcile(self) -> None:
-        needed = self._needed_ranges()
+        needed = self._ranges_needing_rules()
         self._ranges_with_rules |= needed
         if not self._ranges_with_rules:
             return
@@ -79,7 +79,7 @@ class ReversePathRoute:
             _add_rules_and_route(self._bridge, ipv6_ranges)
             self._reconciler.trigger_at(ceil(trio.current_time() + RESYNC_S))
         elif any(network.version == 6 for network in self._ranges_with_rules):
-            remove_reverse_path_route()
+            remove_rp_filter_rules()
         self._ranges_with_rules = needed
 
 
@@ -87,11 +87,13 @@ def _add_rules_and_route(bridge: str, ranges: Sequence[IPNetwork]) -> None:
     with Netlink() as netlink:
         routes = [
             policy_routing.set_default_route(6, FIRST_TABLE, link.index, None)
-            for link in inspection.links(netlink)
+            for link in inspection.list_links(netlink)
             if link.name == bridge
         ]
         rules = [
-            policy_routing.add_rule(6, RULE_PRIORITY, FIRST_TABLE, mark=mark, mask=mark, iif="lo", source=network)
+            policy_routing.add_fwmark_rule(
+                6, RULE_PRIORITY, FIRST_TABLE, mark=mark, mask=mark, iif="lo", source=network
+            )
             for network in ranges
             for mark in (FROM_EXTERNAL, VIA_EGRESS_IP, SOURCE_HIDDEN)
         ]
@@ -101,7 +103,7 @@ def _add_rules_and_route(bridge: str, ranges: Sequence[IPNetwork]) -> None:
                 raise NetlinkFailure("add the route for IPv6 reverse path filters", error.code, error.reason)
 
 
-def remove_reverse_path_route() -> None:
+def remove_rp_filter_rules() -> None:
     """Remove the IPv6 route and its ip rules, if they exist."""
     deletion = policy_routing.delete_rule(6, RULE_PRIORITY, FIRST_TABLE, iif="lo")
     with Netlink() as netlink:

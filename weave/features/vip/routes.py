@@ -2,37 +2,37 @@
 
 from functools import partial
 
-from weave.api.server.operations import WAIT_DEADLINE_S, ApiCall, ArgumentSpec, FieldType, Operation
+from weave.api.server.operations import WAIT_DEADLINE_S, ApiCall, ArgumentSpec, ArgumentType, Operation
 from weave.api.server.replies import ApiReply
-from weave.api.vip import OwnerPolicy, parse_owner_policy
+from weave.api.vip import VipOwnerPolicy, parse_owner_policy
 from weave.features.vip.drain import HostDrain
-from weave.features.vip.load_balancers import LoadBalancers
+from weave.features.vip.load_balancers import LoadBalancerTracker
 
 OWNER_FIELDS = (
-    ArgumentSpec("prefer_hosts", FieldType.TEXTS, "The nicknames of the preferred owners of the VIP.", ("h1",)),
-    ArgumentSpec("exclude_hosts", FieldType.TEXTS, "The nicknames of hosts that must not own the VIP.", ("h3",)),
+    ArgumentSpec("prefer_hosts", ArgumentType.TEXTS, "The nicknames of the preferred owners of the VIP.", ("h1",)),
+    ArgumentSpec("exclude_hosts", ArgumentType.TEXTS, "The nicknames of hosts that must not own the VIP.", ("h3",)),
 )
 """The fields that services and egress rules share."""
 
 
-def read_owner_policy(call: ApiCall) -> OwnerPolicy:
+def read_owner_policy(call: ApiCall) -> VipOwnerPolicy:
     """Parse the preferred and excluded VIP owners (`OWNER_FIELDS`) of an API request."""
     return parse_owner_policy(call.list_argument("prefer_hosts"), call.list_argument("exclude_hosts"))
 
 
-async def _update_load_balancers(controller: LoadBalancers, call: ApiCall) -> ApiReply:
-    return ApiReply(value=await controller.update(call.body))
+async def _update_load_balancers(controller: LoadBalancerTracker, call: ApiCall) -> ApiReply:
+    return ApiReply(json_value=await controller.update_services(call.body))
 
 
 async def _set_host_drain(drain: HostDrain, _call: ApiCall, *, is_drained: bool) -> ApiReply:
-    return ApiReply(value=await drain.set_drained(is_drained=is_drained))
+    return ApiReply(json_value=await drain.set_drained(is_drained=is_drained))
 
 
 async def _drain_report(drain: HostDrain, _call: ApiCall) -> ApiReply:
-    return ApiReply(value=await drain.report())
+    return ApiReply(json_value=await drain.report())
 
 
-def operations(controller: LoadBalancers, drain: HostDrain) -> tuple[Operation, ...]:
+def api_operations(controller: LoadBalancerTracker, drain: HostDrain) -> tuple[Operation, ...]:
     """Return the API operations of this feature."""
     return (
         Operation(
@@ -60,7 +60,7 @@ def operations(controller: LoadBalancers, drain: HostDrain) -> tuple[Operation, 
             partial(_set_host_drain, drain, is_drained=True),
             "the released VIPs with their new owners, the remaining connections, and warnings",
             openapi_tag="services",
-            deadline_s=WAIT_DEADLINE_S,
+            timeout_s=WAIT_DEADLINE_S,
         ),
         Operation(
             "DELETE",

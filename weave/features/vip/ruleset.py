@@ -79,7 +79,7 @@ def return_path_tables(path: ReturnPathConfig) -> list[Table]:
     return [_snat_table(path), _reply_redirect_table(path)]
 
 
-def missing_backend_elements(path: ReturnPathConfig, pools: Pools) -> list[Element]:
+def missing_backend_set_elements(path: ReturnPathConfig, pools: Pools) -> list[Element]:
     """Return the nftables set elements for the backends in `pools` that the return path tables still lack."""
     return sorted(
         {
@@ -135,7 +135,7 @@ def _backend_sets(path: ReturnPathConfig) -> Iterator[NftSet]:
     yield _build_set("range_ports", "inet_service; flags interval", (f"{first}-{last}" for first, last in merged))
 
 
-def _backend_matches(version: int, side: str) -> tuple[str, str]:
+def _backend_match_expressions(version: int, side: str) -> tuple[str, str]:
     """Return two nftables expressions that match a backend's IP and port: for single ports and for port ranges.
 
     `side` is `s` to match the packet's source, or `d` to match its destination.
@@ -200,12 +200,12 @@ def _snat_table(path: ReturnPathConfig) -> Table:
             *chains,
             base_chain(VIP_SNAT, "snat_postrouting", postrouting),
             base_chain(VIP_SNAT, "set_zone", [f"{_IS_MARKED} ct zone set {INGRESS_ZONE}"]),
-            *(_hide_local_source_chains(path.bridge) if anonymous_set(path.container_ranges, 6) else ()),
+            *(_rp_filter_bypass_chains(path.bridge) if anonymous_set(path.container_ranges, 6) else ()),
         ],
     )
 
 
-def _hide_local_source_chains(bridge: str) -> list[Chain]:
+def _rp_filter_bypass_chains(bridge: str) -> list[Chain]:
     """Return the chains that let the requests of a masqueraded IPv6 connection pass firewalld after a handover.
 
     The new owner of the VIP keeps this host's address as their source. With br_netfilter, the reverse path filter sees
@@ -229,7 +229,9 @@ def _reverse_nat_chain(version: int) -> Chain:
         [
             f"meta l4proto tcp snat {ip} to {source} map @reverse_vips{version} : {source} map @reverse_ports{version}",
             f"th sport @range_ports snat {ip} to {ip} saddr . meta l4proto map @reverse_ranges{version}",
-            *(f"{match} drop" for match in _backend_matches(version, "s")),  # the backend has several frontends
+            *(
+                f"{match} drop" for match in _backend_match_expressions(version, "s")
+            ),  # the backend has several frontends
         ],
     )
 
@@ -298,11 +300,11 @@ def _reply_redirect_table(path: ReturnPathConfig) -> Table:
         if not (internal := anonymous_set(path.container_ranges, version)):
             continue
         chains += _next_hop_chains(version)
-        for match in _backend_matches(version, "d"):
+        for match in _backend_match_expressions(version, "d"):
             redirect.append(f"{_FROM_TUNNEL} {ip} saddr != {internal} {match} goto request{version}")
             clear.append(
                 f"{ip} saddr != {internal} {match} delete @next_hops{version} "
-                f"{{ {_flow_hash(ip, 's', 'd')} : ether saddr }}"
+                f"{{ {_flow_hash_expression(ip, 's', 'd')} : ether saddr }}"
             )
         redirect += [
             f"{_NOT_FROM_TUNNEL} {ip} daddr != {internal} jump outbound{version}",
@@ -328,7 +330,7 @@ def _jhash_expression(fields: str) -> str:
     return f"jhash {fields} {_HASH_RANGE} seed {SEED}"
 
 
-def _flow_hash(ip: str, client: str, backend: str, prefix: str = "") -> str:
+def _flow_hash_expression(ip: str, client: str, backend: str, prefix: str = "") -> str:
     """Return the nftables expression that identifies a connection by its client and backend."""
     return _jhash_expression(f"{prefix}{ip} {client}addr . {ip} {backend}addr . th {client}port . th {backend}port")
 
@@ -343,9 +345,9 @@ def _next_hop_chains(version: int) -> list[Chain]:
     hops = f"@next_hops{version}"
     recent = f"@recent_hops{version}"
     learned = f"@learned{version}"
-    request = _flow_hash(ip, "s", "d")
-    reply = _flow_hash(ip, "d", "s")
-    ingress = _flow_hash(ip, "s", "d", "ether saddr . ")
+    request = _flow_hash_expression(ip, "s", "d")
+    reply = _flow_hash_expression(ip, "d", "s")
+    ingress = _flow_hash_expression(ip, "s", "d", "ether saddr . ")
     next_hop = f"{hops} {{ {request} : ether saddr }}"
     shorten = f"update {hops} {{ {request} timeout {SHORT_TIMEOUT} : ether saddr }}"
     shorten_reply = f"update {hops} {{ {reply} timeout {SHORT_TIMEOUT} : ether daddr }}"
@@ -383,7 +385,10 @@ def _next_hop_chains(version: int) -> list[Chain]:
         Chain(
             f"outbound{version}",
             [
-                *(f"{match} ether daddr set {reply} map {hops} {_MARK}" for match in _backend_matches(version, "s")),
+                *(
+                    f"{match} ether daddr set {reply} map {hops} {_MARK}"
+                    for match in _backend_match_expressions(version, "s")
+                ),
                 *(f"{_IS_MARKED} {match} {shorten_reply}" for match in ("meta l4proto udp", IS_CLOSING)),
                 f"{_IS_FRAGMENT[version]} goto fragment{version}",
                 f"{_IS_UNREACHABLE[version]} ether daddr set {_jhash_expression(f'{ip} daddr . {ip} saddr')} map "

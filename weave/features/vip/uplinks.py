@@ -36,7 +36,7 @@ CONFIGURED_PROTOCOLS = frozenset({nl.RTPROT_KERNEL, nl.RTPROT_BOOT, nl.RTPROT_ST
 class Uplink:
     """A NIC other than the default NIC that receives requests for external IPs, with its gateway for one IP version."""
 
-    number: int
+    fwmark_index: int
     device: str
     ifindex: int
     ip_version: int
@@ -45,7 +45,7 @@ class Uplink:
     @property
     def fwmark(self) -> int:
         """Return the value that marks this uplink's packets and conntrack entries."""
-        return self.number * (UPLINK_MASK // MAX_UPLINKS)
+        return self.fwmark_index * (UPLINK_MASK // MAX_UPLINKS)
 
     @property
     def gateway_mac_set_name(self) -> str:

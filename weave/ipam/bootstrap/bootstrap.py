@@ -29,7 +29,7 @@ from weave.ipam.encoding.entries import (
     ObserverRingRequestEntry,
     RingTiebreakEntry,
     VoteEntry,
-    encode_observer,
+    encode_observer_request,
 )
 from weave.ipam.encoding.rows import RowCodec
 from weave.ipam.limits import SEED_COPIES
@@ -56,7 +56,7 @@ class RingBootstrap:
     ) -> None:
         self.paxos = Paxos(local_peer, mode.expected if isinstance(mode, ConsensusMode) else 0, vote, rng)
         self.free_space_hints: dict[PeerName, FreeSpaceEntry] = {}
-        self.targets: frozenset[PeerName] = frozenset()
+        self.configured_peers: frozenset[PeerName] = frozenset()
         """The peers that the operator configured this peer to connect to."""
         self._yielding_peers: set[PeerName] = set()
         """The remote peers that yield to another ring."""
@@ -64,13 +64,13 @@ class RingBootstrap:
         self._address_range = address_range
         self.mode = mode
         self._outbox = outbox
-        self._keys = GossipKeyCodec(address_range)
-        self._rows = RowCodec(address_range)
+        self._key_codec = GossipKeyCodec(address_range)
+        self._row_codec = RowCodec(address_range)
         self._durable_vote = self.paxos.vote
         """The last stored vote. A vote without a promise need not be stored."""
-        self._allocations_by_peer: dict[PeerName, InitialAllocation] = {}
-        self._observer_ranges: dict[PeerName, IPNetwork] = {}
-        self._other_ranges: dict[PeerName, IPNetwork] = {}
+        self._initial_allocations_by_peer: dict[PeerName, InitialAllocation] = {}
+        self._waiting_observer_ranges: dict[PeerName, IPNetwork] = {}
+        self._mismatched_ranges: dict[PeerName, IPNetwork] = {}
         self._reachable_peers: frozenset[PeerName] = frozenset()
 
     # --- events --------------------------------------------------------------------------------------------------
@@ -79,13 +79,13 @@ class RingBootstrap:
         """Process a peer's gossip entry about finding or creating the IPAM ring, such as a ring id or a Paxos vote."""
         match entry:
             case InitialAllocationEntry(initial):
-                _set_or_remove(self._allocations_by_peer, peer, initial)
+                _set_or_remove(self._initial_allocations_by_peer, peer, initial)
             case FreeSpaceEntry():
                 _set_or_remove(self.free_space_hints, peer, entry if entry.ring_id else None)
             case RingTiebreakEntry(is_yielding):
                 (self._yielding_peers.add if is_yielding else self._yielding_peers.discard)(peer)
             case ObserverRingRequestEntry(network):
-                _set_or_remove(self._observer_ranges, peer, network)
+                _set_or_remove(self._waiting_observer_ranges, peer, network)
                 self._record_range_mismatch(peer, network)
             case VoteEntry(network, vote):
                 self._record_range_mismatch(peer, network)
@@ -107,17 +107,19 @@ class RingBootstrap:
         `is_needed` means that local requests are waiting for a ring. `is_synced` means that the startup sync is over,
         so an existing ring would have been discovered.
         """
-        is_observer_waiting = any(peer in self._reachable_peers for peer in self._observer_ranges)
-        self.paxos.set_ring_needed(is_needed and self.paxos.is_elector, is_observer_waiting, now)
+        is_observer_waiting = any(peer in self._reachable_peers for peer in self._waiting_observer_ranges)
+        self.paxos.set_ring_needed(is_needed and self.paxos.is_voter, is_observer_waiting, now)
         initial = self._choose_ring(is_synced)
         if initial is None and self._may_vote(is_synced):
             self.paxos.step(now)
             initial = self._choose_ring(is_synced)
         self._publish_vote(is_over=initial is not None)
         is_waiting = is_needed and isinstance(self.mode, ObserverMode) and initial is None
-        self._outbox.publish(self._keys.observer, encode_observer(self._address_range.network) if is_waiting else None)
+        self._outbox.publish(
+            self._key_codec.observer, encode_observer_request(self._address_range.network) if is_waiting else None
+        )
         if initial is not None:
-            self._outbox.persist(self._rows.put_initial_allocation(initial))
+            self._outbox.persist(self._row_codec.put_initial_allocation(initial))
         return initial
 
     def deadline(self, is_synced: bool) -> float:
@@ -126,26 +128,28 @@ class RingBootstrap:
 
     def _publish_vote(self, *, is_over: bool) -> None:
         """Persist and gossip this peer's Paxos vote. Withdraw the vote once the ring exists."""
-        if is_over or not self.paxos.is_elector:
-            self._outbox.publish(self._keys.vote, None)
+        if is_over or not self.paxos.is_voter:
+            self._outbox.publish(self._key_codec.vote, None)
             return
         promise = replace(self.paxos.vote, has_waiting_requests=False)
         if promise != self._durable_vote:
-            self._outbox.persist([self._rows.put_vote(promise)])
+            self._outbox.persist([self._row_codec.put_vote(promise)])
             self._durable_vote = promise
-        self._outbox.publish(self._keys.vote, encode_vote(self._address_range.network, self.paxos.vote))
+        self._outbox.publish(self._key_codec.vote, encode_vote(self._address_range.network, self.paxos.vote))
 
     def _choose_ring(self, is_synced: bool) -> InitialAllocation | None:
         """Return the initial allocation of the ring to join, or None if there is no ring yet."""
         if isinstance(self.mode, SeedMode):
             return InitialAllocation.divide_among(self._address_range.network, self.mode.names)
         local = {
-            initial.ring_id: initial for initial in self._published_allocations() if self._matches_local_range(initial)
+            initial.ring_id: initial
+            for initial in self._remote_initial_allocations()
+            if self._matches_local_range(initial)
         }
         live = self._live_ring_ids()
         if live:
             return max((local[ring] for ring in live if ring in local), key=self.ring_precedence, default=None)
-        decision = self.paxos.decision()
+        decision = self.paxos.chosen_peers()
         if decision is not None:
             return InitialAllocation.divide_among(self._address_range.network, decision)
         return max(local.values(), key=self.ring_precedence, default=None) if is_synced else None
@@ -158,7 +162,7 @@ class RingBootstrap:
 
     def has_known_ring(self) -> bool:
         """Return whether any peer, reachable or not, is known to have a ring for the configured range."""
-        return bool(self._live_ring_ids()) or any(map(self._matches_local_range, self._published_allocations()))
+        return bool(self._live_ring_ids()) or any(map(self._matches_local_range, self._remote_initial_allocations()))
 
     # --- with a ring ---------------------------------------------------------------------------------------------
 
@@ -172,7 +176,7 @@ class RingBootstrap:
         """
         copies = sum(
             peer < self._local_peer and other.ring_id == local.ring_id
-            for peer, other in self._allocations_by_peer.items()
+            for peer, other in self._initial_allocations_by_peer.items()
         )
         if copies >= SEED_COPIES:
             return False
@@ -188,7 +192,7 @@ class RingBootstrap:
         network. In a tie, a ring loses if one of its members yields (`publish_ring_tiebreak`).
         All connected peers compute the same result.
         """
-        members = self.ring_peers(ring.ring_id)
+        members = self.reachable_peers_in_ring(ring.ring_id)
         is_yielding = not self._yielding_peers.isdisjoint(members) or (is_local and self._yields_to_other_ring(ring))
         return len(members) + is_local, not is_yielding, ring.tie_break_key
 
@@ -198,40 +202,42 @@ class RingBootstrap:
         A peer yields if the competing ring predates its own. If neither ring predates the other, a peer yields if it is
         configured to connect to a member of the competing ring.
         """
-        self._outbox.publish(self._keys.joining, JOINING if self._yields_to_other_ring(local) else None)
+        self._outbox.publish(self._key_codec.joining, JOINING if self._yields_to_other_ring(local) else None)
 
     def ring_predates(self, ring: InitialAllocation, other: InitialAllocation, local: InitialAllocation) -> bool:
         """Return whether `ring` has outlived one of its initial peers and `other` has not. `local` is this peer's ring.
 
         That is the case after a first host has lost its state file, and has created `other` under a new peer name.
         """
-        return self._has_lost_initial_peer(ring, local) and not self._has_lost_initial_peer(other, local)
+        return self._is_missing_initial_peer(ring, local) and not self._is_missing_initial_peer(other, local)
 
-    def _has_lost_initial_peer(self, ring: InitialAllocation, local: InitialAllocation) -> bool:
-        members = {*self.ring_peers(ring.ring_id), *([self._local_peer] if ring == local else [])}
+    def _is_missing_initial_peer(self, ring: InitialAllocation, local: InitialAllocation) -> bool:
+        members = {*self.reachable_peers_in_ring(ring.ring_id), *([self._local_peer] if ring == local else [])}
         return not members.issuperset(ring.peers)
 
     def _yields_to_other_ring(self, local: InitialAllocation) -> bool:
         others = self._live_ring_ids() - {local.ring_id}
-        competing = [ring for ring in self._published_allocations() if ring.ring_id in others]
+        competing = [ring for ring in self._remote_initial_allocations() if ring.ring_id in others]
         if any(self.ring_predates(ring, local, local) for ring in competing):
             return True
         if any(self.ring_predates(local, ring, local) for ring in competing):
             return False
         return any(
             self.free_space_hints[peer].ring_id != local.ring_id
-            for peer in self.targets & self._reachable_peers
+            for peer in self.configured_peers & self._reachable_peers
             if peer in self.free_space_hints
         )
 
     def competing_ring(self, local: InitialAllocation) -> tuple[PeerName, InitialAllocation] | None:
         """Return a reachable member of the competing ring with the highest precedence, and that ring."""
         others = self._live_ring_ids() - {local.ring_id}
-        known = {initial.ring_id: initial for initial in self._published_allocations() if initial.ring_id in others}
+        known = {
+            initial.ring_id: initial for initial in self._remote_initial_allocations() if initial.ring_id in others
+        }
         ring = max(known.values(), key=self.ring_precedence, default=None)
-        return None if ring is None else (self.ring_peers(ring.ring_id)[-1], ring)
+        return None if ring is None else (self.reachable_peers_in_ring(ring.ring_id)[-1], ring)
 
-    def ring_peers(self, ring_id: bytes) -> list[PeerName]:
+    def reachable_peers_in_ring(self, ring_id: bytes) -> list[PeerName]:
         """Return the reachable peers that are known to run this ring, sorted."""
         return sorted(
             peer
@@ -239,17 +245,17 @@ class RingBootstrap:
             if peer in self._reachable_peers and hint.ring_id == ring_id
         )
 
-    def peer_with_other_range(self) -> tuple[PeerName, IPNetwork] | None:
+    def peer_with_mismatched_range(self) -> tuple[PeerName, IPNetwork] | None:
         """Return a reachable peer with a different `--ipalloc-range`, and that range."""
-        ranges = dict(self._other_ranges)
-        known = {initial.ring_id: initial for initial in self._published_allocations()}
+        ranges = dict(self._mismatched_ranges)
+        known = {initial.ring_id: initial for initial in self._remote_initial_allocations()}
         for peer, hint in self.free_space_hints.items():
             if hint.ring_id in known and not self._matches_local_range(known[hint.ring_id]):
                 ranges[peer] = known[hint.ring_id].network
         return min(((peer, network) for peer, network in ranges.items() if peer in self._reachable_peers), default=None)
 
-    def _published_allocations(self) -> Iterable[InitialAllocation]:
-        return self._allocations_by_peer.values()
+    def _remote_initial_allocations(self) -> Iterable[InitialAllocation]:
+        return self._initial_allocations_by_peer.values()
 
     def _live_ring_ids(self) -> set[bytes]:
         return {hint.ring_id for peer, hint in self.free_space_hints.items() if peer in self._reachable_peers}
@@ -259,7 +265,7 @@ class RingBootstrap:
 
     def _record_range_mismatch(self, peer: PeerName, network: IPNetwork | None) -> None:
         is_other = network is not None and network != self._address_range.network
-        _set_or_remove(self._other_ranges, peer, network if is_other else None)
+        _set_or_remove(self._mismatched_ranges, peer, network if is_other else None)
 
 
 def _set_or_remove(table: dict[PeerName, V], peer: PeerName, value: V | None) -> None:

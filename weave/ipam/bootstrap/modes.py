@@ -29,7 +29,7 @@ class ObserverMode:
 class RejoinMode(ObserverMode):
     """The mode of a first host that has lost its state file: it waits for the ring of its earlier network."""
 
-    evidence: str
+    previous_router_evidence: str
     """What the earlier router left on this host."""
 
 

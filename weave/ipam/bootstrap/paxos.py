@@ -59,14 +59,14 @@ class Paxos:
     def __init__(self, local_peer: PeerName, expected: int, stored: Vote | None, rng: "Random") -> None:
         self.vote = replace(stored or Vote(expected), expected_voters=expected, has_waiting_requests=False)
         """The local state, which must be durable before it is published."""
-        self.is_elector = expected > 0
+        self.is_voter = expected > 0
         self._local_peer = local_peer
         self._rng = rng
         self._remote_votes: dict[PeerName, Vote] = {}
         self._reachable_peers: frozenset[PeerName] = frozenset()
         self._ballot = NO_BALLOT
-        self._next_attempt = inf
-        self._backoff = limits.ELECTION_RETRY_S
+        self._next_ballot_at = inf
+        self._backoff_s = limits.ELECTION_RETRY_S
         self._ring_needed_at = inf
         self._is_observer_waiting = False
 
@@ -102,13 +102,13 @@ class Paxos:
         if self.vote.has_waiting_requests != is_needed:
             self.vote = replace(self.vote, has_waiting_requests=is_needed)
         if not self._is_ring_needed():
-            self._ring_needed_at = self._next_attempt = inf
+            self._ring_needed_at = self._next_ballot_at = inf
         elif self._ring_needed_at == inf:
-            self._ring_needed_at = self._next_attempt = now
+            self._ring_needed_at = self._next_ballot_at = now
 
     def step(self, now: float) -> None:
         """Run the acceptor and proposer steps that are possible; `vote` then contains the new local state."""
-        if not self.is_elector:
+        if not self.is_voter:
             return
         self._act_as_acceptor()
         self._start_ballot(now)
@@ -117,7 +117,7 @@ class Paxos:
 
     def deadline(self) -> float:
         """Return the time at which `step` must be called if no event occurs first."""
-        return self._next_attempt if self.is_elector else inf
+        return self._next_ballot_at if self.is_voter else inf
 
     # --- state ---------------------------------------------------------------------------------------------------
 
@@ -144,9 +144,9 @@ class Paxos:
     def voters(self) -> list[PeerName]:
         """Return the reachable peers that vote in the Paxos election, sorted."""
         reachable = [peer for peer in self._remote_votes if peer in self._reachable_peers]
-        return sorted([*reachable, *([self._local_peer] if self.is_elector else [])])
+        return sorted([*reachable, *([self._local_peer] if self.is_voter else [])])
 
-    def decision(self) -> tuple[PeerName, ...] | None:
+    def chosen_peers(self) -> tuple[PeerName, ...] | None:
         """Return the peers that Paxos chose to share the IPAM range initially; None if there is no decision yet."""
         counts: dict[Ballot, int] = {}
         values: dict[Ballot, tuple[PeerName, ...]] = {}
@@ -184,16 +184,16 @@ class Paxos:
 
     def _start_ballot(self, now: float) -> None:
         """Start a new Paxos ballot, unless this peer is still backing off or waiting for more voters."""
-        if now < self._next_attempt:
+        if now < self._next_ballot_at:
             return
         wait = self._proposal_delay(now)
         if wait > 0:
-            self._next_attempt = now + wait
+            self._next_ballot_at = now + wait
             return
         self._ballot = Ballot(self.vote.promised_ballot.round + 1, self._local_peer)
         self.vote = replace(self.vote, promised_ballot=self._ballot)
-        self._next_attempt = now + self._backoff * (1 + self._rng.random())
-        self._backoff = min(2 * self._backoff, limits.ELECTION_RETRY_MAX_S)
+        self._next_ballot_at = now + self._backoff_s * (1 + self._rng.random())
+        self._backoff_s = min(2 * self._backoff_s, limits.ELECTION_RETRY_MAX_S)
 
     def _proposal_delay(self, now: float) -> float:
         """Return the delay before this peer proposes, which lets more voters join and avoids duelling proposers."""
@@ -210,7 +210,7 @@ class Paxos:
     def reschedule_ballot(self, now: float) -> None:
         """Re-evaluate when to start the first ballot, after the set of reachable voters has changed."""
         if self._ring_needed_at < inf and self._ballot == NO_BALLOT:
-            self._next_attempt = min(self._next_attempt, now)
+            self._next_ballot_at = min(self._next_ballot_at, now)
 
     def _propose_value(self) -> None:
         """Propose a value once a quorum has promised the local ballot."""
@@ -225,4 +225,4 @@ class Paxos:
         self.vote = replace(local, accepted_ballot=self._ballot, accepted_value=value)
 
     def _votes(self) -> Mapping[PeerName, Vote]:
-        return {**self._remote_votes, self._local_peer: self.vote} if self.is_elector else self._remote_votes
+        return {**self._remote_votes, self._local_peer: self.vote} if self.is_voter else self._remote_votes

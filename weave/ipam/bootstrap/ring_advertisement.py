@@ -28,42 +28,42 @@ class RingAdvertiser:
     ) -> None:
         self._initial_allocation = initial
         self._encoded_allocation = encode_initial_allocation(initial)
-        self._keys = keys
+        self._key_codec = keys
         self._bootstrap = bootstrap
-        self._space = space
+        self._address_pool = space
         self._outbox = outbox
-        self._hint_due = -inf
-        self._holdoff_until = inf
-        self._in_holdoff = True
+        self._next_free_space_hint_at = -inf
+        self._publish_holdoff_until = inf
+        self._is_in_publish_holdoff = True
 
     def start(self, now: float) -> None:
         """Start the timer that delays gossiping the ring's initial allocation, so that other peers can do so first."""
-        self._holdoff_until = now + SEED_HOLDOFF_S
+        self._publish_holdoff_until = now + SEED_HOLDOFF_S
 
     def publish(self, now: float) -> None:
         """Gossip the ring's initial allocation and this peer's approximate free address count, whichever are due."""
         self._publish_initial_allocation(now)
-        if now >= self._hint_due and not self._is_free_space_published():
-            self._hint_due = now + HINT_INTERVAL_S
-            self._outbox.publish(self._keys.hint, self._free_space_hint())
+        if now >= self._next_free_space_hint_at and not self._is_free_space_published():
+            self._next_free_space_hint_at = now + HINT_INTERVAL_S
+            self._outbox.publish(self._key_codec.hint, self._free_space_hint())
 
     def next_publish_at(self) -> float:
         """Return the time at which `publish` must next be called."""
-        wait_until = self._holdoff_until if self._in_holdoff else inf
-        return min(wait_until, inf if self._is_free_space_published() else self._hint_due)
+        wait_until = self._publish_holdoff_until if self._is_in_publish_holdoff else inf
+        return min(wait_until, inf if self._is_free_space_published() else self._next_free_space_hint_at)
 
     def _publish_initial_allocation(self, now: float) -> None:
-        is_published = self._keys.initial in self._outbox.published_entries
-        self._in_holdoff = self._in_holdoff and now < self._holdoff_until
+        is_published = self._key_codec.initial in self._outbox.published_entries
+        self._is_in_publish_holdoff = self._is_in_publish_holdoff and now < self._publish_holdoff_until
         if self._bootstrap.should_publish_initial_allocation(
-            self._initial_allocation, is_published=is_published, in_holdoff=self._in_holdoff
+            self._initial_allocation, is_published=is_published, in_holdoff=self._is_in_publish_holdoff
         ):
-            self._outbox.publish(self._keys.initial, self._encoded_allocation)
+            self._outbox.publish(self._key_codec.initial, self._encoded_allocation)
         elif is_published:
-            self._outbox.publish(self._keys.initial, None)
+            self._outbox.publish(self._key_codec.initial, None)
 
     def _free_space_hint(self) -> bytes:
-        return encode_free_space(self._initial_allocation.ring_id, self._space.free_space.total.bit_length())
+        return encode_free_space(self._initial_allocation.ring_id, self._address_pool.free_space.size.bit_length())
 
     def _is_free_space_published(self) -> bool:
-        return self._free_space_hint() == self._outbox.published_entries.get(self._keys.hint)
+        return self._free_space_hint() == self._outbox.published_entries.get(self._key_codec.hint)

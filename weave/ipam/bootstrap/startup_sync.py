@@ -27,10 +27,10 @@ class StartupRingSync:
         self.is_done = False
         self._rng = rng
         self._timeout_at = inf
-        self._request_at = inf
+        self._next_request_at = inf
         self._nonce = -1
-        self._settle_s = 0.0
-        self._settled_at = inf
+        self._min_sync_duration_s = 0.0
+        self._earliest_completion_at = inf
         """The time from which a response completes the sync; infinity until the first request is sent."""
 
     def start(self, now: float, timeout_s: float = limits.SYNC_GRACE_S, settle_s: float = 0.0) -> None:
@@ -41,9 +41,9 @@ class StartupRingSync:
         """
         earlier = now if self.is_done or self._timeout_at == inf else self._timeout_at
         self._timeout_at = max(earlier, now + timeout_s)
-        self._settle_s = settle_s if self.is_done else max(settle_s, self._settle_s)
-        self._settled_at = inf
-        self._request_at = now
+        self._min_sync_duration_s = settle_s if self.is_done else max(settle_s, self._min_sync_duration_s)
+        self._earliest_completion_at = inf
+        self._next_request_at = now
         self._nonce = -1  # a response to an earlier request may be stale
         self.is_done = False
 
@@ -53,10 +53,10 @@ class StartupRingSync:
 
     def next_request(self, peers: Sequence[PeerName], now: float) -> tuple[PeerName, int] | None:
         """Return the peer to query and the nonce of the request, or None if no request is due."""
-        if self.is_done or not peers or now < self._request_at:
+        if self.is_done or not peers or now < self._next_request_at:
             return None
-        self._request_at = now + limits.SYNC_INTERVAL_S
-        self._settled_at = min(self._settled_at, now + self._settle_s)
+        self._next_request_at = now + limits.SYNC_INTERVAL_S
+        self._earliest_completion_at = min(self._earliest_completion_at, now + self._min_sync_duration_s)
         self._nonce = self._rng.randint(1, MAX_NONCE)
         return peers[self._rng.randrange(len(peers))], self._nonce
 
@@ -66,8 +66,8 @@ class StartupRingSync:
 
     def record_ring_sync_reply(self, now: float) -> bool:
         """Record that a peer has answered the ring sync request; return whether the sync is complete."""
-        self.is_done = self.is_done or now >= self._settled_at
-        self._request_at = max(self._request_at, self._settled_at)
+        self.is_done = self.is_done or now >= self._earliest_completion_at
+        self._next_request_at = max(self._next_request_at, self._earliest_completion_at)
         return self.is_done
 
     def deadline(self, *, may_request: bool) -> float:
@@ -77,4 +77,4 @@ class StartupRingSync:
         """
         if self.is_done:
             return inf
-        return min(self._timeout_at, self._request_at) if may_request else self._timeout_at
+        return min(self._timeout_at, self._next_request_at) if may_request else self._timeout_at

@@ -13,7 +13,7 @@ from weave.ipam.blocks import AddressBlock, AllocationRange
 from weave.ipam.bootstrap.initial_allocation import RING_ID_BYTES, InitialAllocation
 from weave.ipam.bootstrap.paxos import NO_BALLOT, Ballot, Vote
 from weave.ipam.limits import MAX_SEED_PEERS, MAX_VERSION
-from weave.ipam.ring import Range
+from weave.ipam.ring import OwnedRange
 from weave.names import PEER_NAME_BYTES, PeerName, peer_name_from_bytes, peer_name_to_bytes
 
 MAX_NETWORK_CHARS = 64
@@ -74,10 +74,10 @@ def encode_block(address_range: AllocationRange, block: AddressBlock) -> bytes:
 def decode_block(address_range: AllocationRange, value: object) -> AddressBlock:
     """Decode a block within the range."""
     encoded = wire.expect_bytes(value, "block", size=address_range.address_bytes + 1)
-    if encoded[-1] > address_range.bits:
+    if encoded[-1] > address_range.address_bits:
         raise RemoteError(f"invalid prefix length of an address block: {encoded[-1]}")
     start = int.from_bytes(encoded[:-1])
-    size = 1 << (address_range.bits - encoded[-1])
+    size = 1 << (address_range.address_bits - encoded[-1])
     if not address_range.contains_block(start, size):
         raise RemoteError("invalid address block: outside the IP allocation range")
     return AddressBlock(start, size)
@@ -86,15 +86,15 @@ def decode_block(address_range: AllocationRange, value: object) -> AddressBlock:
 # --- ranges ---------------------------------------------------------------------------------------------------------
 
 
-def range_fields(range_: Range) -> list[wire.Plain]:
+def encode_range_fields(range_: OwnedRange) -> list[wire.Plain]:
     """Return the fields that encode an IPAM ring record, except its address block."""
-    return [peer_name_to_bytes(range_.owner), range_.version, peer_name_to_bytes(range_.writer)]
+    return [peer_name_to_bytes(range_.owner), range_.version, peer_name_to_bytes(range_.written_by)]
 
 
-def decode_range(block: AddressBlock, values: Sequence[object]) -> Range:
+def decode_range(block: AddressBlock, values: Sequence[object]) -> OwnedRange:
     """Decode the ring record of `block` from its fields: owner, version and writer."""
     owner, version, writer = values
-    return Range(
+    return OwnedRange(
         block, decode_peer_name(owner), wire.expect_int(version, "version", 1, MAX_VERSION), decode_peer_name(writer)
     )
 

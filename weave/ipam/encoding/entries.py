@@ -22,7 +22,7 @@ from weave.ipam.blocks import AddressBlock, AllocationRange
 from weave.ipam.bootstrap.initial_allocation import InitialAllocation
 from weave.ipam.bootstrap.paxos import Vote
 from weave.ipam.encoding import codec
-from weave.ipam.ring import Range
+from weave.ipam.ring import OwnedRange
 
 RANGE_PREFIX = b"t"
 
@@ -33,7 +33,7 @@ class RangeEntry:
 
     block: AddressBlock
     ring_id: bytes = b""
-    range: Range | None = None
+    range: OwnedRange | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -92,7 +92,7 @@ class GossipKeyCodec:
             prefix + suffix for prefix in (b"seed", b"paxos", b"wish", b"free", b"joining")
         )
         self._address_range = address_range
-        self._range_length = len(RANGE_PREFIX) + address_range.address_bytes + 1
+        self._range_key_length = len(RANGE_PREFIX) + address_range.address_bytes + 1
 
     def range_key(self, block: AddressBlock) -> bytes:
         """Return the gossip key for the ring record of an address block."""
@@ -100,7 +100,7 @@ class GossipKeyCodec:
 
     def decode(self, key: bytes, value: bytes | None) -> AnyEntry | None:
         """Decode an entry; return None for an unknown key; raise `RemoteError` if the entry is invalid."""
-        if key[:1] == RANGE_PREFIX and len(key) == self._range_length:
+        if key[:1] == RANGE_PREFIX and len(key) == self._range_key_length:
             return self._decode_range(codec.decode_block(self._address_range, key[1:]), value)
         if key == self.initial:
             return InitialAllocationEntry(
@@ -109,7 +109,7 @@ class GossipKeyCodec:
         if key == self.vote:
             return VoteEntry(*((None, None) if value is None else codec.decode_vote(self._address_range, value)))
         if key == self.observer:
-            return ObserverRingRequestEntry(None if value is None else self._decode_observer(value))
+            return ObserverRingRequestEntry(None if value is None else self._decode_observer_request(value))
         if key == self.hint:
             return FreeSpaceEntry() if value is None else self._decode_free_space(value)
         if key == self.joining:
@@ -122,14 +122,14 @@ class GossipKeyCodec:
         ring_id, *rest = codec.expect_fields(wire.unpack(value), "range", 4)
         return RangeEntry(block, codec.decode_ring_id(ring_id), codec.decode_range(block, rest))
 
-    def _decode_observer(self, value: bytes) -> IPNetwork:
+    def _decode_observer_request(self, value: bytes) -> IPNetwork:
         (network,) = codec.expect_fields(wire.unpack(value), "observer", 1)
         return codec.decode_network(network, self._address_range)
 
     def _decode_free_space(self, value: bytes) -> FreeSpaceEntry:
         ring_id, bits = codec.expect_fields(wire.unpack(value), "hint", 2)
         return FreeSpaceEntry(
-            codec.decode_ring_id(ring_id), wire.expect_int(bits, "free bits", 0, self._address_range.bits + 1)
+            codec.decode_ring_id(ring_id), wire.expect_int(bits, "free bits", 0, self._address_range.address_bits + 1)
         )
 
 
@@ -142,9 +142,9 @@ def decode_entry(key: bytes, value: bytes) -> AnyEntry | None:
     return next((entry for entry in decoded if entry is not None), None)
 
 
-def encode_range(ring_id: bytes, range_: Range) -> bytes:
+def encode_range(ring_id: bytes, range_: OwnedRange) -> bytes:
     """Encode an IPAM ring record as the value of a gossip entry."""
-    return wire.pack([ring_id, *codec.range_fields(range_)])
+    return wire.pack([ring_id, *codec.encode_range_fields(range_)])
 
 
 def encode_free_space(ring_id: bytes, free_bits: int) -> bytes:
@@ -152,6 +152,6 @@ def encode_free_space(ring_id: bytes, free_bits: int) -> bytes:
     return wire.pack([ring_id, free_bits])
 
 
-def encode_observer(network: IPNetwork) -> bytes:
+def encode_observer_request(network: IPNetwork) -> bytes:
     """Encode the gossip entry in which a non-voting peer asks the voters to create the IPAM ring."""
     return wire.pack([str(network)])

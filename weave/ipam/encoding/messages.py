@@ -14,7 +14,7 @@ from weave.errors import RemoteError
 from weave.ipam.blocks import AllocationRange
 from weave.ipam.encoding import codec
 from weave.ipam.limits import MAX_ENTRIES_PER_MESSAGE, MAX_IDENT_CHARS, MAX_INTERVALS
-from weave.ipam.ring import Range
+from weave.ipam.ring import OwnedRange
 from weave.names import PeerName, peer_name_to_bytes
 
 MAX_NONCE = (1 << 63) - 1
@@ -31,33 +31,33 @@ class SpaceDenialReason(IntEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class RequestSpace:
+class SpaceRequest:
     """A request for free address space in the interval from `low` to `high`."""
 
     nonce: int
     low: int
     high: int
-    is_used_by_sender: bool = False
+    is_reclaim: bool = False
     """Whether the sender's containers already use all these addresses; older versions ignore this field."""
 
 
 @dataclass(frozen=True, slots=True)
-class GrantSpace:
+class SpaceGrant:
     """A message that grants address ranges to the receiver. The sender has already stored the change of ownership."""
 
     nonce: int
-    ranges: tuple[Range, ...]
+    ranges: tuple[OwnedRange, ...]
 
 
 @dataclass(frozen=True, slots=True)
-class DenySpace:
+class SpaceDenial:
     """A message that denies a request for address space. `ranges` shows who owns the requested addresses."""
 
     nonce: int
     reason: SpaceDenialReason
-    owner_id: str = ""
+    allocation_owner_id: str = ""
     """The ident (usually a container id) that uses the address, if the reason is `IN_USE`."""
-    ranges: tuple[Range, ...] = ()
+    ranges: tuple[OwnedRange, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,7 +76,7 @@ class RingViewResponse:
     """The response to a `RingViewRequest`: the IPAM ring records that the responding peer knows."""
 
     nonce: int
-    ranges: tuple[Range, ...]
+    ranges: tuple[OwnedRange, ...]
     in_use_intervals: tuple[tuple[int, int], ...] = ()
     """Half-open intervals covering the requested peer's in-use addresses, as known to the sender. The intervals may
     include unused addresses. Older versions neither send nor read this field.
@@ -88,13 +88,13 @@ class HandoverMessage:
     """A message that hands a leaving peer's address ranges to the receiver, which confirms by gossiping the ranges."""
 
     nonce: int
-    ranges: tuple[Range, ...]
+    ranges: tuple[OwnedRange, ...]
 
 
-Message: TypeAlias = RequestSpace | GrantSpace | DenySpace | RingViewRequest | RingViewResponse | HandoverMessage
+Message: TypeAlias = SpaceRequest | SpaceGrant | SpaceDenial | RingViewRequest | RingViewResponse | HandoverMessage
 _REQUEST, _GRANT, _DENY, _VIEW_REQUEST, _VIEW, _HANDOVER = range(1, 7)
-_CARRIERS: tuple[tuple[int, Callable[[int, tuple[Range, ...]], Message]], ...] = (
-    (_GRANT, GrantSpace),
+_CARRIERS: tuple[tuple[int, Callable[[int, tuple[OwnedRange, ...]], Message]], ...] = (
+    (_GRANT, SpaceGrant),
     (_HANDOVER, HandoverMessage),
 )
 
@@ -116,13 +116,17 @@ def decode(address_range: AllocationRange, ring_id: bytes, payload: bytes) -> Me
 
 def _encode_body(address_range: AllocationRange, message: Message) -> tuple[int, list[wire.Plain]]:
     match message:
-        case RequestSpace():
+        case SpaceRequest():
             bounds = _encode_interval(address_range, message.low, message.high)
-            return _REQUEST, [*bounds, True] if message.is_used_by_sender else bounds
-        case GrantSpace():
+            return _REQUEST, [*bounds, True] if message.is_reclaim else bounds
+        case SpaceGrant():
             return _GRANT, [_encode_ranges(address_range, message.ranges)]
-        case DenySpace():
-            return _DENY, [int(message.reason), message.owner_id, _encode_ranges(address_range, message.ranges)]
+        case SpaceDenial():
+            return _DENY, [
+                int(message.reason),
+                message.allocation_owner_id,
+                _encode_ranges(address_range, message.ranges),
+            ]
         case RingViewRequest():
             return _VIEW_REQUEST, [peer_name_to_bytes(message.range_owner)]
         case RingViewResponse():
@@ -136,7 +140,7 @@ def _decode_body(address_range: AllocationRange, kind: object, nonce: int, rest:
     if kind == _REQUEST:
         low, high = codec.expect_fields(rest, "request for space", 2)
         is_in_use = len(rest) > 2 and wire.expect_bool(rest[2], "use")
-        return RequestSpace(nonce, *_decode_interval(address_range, low, high), is_in_use)
+        return SpaceRequest(nonce, *_decode_interval(address_range, low, high), is_in_use)
     if kind == _VIEW:
         (ranges,) = codec.expect_fields(rest, "ranges", 1)
         in_use = wire.expect_list(rest[1], "addresses in use", max_len=MAX_INTERVALS) if len(rest) > 1 else []
@@ -153,7 +157,7 @@ def _decode_body(address_range: AllocationRange, kind: object, nonce: int, rest:
             return make(nonce, _decode_ranges(address_range, ranges))
     if kind == _DENY:
         reason, owner_id, ranges = codec.expect_fields(rest, "denial", 3)
-        return DenySpace(
+        return SpaceDenial(
             nonce,
             SpaceDenialReason(wire.expect_int(reason, "reason", 1, len(SpaceDenialReason))),
             wire.expect_str(owner_id, "ident", max_len=MAX_IDENT_CHARS),
@@ -178,11 +182,11 @@ def _decode_interval(address_range: AllocationRange, low: object, high: object) 
     return first, last
 
 
-def _encode_ranges(address_range: AllocationRange, ranges: Sequence[Range]) -> list[wire.Plain]:
-    return [[codec.encode_block(address_range, range_.block), *codec.range_fields(range_)] for range_ in ranges]
+def _encode_ranges(address_range: AllocationRange, ranges: Sequence[OwnedRange]) -> list[wire.Plain]:
+    return [[codec.encode_block(address_range, range_.block), *codec.encode_range_fields(range_)] for range_ in ranges]
 
 
-def _decode_ranges(address_range: AllocationRange, value: object) -> tuple[Range, ...]:
+def _decode_ranges(address_range: AllocationRange, value: object) -> tuple[OwnedRange, ...]:
     ranges = []
     for encoded in wire.expect_list(value, "ranges", max_len=MAX_ENTRIES_PER_MESSAGE):
         block, *rest = codec.expect_fields(encoded, "range", 4)

@@ -23,7 +23,7 @@ from weave.ipam.bootstrap.initial_allocation import InitialAllocation
 from weave.ipam.bootstrap.paxos import Vote
 from weave.ipam.encoding import codec, entries
 from weave.ipam.limits import MAX_IDENT_CHARS
-from weave.ipam.ring import Range
+from weave.ipam.ring import OwnedRange
 from weave.ipam.space import Allocation
 from weave.names import PeerName, parse_peer_name
 
@@ -38,7 +38,7 @@ class StoredIpamState:
     """The IPAM state that is loaded from the state file at startup."""
 
     initial_allocation: InitialAllocation | None
-    ranges: tuple[Range, ...]
+    ranges: tuple[OwnedRange, ...]
     allocations: tuple[tuple[int, Allocation], ...]
     reservations: tuple[tuple[int, PeerName], ...]
     vote: Vote | None
@@ -54,14 +54,14 @@ class RowCodec:
     """Encodes IPAM state changes as database rows, and loads the stored state."""
 
     def __init__(self, address_range: AllocationRange) -> None:
-        self.tables = table_names(address_range.family)
+        self.store_table_names = table_names(address_range.family)
         self._address_range = address_range
-        self._keys = entries.GossipKeyCodec(address_range)
-        self._ring, self._used, self._seed, self._paxos = self.tables
+        self._key_codec = entries.GossipKeyCodec(address_range)
+        self._ring, self._used, self._seed, self._paxos = self.store_table_names
 
-    def put_range(self, ring_id: bytes, range_: Range) -> Change:
+    def put_range(self, ring_id: bytes, range_: OwnedRange) -> Change:
         """Return the database write that stores an IPAM ring record."""
-        return Put(self._ring, self._keys.range_key(range_.block), entries.encode_range(ring_id, range_))
+        return Put(self._ring, self._key_codec.range_key(range_.block), entries.encode_range(ring_id, range_))
 
     def put_allocation(self, address: int, allocation: Allocation) -> Change:
         """Return the database write that stores the allocation of an address."""
@@ -70,13 +70,13 @@ class RowCodec:
 
     def put_reservation(self, address: int, peer: PeerName) -> Change:
         """Return the database write that reserves an IP for another peer. Older routers read it as an allocation."""
-        return self.put_allocation(address, Allocation(f"{RESERVED}{peer}", self._address_range.bits))
+        return self.put_allocation(address, Allocation(f"{RESERVED}{peer}", self._address_range.address_bits))
 
     def delete_address(self, address: int) -> Change:
         """Return the database write that deletes the allocation or reservation of an address."""
         return Delete(self._used, address.to_bytes(self._address_range.address_bytes))
 
-    def allocated_addresses(self, changes: Iterable[Change]) -> list[tuple[int, Allocation]]:
+    def allocations_in_changes(self, changes: Iterable[Change]) -> list[tuple[int, Allocation]]:
         """Return the addresses that these database writes would store as in use, each with its allocation."""
         return [
             self._read_allocation(change.key, change.value)
@@ -95,18 +95,18 @@ class RowCodec:
     def read(self, tables: Mapping[str, Mapping[bytes, bytes]]) -> StoredIpamState:
         """Return the stored state; raise `LocalError` if it is damaged or belongs to another range."""
         try:
-            return self._read(tables)
+            return self._decode_tables(tables)
         except RemoteError as exc:
             raise LocalError(
                 f"the address allocation in the state file is damaged ({exc}); restore the file from a backup, or run "
                 "`weave reset` here and then `weave rmpeer` for this peer on another host"
             ) from exc
 
-    def _read(self, tables: Mapping[str, Mapping[bytes, bytes]]) -> StoredIpamState:
+    def _decode_tables(self, tables: Mapping[str, Mapping[bytes, bytes]]) -> StoredIpamState:
         seed = tables.get(self._seed, {}).get(SEED_KEY)
         initial = None if seed is None else codec.decode_initial_allocation(self._address_range, seed)
         if initial is not None:
-            self._check_range(initial.network)
+            self._require_same_ipam_range(initial.network)
         users = [self._read_allocation(key, value) for key, value in sorted(tables.get(self._used, {}).items())]
         used = tuple(pair for pair in users if not pair[1].owner_id.startswith(RESERVED))
         reserved = tuple(
@@ -119,16 +119,16 @@ class RowCodec:
             initial, tuple(self._read_ranges(initial, tables.get(self._ring, {}))), used, reserved, vote
         )
 
-    def _check_range(self, stored: IPNetwork) -> None:
+    def _require_same_ipam_range(self, stored: IPNetwork) -> None:
         if stored != self._address_range.network:
             raise LocalError(
                 f"the state of this peer belongs to the range {stored}, but --ipalloc-range is "
                 f"{self._address_range.network}; restart with --ipalloc-range {stored}, or run `weave reset` here"
             )
 
-    def _read_ranges(self, initial: InitialAllocation | None, rows: Mapping[bytes, bytes]) -> Iterable[Range]:
+    def _read_ranges(self, initial: InitialAllocation | None, rows: Mapping[bytes, bytes]) -> Iterable[OwnedRange]:
         for key, value in sorted(rows.items()):
-            entry = self._keys.decode(key, value)
+            entry = self._key_codec.decode(key, value)
             is_local = isinstance(entry, entries.RangeEntry) and initial and entry.ring_id == initial.ring_id
             if not is_local or not isinstance(entry, entries.RangeEntry) or entry.range is None:
                 raise RemoteError("a stored address range belongs to a different IPAM ring")
@@ -139,12 +139,12 @@ class RowCodec:
         owner_id, prefix = codec.expect_fields(wire.unpack(value), "used address", 2)
         return address, Allocation(
             wire.expect_str(owner_id, "ident", max_len=MAX_IDENT_CHARS),
-            wire.expect_int(prefix, "prefix", 0, self._address_range.bits),
+            wire.expect_int(prefix, "prefix", 0, self._address_range.address_bits),
         )
 
     def _read_vote(self, value: bytes | None) -> Vote | None:
         if value is None:
             return None
         network, vote = codec.decode_vote(self._address_range, value)
-        self._check_range(network)
+        self._require_same_ipam_range(network)
         return vote

@@ -40,22 +40,22 @@ class AddressRequest:
         return f"{self.owner_id} {self.subnet if self.claimed_address is None else self.claimed_address}"
 
 
-class AddressRequests:
+class AddressRequestQueue:
     """Validates, serves and queues requests for addresses."""
 
     def __init__(
         self, address_range: AllocationRange, default_subnet: IPNetwork, space: AddressPool, outbox: PendingEffects
     ) -> None:
         self.default_subnet = default_subnet
-        self.pending: dict[int, AddressRequest] = {}
+        self.pending_by_id: dict[int, AddressRequest] = {}
         """The waiting requests, the oldest first."""
-        self.waiting_for_ring: list[int] = []
+        self.requests_awaiting_ring: list[int] = []
         """Requests that need no address, but wait until there is a ring."""
         self._address_range = address_range
-        self._space = space
+        self._address_pool = space
         self._outbox = outbox
-        self._rows = RowCodec(address_range)
-        self._networks: tuple[IPNetwork, ...] = ()
+        self._row_codec = RowCodec(address_range)
+        self._isolated_subnets: tuple[IPNetwork, ...] = ()
         self._static_ips: frozenset[int] = frozenset()
 
     def set_exclusions(self, networks: Collection[IPNetwork], fixed: Collection[IPAddress]) -> None:
@@ -65,7 +65,7 @@ class AddressRequests:
         there starts at the highest address, because users tend to choose low addresses as static IPs.
         """
         family = self._address_range.family
-        self._networks = tuple(sorted(subnet for subnet in networks if subnet.version == family))
+        self._isolated_subnets = tuple(sorted(subnet for subnet in networks if subnet.version == family))
         self._static_ips = frozenset(int(address) for address in fixed if address.version == family)
 
     # --- checking ----------------------------------------------------------------------------------------------------
@@ -79,7 +79,7 @@ class AddressRequests:
             )
         if chosen.num_addresses < MIN_SUBNET_ADDRESSES:
             raise LocalError(f"subnet {chosen} is too small; it should have at least {MIN_SUBNET_ADDRESSES} addresses")
-        low, high = self._address_range.host_interval(chosen)
+        low, high = self._address_range.usable_address_interval(chosen)
         return AddressRequest(_validate_owner_id(owner_id), low, high, chosen.prefixlen, chosen)
 
     def build_claim_request(self, owner_id: str, interface: IPInterface) -> AddressRequest:
@@ -94,13 +94,13 @@ class AddressRequests:
 
     def lookup(self, owner_id: str, subnet: IPNetwork | None) -> list[IPInterface]:
         """Return the addresses of `owner_id`, in one subnet or all."""
-        allocated = self._space.addresses_of(owner_id)
+        allocated = self._address_pool.addresses_of(owner_id)
         interfaces = [self._address_range.to_interface(address, allocated[address]) for address in sorted(allocated)]
         return [interface for interface in interfaces if subnet is None or interface.network == subnet]
 
     def pending_intervals(self) -> Iterator[tuple[int, int]]:
         """Yield each distinct interval `(low, high)` from which a pending request needs an address."""
-        return iter(dict.fromkeys(spec.bounds for spec in self.pending.values()))
+        return iter(dict.fromkeys(spec.bounds for spec in self.pending_by_id.values()))
 
     # --- serving -------------------------------------------------------------------------------------------------
 
@@ -112,7 +112,7 @@ class AddressRequests:
         if address_request.claimed_address is None:
             allocated = self.lookup(address_request.owner_id, address_request.subnet)
             return allocated[0] if allocated else None
-        allocation = self._space.allocation(address_request.low)
+        allocation = self._address_pool.allocation(address_request.low)
         if allocation is None:
             return None
         if allocation.owner_id == address_request.owner_id:
@@ -122,7 +122,7 @@ class AddressRequests:
     def try_allocate(self, address_request: AddressRequest) -> Outcome:
         """Allocate the requested address from this peer's ranges, and return it; None if the request must wait."""
         if address_request.claimed_address is not None:
-            is_local = address_request.low in self._space.owned_space and not self._space.is_quarantined(
+            is_local = address_request.low in self._address_pool.owned_space and not self._address_pool.is_quarantined(
                 address_request.low
             )
             return self.allocate_address(address_request, address_request.low) if is_local else None
@@ -131,7 +131,7 @@ class AddressRequests:
 
     def _choose_address(self, address_request: AddressRequest) -> int | None:
         """Return a free address for a request that claims no specific address."""
-        return self._space.next_free(
+        return self._address_pool.next_free_address(
             *address_request.bounds,
             self._exclusion_filter(address_request),
             from_top=self._is_for_isolated_network(address_request),
@@ -139,11 +139,11 @@ class AddressRequests:
 
     def _is_for_isolated_network(self, address_request: AddressRequest) -> bool:
         """Return whether a request is for the subnet of an isolated network."""
-        return any(address_request.subnet.subnet_of(network) for network in self._networks)  # type: ignore[arg-type]
+        return any(address_request.subnet.subnet_of(network) for network in self._isolated_subnets)  # type: ignore[arg-type]
 
     def _exclusion_filter(self, address_request: AddressRequest) -> Skip:
         """Return the function that determines which addresses this request must skip, such as reserved static IPs."""
-        networks = () if self._is_for_isolated_network(address_request) else self._networks
+        networks = () if self._is_for_isolated_network(address_request) else self._isolated_subnets
 
         def excluded(address: int) -> tuple[int, int] | None:
             for network in networks:
@@ -158,8 +158,8 @@ class AddressRequests:
     def allocate_address(self, address_request: AddressRequest, address: int) -> IPInterface:
         """Allocate an address to the request's owner (`ident`)."""
         allocation = Allocation(address_request.owner_id, address_request.prefix_length)
-        self._space.allocate(address, allocation)
-        self._outbox.persist([self._rows.put_allocation(address, allocation)])
+        self._address_pool.allocate(address, allocation)
+        self._outbox.persist([self._row_codec.put_allocation(address, allocation)])
         return self._address_range.to_interface(address, address_request.prefix_length)
 
     def is_outside_ipam_range(self, address_request: AddressRequest) -> bool:
@@ -168,25 +168,25 @@ class AddressRequests:
 
     def enqueue(self, request: int, address_request: AddressRequest) -> None:
         """Queue a request until it can be served."""
-        if len(self.pending) >= MAX_PENDING:
-            raise LocalError(f"{len(self.pending)} address requests are already pending; try again later")
-        self.pending[request] = address_request
+        if len(self.pending_by_id) >= MAX_PENDING:
+            raise LocalError(f"{len(self.pending_by_id)} address requests are already pending; try again later")
+        self.pending_by_id[request] = address_request
 
     def serve_pending(self) -> None:
         """Answer all waiting requests that can be served now."""
-        for request, spec in list(self.pending.items()):
+        for request, spec in list(self.pending_by_id.items()):
             outcome = self.existing_allocation(spec) or self.try_allocate(spec)
             if outcome is not None:
                 self.complete(request, outcome)
 
-    def serve_from_fallback_addresses(self, bounds: tuple[int, int]) -> None:
-        """Serve pending requests with fallback addresses (`fallback_address`), because no peer has free addresses.
+    def serve_from_last_resort_ips(self, bounds: tuple[int, int]) -> None:
+        """Serve pending requests with fallback addresses (`last_resort_ip`), because no peer has free addresses.
 
         Only requests for the interval `bounds` are served, and only if they do not claim a specific IP.
         """
-        for request, spec in list(self.pending.items()):
+        for request, spec in list(self.pending_by_id.items()):
             if spec.bounds == bounds and spec.claimed_address is None:
-                address = self._space.fallback_address(
+                address = self._address_pool.last_resort_ip(
                     *bounds, self._exclusion_filter(spec), from_top=self._is_for_isolated_network(spec)
                 )
                 if address is None:
@@ -195,20 +195,20 @@ class AddressRequests:
 
     def cancel(self, request: int) -> None:
         """Drop a pending request without answering it."""
-        self.pending.pop(request, None)
-        if request in self.waiting_for_ring:
-            self.waiting_for_ring.remove(request)
+        self.pending_by_id.pop(request, None)
+        if request in self.requests_awaiting_ring:
+            self.requests_awaiting_ring.remove(request)
 
     def complete(self, request: int, outcome: Outcome) -> None:
         """Answer a request, and remove the request from the pending queue."""
-        self.pending.pop(request, None)
+        self.pending_by_id.pop(request, None)
         self._outbox.queue_request_result(request, outcome)
 
     # --- releasing -----------------------------------------------------------------------------------------------
 
     def release(self, request: int, owner_id: str, address: IPAddress | None, now: float) -> None:
         """Release one address of `owner_id`. Without `address`, release all addresses and fail its pending requests."""
-        allocated = sorted(self._space.addresses_of(owner_id))
+        allocated = sorted(self._address_pool.addresses_of(owner_id))
         if address is not None:
             spec = int(address) if address.version == self._address_range.family else -1
             if spec not in allocated:
@@ -217,17 +217,17 @@ class AddressRequests:
         else:
             self._fail_pending_of(owner_id)
         for allocated_address in allocated:
-            self._space.release(allocated_address, now + FREED_HOLD_S)
-        self._outbox.persist([self._rows.delete_address(allocated_address) for allocated_address in allocated])
+            self._address_pool.release(allocated_address, now + FREED_HOLD_S)
+        self._outbox.persist([self._row_codec.delete_address(allocated_address) for allocated_address in allocated])
         self._outbox.queue_request_result(request, None)
 
     def fail_pending(self, reason: str) -> None:
         """Fail all pending requests with this reason."""
-        for request in list(self.pending):
+        for request in list(self.pending_by_id):
             self.complete(request, LocalError(reason))
 
     def _fail_pending_of(self, owner_id: str) -> None:
-        for request, spec in list(self.pending.items()):
+        for request, spec in list(self.pending_by_id.items()):
             if spec.owner_id == owner_id:
                 self.complete(request, Released(f"{owner_id} was released before it got an address"))
 

@@ -15,7 +15,7 @@ from weave.ipam import limits
 from weave.ipam.encoding.messages import MAX_NONCE, HandoverMessage, RingViewRequest
 from weave.ipam.ownership import RingOwnership
 from weave.ipam.requests.takeovers import End, Send
-from weave.ipam.ring import Range
+from weave.ipam.ring import OwnedRange
 from weave.names import PeerName
 
 if TYPE_CHECKING:
@@ -33,12 +33,12 @@ class _HandoverState:
     pending_candidates: set[PeerName]
     """Candidates that have not answered yet."""
     resend_at: float = -inf
-    staying_peers: set[PeerName] = field(default_factory=set)
+    staying_candidates: set[PeerName] = field(default_factory=set)
     """Candidates that stay in the network."""
-    leaving_peers: set[PeerName] = field(default_factory=set)
+    leaving_candidates: set[PeerName] = field(default_factory=set)
     """Candidates that are leaving too."""
     successor: PeerName | None = None
-    ranges: tuple[Range, ...] = ()
+    transferred_ranges: tuple[OwnedRange, ...] = ()
     address_count: int = 0
 
 
@@ -68,7 +68,7 @@ class RangeHandover:
             request, self._rng.randint(1, MAX_NONCE), now + limits.SUCCESSOR_CHOICE_S, set(candidates)
         )
 
-    def record_candidate_reply(self, peer: PeerName, nonce: int, *, stays: bool) -> bool:
+    def record_successor_reply(self, peer: PeerName, nonce: int, *, stays: bool) -> bool:
         """Record a candidate successor's reply to the `RingViewRequest`; return False if no reply was expected.
 
         `stays` is False if the candidate is also leaving the network.
@@ -77,7 +77,7 @@ class RangeHandover:
         if handover is None or handover.nonce != nonce or peer not in handover.pending_candidates:
             return False
         handover.pending_candidates.discard(peer)
-        (handover.staying_peers if stays else handover.leaving_peers).add(peer)
+        (handover.staying_candidates if stays else handover.leaving_candidates).add(peer)
         return True
 
     def step(self, reachable: frozenset[PeerName], ring_peers: Iterable[PeerName], now: float) -> None:
@@ -91,12 +91,12 @@ class RangeHandover:
                 self._query_candidates(handover, now)
                 return
             # if no candidate responded, fall back to any reachable peer that is not known to be leaving
-            staying = handover.staying_peers & reachable or set(ring_peers) - handover.leaving_peers
+            staying = handover.staying_candidates & reachable or set(ring_peers) - handover.leaving_candidates
             if not staying:
                 self._finish(handover)
                 return
             self._transfer(handover, min(staying, key=self._successor_sort_key), now)
-        if all(map(self._ownership.is_published_by_owner, handover.ranges)) or now >= handover.deadline:
+        if all(map(self._ownership.is_published_by_owner, handover.transferred_ranges)) or now >= handover.deadline:
             self._finish(handover)
         elif now >= handover.resend_at:
             handover.resend_at = now + limits.HANDOVER_RESEND_S
@@ -131,14 +131,14 @@ class RangeHandover:
         segments = list(self._ownership.owned_segments)
         handover.successor = successor
         handover.address_count = sum(segment.size for segment in segments)
-        handover.ranges = tuple(self._ownership.ring.transfer_all(segments, successor, self._local_peer))
+        handover.transferred_ranges = tuple(self._ownership.ring.transfer_all(segments, successor, self._local_peer))
         handover.resend_at = now
         handover.deadline = now + limits.HANDOVER_TIMEOUT_S
-        self._ownership.merge(handover.ranges)
+        self._ownership.merge(handover.transferred_ranges)
 
     def _send_ranges(self, handover: _HandoverState) -> None:
         assert handover.successor is not None
-        rest = [range_ for range_ in handover.ranges if not self._ownership.is_published_by_owner(range_)]
+        rest = [range_ for range_ in handover.transferred_ranges if not self._ownership.is_published_by_owner(range_)]
         for at in range(0, len(rest), limits.MAX_ENTRIES_PER_MESSAGE):
             part = tuple(rest[at : at + limits.MAX_ENTRIES_PER_MESSAGE])
             self._send(handover.successor, HandoverMessage(handover.nonce, part))

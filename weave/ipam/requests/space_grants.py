@@ -9,10 +9,10 @@ from collections.abc import Callable, Iterator
 from itertools import islice
 
 from weave.ipam.blocks import AddressBlock, blocks_between
-from weave.ipam.encoding.messages import DenySpace, GrantSpace, RequestSpace, SpaceDenialReason
+from weave.ipam.encoding.messages import SpaceDenial, SpaceDenialReason, SpaceGrant, SpaceRequest
 from weave.ipam.limits import MAX_CACHED_GRANTS, MAX_ENTRIES_PER_MESSAGE, MAX_RECLAIM, MAX_WRITTEN
 from weave.ipam.ownership import RingOwnership
-from weave.ipam.ring import Range, RingSegment
+from weave.ipam.ring import OwnedRange, RingSegment
 from weave.names import PeerName
 
 SHOWN_RANGES = 32
@@ -28,30 +28,28 @@ class SpaceGranter:
         self._local_peer = local_peer
         self._ownership = ownership
         self._reachable_peers = reachable
-        self._grants: OrderedDict[tuple[PeerName, int], GrantSpace] = OrderedDict()
+        self._grant_cache: OrderedDict[tuple[PeerName, int], SpaceGrant] = OrderedDict()
 
-    def answer(self, peer: PeerName, request: RequestSpace) -> GrantSpace | DenySpace:
+    def grant_or_deny(self, peer: PeerName, request: SpaceRequest) -> SpaceGrant | SpaceDenial:
         """Grant or deny a peer's request for address space. A repeated request gets the same grant again.
 
         The transfer of ownership is stored before the grant is sent.
         """
-        known = self._grants.get((peer, request.nonce))
+        known = self._grant_cache.get((peer, request.nonce))
         if known is not None:
             return known
         given = (
-            self._grant_reclaimed_ranges(peer, request)
-            if request.is_used_by_sender
-            else self._transfer_block(peer, request)
+            self._grant_reclaimed_ranges(peer, request) if request.is_reclaim else self._transfer_block(peer, request)
         )
         if not given:
             return self._deny(request)
         self._ownership.merge(given)
-        grant = self._grants[peer, request.nonce] = GrantSpace(request.nonce, tuple(given))
-        while len(self._grants) > MAX_CACHED_GRANTS:
-            self._grants.popitem(last=False)
+        grant = self._grant_cache[peer, request.nonce] = SpaceGrant(request.nonce, tuple(given))
+        while len(self._grant_cache) > MAX_CACHED_GRANTS:
+            self._grant_cache.popitem(last=False)
         return grant
 
-    def _transfer_block(self, peer: PeerName, request: RequestSpace) -> list[Range]:
+    def _transfer_block(self, peer: PeerName, request: SpaceRequest) -> list[OwnedRange]:
         """Return a list with the ownership transfer of one address block to `peer`; empty if the request is denied."""
         ownership = self._ownership
         if request.high - request.low == 1:  # a claim of one address ignores the reuse delay
@@ -63,17 +61,17 @@ class SpaceGranter:
         if grant is None:
             return []
         segment, block = grant
-        if ownership.ring.written_block_count >= MAX_WRITTEN and block != segment.range.block:
+        if ownership.ring.changed_block_count >= MAX_WRITTEN and block != segment.range.block:
             return []
         return [ownership.ring.transfer(segment, block, peer, self._local_peer)]
 
-    def _grant_reclaimed_ranges(self, peer: PeerName, request: RequestSpace) -> list[Range]:
+    def _grant_reclaimed_ranges(self, peer: PeerName, request: SpaceRequest) -> list[OwnedRange]:
         """Return the ownership transfers that let `peer` reclaim the IPs of its containers.
 
         `peer` lost these IPs when its ranges were taken over. IPs that are now in use on another host are not
         transferred.
         """
-        if self._ownership.ring.written_block_count >= MAX_WRITTEN or request.high - request.low > MAX_RECLAIM:
+        if self._ownership.ring.changed_block_count >= MAX_WRITTEN or request.high - request.low > MAX_RECLAIM:
             return []
         blocks = islice(self._transferable_blocks(request.low, request.high, peer), MAX_ENTRIES_PER_MESSAGE)
         return [self._ownership.ring.transfer(segment, block, peer, self._local_peer) for segment, block in blocks]
@@ -99,13 +97,13 @@ class SpaceGranter:
             for first, last in zip([start, *(address + 1 for address in used)], [*used, end], strict=True):
                 yield from ((segment, block) for block in blocks_between(first, last))
 
-    def _deny(self, request: RequestSpace) -> DenySpace:
+    def _deny(self, request: SpaceRequest) -> SpaceDenial:
         space = self._ownership.address_pool
         ring = self._ownership.ring
-        if not space.owned_space.count(request.low, request.high):
+        if not space.owned_space.count_between(request.low, request.high):
             owners = tuple(ring.overlapping_ranges(request.low, request.high, SHOWN_RANGES))
-            return DenySpace(request.nonce, SpaceDenialReason.NOT_OWNER, ranges=owners)
+            return SpaceDenial(request.nonce, SpaceDenialReason.NOT_OWNER, ranges=owners)
         allocation = space.allocation(request.low) if request.high - request.low == 1 else None
         if allocation is not None:
-            return DenySpace(request.nonce, SpaceDenialReason.IN_USE, allocation.owner_id)
-        return DenySpace(request.nonce, SpaceDenialReason.NONE_FREE)
+            return SpaceDenial(request.nonce, SpaceDenialReason.IN_USE, allocation.owner_id)
+        return SpaceDenial(request.nonce, SpaceDenialReason.NONE_FREE)

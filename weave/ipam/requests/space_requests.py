@@ -16,7 +16,7 @@ from math import inf
 from typing import TYPE_CHECKING, TypeAlias
 
 from weave.ipam import limits
-from weave.ipam.encoding.messages import MAX_NONCE, RequestSpace
+from weave.ipam.encoding.messages import MAX_NONCE, SpaceRequest
 from weave.names import PeerName
 
 if TYPE_CHECKING:
@@ -62,7 +62,7 @@ class SpaceSearchStep:
 
     bounds: Bounds
     peer: PeerName | None = None
-    query: RequestSpace | None = None
+    request: SpaceRequest | None = None
 
 
 class SpaceRequester:
@@ -71,7 +71,7 @@ class SpaceRequester:
     def __init__(self, rng: "Random") -> None:
         self._rng = rng
         self._searches: dict[Bounds, SpaceSearch] = {}
-        self._in_use: frozenset[Bounds] = frozenset()
+        self._intervals_to_reclaim: frozenset[Bounds] = frozenset()
         self._sent_requests: OrderedDict[tuple[PeerName, int], Bounds] = OrderedDict()
 
     def set_needed_intervals(self, needed: Iterable[Bounds], in_use: Iterable[Bounds] = ()) -> None:
@@ -80,9 +80,10 @@ class SpaceRequester:
         `needed` lists the intervals in which free addresses are needed. `in_use` lists the intervals to reclaim because
         local containers already use their addresses.
         """
-        self._in_use = frozenset(in_use)
+        self._intervals_to_reclaim = frozenset(in_use)
         self._searches = {
-            bounds: self._searches.get(bounds) or SpaceSearch() for bounds in (*needed, *sorted(self._in_use))
+            bounds: self._searches.get(bounds) or SpaceSearch()
+            for bounds in (*needed, *sorted(self._intervals_to_reclaim))
         }
 
     def retry_peers(self, peers: Iterable[PeerName], now: float) -> None:
@@ -160,7 +161,9 @@ class SpaceRequester:
         search.nonce = self._rng.randint(1, MAX_NONCE)
         search.deadline = now + limits.SPACE_REQUEST_TIMEOUT_S
         self._record_sent_request(search.queried_peer, search.nonce, bounds)
-        return SpaceSearchStep(bounds, search.queried_peer, RequestSpace(search.nonce, *bounds, bounds in self._in_use))
+        return SpaceSearchStep(
+            bounds, search.queried_peer, SpaceRequest(search.nonce, *bounds, bounds in self._intervals_to_reclaim)
+        )
 
     def _pick_peer(self, weights: Weights) -> PeerName:
         point = self._rng.random() * sum(weights.values())

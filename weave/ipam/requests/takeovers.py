@@ -17,10 +17,10 @@ from weave.ipam import limits
 from weave.ipam.effects import Outcome
 from weave.ipam.encoding.messages import (
     MAX_NONCE,
-    DenySpace,
     Message,
     RingViewRequest,
     RingViewResponse,
+    SpaceDenial,
     SpaceDenialReason,
 )
 from weave.ipam.intervals import IntervalSet
@@ -38,7 +38,7 @@ End: TypeAlias = Callable[[int, Outcome], None]
 class Takeover:
     """The takeover of a dead peer's ranges."""
 
-    peer: PeerName
+    dead_peer: PeerName
     nonce: int
     awaited_peers: set[PeerName] = field(default_factory=set)
     """The peers that have not answered yet."""
@@ -47,7 +47,7 @@ class Takeover:
     """When to stop waiting for responses; infinity until the view request is sent."""
 
 
-class RangeTakeovers:
+class RangeTakeoverManager:
     """Takes over the ranges of dead peers, and passes the result of each takeover to the callback `end`."""
 
     def __init__(self, local_peer: PeerName, ownership: RingOwnership, rng: "Random", send: Send, on_done: End) -> None:
@@ -62,19 +62,19 @@ class RangeTakeovers:
         """Start taking over the ranges of another peer, which must be unreachable."""
         self._takeovers[request] = Takeover(peer, self._rng.randint(1, MAX_NONCE))
 
-    def answer_ring_view_request(self, source: PeerName, query: RingViewRequest) -> RingViewResponse | DenySpace:
+    def answer_ring_view_request(self, source: PeerName, query: RingViewRequest) -> RingViewResponse | SpaceDenial:
         """Return the known ring records; those that `query.range_owner` owns or wrote come first.
 
         The sender is either taking over the ranges of `query.range_owner` or syncing its own ranges. If the sender and
         this peer are taking over the same ranges, the peer with the lower name aborts its takeover.
         """
         for request, takeover in list(self._takeovers.items()):
-            if takeover.peer == query.range_owner and source != query.range_owner:
+            if takeover.dead_peer == query.range_owner and source != query.range_owner:
                 if source < self._local_peer:
-                    return DenySpace(query.nonce, SpaceDenialReason.IN_USE)
-                self._abort(request, source)
+                    return SpaceDenial(query.nonce, SpaceDenialReason.IN_USE)
+                self._abort_takeover(request, source)
         ranges = sorted(
-            self._ownership.ring.ranges(), key=lambda range_: query.range_owner not in (range_.owner, range_.writer)
+            self._ownership.ring.ranges(), key=lambda range_: query.range_owner not in (range_.owner, range_.written_by)
         )
         in_use = self._used_intervals_of(query.range_owner) if query.range_owner == source else ()
         return RingViewResponse(query.nonce, tuple(ranges[: limits.MAX_ENTRIES_PER_MESSAGE]), in_use)
@@ -85,10 +85,10 @@ class RangeTakeovers:
         space = self._ownership.address_pool
         in_use = IntervalSet(
             (address, address + 1)
-            for address, peers in space.announced_addresses()
+            for address, peers in space.addresses_used_by_peers()
             if peer in peers or ring.range_at(address).owner == peer
         )
-        for address in ring.address_range.filter_addresses(space.unowned_addresses):
+        for address in ring.address_range.addresses_in_range(space.allocated_outside_owned_space):
             if ring.range_at(address).owner == peer:
                 in_use.add(address, address + 1)
         return in_use.coalesce(limits.MAX_INTERVALS)
@@ -108,13 +108,13 @@ class RangeTakeovers:
         """
         for request, takeover in list(self._takeovers.items()):
             if takeover.nonce == nonce and peer in takeover.awaited_peers:
-                self._abort(request, peer)
+                self._abort_takeover(request, peer)
                 return True
         return False
 
-    def _abort(self, request: int, taker: PeerName) -> None:
+    def _abort_takeover(self, request: int, taker: PeerName) -> None:
         takeover = self._takeovers.pop(request)
-        self._on_done(request, LocalError(f"rmpeer aborted: {taker} is taking over the ranges of {takeover.peer}"))
+        self._on_done(request, LocalError(f"rmpeer aborted: {taker} is taking over the ranges of {takeover.dead_peer}"))
 
     def _take_over_ranges(self, peer: PeerName, now: float) -> int:
         segments = self._ownership.ring.segments_of(peer)
@@ -129,7 +129,7 @@ class RangeTakeovers:
     def quarantine_taken_ranges(self, now: float) -> None:
         """Restart the quarantine of ranges taken over from dead peers, because a router restart loses the timers."""
         for segment in self._ownership.owned_segments:
-            if segment.range.writer == self._local_peer and segment.range.version:
+            if segment.range.written_by == self._local_peer and segment.range.version:
                 self._ownership.address_pool.quarantine(segment.start, segment.end, now + limits.TAKEOVER_HOLD_S)
 
     # --- time ----------------------------------------------------------------------------------------------------
@@ -157,16 +157,17 @@ class RangeTakeovers:
                 self._request_views(takeover, now)
                 continue
             del self._takeovers[request]
-            is_alive = takeover.peer in reachable
+            is_alive = takeover.dead_peer in reachable
             self._on_done(
-                request, peer_alive_error(takeover.peer) if is_alive else self._take_over_ranges(takeover.peer, now)
+                request,
+                peer_alive_error(takeover.dead_peer) if is_alive else self._take_over_ranges(takeover.dead_peer, now),
             )
 
     def _request_views(self, takeover: Takeover, now: float) -> None:
         if now >= takeover.resend_at:
             takeover.resend_at = now + limits.VIEW_RESEND_S
             for peer in sorted(takeover.awaited_peers):
-                self._send(peer, RingViewRequest(takeover.nonce, takeover.peer))
+                self._send(peer, RingViewRequest(takeover.nonce, takeover.dead_peer))
 
     def deadline(self) -> float:
         """Return the time at which `advance_takeovers` must next be called."""

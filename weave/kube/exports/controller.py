@@ -22,8 +22,8 @@ from weave.kube.endpoint_slices import watch_slices
 from weave.kube.exports import objects
 from weave.kube.failure import CONFLICT, NOT_FOUND, ApiFailure
 from weave.kube.informer import Informer, ObjectUpdate, keep_unparsed
-from weave.kube.loadbalancers.allocator import allocator_delay_s
-from weave.kube.loadbalancers.endpoints import ParsedSlice, read_slice
+from weave.kube.loadbalancers.allocator import standby_delay_s
+from weave.kube.loadbalancers.endpoints import ParsedEndpointSlice, read_slice
 from weave.kube.node.clients import RouterClient
 from weave.kube.node.nodes import NodeView
 from weave.kube.node.registration import rfc3339_now
@@ -32,7 +32,7 @@ from weave.kube.watch import list_and_watch
 from weave.system.reconciler import Reconciler
 
 
-class ServiceExports:
+class KubeServiceExportController:
     """Syncs the exported services to the local router, and writes a ServiceImport for each imported service."""
 
     def __init__(
@@ -44,7 +44,7 @@ class ServiceExports:
         router: RouterClient,
         nodes: Informer[NodeView],
     ) -> None:
-        self._cluster = cluster
+        self._cluster_name = cluster
         self._node = node
         self._client = client
         self._rng = rng
@@ -53,11 +53,11 @@ class ServiceExports:
         self._exports = Informer(keep_unparsed)
         self._imports = Informer(keep_unparsed)
         self._services = Informer[Object](lambda service: {"spec": service.get("spec")})
-        self._slices = Informer(read_slice, index=lambda endpoint_slice: endpoint_slice.service)
+        self._slices = Informer(read_slice, index=lambda endpoint_slice: endpoint_slice.service_key)
         self._namespaces = Informer(lambda value: None if metadata(value).get("deletionTimestamp") else True)
         self._synced_exports: dict[str, Document] | None = None
         """The documents that the router has; None if it needs a full sync."""
-        self._refusal_reasons: Mapping[str, str] = {}
+        self._export_refusal_reasons: Mapping[str, str] = {}
         self._router_reconciler = Reconciler(
             "service-exports",
             self._sync_router,
@@ -90,10 +90,10 @@ class ServiceExports:
 
     # --- exports -------------------------------------------------------------------------------------------------
 
-    def _slices_changed(self, updates: Sequence[ObjectUpdate[ParsedSlice]]) -> None:
+    def _slices_changed(self, updates: Sequence[ObjectUpdate[ParsedEndpointSlice]]) -> None:
         exports = self._exports.snapshot()
         if self._synced_exports is None or any(
-            endpoint_slice.service in exports for update in updates for endpoint_slice in update.old_and_new_values
+            endpoint_slice.service_key in exports for update in updates for endpoint_slice in update.old_and_new_values
         ):
             self._router_reconciler.trigger()
 
@@ -109,7 +109,7 @@ class ServiceExports:
             None,
         )  # if this pass fails halfway, the next pass does a full sync
         for message in list(delta_messages(desired, sent)) or [{}]:
-            is_complete, self._refusal_reasons = await self._router.send_exports(message)
+            is_complete, self._export_refusal_reasons = await self._router.send_exports(message)
         if is_complete:
             self._synced_exports = desired
         else:  # the router has restarted
@@ -117,7 +117,7 @@ class ServiceExports:
 
     def _export_documents(self) -> Iterator[tuple[str, Document]]:
         services = self._services.snapshot()
-        is_leader = allocator_delay_s(self._node, self._nodes.snapshot()) is not None
+        is_leader = standby_delay_s(self._node, self._nodes.snapshot()) is not None
         for key, export in sorted(self._exports.snapshot().items()):
             if objects.export_validity_condition(services.get(key)).status and (
                 document := objects.build_export_json(
@@ -129,7 +129,7 @@ class ServiceExports:
     # --- imports and status --------------------------------------------------------------------------------------
 
     async def _write_exports_and_imports(self) -> None:
-        delay = allocator_delay_s(self._node, self._nodes.snapshot())
+        delay = standby_delay_s(self._node, self._nodes.snapshot())
         if (
             delay is None
             or self._synced_exports is None
@@ -137,10 +137,12 @@ class ServiceExports:
         ):
             return
         await trio.sleep(delay)
-        if not await self._router.is_ready() or not (report := await self._router.imports())["Synced"]:
+        if not await self._router.is_ready() or not (report := await self._router.service_imports())["Synced"]:
             return
         errors = []
-        for write in list(self._api_sync_jobs({row["Name"]: row for row in report["Services"] if "/" in row["Name"]})):
+        for write in list(
+            self._api_server_writes({row["Name"]: row for row in report["Services"] if "/" in row["Name"]})
+        ):
             try:
                 with trio.fail_after(limits.REQUEST_DEADLINE_S):
                     await write()
@@ -154,7 +156,9 @@ class ServiceExports:
         if errors:
             raise EnvironmentFailure(errors[0])
 
-    def _api_sync_jobs(self, imported: Mapping[str, ServiceImportReport]) -> Iterator[Callable[[], Awaitable[None]]]:
+    def _api_server_writes(
+        self, imported: Mapping[str, ServiceImportReport]
+    ) -> Iterator[Callable[[], Awaitable[None]]]:
         """Yield one function for each ServiceExport and ServiceImport, which syncs that object to the API server.
 
         The writes are separate, so that an object that the API server rejects does not block the others.
@@ -171,8 +175,8 @@ class ServiceExports:
                     export,
                     services.get(key),
                     imported.get(key),
-                    self._cluster,
-                    self._refusal_reasons.get(key, ""),
+                    self._cluster_name,
+                    self._export_refusal_reasons.get(key, ""),
                     rfc3339_now(),
                 ),
             )
@@ -180,7 +184,7 @@ class ServiceExports:
             if key.partition("/")[0] in self._namespaces.snapshot():
                 yield partial(self._write_import, key, row, present.get(key))
         for key, value in present.items():
-            if key not in imported and objects.is_managed(value):
+            if key not in imported and objects.is_managed_by_weave(value):
                 yield partial(self._client.delete_if_present, SERVICE_IMPORTS.path(*key.split("/")))
 
     async def _write_import(self, key: str, imported: ServiceImportReport, existing: Object | None) -> None:
@@ -188,7 +192,7 @@ class ServiceExports:
         desired = objects.build_service_import(imported, existing)
         if existing is None:
             existing = await self._client.create(SERVICE_IMPORTS.path(namespace), desired)
-        elif not objects.is_managed(existing):
+        elif not objects.is_managed_by_weave(existing):
             raise EnvironmentFailure(f"the ServiceImport {key} was not created by weave; delete that object")
         elif objects.needs_update(desired, existing):
             existing = await self._client.replace(SERVICE_IMPORTS.path(namespace, name), desired)

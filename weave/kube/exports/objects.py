@@ -11,7 +11,7 @@ from typing import NamedTuple
 from weave.api import exports as api
 from weave.api.exports import ServiceImportReport
 from weave.kube.delta import Document
-from weave.kube.loadbalancers.endpoints import ParsedSlice
+from weave.kube.loadbalancers.endpoints import ParsedEndpointSlice
 from weave.kube.resource import SERVICE_IMPORTS, Object, as_list, as_mapping, as_text, metadata
 
 MANAGED_BY = {"app.kubernetes.io/managed-by": "weave"}
@@ -41,7 +41,7 @@ def export_validity_condition(service: Object | None) -> StatusCondition:
 
 
 def build_export_json(
-    key: str, export: Object, service: Object, slices: Iterable[ParsedSlice], node: str, *, is_leader: bool
+    key: str, export: Object, service: Object, slices: Iterable[ParsedEndpointSlice], node: str, *, is_leader: bool
 ) -> Document | None:
     """Return an exported service's settings and its ready endpoints on `node`, as a JSON document for the router.
 
@@ -52,7 +52,7 @@ def build_export_json(
     ports = [as_mapping(port) for port in as_list(spec.get("ports"))]
     names = [(as_text(port.get("name")), as_text(port.get("protocol")) or "TCP") for port in ports]
     backends = {
-        str(endpoint.address): [endpoint.hostname, [endpoint_slice.ports.get(name, 0) for name in names]]
+        str(endpoint.address): [endpoint.hostname, [endpoint_slice.target_ports.get(name, 0) for name in names]]
         for endpoint_slice in slices
         for endpoint in endpoint_slice.endpoints
         if endpoint.is_ready and endpoint.node in (node, "")
@@ -202,7 +202,7 @@ def service_import_status(imported: ServiceImportReport, existing: Object, now: 
     }
 
 
-def is_managed(value: Object) -> bool:
+def is_managed_by_weave(value: Object) -> bool:
     """Return whether weave has created a ServiceImport."""
     return MANAGED_BY.items() <= as_mapping(metadata(value).get("labels")).items()
 

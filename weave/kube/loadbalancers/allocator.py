@@ -6,7 +6,7 @@
 
 The informer's cache may be stale, so a service is read again before its IP is released. If a write conflicts with
 another writer, the allocation is recomputed. Several agents can safely allocate at the same time. Backup agents wait
-before they allocate (`allocator_delay_s`), but only to save API requests.
+before they allocate (`standby_delay_s`), but only to save API requests.
 """
 
 from collections.abc import Mapping
@@ -16,7 +16,7 @@ import trio
 from weave.kube import limits
 from weave.kube.client import KubeClient
 from weave.kube.config_map import SingleKeyConfigMap
-from weave.kube.events import EventPoster
+from weave.kube.events import EventRecorder
 from weave.kube.failure import CONFLICT, NOT_FOUND, ApiFailure
 from weave.kube.informer import Informer
 from weave.kube.loadbalancers.assignment import AllocationResult, Record, assign_external_ips, services_losing_ips
@@ -56,7 +56,7 @@ def keep_if_load_balancer(service: Object) -> Object | None:
     )
 
 
-def allocator_delay_s(node: str, nodes: Mapping[str, NodeView]) -> float | None:
+def standby_delay_s(node: str, nodes: Mapping[str, NodeView]) -> float | None:
     """Return how long a node waits before it allocates external IPs; None if the node does not run an allocator.
 
     The first ready node that runs weave, in order of name, allocates immediately. The next few nodes are backups with
@@ -78,7 +78,7 @@ class ExternalIpAllocator:
         client: KubeClient,
         services: Informer[Object],
         nodes: Informer[NodeView],
-        events: EventPoster,
+        events: EventRecorder,
     ) -> None:
         self._pool_config = pool_config
         self._node = node
@@ -100,7 +100,7 @@ class ExternalIpAllocator:
         nodes.subscribe(lambda _: self.reconciler.trigger())
 
     async def _reconcile(self) -> None:
-        delay = allocator_delay_s(self._node, self._nodes.snapshot())
+        delay = standby_delay_s(self._node, self._nodes.snapshot())
         if delay is None or not self._services.is_synced:
             return
         await trio.sleep(delay)
@@ -122,14 +122,14 @@ class ExternalIpAllocator:
         ]
         if not all(withdrawn):
             return False
-        if decision.record != before and not await self._allocation_config_map.write(
-            encode_allocations(decision.record), stored.resource_version
+        if decision.assignments != before and not await self._allocation_config_map.write(
+            encode_allocations(decision.assignments), stored.resource_version
         ):
             return False
         is_current = True
         for change in plan_ip_additions(services, requests, decision):
             if await self._set_status(services, change):
-                self._events.report(ip_assigned_event(services[change.key]))
+                self._events.enqueue(ip_assigned_event(services[change.service_key]))
             else:
                 is_current = False
         if is_current:
@@ -145,9 +145,9 @@ class ExternalIpAllocator:
             requests = read_requests(services, is_default_class=self._pool_config.is_default_class)
             reserved = other_load_balancer_ips(services, is_default_class=self._pool_config.is_default_class)
             decision = assign_external_ips(
-                requests, before, self._pool_config.ranges, self._pool_config.pools, reserved
+                requests, before, self._pool_config.default_ranges, self._pool_config.named_pools, reserved
             )
-            unconfirmed = set(services_losing_ips(before, decision.record)) - confirmed
+            unconfirmed = set(services_losing_ips(before, decision.assignments)) - confirmed
             if not unconfirmed:
                 return requests, decision
             for key in sorted(unconfirmed):
@@ -156,14 +156,14 @@ class ExternalIpAllocator:
 
     async def _set_status(self, services: _Services, change: ServiceStatusChange) -> bool:
         """Write a service's external IPs to its status. On HTTP 409 or 404, reread the service and return False."""
-        namespace, _, name = change.key.partition("/")
-        patch = status_patch(services[change.key], change.addresses)
+        namespace, _, name = change.service_key.partition("/")
+        patch = status_patch(services[change.service_key], change.addresses)
         try:
-            services[change.key] = await self._client.patch(SERVICES.path(namespace, name, "status"), patch)
+            services[change.service_key] = await self._client.patch(SERVICES.path(namespace, name, "status"), patch)
         except ApiFailure as failure:
             if failure.status not in (CONFLICT, NOT_FOUND):
                 raise
-            await self._reread_service(services, change.key)
+            await self._reread_service(services, change.service_key)
             return False
         return True
 
@@ -182,7 +182,7 @@ class ExternalIpAllocator:
         events = [(key, allocation_failed_event(key, services[key], error)) for key, error in decision.errors.items()]
         events += [
             (key, unsupported_annotations_event(services[key], names))
-            for key in sorted(requests.keys() - decision.foreign_services)
+            for key in sorted(requests.keys() - decision.other_load_balancer_services)
             if (names := unsupported_annotations(services[key]))
         ]
         warnings = {(key, event.message): event for key, event in events}
@@ -193,5 +193,5 @@ class ExternalIpAllocator:
             if warning in warnings and now - at < limits.REPEAT_EVENT_S
         }
         for warning, event in warnings.items():
-            if warning not in self._warning_reported_at and self._events.report(event):
+            if warning not in self._warning_reported_at and self._events.enqueue(event):
                 self._warning_reported_at[warning] = now

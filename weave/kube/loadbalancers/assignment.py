@@ -21,7 +21,7 @@ MAX_SERVICES = 5000
 class IpAssignment:
     """The external IPs of one service."""
 
-    uid: str
+    service_uid: str
     addresses: tuple[IPAddress, ...]
 
 
@@ -33,10 +33,10 @@ Record = Mapping[str, IpAssignment]
 class AllocationResult:
     """The result of an allocation pass: the external IPs of all services, and the allocation errors."""
 
-    record: Record
+    assignments: Record
     errors: Mapping[str, str] = field(default_factory=dict)
     """The reason why a service did not get the IPs it requested, or the conflict over its IP, by service key."""
-    foreign_services: frozenset[str] = frozenset()
+    other_load_balancer_services: frozenset[str] = frozenset()
     """The services that have an IP from another load balancer; weave does not modify them."""
 
 
@@ -52,17 +52,19 @@ def assign_external_ips(
     foreign = {
         key: _other_load_balancer_message(request)
         for key, request in requests.items()
-        if not request.has_weave_class
+        if not request.has_weave_lb_class
         and key not in record
         and request.current_ips
-        and not any(address in table.ranges for address in request.current_ips)
+        and not any(address in table.all_ranges for address in request.current_ips)
     }
-    managed = sorted((request for request in requests.values() if request.key not in foreign), key=_creation_sort_key)
+    managed = sorted(
+        (request for request in requests.values() if request.service_key not in foreign), key=_creation_sort_key
+    )
     for request in managed:
         table.allocate(request, _retainable_ips(table, request, _recorded_ips(request, record)))
-    recorded = {address: [*users.values()] for address, users in table.users.items()}
+    recorded = {address: [*users.values()] for address, users in table.requests_by_ip.items()}
     for request in managed:
-        if not table.allocated[request.key]:  # the record takes precedence over the status
+        if not table.ips_by_service[request.service_key]:  # the record takes precedence over the status
             table.allocate(
                 request,
                 _retainable_ips(
@@ -78,17 +80,17 @@ def assign_external_ips(
     problems: dict[str, str] = {}
     for request in sorted(managed, key=lambda request: not request.requested_ips):
         kept = table.release(request)
-        chosen, problems[request.key] = _choose_ips(table, request, kept)
+        chosen, problems[request.service_key] = _choose_ips(table, request, kept)
         table.allocate(request, chosen)
     problems = foreign | {
-        request.key: problem
+        request.service_key: problem
         for request in managed
-        if (problem := _describe_errors(table, request, problems[request.key]))
+        if (problem := _allocation_error_message(table, request, problems[request.service_key]))
     }
     assignments = {
-        request.key: IpAssignment(request.uid, table.allocated[request.key])
+        request.service_key: IpAssignment(request.service_uid, table.ips_by_service[request.service_key])
         for request in managed
-        if table.allocated[request.key]
+        if table.ips_by_service[request.service_key]
     }
     return AllocationResult(dict(sorted(assignments.items())), problems, frozenset(foreign))
 
@@ -101,13 +103,13 @@ def services_losing_ips(before: Record, after: Record) -> list[str]:
 
 
 def _creation_sort_key(request: IpRequest) -> tuple[str, str]:
-    return request.creation_timestamp, request.key
+    return request.creation_timestamp, request.service_key
 
 
 def _recorded_ips(request: IpRequest, record: Record) -> tuple[IPAddress, ...]:
     """Return a service's IPs from the allocation record; ignore those of a deleted service with the same name."""
-    entry = record.get(request.key)
-    return entry.addresses if entry is not None and entry.uid == request.uid else ()
+    entry = record.get(request.service_key)
+    return entry.addresses if entry is not None and entry.service_uid == request.service_uid else ()
 
 
 class _AllocationTable:
@@ -116,24 +118,24 @@ class _AllocationTable:
     def __init__(
         self, ranges: AddressRanges, pools: Mapping[str, AddressRanges], reserved: Mapping[IPAddress, str]
     ) -> None:
-        self.ranges = merge_pools(ranges, *pools.values())
+        self.all_ranges = merge_pools(ranges, *pools.values())
         self.pools = {"": ranges, DEFAULT_POOL: ranges, **pools}
-        self.reserved = reserved
-        self.allocated: dict[str, tuple[IPAddress, ...]] = {}
-        self.users: dict[IPAddress, dict[str, IpRequest]] = {}
+        self.other_load_balancer_ips = reserved
+        self.ips_by_service: dict[str, tuple[IPAddress, ...]] = {}
+        self.requests_by_ip: dict[IPAddress, dict[str, IpRequest]] = {}
 
     def allocate(self, request: IpRequest, addresses: tuple[IPAddress, ...]) -> None:
-        self.allocated[request.key] = addresses
+        self.ips_by_service[request.service_key] = addresses
         for address in addresses:
-            self.users.setdefault(address, {})[request.key] = request
+            self.requests_by_ip.setdefault(address, {})[request.service_key] = request
 
     def release(self, request: IpRequest) -> tuple[IPAddress, ...]:
         """Release the IPs of a service, and return them."""
-        addresses = self.allocated.pop(request.key)
+        addresses = self.ips_by_service.pop(request.service_key)
         for address in addresses:
-            del self.users[address][request.key]
-            if not self.users[address]:
-                del self.users[address]
+            del self.requests_by_ip[address][request.service_key]
+            if not self.requests_by_ip[address]:
+                del self.requests_by_ip[address]
         return addresses
 
     def outside_pool_error(self, request: IpRequest, address: IPAddress) -> str:
@@ -141,16 +143,16 @@ class _AllocationTable:
         if request.pool:
             pool = self.pools[request.pool]
             return "" if address in pool else f"the IP is not in the pool {request.pool} ({pool or 'empty'})"
-        if address in self.ranges:
+        if address in self.all_ranges:
             return ""
-        named = "" if self.ranges == self.pools[""] else f" or {POOLS_VARIABLE}"
-        return f"the IP is not in {VARIABLE}{named} ({self.ranges or 'empty'})"
+        named = "" if self.all_ranges == self.pools[""] else f" or {POOLS_VARIABLE}"
+        return f"the IP is not in {VARIABLE}{named} ({self.all_ranges or 'empty'})"
 
-    def describe_conflict(self, request: IpRequest, address: IPAddress) -> str:
+    def describe_sharing_conflict(self, request: IpRequest, address: IPAddress) -> str:
         """Return the conflict between a service and the other users of an IP; empty if there is no conflict."""
-        if address in self.reserved:
-            return f"service {self.reserved[address]} of another load balancer uses the IP"
-        others = (other for key, other in self.users.get(address, {}).items() if key != request.key)
+        if address in self.other_load_balancer_ips:
+            return f"service {self.other_load_balancer_ips[address]} of another load balancer uses the IP"
+        others = (other for key, other in self.requests_by_ip.get(address, {}).items() if key != request.service_key)
         return next(filter(None, (_sharing_conflict(request, other) for other in others)), "")
 
     def choose_ip(self, request: IpRequest, family: int) -> IPAddress | None:
@@ -158,30 +160,36 @@ class _AllocationTable:
         pool = self.pools[request.pool]
         shared = (
             address
-            for address in self.users
+            for address in self.requests_by_ip
             if request.sharing_key
             and address.version == family
             and address in pool
-            and not self.describe_conflict(request, address)
+            and not self.describe_sharing_conflict(request, address)
         )
-        taken = self.users.keys() | self.reserved.keys() if self.reserved else self.users.keys()
+        taken = (
+            self.requests_by_ip.keys() | self.other_load_balancer_ips.keys()
+            if self.other_load_balancer_ips
+            else self.requests_by_ip.keys()
+        )
         return min(shared, default=None) or pool.first_free(family, taken)
 
 
 def _sharing_conflict(request: IpRequest, other: IpRequest) -> str:
     """Return the conflict that prevents two services from sharing an IP; empty if there is no conflict."""
     if not request.sharing_key or request.sharing_key != other.sharing_key:
-        return f"service {other.key} uses the IP; to share it, give both services the same value of {SHARING[0]}"
+        return (
+            f"service {other.service_key} uses the IP; to share it, give both services the same value of {SHARING[0]}"
+        )
     if not (request.may_share_with(other) and other.may_share_with(request)):
         return (
-            f"service {other.key} uses the IP; to share it across namespaces, list the other service's namespace "
-            f"in {CROSS_NAMESPACE[0]} on both services"
+            f"service {other.service_key} uses the IP; to share it across namespaces, list the other service's "
+            f"namespace in {CROSS_NAMESPACE[0]} on both services"
         )
     if both := sorted(request.ports & other.ports):
-        return f"service {other.key} already uses port {both[0][1]}/{both[0][0].lower()}"
+        return f"service {other.service_key} already uses port {both[0][1]}/{both[0][0].lower()}"
     if request.local_traffic_pod_selector != other.local_traffic_pod_selector:
         return (
-            f"service {other.key} uses the IP; with externalTrafficPolicy Local, only services with the same "
+            f"service {other.service_key} uses the IP; with externalTrafficPolicy Local, only services with the same "
             "selector can share an IP"
         )
     return ""
@@ -191,8 +199,8 @@ def _retainable_ips(
     table: _AllocationTable, request: IpRequest, addresses: Iterable[IPAddress]
 ) -> tuple[IPAddress, ...]:
     """Return the IPs that a service can keep, at most one per IP family."""
-    possible = {address.version: address for address in addresses if address in table.ranges}
-    return tuple(possible[family] for family in request.families if family in possible)
+    possible = {address.version: address for address in addresses if address in table.all_ranges}
+    return tuple(possible[family] for family in request.ip_families if family in possible)
 
 
 def _choose_ips(
@@ -206,11 +214,11 @@ def _choose_ips(
             f"there is no address pool {request.pool}; add it to {POOLS_VARIABLE} in the ConfigMap "
             "weave-net-options, and restart weave-net"
         )
-    if not kept and len(table.allocated) >= MAX_SERVICES:
+    if not kept and len(table.ips_by_service) >= MAX_SERVICES:
         return (), f"limit of {MAX_SERVICES} services with an external IP reached"
     addresses: list[IPAddress] = []
     problems: list[str] = []
-    for family in request.families:
+    for family in request.ip_families:
         former = next(
             (
                 address
@@ -223,7 +231,7 @@ def _choose_ips(
         why = (
             ""
             if requested is None or requested == former
-            else (table.outside_pool_error(request, requested) or table.describe_conflict(request, requested))
+            else (table.outside_pool_error(request, requested) or table.describe_sharing_conflict(request, requested))
         )
         if why:
             return kept, f"cannot allocate {requested}: {why}"
@@ -245,18 +253,20 @@ def _pool_exhausted_message(table: _AllocationTable, pool: str, family: int) -> 
     return f"no IPv{family} address is free in the range {ranges}; extend {source}"
 
 
-def _describe_errors(table: _AllocationTable, request: IpRequest, error: str) -> str:
+def _allocation_error_message(table: _AllocationTable, request: IpRequest, error: str) -> str:
     """Return a service's allocation error and the conflicts over its IPs as one message; empty if there are none."""
-    addresses = table.allocated[request.key]
+    addresses = table.ips_by_service[request.service_key]
     conflicts = [
-        f"conflict over {address}: {why}" for address in addresses if (why := table.describe_conflict(request, address))
+        f"conflict over {address}: {why}"
+        for address in addresses
+        if (why := table.describe_sharing_conflict(request, address))
     ]
     message = "; ".join(filter(None, (error, *conflicts)))
     return f"{message}; the service keeps {_format_addresses(addresses)}" if message and addresses else message
 
 
 def _other_load_balancer_message(request: IpRequest) -> str:
-    namespace, _, name = request.key.partition("/")
+    namespace, _, name = request.service_key.partition("/")
     return (
         f"the service has the IP {_format_addresses(request.current_ips)} from another load balancer, "
         "so weave ignores it; if "

@@ -16,11 +16,11 @@ from weave.kube import limits
 from weave.kube.client import KubeClient
 from weave.kube.delta import Document, delta_messages
 from weave.kube.endpoint_slices import watch_slices
-from weave.kube.events import EventPoster
+from weave.kube.events import EventRecorder
 from weave.kube.informer import Informer, ObjectUpdate
 from weave.kube.loadbalancers.allocator import ExternalIpAllocator, keep_if_load_balancer
 from weave.kube.loadbalancers.destinations import service_documents
-from weave.kube.loadbalancers.endpoints import ParsedSlice, read_slice
+from weave.kube.loadbalancers.endpoints import ParsedEndpointSlice, read_slice
 from weave.kube.loadbalancers.requests import status_addresses
 from weave.kube.loadbalancers.statuses import announced_event, not_announced_event
 from weave.kube.node.clients import RouterClient
@@ -50,9 +50,9 @@ class LoadBalancerController:
         self._rng = rng
         self._router = router
         self._nodes = nodes
-        self._events = EventPoster(client, COMPONENT, options.node)
+        self._events = EventRecorder(client, COMPONENT, options.node)
         self._services = Informer(keep_if_load_balancer)
-        self._slices = Informer(read_slice, index=lambda endpoint_slice: endpoint_slice.service)
+        self._slices = Informer(read_slice, index=lambda endpoint_slice: endpoint_slice.service_key)
         self._desired_services: dict[str, Document] | None = None
         """The cached documents of the services; None after a service or one of its endpoints has changed."""
         self._synced_services: dict[str, Document] | None = None
@@ -69,17 +69,17 @@ class LoadBalancerController:
         )
         self._services.subscribe(lambda _: self._invalidate_desired_services())
         self._slices.subscribe(self._slices_changed)
-        self._is_excluded = False
+        self._is_local_node_excluded = False
         nodes.subscribe(self._nodes_changed)
 
     async def run(self) -> None:
         """Run until cancelled. If no address pool is configured, only clear the router's LoadBalancer services."""
         options = self._options
-        if not options.external_pools.all_ranges:
+        if not options.external_ip_pools.all_ranges:
             await retry_until_done("load-balancers", self._clear_router_services, impact=IMPACT)
             return
         allocator = ExternalIpAllocator(
-            options.external_pools,
+            options.external_ip_pools,
             options.node,
             options.namespace,
             self._client,
@@ -94,17 +94,17 @@ class LoadBalancerController:
             nursery.start_soon(partial(list_and_watch, self._client, SERVICES, self._services.apply, rng=self._rng))
             nursery.start_soon(watch_slices, self._client, self._slices.apply, self._rng)
 
-    def _slices_changed(self, updates: Sequence[ObjectUpdate[ParsedSlice]]) -> None:
+    def _slices_changed(self, updates: Sequence[ObjectUpdate[ParsedEndpointSlice]]) -> None:
         services = self._services.snapshot()
         if any(
-            endpoint_slice.service in services for update in updates for endpoint_slice in update.old_and_new_values
+            endpoint_slice.service_key in services for update in updates for endpoint_slice in update.old_and_new_values
         ):
             self._invalidate_desired_services()
 
     def _nodes_changed(self, _updates: Sequence[ObjectUpdate[NodeView]]) -> None:
         excluded = is_excluded_from_load_balancers(self._nodes.snapshot(), self._options.node)
-        if excluded != self._is_excluded:
-            self._is_excluded = excluded
+        if excluded != self._is_local_node_excluded:
+            self._is_local_node_excluded = excluded
             self._invalidate_desired_services()
 
     def _invalidate_desired_services(self) -> None:
@@ -130,17 +130,19 @@ class LoadBalancerController:
         )  # if this pass fails halfway, the next pass does a full sync
         for message in list(delta_messages(desired, sent)) or [{}]:
             state = await self._router.send_load_balancers(message)
-        if not state.has_all_services:  # the router has restarted
+        if not state.has_full_sync:  # the router has restarted
             self._reconciler.trigger()
             return
         self._synced_services = desired
         self._post_announced_events(services, state.announced_ips)
-        self._post_unannounced_events(services, state.unannounced_reasons)
+        self._post_not_announced_events(services, state.unannounced_reasons)
 
     def _service_documents(self, services: Mapping[str, Object]) -> dict[str, Document]:
         options = self._options
-        documents = service_documents(services, self._slices.lookup_by_index, options.external_pools, options.ranges)
-        exclusion = {"excluded": [options.node]} if self._is_excluded else {}
+        documents = service_documents(
+            services, self._slices.lookup_by_index, options.external_ip_pools, options.pod_ranges
+        )
+        exclusion = {"excluded": [options.node]} if self._is_local_node_excluded else {}
         return {key: {**document, **exclusion} for key, document in documents.items()}
 
     def _post_announced_events(self, services: Mapping[str, Object], addresses: frozenset[str]) -> None:
@@ -149,9 +151,9 @@ class LoadBalancerController:
         self._announced_ips = addresses
         for service in services.values() if new else ():
             if any(str(address) in new for address in status_addresses(service)):
-                self._events.report(announced_event(service, self._options.node, str(trio.current_time())))
+                self._events.enqueue(announced_event(service, self._options.node, str(trio.current_time())))
 
-    def _post_unannounced_events(self, services: Mapping[str, Object], reasons: Mapping[str, str]) -> None:
+    def _post_not_announced_events(self, services: Mapping[str, Object], reasons: Mapping[str, str]) -> None:
         """Create an event on each service whose external IP no node has been able to announce for `UNANNOUNCED_S`."""
         now = trio.current_time()
         self._unannounced_since = {address: self._unannounced_since.get(address, now) for address in reasons}
@@ -159,4 +161,4 @@ class LoadBalancerController:
             for address in set(map(str, status_addresses(service))) & reasons.keys():
                 if now - self._unannounced_since[address] >= limits.UNANNOUNCED_S:
                     self._unannounced_since[address] = now + limits.REPEAT_EVENT_S
-                    self._events.report(not_announced_event(service, address, reasons[address]))
+                    self._events.enqueue(not_announced_event(service, address, reasons[address]))

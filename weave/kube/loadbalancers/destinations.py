@@ -18,9 +18,9 @@ from contextlib import suppress
 
 from weave.addresses import IPAddress, IPNetwork, ip_network
 from weave.kube.delta import Document
-from weave.kube.loadbalancers.endpoints import ParsedSlice, SliceEndpoint
+from weave.kube.loadbalancers.endpoints import ParsedEndpointSlice, SliceEndpoint
 from weave.kube.loadbalancers.pool_config import PoolConfig
-from weave.kube.loadbalancers.requests import LOCAL, Port, is_weave_load_balancer, protocol_and_port, status_addresses
+from weave.kube.loadbalancers.requests import LOCAL, Port, is_weave_load_balancer, parse_service_port, status_addresses
 from weave.kube.resource import Object, as_list, as_mapping, as_text, metadata
 
 MAX_BACKENDS = 1000
@@ -32,7 +32,7 @@ PROTOCOLS = {"TCP": "tcp", "UDP": "udp"}
 
 def service_documents(
     services: Mapping[str, Object],
-    slices: Callable[[str], Sequence[ParsedSlice]],
+    slices: Callable[[str], Sequence[ParsedEndpointSlice]],
     pool_config: PoolConfig,
     pods: Sequence[IPNetwork],
 ) -> dict[str, Document]:
@@ -48,19 +48,19 @@ def service_documents(
         ) is not None:
             documents[key] = document
             for address in addresses:
-                used[address].update(map(protocol_and_port, _unclaimed_ports(service, taken)))
+                used[address].update(map(parse_service_port, _non_conflicting_ports(service, taken)))
     return documents
 
 
-def _unclaimed_ports(service: Object, taken: Collection[Port]) -> list[Object]:
+def _non_conflicting_ports(service: Object, taken: Collection[Port]) -> list[Object]:
     ports = map(as_mapping, as_list(as_mapping(service.get("spec")).get("ports")))
-    return [port for port in ports if protocol_and_port(port) not in taken]
+    return [port for port in ports if parse_service_port(port) not in taken]
 
 
 def load_balancer_service_json(
     key: str,
     service: Object,
-    slices: Sequence[ParsedSlice],
+    slices: Sequence[ParsedEndpointSlice],
     pool_config: PoolConfig,
     pods: Iterable[IPNetwork],
     *,
@@ -78,7 +78,7 @@ def load_balancer_service_json(
     endpoints = [endpoint for endpoint_slice in slices for endpoint in endpoint_slice.endpoints]
     on_host = {endpoint for endpoint in endpoints if not any(endpoint.address in network for network in networks)}
     sources = as_list(spec.get("loadBalancerSourceRanges"))
-    ports = _ports_with_backends(_unclaimed_ports(service, taken), slices, on_host)
+    ports = _ports_with_backends(_non_conflicting_ports(service, taken), slices, on_host)
     return {
         "service": key,
         "addresses": addresses,
@@ -98,7 +98,7 @@ def _valid_source_ranges(sources: Iterable[object]) -> Iterator[str]:
 
 
 def _ports_with_backends(
-    ports: Sequence[Object], slices: Sequence[ParsedSlice], on_host: set[SliceEndpoint]
+    ports: Sequence[Object], slices: Sequence[ParsedEndpointSlice], on_host: set[SliceEndpoint]
 ) -> list[Document]:
     most = max(1, MAX_BACKENDS // max(1, len(ports)))
     while True:
@@ -117,13 +117,13 @@ def _ports_with_backends(
 
 
 def _backend_documents(
-    port: tuple[str, str], slices: Sequence[ParsedSlice], max_backends: int, on_host: set[SliceEndpoint]
+    port: tuple[str, str], slices: Sequence[ParsedEndpointSlice], max_backends: int, on_host: set[SliceEndpoint]
 ) -> list[Document]:
     """Return the backends of a port, grouped by node and target port."""
     numbers = {
-        endpoint: endpoint_slice.ports[port]
+        endpoint: endpoint_slice.target_ports[port]
         for endpoint_slice in slices
-        if port in endpoint_slice.ports
+        if port in endpoint_slice.target_ports
         for endpoint in endpoint_slice.endpoints
     }
     groups: defaultdict[tuple[str, int, bool], list[str]] = defaultdict(list)

@@ -4,7 +4,7 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 
 from weave.addresses import IPAddress, is_address, parse_address
-from weave.kube.resource import Object, as_list, as_mapping, as_text, service_of
+from weave.kube.resource import Object, as_list, as_mapping, as_text, service_key_of
 
 NODE_OF_ENDPOINT = "kubernetes.io/hostname"
 """Kubernetes 1.20 stores an endpoint's node under this topology key."""
@@ -24,24 +24,24 @@ class SliceEndpoint:
 
 
 @dataclass(frozen=True, slots=True)
-class ParsedSlice:
+class ParsedEndpointSlice:
     """A parsed EndpointSlice: endpoints that share the same ports."""
 
-    service: str
-    ports: dict[tuple[str, str], int]
+    service_key: str
+    target_ports: dict[tuple[str, str], int]
     """The target ports, by name and protocol of the service port."""
     endpoints: tuple[SliceEndpoint, ...]
 
 
-def read_slice(value: Object) -> ParsedSlice:
+def read_slice(value: Object) -> ParsedEndpointSlice:
     """Parse the ports and endpoints of an EndpointSlice."""
     ports = {
         (as_text(port.get("name")), as_text(port.get("protocol")) or "TCP"): number
         for port in map(as_mapping, as_list(value.get("ports")))
         if isinstance(number := port.get("port"), int)
     }
-    return ParsedSlice(
-        service_of(value), ports, tuple(_read_endpoints(map(as_mapping, as_list(value.get("endpoints")))))
+    return ParsedEndpointSlice(
+        service_key_of(value), ports, tuple(_read_endpoints(map(as_mapping, as_list(value.get("endpoints")))))
     )
 
 

@@ -21,17 +21,17 @@ _POOL_NAME = re.compile(r"[a-z0-9][a-z0-9.-]*")
 class PoolConfig:
     """The pools of external IPs, and which services may use them."""
 
-    ranges: AddressRanges
+    default_ranges: AddressRanges
     """The ranges for services that name no pool."""
     is_default_class: bool
     """Services without a `loadBalancerClass` also get IPs."""
-    pools: Mapping[str, AddressRanges] = field(default_factory=dict, hash=False)
-    """The named pools. They may overlap each other and `ranges`."""
+    named_pools: Mapping[str, AddressRanges] = field(default_factory=dict, hash=False)
+    """The named pools. They may overlap each other and `default_ranges`."""
 
     @property
     def all_ranges(self) -> AddressRanges:
         """Return the IP ranges of all pools. If there are no ranges, the load balancer is disabled."""
-        return merge_pools(self.ranges, *self.pools.values())
+        return merge_pools(self.default_ranges, *self.named_pools.values())
 
 
 def merge_pools(*pools: AddressRanges) -> AddressRanges:
@@ -76,7 +76,7 @@ def pool_config_from_environment(
             f"the same option; remove {ALIAS}: kubectl -n kube-system edit configmap weave-net-options"
         )
     pool_config = pool_configs.pop() if pool_configs else read_pool_config("", pods, is_default_class=is_default_class)
-    return replace(pool_config, pools=_read_pools(environ.get(POOLS_VARIABLE, ""), pods))
+    return replace(pool_config, named_pools=_read_pools(environ.get(POOLS_VARIABLE, ""), pods))
 
 
 def _read_pools(text: str, pods: Sequence[IPNetwork]) -> dict[str, AddressRanges]:
@@ -84,7 +84,9 @@ def _read_pools(text: str, pods: Sequence[IPNetwork]) -> dict[str, AddressRanges
     pools: dict[str, AddressRanges] = {}
     for entry in filter(None, map(str.strip, re.split(r"[;\n]", text))):
         name, _, value = map(str.strip, entry.lower().partition("="))
-        ranges = read_pool_config(value, pods, is_default_class=False, variable=f"{POOLS_VARIABLE}: {name}").ranges
+        ranges = read_pool_config(
+            value, pods, is_default_class=False, variable=f"{POOLS_VARIABLE}: {name}"
+        ).default_ranges
         if not ranges or not _POOL_NAME.fullmatch(name):
             raise LocalError(
                 f"{POOLS_VARIABLE}: {entry!r} is not a pool; write NAME=RANGES, such as "

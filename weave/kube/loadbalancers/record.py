@@ -19,7 +19,8 @@ KEY = "addresses"
 def encode_allocations(record: Record) -> str:
     """Return the record of allocated external IPs as text, with one line for each service."""
     return json.dumps(
-        {key: " ".join([entry.uid, *map(str, entry.addresses)]) for key, entry in sorted(record.items())}, indent=0
+        {key: " ".join([entry.service_uid, *map(str, entry.addresses)]) for key, entry in sorted(record.items())},
+        indent=0,
     )
 
 

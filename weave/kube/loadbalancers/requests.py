@@ -48,13 +48,13 @@ Port = tuple[str, int]
 class IpRequest:
     """One service that needs external IPs."""
 
-    key: str
-    uid: str
+    service_key: str
+    service_uid: str
     creation_timestamp: str
     """The creation time of the service, in RFC 3339 format."""
-    has_weave_class: bool
+    has_weave_lb_class: bool
     """The service sets weave's `loadBalancerClass`. A service without a class may belong to another load balancer."""
-    families: tuple[int, ...]
+    ip_families: tuple[int, ...]
     """The IP families of the service, the primary family first."""
     requires_all_families: bool
     """The service requires dual stack: it gets no IP unless both IP families can be allocated."""
@@ -75,7 +75,7 @@ class IpRequest:
 
     def may_share_with(self, other: "IpRequest") -> bool:
         """Return whether this service allows sharing its IP with the namespace of another service."""
-        return not self.sharing_namespaces.isdisjoint((ANY_NAMESPACE, other.key.partition("/")[0]))
+        return not self.sharing_namespaces.isdisjoint((ANY_NAMESPACE, other.service_key.partition("/")[0]))
 
 
 def read_requests(services: Mapping[str, Object], *, is_default_class: bool) -> dict[str, IpRequest]:
@@ -112,7 +112,7 @@ def other_load_balancer_ips(services: Mapping[str, Object], *, is_default_class:
         if as_mapping(service.get("spec")).get("type") == LOAD_BALANCER
         and not is_weave_load_balancer(service, is_default_class=is_default_class)
     ]
-    return {address: other.key for other in others for address in (*other.current_ips, *other.requested_ips)}
+    return {address: other.service_key for other in others for address in (*other.current_ips, *other.requested_ips)}
 
 
 def unsupported_annotations(service: Object) -> list[str]:
@@ -139,15 +139,15 @@ def _read_request(key: str, service: Object) -> IpRequest:
         key,
         as_text(meta.get("uid")),
         as_text(meta.get("creationTimestamp")),
-        has_weave_class=spec.get("loadBalancerClass") == WEAVE_CLASS,
-        families=families,
+        has_weave_lb_class=spec.get("loadBalancerClass") == WEAVE_CLASS,
+        ip_families=families,
         requires_all_families=spec.get("ipFamilyPolicy") != "PreferDualStack",
         requested_ips=requested,
         sharing_key=_first_annotation(annotations, SHARING)[1],
         sharing_namespaces=_sharing_namespaces(key, annotations),
         pool=_first_annotation(annotations, POOL)[1].lower(),
         ports=frozenset(
-            port for port in map(protocol_and_port, map(as_mapping, as_list(spec.get("ports")))) if port[1]
+            port for port in map(parse_service_port, map(as_mapping, as_list(spec.get("ports")))) if port[1]
         ),
         local_traffic_pod_selector=_format_selector(spec) if spec.get("externalTrafficPolicy") == LOCAL else "",
         current_ips=status_addresses(service),
@@ -169,7 +169,7 @@ def _ip_families(spec: Object) -> tuple[int, ...]:
     return named or (6 if ":" in as_text(spec.get("clusterIP")) else 4,)
 
 
-def protocol_and_port(port: Object) -> Port:
+def parse_service_port(port: Object) -> Port:
     """Return the protocol and number of a service port; the number is 0 if it is invalid."""
     number = port.get("port")
     return as_text(port.get("protocol")) or "TCP", number if isinstance(number, int) else 0

@@ -24,7 +24,7 @@ UNSUPPORTED = "UnsupportedAnnotation"
 class ServiceStatusChange:
     """The desired IPs in the status of a service."""
 
-    key: str
+    service_key: str
     addresses: tuple[IPAddress, ...]
 
 
@@ -41,7 +41,9 @@ def plan_ip_removals(
         present = status_addresses(service)
         if key in requests:
             kept = _desired_ips(key, present, decision)
-        elif key in before and before[key].uid == as_text(metadata(service).get("uid")):  # no longer a LoadBalancer
+        elif key in before and before[key].service_uid == as_text(
+            metadata(service).get("uid")
+        ):  # no longer a LoadBalancer
             kept = tuple(address for address in present if address not in before[key].addresses)
         else:
             continue
@@ -65,9 +67,9 @@ def plan_ip_additions(
 
 
 def _desired_ips(key: str, current_ips: tuple[IPAddress, ...], decision: AllocationResult) -> tuple[IPAddress, ...]:
-    if key in decision.foreign_services:
+    if key in decision.other_load_balancer_services:
         return current_ips
-    return decision.record[key].addresses if key in decision.record else ()
+    return decision.assignments[key].addresses if key in decision.assignments else ()
 
 
 def status_patch(service: Object, addresses: tuple[IPAddress, ...]) -> Object:
@@ -83,14 +85,18 @@ def ip_assigned_event(service: Object) -> KubeEvent:
     """Return the event that reports the IPs allocated to a service."""
     listed = ", ".join(f'"{address}"' for address in status_addresses(service))
     return KubeEvent(
-        service, ASSIGNED, f"Assigned IP [{listed}]", is_type_normal=True, nonce=resource_version_of(service)
+        service, ASSIGNED, f"Assigned IP [{listed}]", is_type_normal=True, dedup_nonce=resource_version_of(service)
     )
 
 
 def announced_event(service: Object, node: str, nonce: str) -> KubeEvent:
     """Return the event that reports which node now announces the IP of a service."""
     return KubeEvent(
-        service, ANNOUNCED, f'announcing from node "{node}" with protocol "layer2"', is_type_normal=True, nonce=nonce
+        service,
+        ANNOUNCED,
+        f'announcing from node "{node}" with protocol "layer2"',
+        is_type_normal=True,
+        dedup_nonce=nonce,
     )
 
 

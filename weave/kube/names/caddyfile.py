@@ -24,8 +24,8 @@ class CorefileToken:
     """One token, with its offsets and line number."""
 
     text: str
-    start: int
-    end: int
+    start_offset: int
+    end_offset: int
     line: int
 
 
@@ -43,8 +43,8 @@ class ServerBlock:
 
     keys: tuple[str, ...]
     directives: tuple[Directive, ...]
-    start: int
-    end: int
+    start_offset: int
+    end_offset: int
 
 
 def parse_server_blocks(text: str) -> list[ServerBlock]:
@@ -62,7 +62,7 @@ def parse_server_blocks(text: str) -> list[ServerBlock]:
         if not keys:
             raise BadCorefile(f"line {tokens[index].line} has a server block without a zone")
         directives = tuple(_parse_directives(tokens[opening + 1 : closing]))
-        blocks.append(ServerBlock(keys, directives, tokens[index].start, tokens[closing].end))
+        blocks.append(ServerBlock(keys, directives, tokens[index].start_offset, tokens[closing].end_offset))
         index = closing + 1
     return blocks
 
@@ -71,7 +71,9 @@ def imported_files(text: str) -> list[str]:
     """Return the files that a Corefile imports outside its server blocks."""
     blocks = parse_server_blocks(text)
     outside = [
-        token for token in _tokenize(text) if not any(block.start <= token.start < block.end for block in blocks)
+        token
+        for token in _tokenize(text)
+        if not any(block.start_offset <= token.start_offset < block.end_offset for block in blocks)
     ]
     return [token.text for token in outside if token.text != "import"]
 

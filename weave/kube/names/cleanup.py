@@ -44,19 +44,19 @@ class UninstallServiceAccount:
         self._client = client
         self._is_in_supported_namespace = namespace == NAMESPACE
         self._token = ""
-        self._renew_at = 0.0
+        self._renew_token_at = 0.0
 
     @property
     def client(self) -> KubeClient | None:
         """Return a client that authenticates as this account; None if there is no token."""
         return self._client.with_token(self._token) if self._token else None
 
-    async def ensure(self) -> None:
+    async def create_or_renew(self) -> None:
         """Create the ServiceAccount that removes the stub zone on uninstall, and its role, if they are missing.
 
         Renew the account's token when due.
         """
-        if not self._is_in_supported_namespace or trio.current_time() < self._renew_at:
+        if not self._is_in_supported_namespace or trio.current_time() < self._renew_token_at:
             return
         role = await self._create_if_missing(ROLES, {"rules": RULES})
         owner = {
@@ -83,7 +83,7 @@ class UninstallServiceAccount:
             },
         )
         self._token = as_text(as_mapping(response.get("status")).get("token"))
-        self._renew_at = trio.current_time() + limits.CLEANUP_RENEWAL_S
+        self._renew_token_at = trio.current_time() + limits.CLEANUP_RENEWAL_S
 
     async def delete(self) -> None:
         """Delete the cleanup ServiceAccount, authenticating with that account's token if available."""

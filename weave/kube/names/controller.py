@@ -25,12 +25,12 @@ from weave.kube.informer import Informer, keep_unparsed
 from weave.kube.names.cleanup import UninstallServiceAccount
 from weave.kube.names.corefile import StubZone
 from weave.kube.names.pod_names import desired_dns_records, registered_dns_records
-from weave.kube.names.services import service_dns_json_chunks
+from weave.kube.names.services import service_dns_documents
 from weave.kube.names.stub_zone import StubZoneEditor
 from weave.kube.node.clients import RouterClient
 from weave.kube.node.nodes import NodeView
 from weave.kube.node.options import NodeOptions
-from weave.kube.resource import SERVICES, Object, service_of
+from weave.kube.resource import SERVICES, Object, service_key_of
 from weave.kube.watch import list_and_watch
 from weave.logs import fields
 from weave.system.reconciler import Reconciler
@@ -50,12 +50,15 @@ class StubZoneController:
         self._editor = StubZoneEditor(
             client,
             StubZone(
-                options.dns.domain, options.ranges, options.dns.addresses, has_clusterset=bool(options.dns.cluster_name)
+                options.dns.domain,
+                options.pod_ranges,
+                options.dns.addresses,
+                forwards_clusterset_domain=bool(options.dns.cluster_name),
             ),
         )
         self._service_account = UninstallServiceAccount(client, options.namespace)
         self._has_coredns = True
-        self._zone = Reconciler(
+        self._zone_reconciler = Reconciler(
             "stub-zone", self._reconcile_zone, impact="cannot update the stub zone in CoreDNS", max_backoff_s=inf
         )
         self._account_reconciler = Reconciler(
@@ -71,18 +74,18 @@ class StubZoneController:
         On uninstall, remove the stub zone, unless a Helm hook will remove it.
         """
         if self._has_uninstall_hook:
-            await self._zone.run()
+            await self._zone_reconciler.run()
         if not self._is_enabled:
             await self._service_account.delete()
-            await self._zone.run()
+            await self._zone_reconciler.run()
         try:
             async with trio.open_nursery() as nursery:
-                await nursery.start(self._zone.run)
+                await nursery.start(self._zone_reconciler.run)
                 await self._account_reconciler.run()
         finally:
             with trio.move_on_after(limits.CLEANUP_S, shield=True):
                 try:
-                    await self._clean_up()
+                    await self._clean_up_stub_zone()
                 except WeaveError as exc:
                     log.warning("cannot remove the stub zone from CoreDNS", extra=fields(reason=exc))
 
@@ -101,7 +104,7 @@ class StubZoneController:
             )
             interval = inf
         finally:
-            self._zone.trigger_at(trio.current_time() + interval * self._rng.uniform(0.5, 1.0))
+            self._zone_reconciler.trigger_at(trio.current_time() + interval * self._rng.uniform(0.5, 1.0))
             self._account_reconciler.trigger()
         if self._is_enabled and had_coredns and not self._has_coredns:
             log.info(
@@ -112,9 +115,9 @@ class StubZoneController:
     async def _reconcile_cleanup_account(self) -> None:
         if self._has_coredns:
             with trio.fail_after(limits.REQUEST_DEADLINE_S):
-                await self._service_account.ensure()
+                await self._service_account.create_or_renew()
 
-    async def _clean_up(self) -> None:
+    async def _clean_up_stub_zone(self) -> None:
         """Remove the stub zone with weave's service account, or with the cleanup account if that fails."""
         try:
             await self._remove_stub_zone(self._editor)
@@ -154,7 +157,7 @@ async def run_dns(
                 "cannot register the shared DNS names of pods",
                 router,
                 [pods],
-                partial(_sync_pod_names, router, pods),
+                partial(_sync_pod_dns_records, router, pods),
             ).run
         )
         if options.dns.cluster_domain:
@@ -189,8 +192,8 @@ def _make_router_reconciler(
     return reconciler
 
 
-async def _sync_pod_names(router: RouterClient, pods: Informer[Object]) -> None:
-    report = await router.report()
+async def _sync_pod_dns_records(router: RouterClient, pods: Informer[Object]) -> None:
+    report = await router.status_report()
     dns = report["DNS"]
     if dns is None:
         return
@@ -198,9 +201,9 @@ async def _sync_pod_names(router: RouterClient, pods: Informer[Object]) -> None:
     desired = desired_dns_records(pods.snapshot(), attachments, dns["Domain"])
     actual = registered_dns_records(dns["Entries"], report["Router"]["Name"])
     for name in sorted(actual - desired):
-        await router.remove_dns_name(name.owner, name.fqdn, name.address)
+        await router.remove_dns_name(name.owner_id, name.fqdn, name.address)
     for name in sorted(desired - actual):
-        await router.add_dns_name(name.owner, name.fqdn, name.address)
+        await router.add_dns_name(name.owner_id, name.fqdn, name.address)
 
 
 class ClusterDnsSync:
@@ -208,16 +211,16 @@ class ClusterDnsSync:
 
     def __init__(self, router: RouterClient) -> None:
         self.services = Informer(keep_unparsed)
-        self.slices = Informer(keep_unparsed, index=service_of)
+        self.slices = Informer(keep_unparsed, index=service_key_of)
         self._router = router
         self._documents_by_service: dict[str, dict[str, Document]] = {}
         """The cached documents of each service. A change of the service or its endpoints evicts the entry."""
-        self._synced_services: dict[tuple[str, int], dict[str, Document]] = {}
+        self._synced_by_incarnation: dict[tuple[str, int], dict[str, Document]] = {}
         """The service documents that were sent to the router, keyed by the router's incarnation."""
         self.services.subscribe(lambda updates: self._evict_cached_documents(update.key for update in updates))
         self.slices.subscribe(
             lambda updates: self._evict_cached_documents(
-                service_of(endpoint_slice) for update in updates for endpoint_slice in update.old_and_new_values
+                service_key_of(endpoint_slice) for update in updates for endpoint_slice in update.old_and_new_values
             )
         )
 
@@ -239,9 +242,7 @@ class ClusterDnsSync:
         """Return the DNS data of all services, to be synced to the router."""
         for key, service in self.services.snapshot().items():
             if key not in self._documents_by_service:
-                self._documents_by_service[key] = service_dns_json_chunks(
-                    key, service, self.slices.lookup_by_index(key)
-                )
+                self._documents_by_service[key] = service_dns_documents(key, service, self.slices.lookup_by_index(key))
         return {
             key: document for documents in self._documents_by_service.values() for key, document in documents.items()
         }
@@ -251,12 +252,12 @@ class ClusterDnsSync:
             self._documents_by_service.pop(key, None)
 
     async def _sync(self) -> None:
-        sent, self._synced_services = (
-            self._synced_services,
+        sent, self._synced_by_incarnation = (
+            self._synced_by_incarnation,
             {},
         )  # if this pass fails halfway, the next pass does a full sync
-        incarnation = await self._router.incarnation()
+        incarnation = await self._router.peer_name_and_uid()
         desired = self.desired_documents()
         for message in delta_messages(desired, sent.get(incarnation)):
-            await self._router.send_services(message)
-        self._synced_services = {incarnation: desired}
+            await self._router.send_dns_services(message)
+        self._synced_by_incarnation = {incarnation: desired}

@@ -43,11 +43,11 @@ class StubZone:
 
     domain: str
     """The domain, without the trailing dot."""
-    ranges: tuple[IPNetwork, ...]
+    pod_ranges: tuple[IPNetwork, ...]
     """The pod ranges."""
     servers: tuple[str, ...]
     """CoreDNS tries the servers in this order."""
-    has_clusterset: bool = False
+    forwards_clusterset_domain: bool = False
     """CoreDNS also forwards `clusterset.local`."""
 
 
@@ -66,11 +66,11 @@ def remove_stub_zone(corefile: str, stub: StubZone) -> str:
     generated = {block.directives for block in parse_server_blocks(_render_stub_section(rest, stub, ()))}
     for block in reversed(parse_server_blocks(rest)):
         if block.directives in generated:
-            rest = rest[: block.start] + rest[block.end :].lstrip()
+            rest = rest[: block.start_offset] + rest[block.end_offset :].lstrip()
     return rest
 
 
-def render_custom_file(corefile: str, stub: StubZone, imported_files: Iterable[str] = ()) -> str:
+def render_coredns_custom_file(corefile: str, stub: StubZone, imported_files: Iterable[str] = ()) -> str:
     """Return the stub zone as a file for the Corefile to import; `imported_files` are the other imported files."""
     return _render_stub_section(corefile, stub, _served_zones(corefile, imported_files))
 
@@ -95,8 +95,8 @@ def _render_stub_section(corefile: str, stub: StubZone, served_zones: Collection
     """Return the stub zone's server block; empty if the Corefile already serves all of weave's zones."""
     main = _cluster_server_block(parse_server_blocks(corefile))
     port = _DEFAULT_PORT if main is None else _parse_block_key(main.keys[0])[1]
-    domains = [stub.domain, *([CLUSTERSET_DOMAIN] if stub.has_clusterset else [])]
-    zones = domains, [zone for range_ in stub.ranges for zone in reverse_zones(range_)]
+    domains = [stub.domain, *([CLUSTERSET_DOMAIN] if stub.forwards_clusterset_domain else [])]
+    zones = domains, [zone for range_ in stub.pod_ranges for zone in reverse_zones(range_)]
     names, addresses = ([zone for zone in part if (zone, port) not in served_zones] for part in zones)
     common = ["errors", *_bind_directive_lines(main)]
     forward = [f"forward . {' '.join(stub.servers)} {{", "    policy sequential", "    health_check 0.5s", "}"]

@@ -26,7 +26,7 @@ OWNER_SUFFIX = ":pod"
 class PodDnsRecord:
     """A pod's DNS name, with the IP address and the owner of the DNS record."""
 
-    owner: str
+    owner_id: str
     fqdn: str
     address: str
 

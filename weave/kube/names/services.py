@@ -7,7 +7,7 @@ A service is sent to the router as one JSON document, or as several if it has ma
 import json
 from collections.abc import Iterable, Iterator
 
-from weave.addresses import as_dns_label, is_address
+from weave.addresses import address_to_dns_label, is_address
 from weave.kube.delta import Document
 from weave.kube.resource import Object, as_list, as_mapping, as_text, metadata
 
@@ -21,7 +21,7 @@ MAX_PORTS_PER_PART = 100
 """The limit on the ports of one endpoint in one document."""
 
 
-def service_dns_json_chunks(key: str, service: Object, slices: Iterable[Object]) -> dict[str, Document]:
+def service_dns_documents(key: str, service: Object, slices: Iterable[Object]) -> dict[str, Document]:
     """Return a service's IPs, ports and endpoints as JSON objects for the router's DNS server.
 
     The first object has the key `key`. A service too large for one message continues in `key/1`, `key/2` and so on.
@@ -92,7 +92,11 @@ def _endpoint_documents(value: Object, *, is_headless: bool) -> Iterable[Documen
         hostname = endpoint.get("hostname")
         is_ready = as_mapping(endpoint.get("conditions")).get("ready") is not False
         if addresses and is_ready and (hostname or is_headless):
-            yield {"hostname": as_text(hostname) or as_dns_label(addresses[0]), "addresses": addresses, "ports": ports}
+            yield {
+                "hostname": as_text(hostname) or address_to_dns_label(addresses[0]),
+                "addresses": addresses,
+                "ports": ports,
+            }
 
 
 def _valid_addresses(values: Iterable[object]) -> list[str]:

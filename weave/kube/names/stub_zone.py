@@ -23,7 +23,7 @@ from weave.kube.names.corefile import (
     add_stub_zone,
     imports_custom_servers,
     remove_stub_zone,
-    render_custom_file,
+    render_coredns_custom_file,
 )
 from weave.kube.resource import CONFIG_MAPS, DAEMON_SETS, Object, as_mapping, as_text, metadata
 from weave.logs import fields
@@ -63,14 +63,14 @@ class StubZoneEditor:
         """Add or remove the stub zone; return whether a CoreDNS configuration exists."""
         file = await self._find_coredns_config_entry(is_enabled=is_enabled)
         if file is not None:
-            await self._update_entry(file, is_enabled=is_enabled)
+            await self._update_config_map_entry(file, is_enabled=is_enabled)
         return file is not None
 
     async def remove(self) -> None:
         """Remove the stub zone; raise `EnvironmentFailure` if every attempt conflicts with another writer."""
         for _ in range(limits.REMOVAL_ATTEMPTS):
             file = await self._find_coredns_config_entry(is_enabled=False)
-            if file is None or await self._update_entry(file, is_enabled=False):
+            if file is None or await self._update_config_map_entry(file, is_enabled=False):
                 return
         raise EnvironmentFailure(
             f"cannot remove {self.stub_zone.domain} from the CoreDNS configuration in {NAMESPACE}: "
@@ -92,7 +92,7 @@ class StubZoneEditor:
             if (config_map := await self._read_config_map(name)) is None:
                 continue
             try:
-                return await self._corefile_entry(config_map, is_enabled=is_enabled)
+                return await self._build_config_map_entry(config_map, is_enabled=is_enabled)
             except BadCorefile as exc:
                 raise EnvironmentFailure(
                     f"cannot add {self.stub_zone.domain} to the ConfigMap {NAMESPACE}/{name}: {exc}; add the lines "
@@ -100,11 +100,11 @@ class StubZoneEditor:
                 ) from exc
         return None
 
-    async def _update_entry(self, file: _ConfigMapEntry, *, is_enabled: bool) -> bool:
+    async def _update_config_map_entry(self, file: _ConfigMapEntry, *, is_enabled: bool) -> bool:
         """Update a key of CoreDNS's ConfigMap to its desired content; return False on a write conflict."""
         if file.is_current:
             return True
-        if not await self._write_entry(file):
+        if not await self._write_config_map_entry(file):
             return False
         log.info(
             "updated the CoreDNS configuration",
@@ -116,7 +116,7 @@ class StubZoneEditor:
         )
         return True
 
-    async def _corefile_entry(self, main: Object, *, is_enabled: bool) -> _ConfigMapEntry:
+    async def _build_config_map_entry(self, main: Object, *, is_enabled: bool) -> _ConfigMapEntry:
         data = as_mapping(main.get("data"))
         corefile = as_text(data.get(KEY))
         if not imports_custom_servers(corefile):
@@ -131,13 +131,13 @@ class StubZoneEditor:
         custom = await self._read_config_map(CUSTOM) or {"metadata": {"name": CUSTOM, "namespace": NAMESPACE}}
         others = [as_text(value) for key, value in as_mapping(custom.get("data")).items() if key != CUSTOM_KEY]
         return _ConfigMapEntry(
-            custom, CUSTOM_KEY, render_custom_file(corefile, self.stub_zone, others) if is_enabled else ""
+            custom, CUSTOM_KEY, render_coredns_custom_file(corefile, self.stub_zone, others) if is_enabled else ""
         )
 
     async def _read_config_map(self, name: str) -> Mapping[str, object] | None:
         return await self._client.get_or_none(CONFIG_MAPS.path(NAMESPACE, name))
 
-    async def _write_entry(self, file: _ConfigMapEntry) -> bool:
+    async def _write_config_map_entry(self, file: _ConfigMapEntry) -> bool:
         """Write the ConfigMap by compare-and-swap; return False on a conflict."""
         data = {**as_mapping(file.config_map.get("data")), file.key: file.desired_content}
         if not file.desired_content:

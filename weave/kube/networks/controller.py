@@ -16,7 +16,7 @@ from pathlib import Path
 
 import trio
 
-from weave.cni.network_files import find_configuration, read_configurations
+from weave.cni.network_files import find_cni_config, read_cni_configs
 from weave.cni.selections import MAIN_INTERFACE
 from weave.kube import limits
 from weave.kube.client import KubeClient
@@ -119,11 +119,11 @@ def network_status(
     return {
         pod: json.dumps([rows[name] for name in sorted(rows, key=MAIN_INTERFACE.__ne__)])
         for pod, rows in by_pod.items()
-        if len(pod) > 1 and rows.keys() >= _selected_interface_names(documents.get(pod, {}))
+        if len(pod) > 1 and rows.keys() >= _requested_interface_names(documents.get(pod, {}))
     }
 
 
-def _selected_interface_names(document: Mapping[str, object]) -> set[str]:
+def _requested_interface_names(document: Mapping[str, object]) -> set[str]:
     return {as_text(as_mapping(interface).get("interface")) for interface in as_list(document.get("interfaces"))}
 
 
@@ -185,7 +185,7 @@ async def _is_crd_served(client: KubeClient) -> bool:
     return True
 
 
-class PodNetworks:
+class SecondaryNetworkController:
     """The controller for the secondary networks of the local pods."""
 
     def __init__(
@@ -196,7 +196,7 @@ class PodNetworks:
         self._router = router
         self._rng = rng
         self._pods = pods
-        self._definitions = Informer(keep_unparsed)
+        self._attachment_definitions = Informer(keep_unparsed)
         self._namespaces = Informer(keep_unparsed)
         self._synced_pods: dict[str, Document] | None = None
         """The documents that the router has; None if it needs a full sync."""
@@ -213,7 +213,7 @@ class PodNetworks:
             impact="cannot update the network-status annotation of pods",
         )
         """A separate loop, so that a hanging API server does not delay the sync to the router."""
-        for informer in (self._pods, self._definitions, self._namespaces):
+        for informer in (self._pods, self._attachment_definitions, self._namespaces):
             informer.subscribe(lambda _: self._interface_reconciler.trigger())
 
     async def run(self) -> None:
@@ -229,7 +229,7 @@ class PodNetworks:
                     partial(create_crd, self._client),
                     impact="cannot create the NetworkAttachmentDefinition CRD",
                 )
-                await watch(NETWORK_DEFINITIONS, self._definitions.apply, may_be_absent=True)
+                await watch(NETWORK_DEFINITIONS, self._attachment_definitions.apply, may_be_absent=True)
 
     async def _sync(self) -> None:
         if not (self._pods.is_synced and self._namespaces.is_synced):
@@ -237,19 +237,22 @@ class PodNetworks:
         if self._synced_pods is None and not await self._router.is_ready():
             return
         definitions = NetworkDefinitions(
-            self._definitions.snapshot(),
-            self._options.network_namespaces,
+            self._attachment_definitions.snapshot(),
+            self._options.shared_k8s_namespaces,
             self._namespaces.snapshot(),
-            partial(find_configuration, MULTUS_DIRECTORY),
+            partial(find_cni_config, MULTUS_DIRECTORY),
         )
         desired = await trio.to_thread.run_sync(
             partial(
-                self._pod_documents, self._pods.snapshot(), definitions, has_definitions=self._definitions.is_synced
+                self._pod_documents,
+                self._pods.snapshot(),
+                definitions,
+                has_definitions=self._attachment_definitions.is_synced,
             )
         )
         sent, self._synced_pods = self._synced_pods, None  # if this pass fails halfway, the next pass does a full sync
         for message in list(delta_messages(desired, sent)) or [{}]:
-            is_complete = await self._router.send_pods({**message, "used": True})
+            is_complete = await self._router.send_pod_interfaces({**message, "used": True})
         if is_complete:
             self._synced_pods = desired
         elif sent is not None:  # the router has restarted
@@ -293,7 +296,7 @@ class PodNetworks:
 
 def has_multus(directory: Path) -> bool:
     """Return whether Multus is configured on this node. Multus then calls weave to create secondary interfaces."""
-    for top in read_configurations(directory):
+    for top in read_cni_configs(directory):
         plugins = top.values.get("plugins")
         for plugin in [top.values, *(plugins if isinstance(plugins, list) else [])]:
             if isinstance(plugin, dict) and str(plugin.get("type")).startswith("multus"):

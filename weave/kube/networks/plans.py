@@ -7,16 +7,16 @@ document contains an error instead. The router returns the error to the kubelet,
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, replace
 
-from weave.cni.chain import PluginChain, read_chain
+from weave.cni.chain import PluginChain, read_plugin_chain
 from weave.cni.errors import CniError
-from weave.cni.extra import SecondaryInterface, read_gateways
-from weave.cni.reading import JsonFields, decode_config
+from weave.cni.extra import SecondaryInterfaceSpec, read_gateways
+from weave.cni.reading import JsonFields, decode_cni_config
 from weave.cni.selections import (
     DEFAULT_NETWORK,
     MAIN_INTERFACE,
     NETWORKS,
     NetworkSelection,
-    interface_names,
+    assign_interface_names,
     parse_network_selections,
 )
 from weave.errors import LocalError
@@ -36,7 +36,7 @@ STATIC_POD_UID = "kubernetes.io/config.hash"
 class NetworkDefinitions:
     """The networks that pods can select."""
 
-    objects: Mapping[str, object]
+    attachment_definitions: Mapping[str, object]
     """The NetworkAttachmentDefinitions, by namespace and name."""
     shared_namespaces: Collection[str]
     """The namespaces whose definitions all pods may use; `*` means all."""
@@ -55,15 +55,15 @@ class NetworkDefinitions:
                 f"{pod_namespace}, or add {selection.namespace} to NETWORK_NAMESPACES in the ConfigMap "
                 "weave-net-options"
             )
-        if key not in self.objects:
+        if key not in self.attachment_definitions:
             raise LocalError(
                 f"there is no NetworkAttachmentDefinition {selection.name} in the namespace "
                 f"{selection.namespace}; create it, or correct the annotation"
             )
-        configuration = as_text(as_mapping(as_mapping(self.objects[key]).get("spec")).get("config"))
+        configuration = as_text(as_mapping(as_mapping(self.attachment_definitions[key]).get("spec")).get("config"))
         try:
-            return read_chain(
-                decode_config(configuration.encode()) if configuration else self._read_network_file(selection.name),
+            return read_plugin_chain(
+                decode_cni_config(configuration.encode()) if configuration else self._read_network_file(selection.name),
                 selection.name,
             )
         except CniError as exc:
@@ -105,7 +105,7 @@ def desired_pod_interfaces_json(pod: object, definitions: NetworkDefinitions, *,
         document["own"] = own
     if not has_networks or not has_networks_annotation(pod):
         return document
-    interfaces: list[SecondaryInterface] = []
+    interfaces: list[SecondaryInterfaceSpec] = []
     for key, read in ((DEFAULT_NETWORK, _default_network_interface), (NETWORKS, _secondary_interfaces)):
         try:
             interfaces += read(as_text(annotations.get(key)), as_text(meta.get("namespace")), definitions)
@@ -125,7 +125,7 @@ def add_pod_and_namespace_labels(document: Document, pod: object, namespace: obj
 
 def _default_network_interface(
     annotation: str, namespace: str, definitions: NetworkDefinitions
-) -> list[SecondaryInterface]:
+) -> list[SecondaryInterfaceSpec]:
     """Return the interface that a pod's default-network annotation selects in place of the weave interface.
 
     The list is empty if the annotation selects no network.
@@ -140,22 +140,24 @@ def _default_network_interface(
     return [_build_interface(selection, MAIN_INTERFACE, namespace, offered) for selection in selections]
 
 
-def _secondary_interfaces(annotation: str, namespace: str, definitions: NetworkDefinitions) -> list[SecondaryInterface]:
+def _secondary_interfaces(
+    annotation: str, namespace: str, definitions: NetworkDefinitions
+) -> list[SecondaryInterfaceSpec]:
     selections = parse_network_selections(annotation, namespace)
     return [
         _build_interface(selection, name, namespace, definitions)
-        for selection, name in zip(selections, interface_names(selections), strict=True)
+        for selection, name in zip(selections, assign_interface_names(selections), strict=True)
     ]
 
 
 def _build_interface(
     selection: NetworkSelection, name: str, pod_namespace: str, definitions: NetworkDefinitions
-) -> SecondaryInterface:
-    return SecondaryInterface(
+) -> SecondaryInterfaceSpec:
+    return SecondaryInterfaceSpec(
         name,
         selection.attachment_definition_name,
         definitions.plugin_chain(selection, pod_namespace),
-        selection.capabilities,
+        selection.capability_args,
         selection.args,
         read_gateways(selection.gateways),
     )

@@ -11,9 +11,9 @@ The parsed settings are merged into the pod's CNI configuration, as if the conta
 import re
 from collections.abc import Mapping
 
-from weave.addresses import parse_address, parse_interface, parse_network
+from weave.addresses import parse_address, parse_ip_interface, parse_network
 from weave.api.egress import LABEL as EGRESS
-from weave.api.egress import annotation_to_label_value
+from weave.api.egress import encode_egress_label
 from weave.errors import LocalError
 from weave.kube.resource import as_mapping, as_text, metadata
 
@@ -69,11 +69,11 @@ def _parse_subnets(values: list[str]) -> dict[str, str]:
 
 
 def _parse_addresses(values: list[str]) -> list[str]:
-    return [str(parse_interface(value) if "/" in value else parse_address(value)) for value in values]
+    return [str(parse_ip_interface(value) if "/" in value else parse_address(value)) for value in values]
 
 
 def _parse_egress_labels(values: list[str]) -> list[dict[str, str]]:
-    return [{"key": EGRESS, "value": annotation_to_label_value(",".join(values))}]
+    return [{"key": EGRESS, "value": encode_egress_label(",".join(values))}]
 
 
 def _parse_bandwidth(values: list[str]) -> dict[str, int]:

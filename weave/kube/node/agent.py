@@ -19,19 +19,19 @@ import trio
 from weave.errors import EnvironmentFailure
 from weave.kube import limits
 from weave.kube.client import STRATEGIC_PATCH, KubeClient
-from weave.kube.exports.controller import ServiceExports
+from weave.kube.exports.controller import KubeServiceExportController
 from weave.kube.informer import Informer, ObjectUpdate, keep_unparsed
 from weave.kube.loadbalancers.controller import LoadBalancerController
 from weave.kube.names.controller import run_dns
-from weave.kube.networks.controller import PodNetworks
-from weave.kube.node.clients import PolicyClient, RouterClient
+from weave.kube.networks.controller import SecondaryNetworkController
+from weave.kube.node.clients import PolicyControllerClient, RouterClient
 from weave.kube.node.cni_install import CniPaths, install
 from weave.kube.node.files import remove_file, write_file
 from weave.kube.node.join import SavedMembership
 from weave.kube.node.nodes import NodeView, choose_peer_addresses, network_unavailable_patch, read_node
 from weave.kube.node.options import NodeOptions
-from weave.kube.node.portmap import supported_versions
-from weave.kube.node.reclaim_service import ReclaimService
+from weave.kube.node.portmap import query_portmap_cni_versions
+from weave.kube.node.reclaim_service import IpRangeReclaimService
 from weave.kube.node.registration import rfc3339_now
 from weave.kube.node.registry import ClusterRecordStore
 from weave.kube.node.state_file import load_membership, save_membership
@@ -56,27 +56,27 @@ class Agent:
         self._client = client
         self._rng = rng
         self._router = RouterClient(options.socket)
-        self._policy = PolicyClient(options.npc_socket)
+        self._policy_client = PolicyControllerClient(options.npc_socket)
         self._nodes = Informer(read_node)
         self._cni_paths = CniPaths(options.cni_source, options.cni_bin, options.cni_conf)
         self._is_router_ready = False
-        self._is_in_service = False
+        self._is_ready_for_pods = False
         """Pods can start on this node."""
-        self._sent_targets: tuple[str, ...] | None = None
-        self._sent_at = 0.0
-        self._condition_uid: str | None = None
+        self._sent_peer_addresses: tuple[str, ...] | None = None
+        self._peer_addresses_sent_at = 0.0
+        self._condition_set_on_node_uid: str | None = None
         """The uid of the Node object on which the condition was set."""
         self._router_incarnation: tuple[str, int] | None = None
         self._running_since = 0.0
-        self._reclaim_service: ReclaimService | None = None
+        self._reclaim_service: IpRangeReclaimService | None = None
         fast = partial(Reconciler, max_backoff_s=limits.POLL_ROUTER_S)
         self._readiness_reconciler = fast(
             "readiness", self._reconcile_readiness, impact="pods cannot start on this node"
         )
-        self._dial_target_reconciler = fast(
+        self._peer_address_reconciler = fast(
             "targets", self._reconcile_peer_addresses, impact="cannot update the router's peers"
         )
-        self._condition_reconciler = fast(
+        self._network_condition_reconciler = fast(
             "condition", self._reconcile_network_condition, impact="cannot set the node's network condition"
         )
         self._reclaim_reconciler = Reconciler(
@@ -108,20 +108,22 @@ class Agent:
             )
             for reconciler in (
                 self._readiness_reconciler,
-                self._dial_target_reconciler,
-                self._condition_reconciler,
+                self._peer_address_reconciler,
+                self._network_condition_reconciler,
                 self._reclaim_reconciler,
             ):
                 nursery.start_soon(reconciler.run)
             nursery.start_soon(run_dns, options, client, self._router, rng, pods, self._nodes)
-            nursery.start_soon(PodNetworks(options, client, self._router, rng, pods).run)
+            nursery.start_soon(SecondaryNetworkController(options, client, self._router, rng, pods).run)
             nursery.start_soon(LoadBalancerController(options, client, rng, self._router, self._nodes).run)
             if cluster := options.dns.cluster_name:
-                nursery.start_soon(ServiceExports(cluster, options.node, client, rng, self._router, self._nodes).run)
+                nursery.start_soon(
+                    KubeServiceExportController(cluster, options.node, client, rng, self._router, self._nodes).run
+                )
 
     def _nodes_changed(self, updates: Sequence[ObjectUpdate[NodeView]]) -> None:
-        self._dial_target_reconciler.trigger()
-        self._condition_reconciler.trigger()
+        self._peer_address_reconciler.trigger()
+        self._network_condition_reconciler.trigger()
         if any(update.old is None or update.new is None for update in updates):
             self._trigger_reclaim()
 
@@ -132,27 +134,27 @@ class Agent:
         write_file(self._options.ready_file.with_name(ALIVE_FILE), b"", 0o600)
         self._is_router_ready = await self._router.is_ready()
         if self._is_router_ready:
-            self._dial_target_reconciler.trigger()  # the router joins the mesh even while pods cannot start
-            if not self._is_in_service:
+            self._peer_address_reconciler.trigger()  # the router joins the mesh even while pods cannot start
+            if not self._is_ready_for_pods:
                 await self._prepare_node_for_pods()
         else:
-            self._sent_targets = None
-            if self._is_in_service:
+            self._sent_peer_addresses = None
+            if self._is_ready_for_pods:
                 self._mark_not_ready()
-        interval = limits.POLL_ROUTER_READY_S if self._is_in_service else limits.POLL_ROUTER_S
+        interval = limits.POLL_ROUTER_READY_S if self._is_ready_for_pods else limits.POLL_ROUTER_S
         self._readiness_reconciler.trigger_at(trio.current_time() + interval)
 
     async def _prepare_node_for_pods(self) -> None:
-        await self._router.expose()
-        if self._options.expects_npc and not await self._policy.has_loaded_rules():
+        await self._router.expose_host()
+        if self._options.expects_npc and not await self._policy_client.has_loaded_rules():
             raise EnvironmentFailure(
                 f"waiting for the policy controller at {self._options.npc_socket} to load its "
                 "rules; to run without network policy, set EXPECT_NPC=0"
             )
-        await trio.to_thread.run_sync(self._install_cni, await supported_versions(self._cni_paths.bin_dir))
-        self._is_in_service = True
-        self._condition_uid = None
-        self._condition_reconciler.trigger()
+        await trio.to_thread.run_sync(self._install_cni, await query_portmap_cni_versions(self._cni_paths.bin_dir))
+        self._is_ready_for_pods = True
+        self._condition_set_on_node_uid = None
+        self._network_condition_reconciler.trigger()
         log.info("pods can start on this node", extra=fields(node=self._options.node))
 
     def _install_cni(self, portmap_versions: Sequence[str] | None) -> None:
@@ -165,7 +167,7 @@ class Agent:
 
     def _mark_not_ready(self) -> None:
         remove_file(self._options.ready_file)
-        self._is_in_service = False
+        self._is_ready_for_pods = False
         log.warning(
             "the router is not ready; existing pods keep their network, and new pods wait",
             extra=fields(node=self._options.node),
@@ -176,18 +178,18 @@ class Agent:
             return
         targets = choose_peer_addresses(self._nodes.snapshot(), self._options.node)
         now = trio.current_time()
-        if targets == self._sent_targets and now - self._sent_at < RESEND_S:
+        if targets == self._sent_peer_addresses and now - self._peer_addresses_sent_at < RESEND_S:
             return
         await self._router.connect(targets)
-        if targets != self._sent_targets:
+        if targets != self._sent_peer_addresses:
             log.info("the router's peer address list changed", extra=fields(targets=",".join(targets) or "none"))
-        self._sent_targets = targets
-        self._sent_at = now
+        self._sent_peer_addresses = targets
+        self._peer_addresses_sent_at = now
 
     async def _reconcile_network_condition(self) -> None:
         """Clear the NetworkUnavailable condition when the router is ready. Clear it again if the Node is recreated."""
         node = self._nodes.snapshot().get(self._options.node)
-        if not self._is_in_service or node is None or node.uid == self._condition_uid:
+        if not self._is_ready_for_pods or node is None or node.uid == self._condition_set_on_node_uid:
             return
         with trio.fail_after(limits.REQUEST_DEADLINE_S):
             await self._client.patch(
@@ -195,7 +197,7 @@ class Agent:
                 network_unavailable_patch(rfc3339_now(), is_up=True),
                 STRATEGIC_PATCH,
             )
-        self._condition_uid = node.uid
+        self._condition_set_on_node_uid = node.uid
 
     # --- the cluster record --------------------------------------------------------------------------------------
 
@@ -208,31 +210,31 @@ class Agent:
         The delay gives the router time to sync the IPAM ring.
         """
         self._reclaim_reconciler.trigger_at(trio.current_time() + limits.POLL_RECORD_S * self._rng.uniform(0.8, 1.2))
-        if not self._is_in_service or not self._nodes.is_synced:
+        if not self._is_ready_for_pods or not self._nodes.is_synced:
             return
-        incarnation = await self._router.incarnation()
+        incarnation = await self._router.peer_name_and_uid()
         if incarnation != self._router_incarnation:
             self._router_incarnation = incarnation
             self._running_since = trio.current_time()
         if trio.current_time() - self._running_since < limits.SETTLE_S:
             return
         saved = await trio.to_thread.run_sync(load_membership, self._options.state_dir)
-        if saved is None or saved.peer != incarnation[0]:
+        if saved is None or saved.peer_name != incarnation[0]:
             raise EnvironmentFailure(
                 "the running router's peer name does not match the cluster membership saved in "
                 f"{self._options.state_dir}; start the router with `weave-kube router`"
             )
-        if self._reclaim_service is None or self._reclaim_service.saved_membership.peer != saved.peer:
+        if self._reclaim_service is None or self._reclaim_service.saved_membership.peer_name != saved.peer_name:
             self._reclaim_service = self._build_reclaim_service(saved)
         await self._reclaim_service.execute_next_step()
         if self._reclaim_service.made_progress:
             self._trigger_reclaim()
 
-    def _build_reclaim_service(self, saved: SavedMembership) -> ReclaimService:
+    def _build_reclaim_service(self, saved: SavedMembership) -> IpRangeReclaimService:
         def remember(record_id: str) -> None:
             save_membership(self._options.state_dir, replace(saved, record_id=record_id))
 
-        return ReclaimService(
+        return IpRangeReclaimService(
             self._options.node,
             saved,
             ClusterRecordStore(self._client, self._options.namespace),

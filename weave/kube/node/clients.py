@@ -29,7 +29,7 @@ T = TypeVar("T")
 class ExternalIpState:
     """The state of the services' external IPs, as the local router reports it."""
 
-    has_all_services: bool
+    has_full_sync: bool
     """The router has the complete list of services."""
     announced_ips: frozenset[str]
     """The IPs that this node announces."""
@@ -58,7 +58,7 @@ class RouterClient(_UnixSocketClient):
             return False
         return response.status == 200
 
-    async def report(self) -> "Report":
+    async def status_report(self) -> "Report":
         """Return the router's status report."""
         return await _run_in_thread(self._client.report)
 
@@ -70,13 +70,13 @@ class RouterClient(_UnixSocketClient):
         """Return the secondary interfaces of this node's containers."""
         return as_list(await self._request_json("GET", "extras"))
 
-    async def send_pods(self, message: Mapping[str, object]) -> bool:
+    async def send_pod_interfaces(self, message: Mapping[str, object]) -> bool:
         """Send the desired interfaces of pods; return whether the router now has the complete list of pods."""
         return as_mapping(await self._request_json("POST", "pods", message)).get("complete") is True
 
     async def add_dns_name(self, owner: str, fqdn: str, address: str) -> None:
         """Register a DNS name."""
-        await self._call("PUT", "name", owner, address, body={"fqdn": fqdn})
+        await self._request_or_raise("PUT", "name", owner, address, body={"fqdn": fqdn})
 
     async def remove_dns_name(self, owner: str, fqdn: str, address: str) -> None:
         """Remove a DNS name."""
@@ -92,9 +92,9 @@ class RouterClient(_UnixSocketClient):
             )
         )
 
-    async def send_services(self, message: Mapping[str, object]) -> None:
+    async def send_dns_services(self, message: Mapping[str, object]) -> None:
         """Send Kubernetes services to the router's cluster DNS; `weave.kube.delta` describes the message."""
-        await self._call("POST", "services", body=message)
+        await self._request_or_raise("POST", "services", body=message)
 
     async def send_load_balancers(self, message: Mapping[str, object]) -> ExternalIpState:
         """Send the router the services that have external IPs; return the state of these IPs."""
@@ -113,51 +113,51 @@ class RouterClient(_UnixSocketClient):
         response = as_mapping(await self._request_json("POST", "exports", message))
         return response.get("complete") is True, {key: str(why) for key, why in as_mapping(response["refused"]).items()}
 
-    async def imports(self) -> "ServiceImportListReport":
+    async def service_imports(self) -> "ServiceImportListReport":
         """Return the services that the router imports from all clusters."""
         return cast("ServiceImportListReport", await self._request_json("GET", "imports"))
 
-    async def incarnation(self) -> tuple[str, int]:
+    async def peer_name_and_uid(self) -> tuple[str, int]:
         """Return the router's peer name, and a number that changes with each restart."""
-        router = (await self.report())["Router"]
+        router = (await self.status_report())["Router"]
         return router["Name"], router["UID"]
 
     async def reachable_peers(self) -> frozenset[str]:
         """Return the peers that the router can reach."""
-        return frozenset(peer["Name"] for peer in (await self.report())["Router"]["Peers"] if peer["Reachable"])
+        return frozenset(peer["Name"] for peer in (await self.status_report())["Router"]["Peers"] if peer["Reachable"])
 
     async def connect(self, targets: Sequence[str]) -> None:
         """Replace the list of peer addresses that the router connects to."""
-        await self._call("POST", "connect", body={"peer": list(targets), "replace": True})
+        await self._request_or_raise("POST", "connect", body={"peer": list(targets), "replace": True})
 
-    async def expose(self) -> None:
+    async def expose_host(self) -> None:
         """Give the host an address on the pod network, and masquerade the pods' outbound traffic."""
-        await self._call("POST", "expose", body={"masquerade": True})
+        await self._request_or_raise("POST", "expose", body={"masquerade": True})
 
     async def take_over_ranges(self, peer: str) -> None:
         """Take over the addresses of a dead peer, if that peer owned any addresses."""
         try:
-            await self._call("DELETE", "peer", peer)
+            await self._request_or_raise("DELETE", "peer", peer)
         except Refused as exc:
             if exc.status != 404:
                 raise
 
     async def stop(self) -> None:
         """Stop the router, leaving its kernel configuration in place."""
-        await self._call("POST", "stop", body={"wipe": False})
+        await self._request_or_raise("POST", "stop", body={"wipe": False})
 
     async def _request_json(self, method: str, path: str, body: Mapping[str, object] | None = None) -> object:
         return await _run_in_thread(
             partial(self._client.request_json, method, path, body=body, timeout_s=STATUS_DEADLINE_S)
         )
 
-    async def _call(self, method: str, *path: str, body: Mapping[str, object] | None = None) -> None:
+    async def _request_or_raise(self, method: str, *path: str, body: Mapping[str, object] | None = None) -> None:
         await _run_in_thread(
             partial(self._client.request_or_raise, method, *path, body=body, timeout_s=OPERATION_DEADLINE_S)
         )
 
 
-class PolicyClient(_UnixSocketClient):
+class PolicyControllerClient(_UnixSocketClient):
     """A client of the policy controller's status API."""
 
     async def has_loaded_rules(self) -> bool:

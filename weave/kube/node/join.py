@@ -17,9 +17,9 @@ from weave.kube.node.membership import ClusterMembershipRecord, add_member, crea
 class SavedMembership:
     """The cluster membership that this node saved on its disk."""
 
-    peer: str
+    peer_name: str
     """The node's peer name; empty if it has none yet."""
-    seed: tuple[str, ...]
+    ipam_seed_peers: tuple[str, ...]
     """The peers of the initial allocation; empty if the node's router has never started."""
     ipam_range: str
     record_id: str
@@ -34,7 +34,7 @@ class JoinInputs:
     node: str
     ipam_range: str
     saved_membership: SavedMembership
-    record: ClusterMembershipRecord | None
+    membership_record: ClusterMembershipRecord | None
     node_names: Set[str]
     """All nodes of the cluster by name."""
     other_ready_nodes: Set[str]
@@ -61,7 +61,7 @@ class WriteClusterRecord:
 class StartRouter:
     """A join step: start the router with this IPAM seed (the peers that share the initial allocation)."""
 
-    ipam_seed: tuple[str, ...]
+    ipam_seed_peers: tuple[str, ...]
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,35 +90,39 @@ Verdict: TypeAlias = WriteClusterRecord | StartRouter | ResetRouterState | Retry
 
 def decide_join_step(now: JoinInputs) -> Verdict:
     """Return this node's next step in joining the cluster."""
-    record = now.record
-    if record is not None and record.range != now.ipam_range:
+    record = now.membership_record
+    if record is not None and record.ipam_range != now.ipam_range:
         return RefuseJoin(
-            f"the range of this cluster is {record.range}, but this node has IPALLOC_RANGE={now.ipam_range}; use "
+            f"the range of this cluster is {record.ipam_range}, but this node has IPALLOC_RANGE={now.ipam_range}; use "
             "the same range on all nodes. To change it, see docs/kubernetes.md"
         )
-    if now.ipam_range_error and not now.saved_membership.seed and (record is None or not record.seed):
+    if (
+        now.ipam_range_error
+        and not now.saved_membership.ipam_seed_peers
+        and (record is None or not record.ipam_seed_peers)
+    ):
         return RefuseJoin(now.ipam_range_error)
-    if record is None or (not record.seed and now.saved_membership.seed):
-        return _decide_without_record(now, record)
+    if record is None or (not record.ipam_seed_peers and now.saved_membership.ipam_seed_peers):
+        return _join_step_without_record(now, record)
     reason = _unusable_state_reason(now, record)
     if reason:
         return ResetRouterState(reason)
     if not now.is_local_peer_registered:
         return WriteClusterRecord(add_member(record, now.local_peer, now.node), adds_local_peer=True)
-    if record.seed:
-        return StartRouter(record.seed)
+    if record.ipam_seed_peers:
+        return StartRouter(record.ipam_seed_peers)
     missing = now.node_names - {member.node for member in record.members.values()}
     if not missing or now.seconds_since_start >= limits.BOOTSTRAP_WAIT_S:
         return WriteClusterRecord(finalize_ipam_seed(record, now.node_names | {now.node}), adds_local_peer=False)
     return RetryJoin(f"waiting up to {limits.BOOTSTRAP_WAIT_S:g} s for {len(missing)} more nodes to register")
 
 
-def _decide_without_record(now: JoinInputs, record: ClusterMembershipRecord | None) -> Verdict:
+def _join_step_without_record(now: JoinInputs, record: ClusterMembershipRecord | None) -> Verdict:
     """Return the step that creates a new cluster's membership record, restores a lost record, or waits for one."""
-    if now.saved_membership.seed:
-        base = create_record(now.new_record_id, now.ipam_range, now.saved_membership.seed)
+    if now.saved_membership.ipam_seed_peers:
+        base = create_record(now.new_record_id, now.ipam_range, now.saved_membership.ipam_seed_peers)
         if record is not None:  # other nodes created a new record, but it has no seed, so no router uses it yet
-            base = replace(record, seed=now.saved_membership.seed)
+            base = replace(record, ipam_seed_peers=now.saved_membership.ipam_seed_peers)
         return WriteClusterRecord(add_member(base, now.local_peer, now.node), adds_local_peer=True)
     if now.other_ready_nodes:
         return RetryJoin(
@@ -132,13 +136,13 @@ def _decide_without_record(now: JoinInputs, record: ClusterMembershipRecord | No
 
 def _unusable_state_reason(now: JoinInputs, record: ClusterMembershipRecord) -> str:
     """Return the reason to discard the router state on this node's disk; empty if the state is usable."""
-    if now.saved_membership.seed and record.seed != now.saved_membership.seed:
+    if now.saved_membership.ipam_seed_peers and record.ipam_seed_peers != now.saved_membership.ipam_seed_peers:
         return "the cluster's IPAM ring differs from the ring on this node's disk"
     is_member = now.local_peer in record.members
-    if now.saved_membership.seed and not is_member and record.record_id == now.saved_membership.record_id:
+    if now.saved_membership.ipam_seed_peers and not is_member and record.record_id == now.saved_membership.record_id:
         return "this node was removed from the cluster, and other nodes took over its addresses"
-    if now.local_peer in record.leaving or (
-        not now.saved_membership.seed and now.local_peer in record.seed and not is_member
+    if now.local_peer in record.leaving_members or (
+        not now.saved_membership.ipam_seed_peers and now.local_peer in record.ipam_seed_peers and not is_member
     ):
         return "this peer was removed from the cluster before it started"
     return ""

@@ -51,11 +51,11 @@ class ClusterMembershipRecord:
 
     record_id: str
     """A random id. A restored record has a new id, because it has no history of removed peers."""
-    range: str
-    seed: tuple[str, ...]
+    ipam_range: str
+    ipam_seed_peers: tuple[str, ...]
     """The peers of the initial allocation; empty until it is sealed."""
     members: Mapping[str, ClusterMember]
-    leaving: Mapping[str, LeavingMember]
+    leaving_members: Mapping[str, LeavingMember]
 
 
 def create_record(record_id: str, range_: str, seed: tuple[str, ...] = ()) -> ClusterMembershipRecord:
@@ -69,31 +69,35 @@ def add_member(record: ClusterMembershipRecord, peer: str, node: str) -> Cluster
     replaced = {other: member for other, member in record.members.items() if member.node == node and other != peer}
     members = {other: member for other, member in record.members.items() if other not in replaced}
     members[peer] = ClusterMember(node, 1 if before is None else before.start_count + 1)
-    leaving = {**record.leaving, **{other: LeavingMember(node, "", 0) for other in replaced}}
-    return replace(record, members=members, leaving=leaving)
+    leaving = {**record.leaving_members, **{other: LeavingMember(node, "", 0) for other in replaced}}
+    return replace(record, members=members, leaving_members=leaving)
 
 
 def finalize_ipam_seed(record: ClusterMembershipRecord, nodes: Set[str]) -> ClusterMembershipRecord:
     """Return the membership record with its IPAM seed set permanently to the members whose nodes still exist."""
-    assert not record.seed, "the initial allocation is already sealed"
+    assert not record.ipam_seed_peers, "the initial allocation is already sealed"
     present = sorted(peer for peer, member in record.members.items() if member.node in nodes)
-    return replace(record, seed=tuple(present[: limits.MAX_SEED]))
+    return replace(record, ipam_seed_peers=tuple(present[: limits.MAX_SEED]))
 
 
-def claim_leaving_member(record: ClusterMembershipRecord, peer: str, claimant: str) -> ClusterMembershipRecord:
+def claim_member_takeover(record: ClusterMembershipRecord, peer: str, claimant: str) -> ClusterMembershipRecord:
     """Return the membership record with `peer` marked as leaving, and `claimant` as the peer that takes its IPs."""
     member = record.members.get(peer)
-    leaving = record.leaving.get(peer)
+    leaving = record.leaving_members.get(peer)
     known = member or leaving
     node = "" if known is None else known.node
     term = 1 if leaving is None else leaving.claim_term + 1
     members = {other: other_member for other, other_member in record.members.items() if other != peer}
-    return replace(record, members=members, leaving={**record.leaving, peer: LeavingMember(node, claimant, term)})
+    return replace(
+        record, members=members, leaving_members={**record.leaving_members, peer: LeavingMember(node, claimant, term)}
+    )
 
 
 def remove_leaving_member(record: ClusterMembershipRecord, peer: str) -> ClusterMembershipRecord:
     """Return the membership record with a leaving peer removed, after the takeover of that peer's addresses."""
-    return replace(record, leaving={other: leaving for other, leaving in record.leaving.items() if other != peer})
+    return replace(
+        record, leaving_members={other: leaving for other, leaving in record.leaving_members.items() if other != peer}
+    )
 
 
 # --- as text ---------------------------------------------------------------------------------------------------------
@@ -105,15 +109,15 @@ def encode_record(record: ClusterMembershipRecord) -> str:
         {
             "format": FORMAT,
             "birth": record.record_id,
-            "range": record.range,
-            "seed": list(record.seed),
+            "range": record.ipam_range,
+            "seed": list(record.ipam_seed_peers),
             "members": {
                 peer: {"node": member.node, "starts": member.start_count}
                 for peer, member in sorted(record.members.items())
             },
             "leaving": {
                 peer: {"node": leaving.node, "by": leaving.takeover_peer, "term": leaving.claim_term}
-                for peer, leaving in sorted(record.leaving.items())
+                for peer, leaving in sorted(record.leaving_members.items())
             },
         },
         separators=(",", ":"),

@@ -25,7 +25,7 @@ class NodeView:
     """The node's internal IPs, or its external IPs if it has no internal ones."""
     is_ready: bool
     runs_weave: bool
-    has_exclude_label: bool = False
+    has_lb_exclusion_label: bool = False
 
 
 def read_node(value: object) -> NodeView | None:
@@ -45,7 +45,7 @@ def read_node(value: object) -> NodeView | None:
         _node_addresses(as_list(status.get("addresses"))),
         is_ready=as_mapping(conditions.get("Ready")).get("status") == "True",
         runs_weave=network.get("status") == "False" and network.get("reason") == UP_REASON,
-        has_exclude_label=EXCLUDE_LABEL in as_mapping(metadata(value).get("labels")),
+        has_lb_exclusion_label=EXCLUDE_LABEL in as_mapping(metadata(value).get("labels")),
     )
 
 
@@ -60,8 +60,8 @@ def is_excluded_from_load_balancers(nodes: Mapping[str, NodeView], name: str) ->
     The label `exclude-from-external-load-balancers` decides. It is ignored if all nodes that run weave have it, because
     kubeadm sets it on control plane nodes even in a single-node cluster.
     """
-    has_label = name in nodes and nodes[name].has_exclude_label
-    return has_label and not all(node.has_exclude_label for node in weave_nodes(nodes).values())
+    has_label = name in nodes and nodes[name].has_lb_exclusion_label
+    return has_label and not all(node.has_lb_exclusion_label for node in weave_nodes(nodes).values())
 
 
 def _node_addresses(entries: Iterable[object]) -> tuple[str, ...]:

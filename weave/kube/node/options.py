@@ -139,12 +139,12 @@ class NodeOptions:
     hairpin: bool
     has_secondary_networks: bool
     """Pods can select secondary networks."""
-    network_namespaces: tuple[str, ...]
+    shared_k8s_namespaces: tuple[str, ...]
     """The namespaces whose networks all pods may select; `*` means all."""
-    external_pools: PoolConfig
+    external_ip_pools: PoolConfig
     """The pool of external IPs for services of type LoadBalancer."""
     dns: DnsOptions
-    service_host: str
+    api_server_cluster_ip: str
     """The cluster IP of the service `kubernetes.default`; empty outside a pod."""
     has_uninstall_hook: bool
     """A Helm hook removes the stub zone after an uninstall, so the agent needs no cleanup account."""
@@ -158,7 +158,7 @@ class NodeOptions:
     """Extra router arguments."""
 
     @property
-    def ranges(self) -> tuple[IPNetwork, ...]:
+    def pod_ranges(self) -> tuple[IPNetwork, ...]:
         """Return the address ranges of pods."""
         return _parse_subnets(self.ipam_range)
 
@@ -166,10 +166,10 @@ class NodeOptions:
     def pod_range_conflict_error(self) -> str:
         """Return an error and its fix if the pod range contains the API server's cluster IP; otherwise empty."""
         try:
-            service = parse_address(self.service_host)
+            service = parse_address(self.api_server_cluster_ip)
         except LocalError:  # a host name or an empty value does not reveal the service range
             return ""
-        taken = [range_ for range_ in self.ranges if service.version == range_.version and service in range_]
+        taken = [range_ for range_ in self.pod_ranges if service.version == range_.version and service in range_]
         if not taken:
             return ""
         other = next(
@@ -329,14 +329,14 @@ def parse_options(argv: Sequence[str], environ: Mapping[str, str]) -> NodeOption
         cni_conf=given.cni_conf,
         hairpin=is_env_enabled(environ, "HAIRPIN_MODE", default=True),
         has_secondary_networks=is_env_enabled(environ, "NETWORKS", default=True),
-        network_namespaces=tuple(environ.get("NETWORK_NAMESPACES", "").replace(",", " ").split()),
-        service_host=environ.get("KUBERNETES_SERVICE_HOST", ""),
+        shared_k8s_namespaces=tuple(environ.get("NETWORK_NAMESPACES", "").replace(",", " ").split()),
+        api_server_cluster_ip=environ.get("KUBERNETES_SERVICE_HOST", ""),
         has_uninstall_hook=is_env_enabled(environ, "UNINSTALL_HOOK", default=False),
         purge=given.purge,
         clears_external_ips=given.external_ips,
         log_level=level,
         log_format=given.log_format,
-        external_pools=pool_config_from_environment(
+        external_ip_pools=pool_config_from_environment(
             environ,
             _parse_subnets(range_) + _parse_subnets(environ.get("NETWORK_RANGE", "")),
             is_default_class=is_env_enabled(environ, "LOAD_BALANCER_DEFAULT", default=True),

@@ -27,7 +27,7 @@ KILLED_DEADLINE_S = 5.0
 MAX_RESPONSE_BYTES = 64 * 1024
 
 
-async def supported_versions(binaries: Path) -> tuple[str, ...] | None:
+async def query_portmap_cni_versions(binaries: Path) -> tuple[str, ...] | None:
     """Return the CNI versions that `portmap` supports: empty if it does not respond, None if it is not installed."""
     plugin = binaries / NAME
     response = b""
@@ -40,13 +40,13 @@ async def supported_versions(binaries: Path) -> tuple[str, ...] | None:
             reason = "invalid response"
     except OSError as exc:
         reason = str(exc)
-    versions = read_versions(response)
+    versions = parse_common_cni_versions(response)
     if not versions:
         log.warning("cannot query the CNI versions that a plugin supports", extra=fields(plugin=plugin, reason=reason))
     return versions
 
 
-def read_versions(response: bytes) -> tuple[str, ...]:
+def parse_common_cni_versions(response: bytes) -> tuple[str, ...]:
     """Return the CNI versions that both weave and a plugin's VERSION response support, oldest first."""
     try:
         supported = as_list(as_mapping(json.loads(response)).get("supportedVersions"))

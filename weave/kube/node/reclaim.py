@@ -57,17 +57,17 @@ Step: TypeAlias = ClaimPeerRanges | TakeOverPeerRanges | LocalPeerRemoved | Rejo
 
 
 @dataclass(slots=True)
-class Reclaimer:
+class IpRangeReclaimer:
     """One agent's state machine for reclaiming the IP ranges of deleted nodes."""
 
     local_peer: str
     cluster_record_id: str
     """The id of the record that the local peer is a member of."""
-    _claimed_at: dict[str, float] = field(default_factory=dict)
+    _own_claim_requested_at: dict[str, float] = field(default_factory=dict)
     _observed_claims: dict[str, tuple[LeavingMember, float]] = field(default_factory=dict)
     _takeover_postponed_until: dict[str, float] = field(default_factory=dict)
 
-    def deleted_peers(self, record: ClusterMembershipRecord, nodes: Set[str]) -> dict[str, str]:
+    def peers_of_deleted_nodes(self, record: ClusterMembershipRecord, nodes: Set[str]) -> dict[str, str]:
         """Return the peers whose nodes were deleted, with their node names. The local peer is excluded."""
         return {
             peer: member.node
@@ -81,21 +81,21 @@ class Reclaimer:
         `reachable` has the peers that the router can still reach although their Node is deleted.
         """
         if self.local_peer not in record.members:
-            is_removed = record.record_id == self.cluster_record_id or self.local_peer in record.leaving
+            is_removed = record.record_id == self.cluster_record_id or self.local_peer in record.leaving_members
             return LocalPeerRemoved() if is_removed else RejoinCluster()
         self.cluster_record_id = record.record_id
         self._observe_claims(record, now)
-        for peer, leaving in sorted(record.leaving.items()):
+        for peer, leaving in sorted(record.leaving_members.items()):
             if self._takeover_postponed_until.get(peer, now) > now:
                 continue
             if (
                 leaving.takeover_peer == self.local_peer
-                and now - self._claimed_at.get(peer, float("-inf")) < limits.CLAIM_VALID_S
+                and now - self._own_claim_requested_at.get(peer, float("-inf")) < limits.CLAIM_VALID_S
             ):
                 return TakeOverPeerRanges(peer)
             if self._may_claim_leaving_member(record, peer, leaving, now):
                 return ClaimPeerRanges(peer, "")
-        for peer, node in self.deleted_peers(record, nodes).items():
+        for peer, node in self.peers_of_deleted_nodes(record, nodes).items():
             if peer not in reachable:
                 return ClaimPeerRanges(peer, node)
         return WaitForClusterChange(
@@ -113,11 +113,11 @@ class Reclaimer:
 
     def record_claim(self, peer: str, requested_at: float) -> None:
         """Record this agent's claim on a deleted peer's IP ranges. The lease runs from `requested_at`."""
-        self._claimed_at[peer] = requested_at
+        self._own_claim_requested_at[peer] = requested_at
 
     def postpone_takeover(self, peer: str, now: float) -> None:
         """Postpone the takeover of a peer's IP ranges, because the peer is still reachable."""
-        self._claimed_at.pop(peer, None)
+        self._own_claim_requested_at.pop(peer, None)
         self._takeover_postponed_until[peer] = now + limits.REFUSED_RETRY_S
 
     def _observe_claims(self, record: ClusterMembershipRecord, now: float) -> None:
@@ -129,12 +129,14 @@ class Reclaimer:
                 if peer in self._observed_claims and self._observed_claims[peer][0] == leaving
                 else now,
             )
-            for peer, leaving in record.leaving.items()
+            for peer, leaving in record.leaving_members.items()
         }
         self._takeover_postponed_until = {
-            peer: at for peer, at in self._takeover_postponed_until.items() if peer in record.leaving
+            peer: at for peer, at in self._takeover_postponed_until.items() if peer in record.leaving_members
         }
-        self._claimed_at = {peer: at for peer, at in self._claimed_at.items() if peer in record.leaving}
+        self._own_claim_requested_at = {
+            peer: at for peer, at in self._own_claim_requested_at.items() if peer in record.leaving_members
+        }
 
     def _may_claim_leaving_member(
         self, record: ClusterMembershipRecord, peer: str, leaving: LeavingMember, now: float

@@ -1,4 +1,4 @@
-"""Reclaim the IP ranges of deleted nodes: execute the `Reclaimer`'s steps on the API server and the local router."""
+"""Reclaim the IP ranges of deleted nodes: execute `IpRangeReclaimer`'s steps on the API server and local router."""
 
 import logging
 from collections.abc import Callable, Mapping, Set
@@ -16,14 +16,14 @@ from weave.kube.node.join import SavedMembership
 from weave.kube.node.membership import (
     ClusterMembershipRecord,
     add_member,
-    claim_leaving_member,
+    claim_member_takeover,
     create_record,
     remove_leaving_member,
 )
 from weave.kube.node.reclaim import (
     ClaimPeerRanges,
+    IpRangeReclaimer,
     LocalPeerRemoved,
-    Reclaimer,
     RejoinCluster,
     TakeOverPeerRanges,
     WaitForClusterChange,
@@ -35,7 +35,7 @@ from weave.logs import fields
 log = logging.getLogger("weave.kube")
 
 
-class ReclaimService:
+class IpRangeReclaimService:
     """Reclaims the addresses of deleted nodes, one step per call of `execute_next_step`."""
 
     def __init__(
@@ -55,35 +55,35 @@ class ReclaimService:
         """
         self.made_progress = False
         """Another step may be due immediately."""
-        self._node = node
+        self._local_node_name = node
         self.saved_membership = saved
-        self._registry = registry
+        self._record_store = registry
         self._client = client
         self._router = router
-        self._nodes = nodes
+        self._get_node_names = nodes
         self._save_record_id = save_record_id
-        self._reclaimer = Reclaimer(saved.peer, saved.record_id)
-        self._reported_reachable: frozenset[str] = frozenset()
+        self._reclaimer = IpRangeReclaimer(saved.peer_name, saved.record_id)
+        self._logged_reachable_peers: frozenset[str] = frozenset()
 
     async def execute_next_step(self) -> None:
         """Read the cluster record and execute the next reclaim step."""
         self.made_progress = False
         with trio.fail_after(limits.REQUEST_DEADLINE_S):
-            stored = await self._registry.read()
-            if stored.record is None or not stored.record.seed:
-                await self._restore_record(stored)
+            stored = await self._record_store.read()
+            if stored.record is None or not stored.record.ipam_seed_peers:
+                await self._recreate_cluster_record(stored)
                 return
             self._require_same_ipam_seed(stored.record)
-            nodes = self._nodes() | {self._node}
-            reachable = await self._still_reachable_peers(self._reclaimer.deleted_peers(stored.record, nodes))
+            nodes = self._get_node_names() | {self._local_node_name}
+            reachable = await self._still_reachable_peers(self._reclaimer.peers_of_deleted_nodes(stored.record, nodes))
             step = self._reclaimer.next_step(stored.record, nodes, reachable, trio.current_time())
         match step:
             case ClaimPeerRanges(peer, deleted_node):
                 await self._claim_peer_ranges(stored, peer, deleted_node)
             case TakeOverPeerRanges(peer):
-                await self._take_over(peer)
+                await self._take_over_ranges(peer)
             case RejoinCluster():
-                await self._rejoin(stored, stored.record)
+                await self._rejoin_cluster(stored, stored.record)
             case LocalPeerRemoved():
                 await self._stop_removed_router()
             case WaitForClusterChange():
@@ -94,16 +94,16 @@ class ReclaimService:
     async def _still_reachable_peers(self, deleted: Mapping[str, str]) -> frozenset[str]:
         """Return the peers that the router still reaches although their Nodes are deleted. Log each peer once."""
         reachable = frozenset(deleted) & await self._router.reachable_peers() if deleted else frozenset()
-        for peer in sorted(reachable - self._reported_reachable):
+        for peer in sorted(reachable - self._logged_reachable_peers):
             log.info(
                 "a deleted node is still reachable; not reclaiming its IP ranges until it is down",
                 extra=fields(peer=peer, node=deleted[peer]),
             )
-        self._reported_reachable = reachable
+        self._logged_reachable_peers = reachable
         return reachable
 
     def _require_same_ipam_seed(self, record: ClusterMembershipRecord) -> None:
-        if record.seed != self.saved_membership.seed:
+        if record.ipam_seed_peers != self.saved_membership.ipam_seed_peers:
             raise EnvironmentFailure(
                 "the cluster record (ConfigMap weave-net) and this node use different IPAM rings; "
                 "restart this node's weave pod to join the cluster's ring, or restore the "
@@ -117,8 +117,8 @@ class ReclaimService:
             if deleted_node and not await self._is_node_deleted(deleted_node):
                 return
             self.made_progress = True
-            if await self._registry.write(
-                claim_leaving_member(stored.record, peer, self.saved_membership.peer), stored.version
+            if await self._record_store.write(
+                claim_member_takeover(stored.record, peer, self.saved_membership.peer_name), stored.version
             ):
                 self._reclaimer.record_claim(peer, requested_at)
                 log.info("taking over the addresses of a deleted node", extra=fields(peer=peer, node=deleted_node))
@@ -127,7 +127,7 @@ class ReclaimService:
         """Confirm with the API server that a node is deleted, because the cache may lack a recreated node."""
         return await self._client.get_or_none(NODES.path(name=node)) is None
 
-    async def _take_over(self, peer: str) -> None:
+    async def _take_over_ranges(self, peer: str) -> None:
         try:
             await self._router.take_over_ranges(peer)
         except Refused as exc:
@@ -137,30 +137,33 @@ class ReclaimService:
         self.made_progress = True
         while True:
             with trio.fail_after(limits.REQUEST_DEADLINE_S):
-                stored = await self._registry.read()
-                if stored.record is None or peer not in stored.record.leaving:
+                stored = await self._record_store.read()
+                if stored.record is None or peer not in stored.record.leaving_members:
                     return
-                if await self._registry.write(remove_leaving_member(stored.record, peer), stored.version):
+                if await self._record_store.write(remove_leaving_member(stored.record, peer), stored.version):
                     return
 
-    async def _restore_record(self, stored: VersionedMembershipRecord) -> None:
+    async def _recreate_cluster_record(self, stored: VersionedMembershipRecord) -> None:
         """Recreate a lost cluster record from the IPAM seed and range that this node saved on its disk."""
         log.warning(
-            "the cluster record is missing; restoring it", extra=fields(seed=",".join(self.saved_membership.seed))
+            "the cluster record is missing; restoring it",
+            extra=fields(seed=",".join(self.saved_membership.ipam_seed_peers)),
         )
-        record = create_record(token_hex(8), self.saved_membership.ipam_range, self.saved_membership.seed)
-        await self._rejoin(stored, record)
+        record = create_record(token_hex(8), self.saved_membership.ipam_range, self.saved_membership.ipam_seed_peers)
+        await self._rejoin_cluster(stored, record)
 
-    async def _rejoin(self, stored: VersionedMembershipRecord, record: ClusterMembershipRecord) -> None:
+    async def _rejoin_cluster(self, stored: VersionedMembershipRecord, record: ClusterMembershipRecord) -> None:
         self.made_progress = True
-        if await self._registry.write(add_member(record, self.saved_membership.peer, self._node), stored.version):
+        if await self._record_store.write(
+            add_member(record, self.saved_membership.peer_name, self._local_node_name), stored.version
+        ):
             await trio.to_thread.run_sync(self._save_record_id, record.record_id)
-            self._reclaimer = Reclaimer(self.saved_membership.peer, record.record_id)
+            self._reclaimer = IpRangeReclaimer(self.saved_membership.peer_name, record.record_id)
 
     async def _stop_removed_router(self) -> None:
         """Stop the router, because other peers took over its IP ranges. The router restarts as a new peer."""
         log.error(
             "this node was removed from the cluster; restarting its router as a new peer",
-            extra=fields(peer=self.saved_membership.peer),
+            extra=fields(peer=self.saved_membership.peer_name),
         )
         await self._router.stop()

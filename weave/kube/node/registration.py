@@ -34,7 +34,7 @@ from weave.kube.node.join import (
 from weave.kube.node.nodes import NodeView, network_unavailable_patch, read_node
 from weave.kube.node.options import NodeOptions
 from weave.kube.node.registry import ClusterRecordStore, VersionedMembershipRecord
-from weave.kube.node.state_file import drop_membership, has_router_state, load_membership, save_membership
+from weave.kube.node.state_file import delete_membership, has_router_state, load_membership, save_membership
 from weave.kube.reflector import ListRequest
 from weave.kube.resource import NODES, as_list, as_mapping, as_text, metadata
 from weave.logs import fields
@@ -57,7 +57,7 @@ class NodeRegistration:
     def __init__(self, options: NodeOptions, client: KubeClient, registry: ClusterRecordStore) -> None:
         self._options = options
         self._client = client
-        self._registry = registry
+        self._record_store = registry
         self._stored_membership = _saved_membership(options)
         self._peer_name = ""
         self._is_registered = False
@@ -70,18 +70,18 @@ class NodeRegistration:
         while True:
             try:
                 with trio.fail_after(limits.REQUEST_DEADLINE_S):
-                    stored = await self._registry.read()
+                    stored = await self._record_store.read()
                     nodes = await self._list_nodes()
-                    verdict = self._decide(stored, nodes)
-                    seed = await self._execute(verdict, stored)
+                    verdict = self._decide_join_step(stored, nodes)
+                    seed = await self._execute_join_step(verdict, stored)
             except (ApiFailure, trio.TooSlowError) as exc:
                 self._log_wait_reason(f"cannot ask the API server: {str(exc) or 'request timed out'}")
-                seed = self._saved_seed()
+                seed = self._offline_ipam_seed()
             if seed:
                 return seed
             await trio.sleep(RETRY_S)
 
-    def _decide(self, stored: VersionedMembershipRecord, nodes: Mapping[str, NodeView]) -> Verdict:
+    def _decide_join_step(self, stored: VersionedMembershipRecord, nodes: Mapping[str, NodeView]) -> Verdict:
         me = self._options.node
         return decide_join_step(
             JoinInputs(
@@ -99,10 +99,10 @@ class NodeRegistration:
             )
         )
 
-    async def _execute(self, verdict: Verdict, stored: VersionedMembershipRecord) -> tuple[str, ...]:
+    async def _execute_join_step(self, verdict: Verdict, stored: VersionedMembershipRecord) -> tuple[str, ...]:
         match verdict:
             case WriteClusterRecord(record, registers):
-                if await self._registry.write(record, stored.version):
+                if await self._record_store.write(record, stored.version):
                     self._is_registered |= registers
             case StartRouter(seed):
                 assert stored.record is not None
@@ -120,7 +120,7 @@ class NodeRegistration:
                 )
                 return seed
             case ResetRouterState(reason):
-                await self._reset_state(reason)
+                await self._reset_router_state(reason)
             case RetryJoin(reason):
                 self._log_wait_reason(reason)
                 if stored.record is None:
@@ -131,7 +131,7 @@ class NodeRegistration:
                 assert_never(verdict)
         return ()
 
-    async def _reset_state(self, reason: str) -> None:
+    async def _reset_router_state(self, reason: str) -> None:
         """Delete the router's state, so that the router joins as a new peer without addresses."""
         log.warning(
             "deleting the state of this node; it joins as a new peer", extra=fields(peer=self._peer_name, reason=reason)
@@ -167,9 +167,12 @@ class NodeRegistration:
             if not continuation:
                 return nodes
 
-    def _saved_seed(self) -> tuple[str, ...]:
+    def _offline_ipam_seed(self) -> tuple[str, ...]:
         """Return the saved IPAM seed, so that an existing member can start while the API server is unreachable."""
-        if not self._stored_membership.seed or trio.current_time() - self._started_at < limits.OFFLINE_START_S:
+        if (
+            not self._stored_membership.ipam_seed_peers
+            or trio.current_time() - self._started_at < limits.OFFLINE_START_S
+        ):
             return ()
         if self._stored_membership.ipam_range != self._options.ipam_range:
             raise LocalError(
@@ -180,7 +183,7 @@ class NodeRegistration:
         log.warning(
             "API server unavailable; starting with the saved cluster membership", extra=fields(peer=self._peer_name)
         )
-        return self._stored_membership.seed
+        return self._stored_membership.ipam_seed_peers
 
     def _log_wait_reason(self, message: str) -> None:
         if message != self._logged_wait_reason:
@@ -206,7 +209,7 @@ async def wipe_router(options: NodeOptions) -> None:
     await run_python_module(
         ["weave.router", "--wipe", "--state-dir", str(options.state_dir), *options.device_cleanup_arguments]
     )
-    drop_membership(options.state_dir)
+    delete_membership(options.state_dir)
 
 
 async def run_python_module(arguments: Sequence[str]) -> str:

@@ -46,15 +46,15 @@ def save_membership(state_dir: Path, saved: SavedMembership) -> None:
     """Save this node's cluster membership (peer name, IPAM seed and range) to a file in `state_dir`."""
     document = {
         "format": FORMAT,
-        "peer": saved.peer,
-        "seed": list(saved.seed),
+        "peer": saved.peer_name,
+        "seed": list(saved.ipam_seed_peers),
         "range": saved.ipam_range,
         "birth": saved.record_id,
     }
     write_file(state_dir / FILE, json.dumps(document).encode(), 0o600)
 
 
-def drop_membership(state_dir: Path) -> None:
+def delete_membership(state_dir: Path) -> None:
     """Delete the file in which this node saves its cluster membership."""
     remove_file(state_dir / FILE)
 

@@ -109,7 +109,7 @@ async def _remove_cluster_resources(options: NodeOptions, client: KubeClient) ->
         await _clear_external_ips(options.namespace, client)
     names = options.dns
     if names.is_enabled and names.has_stub_zone and names.addresses:
-        await StubZoneEditor(client, StubZone(names.domain, options.ranges, names.addresses)).remove()
+        await StubZoneEditor(client, StubZone(names.domain, options.pod_ranges, names.addresses)).remove()
     for name in (registry.NAME, record.NAME) if options.purge else ():
         await client.delete_if_present(CONFIG_MAPS.path(options.namespace, name))
 
@@ -120,7 +120,7 @@ async def _clear_external_ips(namespace: str, client: KubeClient) -> None:
     for key, assignment in record.decode_allocations(stored.content).items():
         service_namespace, _, name = key.partition("/")
         service = await client.get_or_none(SERVICES.path(service_namespace, name))
-        if service is None or metadata(service).get("uid") != assignment.uid:
+        if service is None or metadata(service).get("uid") != assignment.service_uid:
             continue
         present = status_addresses(service)
         kept = tuple(address for address in present if address not in assignment.addresses)

@@ -45,7 +45,7 @@ class DialTargetView:
     state: State
     state_reason: str
     """The reason for the state; may be empty."""
-    next_retry: float | None
+    next_retry_at: float | None
     """The time of the next dial; None while dialling or connected, or if the address is never retried."""
     is_user_configured: bool
     """Whether the user configured the address; otherwise it was discovered."""
@@ -56,25 +56,25 @@ class DialTargetView:
 
     def describe(self, now: float) -> str:
         """Return the dial status as text: the latest detail, such as an error, and the delay until the next dial."""
-        if self.state == "failed" and self.next_retry is None:
+        if self.state == "failed" and self.next_retry_at is None:
             return f"{self.state_reason}; not retried until you run `weave connect`"
-        if self.next_retry is None:
+        if self.next_retry_at is None:
             return self.state_reason
         verb = "retry" if self.state == "failed" else "dialled"
-        return f"{self.state_reason}; {verb} in {max(0.0, self.next_retry - now):.0f} s"
+        return f"{self.state_reason}; {verb} in {max(0.0, self.next_retry_at - now):.0f} s"
 
 
 @dataclass(slots=True, kw_only=True, eq=False)
-class DialAttempt:
+class DialState:
     """The connection attempts to one configured address or discovered peer: failures, backoff and next dial time."""
 
     next_dial_at: float
     peer: PeerName | None = None
     dialled_at: float | None = None
-    failures: int = 0
-    reason: ConnectionFailure | None = None
+    failure_count: int = 0
+    last_failure: ConnectionFailure | None = None
     backoff: DialBackoff = field(default_factory=DialBackoff)
-    postponed_at: float = -inf
+    dial_postponed_at: float = -inf
 
     @property
     def is_peer_restarting(self) -> bool:
@@ -83,18 +83,22 @@ class DialAttempt:
         During a restart, the peer's other addresses are not dialled. Otherwise the link could move to an address that
         has another MTU, or that is outside the trusted subnets.
         """
-        return self.reason is not None and self.reason.code == FailureCode.REFUSED and self.failures < RESTART_REFUSALS
+        return (
+            self.last_failure is not None
+            and self.last_failure.code == FailureCode.REFUSED
+            and self.failure_count < RESTART_REFUSALS
+        )
 
     def postpone_for_inbound_dial(self, now: float) -> None:
         """Postpone the dial, because the remote peer is already dialling this peer."""
-        if now - self.postponed_at >= YIELD_INTERVAL_S:
-            self.postponed_at = now
+        if now - self.dial_postponed_at >= YIELD_INTERVAL_S:
+            self.dial_postponed_at = now
             self.next_dial_at = max(self.next_dial_at, now + YIELD_S)
 
     def retry_later(self, reason: ConnectionFailure, now: float, rng: Random) -> None:
         """Count a failure and schedule the next dial."""
-        self.failures += 1
-        self.reason = reason._replace(cause=reason.cause[:LONGEST_REASON])
+        self.failure_count += 1
+        self.last_failure = reason._replace(cause=reason.cause[:LONGEST_REASON])
         self.next_dial_at = now + self.backoff.next_delay(rng)
 
     def on_disconnect(self, reason: ConnectionFailure, uptime: float, now: float, rng: Random) -> None:
@@ -106,61 +110,63 @@ class DialAttempt:
     def on_connect(self, peer: PeerName) -> None:
         """Record that a connection to `peer` is up, and reset the failure count."""
         self.peer = peer
-        self.failures = 0
-        self.reason = None
+        self.failure_count = 0
+        self.last_failure = None
 
     def to_target_view(self, address: str, *, is_up: bool, is_abandoned: bool, user: bool) -> DialTargetView:
         """Return the dial state as a row of the status report."""
         if is_up:
             return DialTargetView(address, "connected", "", None, user, self.peer)
         if self.dialled_at is not None:
-            state: State = "retrying" if self.reason else "connecting"
-            return DialTargetView(address, state, str(self.reason or ""), None, user, self.peer, self.reason)
-        if self.reason:
+            state: State = "retrying" if self.last_failure else "connecting"
+            return DialTargetView(
+                address, state, str(self.last_failure or ""), None, user, self.peer, self.last_failure
+            )
+        if self.last_failure:
             return DialTargetView(
                 address,
                 "failed",
-                str(self.reason),
+                str(self.last_failure),
                 None if is_abandoned else self.next_dial_at,
                 user,
                 self.peer,
-                self.reason,
+                self.last_failure,
             )
         info = "not dialled yet" if user else "the other end may dial first"
         return DialTargetView(address, "waiting", info, self.next_dial_at, user, self.peer)
 
 
 @dataclass(slots=True, kw_only=True, eq=False)
-class ConfiguredDialTarget(DialAttempt):
+class ConfiguredDialTarget(DialState):
     """An address that the user configured; it is retried forever."""
 
     configured_address: str
     dial_address: str
-    is_abandoned: bool = False
+    has_permanent_failure: bool = False
 
     def retry_now(self, now: float) -> None:
         """Reset the backoff and dial now, because the user added the address again."""
-        self.is_abandoned = False
+        self.has_permanent_failure = False
         self.backoff.reset()
         if self.dialled_at is None:
             self.next_dial_at = now
 
-    def dial_failed(self, _key: str, reason: ConnectionFailure, retry: bool, now: float, rng: Random) -> None:
+    def on_dial_failure(self, _key: str, reason: ConnectionFailure, retry: bool, now: float, rng: Random) -> None:
         """Record a failed dial; `retry` is False for a permanent failure."""
-        self.is_abandoned = not retry
+        self.has_permanent_failure = not retry
         self.retry_later(reason, now, rng)
 
     def next_address(self, taken: Collection[str]) -> str | None:
         """Return the address to dial; None after a permanent failure, or while a dial is in progress."""
         return (
             None
-            if self.is_abandoned or self.dialled_at is not None or self.dial_address in taken
+            if self.has_permanent_failure or self.dialled_at is not None or self.dial_address in taken
             else self.dial_address
         )
 
 
 @dataclass(slots=True, kw_only=True, eq=False)
-class DiscoveredTarget(DialAttempt):
+class DiscoveredTarget(DialState):
     """A discovered neighbour to dial. Its addresses are tried in order."""
 
     name: PeerName
@@ -195,9 +201,9 @@ class DiscoveredTarget(DialAttempt):
             keys.sort(key=lambda key: host_of(key) != self.last_remote_ip)
         return tuple(keys)
 
-    def dial_failed(self, key: str, reason: ConnectionFailure, retry: bool, now: float, rng: Random) -> None:
+    def on_dial_failure(self, key: str, reason: ConnectionFailure, retry: bool, now: float, rng: Random) -> None:
         """Record a failed dial; try the next address immediately, and back off after the last address."""
-        self.reason = reason._replace(cause=reason.cause[:LONGEST_REASON])
+        self.last_failure = reason._replace(cause=reason.cause[:LONGEST_REASON])
         if not retry:
             self.wrong_peer_addresses.add(key)
         elif self.is_peer_restarting and host_of(key) == self.last_remote_ip:
@@ -213,8 +219,8 @@ class DiscoveredTarget(DialAttempt):
     def on_disconnect(self, reason: ConnectionFailure, uptime: float, now: float, rng: Random) -> None:
         """Schedule a redial after a disconnect, and restart the timeout for replacing this neighbour."""
         # super() without arguments fails here: slots=True creates the class a second time.
-        DialAttempt.on_disconnect(self, reason, uptime, now, rng)
-        self.failures = self.next_address_index = 0
+        DialState.on_disconnect(self, reason, uptime, now, rng)
+        self.failure_count = self.next_address_index = 0
         self.disconnected_since = now
 
     def next_address(self, taken: Collection[str]) -> str | None:
@@ -227,6 +233,6 @@ class DiscoveredTarget(DialAttempt):
 
     def needs_replacement(self, now: float) -> bool:
         """Return whether discovery should dial another peer because this neighbour is unreachable."""
-        if self.failures >= UNREACHABLE_AFTER:
+        if self.failure_count >= UNREACHABLE_AFTER:
             return True
         return not self.usable_addresses() and now >= self.disconnected_since + NO_ADDRESS_TIMEOUT_S

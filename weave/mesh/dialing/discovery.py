@@ -16,10 +16,10 @@ from weave.mesh.dialing.dial_address import host_of, normalize_gossiped_address
 from weave.mesh.dialing.neighbours import (
     REJOIN_SHARE,
     Side,
-    desired_links,
     nearest_ring_peers,
     peers_in_ring_order,
     replacement_neighbours,
+    skip_graph_neighbours,
 )
 
 if TYPE_CHECKING:
@@ -53,18 +53,18 @@ class PeerDiscovery:
     def __init__(self, local_peer: PeerName, rng: Random, full_mesh_peers: int) -> None:
         self._local_peer = local_peer
         self._rng = rng
-        self._full_mesh_limit = full_mesh_peers
+        self._max_full_mesh_size = full_mesh_peers
         self._addresses_by_known_peer: dict[PeerName, tuple[str, ...]] = {}
-        self._ring_sides: list[Side] | None = None
-        self._is_sparse = False
+        self._nearest_ring_peers: list[Side] | None = None
+        self._is_partial_mesh = False
         self._blocked_addresses: dict[str, None] = {}
         self._forgotten_peers: dict[PeerName, str] = {}
         """The peers that `weave forget` keeps from being stored or lost, each with the address that the user gave."""
-        self._returned_neighbours: set[PeerName] = set()
+        self._rejoined_neighbours: set[PeerName] = set()
         """The lost neighbours that are in the topology again, until the next `select_neighbours`."""
-        self._addresses: dict[PeerName, tuple[str, ...]] = {}
+        self._addresses_by_neighbour: dict[PeerName, tuple[str, ...]] = {}
         """The last known addresses of the current and lost neighbours, including configured addresses."""
-        self.candidates: dict[PeerName, DiscoveredTarget] = {}
+        self.selected_neighbours: dict[PeerName, DiscoveredTarget] = {}
         """The neighbours that should be connected now."""
         self.lost_neighbours: dict[PeerName, DiscoveredTarget] = {}
         """Neighbours that were connected and then left the mesh."""
@@ -77,17 +77,19 @@ class PeerDiscovery:
         if known == self._addresses_by_known_peer:
             return False
         if known.keys() != self._addresses_by_known_peer.keys():
-            self._ring_sides = None
+            self._nearest_ring_peers = None
         self._addresses_by_known_peer = known
-        self._returned_neighbours.update(self.lost_neighbours.keys() & known.keys())
-        left = {name: neighbour for name, neighbour in self.candidates.items() if neighbour.was_connected}
+        self._rejoined_neighbours.update(self.lost_neighbours.keys() & known.keys())
+        left = {name: neighbour for name, neighbour in self.selected_neighbours.items() if neighbour.was_connected}
         lost = [
             (name, neighbour)
             for name, neighbour in {**self.lost_neighbours, **left}.items()
             if name not in known and name not in self._forgotten_peers
         ]
         self.lost_neighbours = dict(lost[-MAX_LOST:])
-        self.candidates = {name: neighbour for name, neighbour in self.candidates.items() if name in known}
+        self.selected_neighbours = {
+            name: neighbour for name, neighbour in self.selected_neighbours.items() if name in known
+        }
         self._forgotten_peers = {name: key for name, key in self._forgotten_peers.items() if name in known}
         if self._blocked_addresses:
             claimed = {key for name in known for key in self.addresses_of(name)}
@@ -99,13 +101,13 @@ class PeerDiscovery:
         for name, addresses in islice(peers.items(), MAX_LOST):
             if name == self._local_peer or not addresses:
                 continue
-            self._addresses[name] = addresses[:MAX_ADDRESSES]
+            self._addresses_by_neighbour[name] = addresses[:MAX_ADDRESSES]
             self.lost_neighbours[name] = DiscoveredTarget(
                 name=name,
                 peer=name,
                 next_dial_at=now + RESTORED_DIAL_DELAY_S + self.dial_delay(name),
                 disconnected_since=now,
-                addresses=self._addresses[name],
+                addresses=self._addresses_by_neighbour[name],
                 was_connected=True,
                 last_remote_ip=host_of(addresses[0]),
             )
@@ -113,9 +115,11 @@ class PeerDiscovery:
     def peers_to_store(self, connected_hosts: Mapping[PeerName, str]) -> dict[PeerName, tuple[str, ...]]:
         """Return the current and the most recently lost neighbours, each with the address used last first."""
         peers: dict[PeerName, tuple[str, ...]] = {}
-        for name, neighbour in (*self.candidates.items(), *reversed(self.lost_neighbours.items())):
+        for name, neighbour in (*self.selected_neighbours.items(), *reversed(self.lost_neighbours.items())):
             host = connected_hosts.get(name, neighbour.last_remote_ip)
-            keys = [key for key in self._addresses.get(name, ()) if key not in neighbour.wrong_peer_addresses]
+            keys = [
+                key for key in self._addresses_by_neighbour.get(name, ()) if key not in neighbour.wrong_peer_addresses
+            ]
             if keys and name not in self._forgotten_peers and len(peers) < MAX_LOST:
                 peers[name] = tuple(sorted(keys, key=lambda key: host_of(key) != host))
         return peers
@@ -124,13 +128,13 @@ class PeerDiscovery:
         """Drop peers that have left for good, so that they do not become lost neighbours."""
         for name in peers:
             self._addresses_by_known_peer.pop(name, None)
-            self.candidates.pop(name, None)
+            self.selected_neighbours.pop(name, None)
             self.lost_neighbours.pop(name, None)
-        self._ring_sides = None
+        self._nearest_ring_peers = None
 
-    def find(self, name: PeerName) -> DiscoveredTarget | None:
+    def find_neighbour(self, name: PeerName) -> DiscoveredTarget | None:
         """Return the dial state of a neighbour, or of a former neighbour that has left the mesh; otherwise None."""
-        return self.candidates.get(name) or self.lost_neighbours.get(name)
+        return self.selected_neighbours.get(name) or self.lost_neighbours.get(name)
 
     def is_known(self, name: PeerName) -> bool:
         """Return whether a peer is in the topology."""
@@ -149,7 +153,7 @@ class PeerDiscovery:
 
         `peer` is the peer that last answered at the address, which may be a host name.
         """
-        for name, addresses in self._addresses.items():
+        for name, addresses in self._addresses_by_neighbour.items():
             if name == peer or key in addresses:
                 self.lost_neighbours.pop(name, None)
                 self._forgotten_peers[name] = key
@@ -176,20 +180,20 @@ class PeerDiscovery:
         replacing = self._replacement_neighbours(now, up)
         candidates: dict[PeerName, DiscoveredTarget] = {}
         for rank, name in enumerate((*own, *replacing)):
-            candidate = self.candidates.get(name)
+            candidate = self.selected_neighbours.get(name)
             if candidate is None:
                 due = now if name in replacing else now + self.dial_delay(name)
                 candidate = DiscoveredTarget(name=name, peer=name, next_dial_at=due, disconnected_since=now)
             candidate.dial_priority = rank
-            candidate.was_connected |= name in up or name in self._returned_neighbours
-            self._addresses[name] = tuple(dict.fromkeys(self.addresses_of(name)))
+            candidate.was_connected |= name in up or name in self._rejoined_neighbours
+            self._addresses_by_neighbour[name] = tuple(dict.fromkeys(self.addresses_of(name)))
             candidates[name] = candidate
-        self.candidates = candidates
-        self._returned_neighbours.clear()
+        self.selected_neighbours = candidates
+        self._rejoined_neighbours.clear()
         neighbours = {**self.lost_neighbours, **candidates}
-        self._addresses = {name: self._addresses[name] for name in neighbours}
+        self._addresses_by_neighbour = {name: self._addresses_by_neighbour[name] for name in neighbours}
         for name, neighbour in neighbours.items():
-            keys = self._addresses[name]
+            keys = self._addresses_by_neighbour[name]
             neighbour.set_addresses(
                 tuple(key for key in keys if key not in user_keys and key not in self._blocked_addresses)
             )
@@ -199,22 +203,24 @@ class PeerDiscovery:
 
         The list omits the peers that are dialled only to replace unreachable neighbours.
         """
-        bound = self._full_mesh_limit * REJOIN_SHARE if self._is_sparse else self._full_mesh_limit
-        self._is_sparse = len(self._addresses_by_known_peer) + 1 > bound
-        if not self._is_sparse:
+        bound = self._max_full_mesh_size * REJOIN_SHARE if self._is_partial_mesh else self._max_full_mesh_size
+        self._is_partial_mesh = len(self._addresses_by_known_peer) + 1 > bound
+        if not self._is_partial_mesh:
             return peers_in_ring_order(self._local_peer, self._addresses_by_known_peer)
-        if self._ring_sides is None:
-            self._ring_sides = nearest_ring_peers(self._local_peer, self._addresses_by_known_peer)
-        return desired_links(self._ring_sides)
+        if self._nearest_ring_peers is None:
+            self._nearest_ring_peers = nearest_ring_peers(self._local_peer, self._addresses_by_known_peer)
+        return skip_graph_neighbours(self._nearest_ring_peers)
 
     def _replacement_neighbours(self, now: float, up: Collection[PeerName]) -> list[PeerName]:
         """Return the replacements for neighbours that cannot be reached."""
-        if not self._is_sparse or self._ring_sides is None:
+        if not self._is_partial_mesh or self._nearest_ring_peers is None:
             return []
         unreachable = {
-            name for name, candidate in self.candidates.items() if name not in up and candidate.needs_replacement(now)
+            name
+            for name, candidate in self.selected_neighbours.items()
+            if name not in up and candidate.needs_replacement(now)
         }
-        return replacement_neighbours(self._ring_sides, unreachable) if unreachable else []
+        return replacement_neighbours(self._nearest_ring_peers, unreachable) if unreachable else []
 
     def dial_delay(self, name: PeerName) -> float:
         """Return how long to wait before dialling a peer, so that the peer with the lower name dials first."""
@@ -223,14 +229,15 @@ class PeerDiscovery:
     def is_missing_neighbours(self, now: float, up: Collection[PeerName]) -> bool:
         """Return whether any neighbour is disconnected but not yet considered unreachable."""
         return any(
-            name not in up and not candidate.needs_replacement(now) for name, candidate in self.candidates.items()
+            name not in up and not candidate.needs_replacement(now)
+            for name, candidate in self.selected_neighbours.items()
         )
 
-    def neighbour_timeout_deadlines(self, now: float) -> list[float]:
+    def no_address_deadlines(self, now: float) -> list[float]:
         """Return the times at which neighbours without a usable address time out, so that replacements are dialled."""
         ends = (
             candidate.disconnected_since + NO_ADDRESS_TIMEOUT_S
-            for candidate in self.candidates.values()
+            for candidate in self.selected_neighbours.values()
             if not candidate.usable_addresses()
         )
         return [end for end in ends if end > now]

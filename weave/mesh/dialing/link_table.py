@@ -17,7 +17,7 @@ class LiveConnection(NamedTuple):
     """An open control connection, with its peer, its addresses and its direction."""
 
     peer: PeerName
-    address: str | None
+    remote_address: str | None
     """The observed remote address as normalized `host:port`; None if that address is invalid."""
     is_outbound: bool
     dialled_address: str | None
@@ -34,40 +34,45 @@ class ConnectedPeers:
     """The addresses that are known to belong to a connected peer."""
 
 
-class LinkTable:
+class LiveConnectionTable:
     """The live connections, indexed by connection ID. A peer may briefly have several connections."""
 
     def __init__(self, addresses_of: Callable[[PeerName], Sequence[str]]) -> None:
-        self._addresses_of = addresses_of
-        self._links: dict[int, LiveConnection] = {}
+        self._get_peer_addresses = addresses_of
+        self._connections_by_id: dict[int, LiveConnection] = {}
 
     def __len__(self) -> int:
-        return len(self._links)
+        return len(self._connections_by_id)
 
     def add(self, connection_id: int, link: LiveConnection) -> None:
         """Add a connection."""
-        self._links[connection_id] = link
+        self._connections_by_id[connection_id] = link
 
     def remove(self, connection_id: int) -> LiveConnection | None:
         """Remove and return a connection; return None if it is unknown."""
-        return self._links.pop(connection_id, None)
+        return self._connections_by_id.pop(connection_id, None)
 
     def outbound_connections(self) -> list[tuple[int, LiveConnection]]:
         """Return the outbound connections, the oldest first."""
-        return [(connection_id, link) for connection_id, link in self._links.items() if link.is_outbound]
+        return [(connection_id, link) for connection_id, link in self._connections_by_id.items() if link.is_outbound]
 
     def peers(self) -> frozenset[PeerName]:
         """Return the connected peers."""
-        return frozenset(link.peer for link in self._links.values())
+        return frozenset(link.peer for link in self._connections_by_id.values())
 
     def remote_ips(self) -> dict[PeerName, str]:
         """Return the remote IP of each connected peer."""
-        return {link.peer: host_of(link.address) for link in self._links.values() if link.address is not None}
+        return {
+            link.peer: host_of(link.remote_address)
+            for link in self._connections_by_id.values()
+            if link.remote_address is not None
+        }
 
     def connected_peers(self) -> ConnectedPeers:
         """Return the connected peers and the addresses at which they are reachable."""
         return ConnectedPeers(
-            self.peers(), frozenset(key for link in self._links.values() for key in self.verified_peer_addresses(link))
+            self.peers(),
+            frozenset(key for link in self._connections_by_id.values() for key in self.verified_peer_addresses(link)),
         )
 
     def verified_peer_addresses(self, link: LiveConnection) -> set[str]:
@@ -76,8 +81,8 @@ class LinkTable:
         A peer could publish false addresses. So a published address counts only if its IP matches the remote IP of the
         connection.
         """
-        keys = {link.dialled_address, link.address if link.is_outbound else None}
-        if link.address is not None:
-            host = host_of(link.address)
-            keys.update(key for key in self._addresses_of(link.peer) if host_of(key) == host)
+        keys = {link.dialled_address, link.remote_address if link.is_outbound else None}
+        if link.remote_address is not None:
+            host = host_of(link.remote_address)
+            keys.update(key for key in self._get_peer_addresses(link.peer) if host_of(key) == host)
         return {key for key in keys if key is not None}

@@ -92,7 +92,7 @@ def peers_in_ring_order(local_peer: PeerName, names: Collection[PeerName]) -> li
     )
 
 
-def desired_links(sides: Sequence[Side]) -> list[PeerName]:
+def skip_graph_neighbours(sides: Sequence[Side]) -> list[PeerName]:
     """Return a peer's skip graph neighbours in priority order, without duplicates."""
     return list(dict.fromkeys(name for side in sides for name in side[:REACH]))
 
@@ -106,5 +106,5 @@ def replacement_neighbours(sides: Sequence[Side], unreachable: Collection[PeerNa
     for side in sides:
         usable = [name for name in side if name not in unreachable]
         chosen.update(dict.fromkeys(name for name in usable[:REACH] if name not in side[:REACH]))
-    desired = set(desired_links(sides))
+    desired = set(skip_graph_neighbours(sides))
     return [name for name in chosen if name not in desired]

@@ -29,13 +29,13 @@ from weave.errors import LocalError
 from weave.mesh.dialing.attempts import (
     UNREACHABLE_AFTER,
     ConfiguredDialTarget,
-    DialAttempt,
+    DialState,
     DialTargetView,
     DiscoveredTarget,
 )
 from weave.mesh.dialing.dial_address import host_of, normalize_address, normalize_gossiped_address
 from weave.mesh.dialing.discovery import PeerDiscovery
-from weave.mesh.dialing.link_table import ConnectedPeers, LinkTable, LiveConnection
+from weave.mesh.dialing.link_table import ConnectedPeers, LiveConnection, LiveConnectionTable
 from weave.mesh.dialing.neighbours import FULL_MESH_PEERS, max_full_mesh_size
 
 if TYPE_CHECKING:
@@ -54,7 +54,7 @@ SURPLUS_INTERVAL_S = 5.0
 """The mean time between two closures. A mesh that grew at once closes its surplus connections within minutes."""
 
 
-class SurplusConnections:
+class SurplusConnectionTracker:
     """The connections that are no longer needed, each with the time at which it became surplus.
 
     Neighbours change whenever a peer joins or leaves, and often change back. So connections are closed one at a time,
@@ -66,7 +66,7 @@ class SurplusConnections:
         self._surplus_since: dict[int, float] = {}
         self._close_not_before = -inf
 
-    def set_unneeded(self, unneeded: Iterable[int], now: float) -> None:
+    def set_surplus(self, unneeded: Iterable[int], now: float) -> None:
         """Set the connections that are no longer needed. Connections that were already listed keep their timestamps."""
         self._surplus_since = {
             connection_id: self._surplus_since.get(connection_id, now) for connection_id in sorted(unneeded)
@@ -100,7 +100,7 @@ class PlannerConfig:
     default_port: int = 6783
     parallel_dials: int = 16
     """The maximum number of concurrent dials: dead addresses cause little delay, and a small host can cope."""
-    full_mesh_peers: int = FULL_MESH_PEERS
+    max_full_mesh_peers: int = FULL_MESH_PEERS
     """Up to this many peers form a full mesh."""
 
 
@@ -124,11 +124,13 @@ class DialPlanner:
         self._rng = rng
         self._config = config
         self._targets: dict[str, ConfiguredDialTarget] = {}
-        self._discovery = PeerDiscovery(local_peer, rng, max_full_mesh_size(config.conn_limit, config.full_mesh_peers))
-        self._links = LinkTable(self._discovery.addresses_of)
+        self._discovery = PeerDiscovery(
+            local_peer, rng, max_full_mesh_size(config.conn_limit, config.max_full_mesh_peers)
+        )
+        self._live_connections = LiveConnectionTable(self._discovery.addresses_of)
         self._dials_in_progress: dict[str, ConfiguredDialTarget | DiscoveredTarget] = {}
-        self._surplus_connections = SurplusConnections(rng)
-        self._wake_at = inf
+        self._surplus_connections = SurplusConnectionTracker(rng)
+        self._next_plan_at = inf
 
     # --- targets of the user -----------------------------------------------------------------------------------
 
@@ -151,22 +153,22 @@ class DialPlanner:
             self._targets.setdefault(
                 key, ConfiguredDialTarget(configured_address=text, dial_address=key, next_dial_at=now)
             ).retry_now(now)
-        self._replan(now)
+        self._schedule_replan(now)
 
-    def forget(self, addresses: Sequence[str], now: float) -> None:
+    def forget_addresses(self, addresses: Sequence[str], now: float) -> None:
         """Stop dialling these addresses, whether they were configured or discovered.
 
         Live connections stay. A discovered address stays blocked until its peer leaves the mesh or `add_targets` names
         the address. That peer is not stored either, so it is not dialled after a restart.
         """
-        up = self._links.peers()
+        up = self._live_connections.peers()
         for text in addresses:
             key = self._normalize_address(text)
             if key is not None:
                 target = self._targets.get(key)
                 self._remove_target(key)
                 self._discovery.block_address(key, up, None if target is None else target.peer)
-        self._replan(now)
+        self._schedule_replan(now)
 
     def _remove_target(self, key: str) -> None:
         """Remove a configured peer address, and ignore the result of any dial in progress to that address."""
@@ -179,29 +181,29 @@ class DialPlanner:
     def set_known_peers(self, peers: Mapping[PeerName, tuple[str, ...]], now: float) -> None:
         """Replace the known peers and the addresses at which each may be dialled."""
         if self._discovery.set_known_peers(peers):
-            self._replan(now)
+            self._schedule_replan(now)
 
     def restore(self, peers: Mapping[PeerName, tuple[str, ...]], now: float) -> None:
         """Dial the peers that the previous router process has stored, unless discovery is off."""
         if self._config.discovery:
             self._discovery.restore(peers, now)
-            self._replan(now)
+            self._schedule_replan(now)
 
     def peers_to_store(self) -> dict[PeerName, tuple[str, ...]]:
         """Return the discovered peers to dial after a restart, with their addresses."""
-        return self._discovery.peers_to_store(self._links.remote_ips())
+        return self._discovery.peers_to_store(self._live_connections.remote_ips())
 
     def remove_peers(self, peers: Collection[PeerName], now: float) -> None:
         """Stop dialling discovered peers that have left the network or were revoked."""
         self._discovery.remove(peers)
-        self._replan(now)
+        self._schedule_replan(now)
 
     def on_inbound_dial(self, host: str, now: float) -> None:
         """Record that a host is dialling this peer, and postpone the opposite dial to avoid a duplicate connection."""
         for target in self._targets.values():
             if host_of(target.dial_address) == host:
                 target.postpone_for_inbound_dial(now)
-        for candidate in self._discovery.candidates.values():
+        for candidate in self._discovery.selected_neighbours.values():
             if any(host_of(key) == host for key in candidate.addresses):
                 candidate.postpone_for_inbound_dial(now)
 
@@ -210,51 +212,53 @@ class DialPlanner:
     ) -> None:
         """Record a new connection; `target` is the address from `plan`, or None for an inbound connection."""
         key = self._normalize_address(target)
-        self._links.add(connection_id, LiveConnection(peer, normalize_gossiped_address(address), outbound, key, now))
+        self._live_connections.add(
+            connection_id, LiveConnection(peer, normalize_gossiped_address(address), outbound, key, now)
+        )
         attempt = self._finish_dial(key)
         if isinstance(attempt, DiscoveredTarget) and attempt.name != peer and key is not None:
-            attempt.dial_failed(
+            attempt.on_dial_failure(
                 key, ConnectionFailure(f"another peer ({peer}) has this address"), False, now, self._rng
             )
-        for known in (self._targets.get(key or ""), self._discovery.find(peer)):
+        for known in (self._targets.get(key or ""), self._discovery.find_neighbour(peer)):
             if known is not None:
                 known.on_connect(peer)
-        self._replan(now)
+        self._schedule_replan(now)
 
     def on_disconnect(self, connection_id: int, reason: ConnectionFailure, now: float) -> None:
         """Record that a connection ended, and schedule new dials to its peer."""
-        link = self._links.remove(connection_id)
+        link = self._live_connections.remove(connection_id)
         if link is None:
             return
-        self._replan(now)
-        if link.peer in self._links.peers():
+        self._schedule_replan(now)
+        if link.peer in self._live_connections.peers():
             return
         uptime = now - link.opened_at
-        keys = self._links.verified_peer_addresses(link)
+        keys = self._live_connections.verified_peer_addresses(link)
         for target in self._targets.values():
             if target.dial_address in keys:
                 target.on_connect(link.peer)  # if the peer dialled first, no dial has identified the target yet
             if target.peer == link.peer:
                 target.on_disconnect(reason, uptime, now, self._rng)
-        candidate = self._discovery.find(link.peer)
+        candidate = self._discovery.find_neighbour(link.peer)
         if candidate is not None:
-            candidate.last_remote_ip = host_of(link.address or "")
+            candidate.last_remote_ip = host_of(link.remote_address or "")
             candidate.on_disconnect(reason, uptime, now, self._rng)
             candidate.next_dial_at += self._discovery.dial_delay(candidate.name)
 
     def on_dial_failure(self, target: str, reason: ConnectionFailure, retry: bool, now: float) -> None:
         """Record a failed dial. If `retry` is false, the address is not dialled until the user adds it again."""
         self._record_dial_failure(self._normalize_address(target), reason, retry, now)
-        self._replan(now)
+        self._schedule_replan(now)
 
     def _record_dial_failure(self, key: str | None, reason: ConnectionFailure, retry: bool, now: float) -> None:
         """Record a dial failure in the state of its target or neighbour."""
         attempt = self._finish_dial(key)
         if attempt is not None and key is not None:
-            attempt.dial_failed(key, reason, retry, now, self._rng)
+            attempt.on_dial_failure(key, reason, retry, now, self._rng)
 
     def _finish_dial(self, key: str | None) -> ConfiguredDialTarget | DiscoveredTarget | None:
-        """Mark the dial to an address as finished; return its `DialAttempt`, or None if no dial was in progress."""
+        """Mark the dial to an address as finished; return its `DialState`, or None if no dial was in progress."""
         attempt = None if key is None else self._dials_in_progress.pop(key, None)
         if attempt is not None:
             attempt.dialled_at = None
@@ -267,29 +271,29 @@ class DialPlanner:
         for key in [key for key, attempt in self._dials_in_progress.items() if now >= _dial_deadline(attempt)]:
             self._record_dial_failure(key, ConnectionFailure("no answer to the dial", FailureCode.TIMEOUT), True, now)
         if self._config.discovery:
-            self._discovery.select_neighbours(now, self._links.peers(), self._targets)
-        reached = self._links.connected_peers()
+            self._discovery.select_neighbours(now, self._live_connections.peers(), self._targets)
+        reached = self._live_connections.connected_peers()
         dial = self._start_due_dials(reached, now)
         close = self._pop_connections_to_close(now)
-        self._wake_at = self._next_event_at(reached, now)
+        self._next_plan_at = self._next_event_at(reached, now)
         return DialPlan(dial, close)
 
     def next_plan_at(self) -> float:
         """Return the time to call `plan` next; infinity if nothing is pending."""
-        return self._wake_at
+        return self._next_plan_at
 
     def targets(self) -> list[DialTargetView]:
         """Return the state of all configured targets, then of all discovered peers that are not connected."""
-        reached = self._links.connected_peers()
+        reached = self._live_connections.connected_peers()
         views: list[DialTargetView] = []
         for target in self._targets.values():
             is_up = target.dial_address in reached.addresses or target.peer in reached.peers
             views.append(
                 target.to_target_view(
-                    target.configured_address, is_up=is_up, is_abandoned=target.is_abandoned, user=True
+                    target.configured_address, is_up=is_up, is_abandoned=target.has_permanent_failure, user=True
                 )
             )
-        for name, candidate in sorted(self._discovery.candidates.items()):
+        for name, candidate in sorted(self._discovery.selected_neighbours.items()):
             address = self._display_address(candidate)
             if name not in reached.peers and address is not None:
                 views.append(
@@ -342,21 +346,24 @@ class DialPlanner:
         named = {
             target.peer
             for target in self._targets.values()
-            if (target.failures < UNREACHABLE_AFTER or target.is_peer_restarting) and not target.is_abandoned
+            if (target.failure_count < UNREACHABLE_AFTER or target.is_peer_restarting)
+            and not target.has_permanent_failure
         }
-        for name, candidate in chain(self._discovery.candidates.items(), self._discovery.lost_neighbours.items()):
+        for name, candidate in chain(
+            self._discovery.selected_neighbours.items(), self._discovery.lost_neighbours.items()
+        ):
             if name not in connected.peers and name not in named and candidate.next_address(self._dials_in_progress):
                 yield candidate
 
     def _is_at_connection_limit(self) -> bool:
         """Return whether the connection limit is reached, so that discovery must not add connections."""
-        return len(self._links) + len(self._dials_in_progress) >= self._config.conn_limit
+        return len(self._live_connections) + len(self._dials_in_progress) >= self._config.conn_limit
 
     # --- closing -----------------------------------------------------------------------------------------------
 
     def _pop_connections_to_close(self, now: float) -> tuple[int, ...]:
         """Return the surplus connection to close now, if any."""
-        self._surplus_connections.set_unneeded(self._surplus_connection_ids(), now)
+        self._surplus_connections.set_surplus(self._surplus_connection_ids(), now)
         return () if self._must_keep_surplus_connections(now) else self._surplus_connections.pop_due(now)
 
     def _surplus_connection_ids(self) -> list[int]:
@@ -368,10 +375,10 @@ class DialPlanner:
         if not self._config.discovery:
             return []
         named = {target.peer for target in self._targets.values()}
-        desired = self._discovery.candidates
+        desired = self._discovery.selected_neighbours
         return [
             connection_id
-            for connection_id, link in self._links.outbound_connections()
+            for connection_id, link in self._live_connections.outbound_connections()
             if link.dialled_address not in self._targets and link.peer not in named
             if link.peer not in desired and self._discovery.is_known(link.peer)
         ]
@@ -381,13 +388,15 @@ class DialPlanner:
 
         They may be closed once this peer is connected to all its reachable neighbours, or is at its connection limit.
         """
-        return not self._is_at_connection_limit() and self._discovery.is_missing_neighbours(now, self._links.peers())
+        return not self._is_at_connection_limit() and self._discovery.is_missing_neighbours(
+            now, self._live_connections.peers()
+        )
 
     # --- bookkeeping -------------------------------------------------------------------------------------------
 
-    def _replan(self, now: float) -> None:
+    def _schedule_replan(self, now: float) -> None:
         """Schedule a recomputation of the addresses to dial and the connections to close."""
-        self._wake_at = min(self._wake_at, now)
+        self._next_plan_at = min(self._next_plan_at, now)
 
     def _next_event_at(self, connected: ConnectedPeers, now: float) -> float:
         """Return the time of the next scheduled dial, dial timeout, connection close or neighbour replacement."""
@@ -398,7 +407,7 @@ class DialPlanner:
             ]
         if not self._must_keep_surplus_connections(now):
             times.append(self._surplus_connections.next_close_at())
-        times += self._discovery.neighbour_timeout_deadlines(now)
+        times += self._discovery.no_address_deadlines(now)
         return min(times, default=inf)
 
     def _normalize_address(self, target: str | None) -> str | None:
@@ -409,7 +418,7 @@ class DialPlanner:
             return None
 
 
-def _dial_deadline(attempt: DialAttempt) -> float:
+def _dial_deadline(attempt: DialState) -> float:
     """Return the time at which a dial without a result counts as failed."""
     return inf if attempt.dialled_at is None else attempt.dialled_at + DIAL_LIMIT_S
 

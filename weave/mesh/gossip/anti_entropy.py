@@ -64,11 +64,11 @@ class AntiEntropy:
         self._replica = replica
         self._channel = replica.channel
         self._initiated_exchanges: dict[int, InitiatedExchange] = {}
-        self._answered_exchange_deadlines: dict[int, float] = {}
+        self._inbound_exchange_deadlines: dict[int, float] = {}
         self._backoffs: dict[int, AntiEntropyBackoff] = {}
-        self._queued_connections: dict[int, MeshConnection] = {}
+        self._first_exchange_queue: dict[int, MeshConnection] = {}
         """New connections whose first exchange has not started yet."""
-        self._deferred_at = inf
+        self._exchanges_deferred_since = inf
         """The time since which exchanges have been deferred because the channel keeps changing."""
 
     def compare_root_hashes(self, connection: MeshConnection, now: float, *, is_quiet: bool) -> list[Message]:
@@ -77,17 +77,17 @@ class AntiEntropy:
         `is_quiet` means that no peer joined or left recently. The exchange is deferred while the mesh or the channel is
         changing, because the root hashes are then expected to differ.
         """
-        if connection.root_hashes.get(self._channel.name, 0) == self._channel.root_hash:
+        if connection.remote_root_hashes.get(self._channel.name, 0) == self._channel.root_hash:
             self._backoffs.pop(connection.connection_id, None)
-            self._deferred_at = inf
+            self._exchanges_deferred_since = inf
             return []
         if not is_quiet or now - self._replica.last_merged_at < limits.QUIET_BEFORE_EXCHANGE_S:
-            self._deferred_at = min(self._deferred_at, now)
-            if now - self._deferred_at < limits.EXCHANGE_DEFERRED_S:
+            self._exchanges_deferred_since = min(self._exchanges_deferred_since, now)
+            if now - self._exchanges_deferred_since < limits.EXCHANGE_DEFERRED_S:
                 return []
         started = self._start_exchange(connection, now)
         if started:
-            self._deferred_at = inf
+            self._exchanges_deferred_since = inf
         return started
 
     def start_first_exchange(self, connection: MeshConnection, now: float) -> list[Message]:
@@ -95,25 +95,25 @@ class AntiEntropy:
 
         At the limit of concurrent exchanges, queue the exchange instead.
         """
-        if connection.root_hashes.get(self._channel.name, 0) == self._channel.root_hash:
+        if connection.remote_root_hashes.get(self._channel.name, 0) == self._channel.root_hash:
             return []
         started = self._start_exchange(connection, now)
         if not started:
-            self._queued_connections[connection.connection_id] = connection
+            self._first_exchange_queue[connection.connection_id] = connection
         return started
 
     @property
     def is_exchanging(self) -> bool:
         """Return whether an exchange that this peer needs is running or queued."""
-        return bool(self._initiated_exchanges or self._queued_connections)
+        return bool(self._initiated_exchanges or self._first_exchange_queue)
 
     def forget_connection(self, connection_id: int) -> None:
         """Discard the anti-entropy state of a closed connection."""
         for memory in (
             self._initiated_exchanges,
-            self._answered_exchange_deadlines,
+            self._inbound_exchange_deadlines,
             self._backoffs,
-            self._queued_connections,
+            self._first_exchange_queue,
         ):
             memory.pop(connection_id, None)
 
@@ -132,17 +132,17 @@ class AntiEntropy:
 
     def _on_digest(self, connection: MeshConnection, message: Digest, now: float) -> list[Message]:
         """Answer a digest with a summary of each peer's entries in the hash buckets that differ."""
-        if not self._admit_request(connection.connection_id, now):
+        if not self._admit_inbound_exchange(connection.connection_id, now):
             return []
         differing = 0
-        for number, (local, remote) in enumerate(zip(self._channel.buckets, message.bucket_hashes, strict=True)):
+        for number, (local, remote) in enumerate(zip(self._channel.bucket_hashes, message.bucket_hashes, strict=True)):
             differing |= (local != remote) << number
-        return [self._summarise(differing)]
+        return [self._owner_summaries(differing)]
 
     def _on_summaries(self, connection: MeshConnection, message: OwnerSummaryList, now: float) -> list[Message]:
         """Queue the entries that the other peer lacks, and request those that this peer lacks."""
         exchange = self._initiated_exchanges.get(connection.connection_id)
-        if exchange is None and not self._admit_request(connection.connection_id, now):
+        if exchange is None and not self._admit_inbound_exchange(connection.connection_id, now):
             return []
         wants, has_sent = self._compare_summaries(connection, message)
         connection.outbox.end_anti_entropy_reply(self._channel.name)
@@ -174,7 +174,7 @@ class AntiEntropy:
             exchange.deadline = now + limits.EXCHANGE_TIMEOUT_S
         if root is None:
             return []
-        self._answered_exchange_deadlines.pop(connection.connection_id, None)
+        self._inbound_exchange_deadlines.pop(connection.connection_id, None)
         if exchange is None:
             return self._start_next_queued_exchange(now)
         del self._initiated_exchanges[connection.connection_id]
@@ -194,20 +194,20 @@ class AntiEntropy:
         connection_id = connection.connection_id
         if (
             connection_id in self._initiated_exchanges
-            or connection_id in self._answered_exchange_deadlines
+            or connection_id in self._inbound_exchange_deadlines
             or len(self._initiated_exchanges) >= limits.MAX_EXCHANGES
         ):
             return []
         backoff = self._backoffs.get(connection_id)
         if backoff is not None and now < backoff.next_exchange_at:
             return []
-        self._queued_connections.pop(connection_id, None)
+        self._first_exchange_queue.pop(connection_id, None)
         self._initiated_exchanges[connection_id] = InitiatedExchange(
             now + limits.EXCHANGE_TIMEOUT_S, self._replica.merge_count, rounds
         )
-        if len(self._channel.owners) <= limits.PLAIN_SUMMARY_OWNERS:
-            return [self._summarise(ALL_BUCKETS)]
-        return [Digest(self._channel.name, tuple(self._channel.buckets))]
+        if len(self._channel.entries_by_owner) <= limits.PLAIN_SUMMARY_OWNERS:
+            return [self._owner_summaries(ALL_BUCKETS)]
+        return [Digest(self._channel.name, tuple(self._channel.bucket_hashes))]
 
     def _compare_summaries(self, connection: MeshConnection, message: OwnerSummaryList) -> tuple[Wants, bool]:
         """Compare the local and remote summaries of each peer's gossip entries; queue what the remote peer lacks.
@@ -217,7 +217,7 @@ class AntiEntropy:
         wants: Wants = []
         missing_remotely: list[tuple[PeerName, int]] = []
         for row in message.summaries:
-            local_need, remote_need = self._diff_peer_summary(row)
+            local_need, remote_need = self._versions_to_request_and_send(row)
             if local_need is not None:
                 wants.append((row.owner, local_need))
             if remote_need is not None and self._channel.serves_entries_of(row.owner):
@@ -228,7 +228,7 @@ class AntiEntropy:
             connection.outbox.add(self._channel.name, self._channel.entries_after(owner, above))
         return wants, bool(missing_remotely)
 
-    def _diff_peer_summary(self, row: OwnerSummary) -> tuple[int | None, int | None]:
+    def _versions_to_request_and_send(self, row: OwnerSummary) -> tuple[int | None, int | None]:
         """Compare the local and remote summary of one peer's entries; return what to request and what to send."""
         held = self._channel.entries_of(row.owner)
         if held is None or not held.entries:
@@ -245,18 +245,18 @@ class AntiEntropy:
         local = self._channel.replicated_owners()
         return sorted(owner for owner in local if owner not in listed and buckets >> digest_bucket_of(owner) & 1)
 
-    def _summarise(self, buckets: int) -> OwnerSummaryList:
+    def _owner_summaries(self, buckets: int) -> OwnerSummaryList:
         return OwnerSummaryList(self._channel.name, buckets, tuple(self._channel.summaries(buckets)))
 
-    def _admit_request(self, connection_id: int, now: float) -> bool:
+    def _admit_inbound_exchange(self, connection_id: int, now: float) -> bool:
         """Return whether to answer a peer's anti-entropy request; False at the limit of concurrent exchanges."""
         self._expire_exchanges(now)
         if (
-            connection_id not in self._answered_exchange_deadlines
-            and len(self._answered_exchange_deadlines) >= limits.MAX_EXCHANGES_ANSWERED
+            connection_id not in self._inbound_exchange_deadlines
+            and len(self._inbound_exchange_deadlines) >= limits.MAX_EXCHANGES_ANSWERED
         ):
             return False
-        self._answered_exchange_deadlines[connection_id] = now + limits.EXCHANGE_TIMEOUT_S
+        self._inbound_exchange_deadlines[connection_id] = now + limits.EXCHANGE_TIMEOUT_S
         return True
 
     def _expire_exchanges(self, now: float) -> None:
@@ -265,9 +265,9 @@ class AntiEntropy:
         ]:
             del self._initiated_exchanges[connection_id]
         for connection_id in [
-            connection_id for connection_id, deadline in self._answered_exchange_deadlines.items() if deadline <= now
+            connection_id for connection_id, deadline in self._inbound_exchange_deadlines.items() if deadline <= now
         ]:
-            del self._answered_exchange_deadlines[connection_id]
+            del self._inbound_exchange_deadlines[connection_id]
 
     def _back_off(self, connection_id: int, now: float) -> None:
         before = self._backoffs.get(connection_id)
@@ -276,9 +276,9 @@ class AntiEntropy:
 
     def _start_next_queued_exchange(self, now: float) -> list[tuple[MeshConnection, Message]]:
         """Start the next queued anti-entropy exchange. Skip connections that are already in sync."""
-        while self._queued_connections:
-            connection = next(iter(self._queued_connections.values()))
-            if connection.root_hashes.get(self._channel.name, 0) != self._channel.root_hash:
+        while self._first_exchange_queue:
+            connection = next(iter(self._first_exchange_queue.values()))
+            if connection.remote_root_hashes.get(self._channel.name, 0) != self._channel.root_hash:
                 return [(connection, reply) for reply in self._start_exchange(connection, now)]
-            del self._queued_connections[connection.connection_id]
+            del self._first_exchange_queue[connection.connection_id]
         return []

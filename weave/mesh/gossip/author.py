@@ -36,7 +36,7 @@ class EntryWriteResult:
     """The keys that a raised floor removed."""
 
 
-class EntryWriter:
+class LocalEntryWriter:
     """Write the entries of this peer in one channel."""
 
     def __init__(self, local_peer: PeerName, channel: GossipChannel, signer: Signer, incarnation: int) -> None:
@@ -58,7 +58,7 @@ class EntryWriter:
         if (old.value if old else None) == value:
             return EntryWriteResult()
         self._last_version += 1
-        written = self._put(key, self._last_version, value)
+        written = self._sign_and_store(key, self._last_version, value)
         held = self._channel.entries_of(self._local_peer)
         assert held is not None
         is_crowded = len(held.entries) > limits.MAX_ENTRIES_PER_OWNER - limits.MIN_TOMBSTONES
@@ -68,7 +68,7 @@ class EntryWriter:
             return self.purge_tombstones()
         return EntryWriteResult([written])
 
-    def sign_unpublished(self, key: bytes, value: bytes | None) -> GossipEntry:
+    def sign_without_publishing(self, key: bytes, value: bytes | None) -> GossipEntry:
         """Return a signed entry with a unique version, without publishing the entry."""
         self.check_publishable(key, value)
         self._last_version += 1
@@ -106,7 +106,9 @@ class EntryWriter:
         values = [(key, held.entries[key].value) for key in sorted(live_keys(held))] if held else []
         min_version_version = self._last_version + 1
         self._last_version += 1 + len(values)
-        fresh = [self._put(key, min_version_version + n, value) for n, (key, value) in enumerate(values, start=1)]
+        fresh = [
+            self._sign_and_store(key, min_version_version + n, value) for n, (key, value) in enumerate(values, start=1)
+        ]
         return self._publish_min_version(fresh, min_version_version)
 
     def advance_version_past(self, version: int) -> None:
@@ -118,7 +120,7 @@ class EntryWriter:
         self._first_version = first_version
         self.advance_version_past(first_version)
 
-    def _put(self, key: bytes, version: int, value: bytes | None) -> GossipEntry:
+    def _sign_and_store(self, key: bytes, version: int, value: bytes | None) -> GossipEntry:
         entry = write_entry(self._channel.name, self._local_peer, key, version, value, self._signer)
         merged = self._channel.put(entry)
         assert merged.is_new, "local versions only grow"

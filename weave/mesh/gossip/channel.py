@@ -80,29 +80,29 @@ class GossipChannel:
 
     def __init__(self, name: str, *, durable: bool = False) -> None:
         self.name = name
-        self.durable = durable
+        self.is_durable = durable
         self.root_hash = EMPTY_ROOT
-        self.buckets = [0] * limits.DIGEST_BUCKETS
-        self.owners: dict[PeerName, OwnerEntries] = {}
+        self.bucket_hashes = [0] * limits.DIGEST_BUCKETS
+        self.entries_by_owner: dict[PeerName, OwnerEntries] = {}
         self.entry_count = 0
         self._reachable_peers: frozenset[PeerName] = frozenset()
         self._departed_peers: frozenset[PeerName] = frozenset()
 
     def is_replicated(self, owner: PeerName) -> bool:
         """Return whether a peer's entries are gossiped and included in the root hash."""
-        return owner not in self._departed_peers if self.durable else owner in self._reachable_peers
+        return owner not in self._departed_peers if self.is_durable else owner in self._reachable_peers
 
     def set_replicated_owners(
         self, reachable: frozenset[PeerName], departed: frozenset[PeerName] = frozenset()
     ) -> None:
         """Limit anti-entropy to the `reachable` peers or, in a durable channel, to all but the `departed` peers."""
-        changed = self._departed_peers ^ departed if self.durable else self._reachable_peers ^ reachable
+        changed = self._departed_peers ^ departed if self.is_durable else self._reachable_peers ^ reachable
         self._reachable_peers = reachable
         self._departed_peers = departed
         for owner in changed:
-            held = self.owners.get(owner)
+            held = self.entries_by_owner.get(owner)
             if held is not None:
-                self._xor_digest(owner, held.hash)
+                self._xor_into_hashes(owner, held.hash)
 
     def is_reachable(self, owner: PeerName) -> bool:
         """Return whether a peer was reachable at the last call of `set_replicated_owners`."""
@@ -110,15 +110,15 @@ class GossipChannel:
 
     def serves_entries_of(self, owner: PeerName) -> bool:
         """Return whether a neighbour that names this peer gets its entries. A departed peer's tombstones are served."""
-        return self.durable or owner in self._reachable_peers
+        return self.is_durable or owner in self._reachable_peers
 
     def entries_of(self, owner: PeerName) -> OwnerEntries | None:
         """Return the gossip entries that a peer published, or None."""
-        return self.owners.get(owner)
+        return self.entries_by_owner.get(owner)
 
     def is_newer_than_replica(self, entry: GossipEntry) -> bool:
         """Return whether an entry is newer than the replica's copy. Only new entries need a signature check."""
-        held = self.owners.get(entry.owner)
+        held = self.entries_by_owner.get(entry.owner)
         if held is None:
             return True
         if entry.version <= held.min_version:
@@ -128,9 +128,9 @@ class GossipChannel:
 
     def put(self, entry: GossipEntry) -> MergeResult:
         """Merge one verified entry."""
-        held = self.owners.get(entry.owner)
+        held = self.entries_by_owner.get(entry.owner)
         if held is None:
-            held = self.owners[entry.owner] = OwnerEntries()
+            held = self.entries_by_owner[entry.owner] = OwnerEntries()
         if entry.version <= held.min_version:
             return STALE
         if entry.key == MIN_VERSION_KEY:
@@ -140,7 +140,7 @@ class GossipChannel:
             return STALE
         if not held.has_capacity_for(entry.key, entry.size_bytes):
             return _FULL
-        self._replace(held, old, entry)
+        self._replace_entry(held, old, entry)
         refused = _CONFLICT if old is not None and old.version == entry.version else ""
         if (old.value if old is not None else None) == entry.value:
             return MergeResult(True, rejection_reason=refused)
@@ -148,23 +148,23 @@ class GossipChannel:
 
     def forget_peer(self, owner: PeerName) -> tuple[ChannelChange, ...]:
         """Remove all entries of a peer; return the deletions, so that listeners can be notified."""
-        held = self.owners.pop(owner, None)
+        held = self.entries_by_owner.pop(owner, None)
         if held is None:
             return ()
-        self._update_hashes(owner, held.hash)
+        self._update_hashes_if_replicated(owner, held.hash)
         self.entry_count -= len(held.entries)
         return tuple(ChannelChange(owner, key, None) for key in sorted(live_keys(held)))
 
     def replicated_owners(self) -> Iterator[PeerName]:
         """Yield the peers whose gossip entries are included in the channel's root hash, which anti-entropy compares."""
-        return filter(self.is_replicated, self.owners)
+        return filter(self.is_replicated, self.entries_by_owner)
 
     def summaries(self, buckets: int) -> list[OwnerSummary]:
         """Return a summary of each reachable peer's entries in the selected hash buckets, sorted by peer."""
         rows = []
         for owner in self.replicated_owners():
             if buckets >> digest_bucket_of(owner) & 1:
-                held = self.owners[owner]
+                held = self.entries_by_owner[owner]
                 if held.entries:
                     rows.append(OwnerSummary(owner, held.max_version, held.hash))
         rows.sort(key=lambda row: row.owner)
@@ -176,7 +176,7 @@ class GossipChannel:
         The peer's floor entry, which deletes all its older entries, comes last. The receiver then gets the new value of
         a key before the old value is deleted, so the key never disappears.
         """
-        held = self.owners.get(owner)
+        held = self.entries_by_owner.get(owner)
         if held is None:
             return []
         fresh = [entry for entry in held.entries.values() if entry.version > version]
@@ -185,8 +185,8 @@ class GossipChannel:
 
     def live_entries_as_changes(self) -> Iterable[ChannelChange]:
         """Yield one change for each live gossip entry, to give a new listener the initial state. Skip tombstones."""
-        for owner in sorted(self.owners):
-            held = self.owners[owner]
+        for owner in sorted(self.entries_by_owner):
+            held = self.entries_by_owner[owner]
             for key in sorted(live_keys(held)):
                 yield ChannelChange(owner, key, held.entries[key].value)
 
@@ -198,39 +198,39 @@ class GossipChannel:
             old for old in owner_entries.entries.values() if old.version <= entry.version and old.key != MIN_VERSION_KEY
         ]
         for old in dead:
-            self._remove(owner_entries, old)
-        self._replace(owner_entries, owner_entries.entries.get(MIN_VERSION_KEY), entry)
+            self._remove_entry(owner_entries, old)
+        self._replace_entry(owner_entries, owner_entries.entries.get(MIN_VERSION_KEY), entry)
         owner_entries.min_version = entry.version
         removed = sorted(old.key for old in dead if old.value is not None)
         changes = tuple(ChannelChange(entry.owner, key, None) for key in removed)
         return MergeResult(True, changes, tuple(sorted(old.key for old in dead)))
 
-    def _replace(self, owner_entries: OwnerEntries, old: GossipEntry | None, entry: GossipEntry) -> None:
+    def _replace_entry(self, owner_entries: OwnerEntries, old: GossipEntry | None, entry: GossipEntry) -> None:
         if old is not None:
-            self._remove(owner_entries, old)
+            self._remove_entry(owner_entries, old)
         owner_entries.entries[entry.key] = entry
         owner_entries.max_version = max(owner_entries.max_version, entry.version)
         owner_entries.tombstone_count += entry.value is None
         owner_entries.size_bytes += entry.size_bytes
         owner_entries.hash ^= entry.digest
         self.entry_count += 1
-        self._update_hashes(entry.owner, entry.digest)
+        self._update_hashes_if_replicated(entry.owner, entry.digest)
 
-    def _remove(self, owner_entries: OwnerEntries, old: GossipEntry) -> None:
+    def _remove_entry(self, owner_entries: OwnerEntries, old: GossipEntry) -> None:
         del owner_entries.entries[old.key]
         owner_entries.tombstone_count -= old.value is None
         owner_entries.size_bytes -= old.size_bytes
         owner_entries.hash ^= old.digest
         self.entry_count -= 1
-        self._update_hashes(old.owner, old.digest)
+        self._update_hashes_if_replicated(old.owner, old.digest)
 
-    def _update_hashes(self, owner: PeerName, digest: int) -> None:
+    def _update_hashes_if_replicated(self, owner: PeerName, digest: int) -> None:
         if self.is_replicated(owner):
-            self._xor_digest(owner, digest)
+            self._xor_into_hashes(owner, digest)
 
-    def _xor_digest(self, owner: PeerName, digest: int) -> None:
+    def _xor_into_hashes(self, owner: PeerName, digest: int) -> None:
         self.root_hash ^= digest
-        self.buckets[digest_bucket_of(owner)] ^= digest
+        self.bucket_hashes[digest_bucket_of(owner)] ^= digest
 
 
 def live_keys(owner_entries: OwnerEntries) -> list[bytes]:

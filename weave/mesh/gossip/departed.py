@@ -21,13 +21,13 @@ COLLECTS_DEPARTED = "collects"
 """The capability of a peer that garbage-collects departed peers."""
 
 
-class DepartedPeers:
+class DepartedPeerTracker:
     """Finds the departed peers, and decides when to delete their entries."""
 
     def __init__(self, channels: Collection[GossipChannel], rules: Mapping[str, RetentionRule]) -> None:
         """`channels` are the durable channels; `rules` has the retention rules by channel name."""
         self._channels = channels
-        self._rules = rules
+        self._retention_by_channel = rules
         self._delete_at: dict[PeerName, float] = {}
         """The departed peers in the order of their departure, each with the end of its retention time."""
 
@@ -46,7 +46,7 @@ class DepartedPeers:
         The entries of known departed peers are not read again, because other entries have replaced them.
         """
         self.unmark_departed(present)
-        owners = {channel: channel.owners.keys() - self._delete_at.keys() for channel in self._channels}
+        owners = {channel: channel.entries_by_owner.keys() - self._delete_at.keys() for channel in self._channels}
         absent = set[PeerName]().union(*owners.values()).difference(present)
         if not absent and not self._delete_at:
             return
@@ -55,13 +55,15 @@ class DepartedPeers:
         for name in sorted(absent - needed):
             self._delete_at[name] = now + (limits.FORGET_RETIRED_AFTER_S if name in retired else limits.FORGET_AFTER_S)
 
-    def pop_due(self, now: float, *, has_older_router: bool) -> list[PeerName]:
+    def pop_peers_to_purge(self, now: float, *, has_older_router: bool) -> list[PeerName]:
         """Remove and return the departed peers whose entries must be deleted now.
 
         Tombstones of configuration do not expire, because a host that was off for months may still have the deleted
         values. Only their number is limited.
         """
-        configuration = (channel.owners for channel in self._channels if channel.name not in self._rules)
+        configuration = (
+            channel.entries_by_owner for channel in self._channels if channel.name not in self._retention_by_channel
+        )
         writers = set[PeerName]().union(*configuration)
         due = [name for name in self._delete_at if name in writers][: -limits.MAX_DEPARTED]
         others = sorted(self._delete_at.keys() - writers)
@@ -78,8 +80,8 @@ class DepartedPeers:
         entries = [
             (owner, entry.key, entry.value)
             for owner in owners
-            for entry in channel.owners[owner].entries.values()
+            for entry in channel.entries_by_owner[owner].entries.values()
             if entry.value is not None and entry.key != MIN_VERSION_KEY
         ]
-        rule = self._rules.get(channel.name)
+        rule = self._retention_by_channel.get(channel.name)
         return {owner for owner, _, _ in entries} if rule is None else rule(entries)

@@ -9,7 +9,7 @@ from collections.abc import Callable, Collection, Iterable
 
 from weave.mesh import limits
 from weave.mesh.gossip.entries import MIN_VERSION_KEY, GossipEntry
-from weave.mesh.messages import GossipDelta, OwnerEntryGroup
+from weave.mesh.messages import GossipDelta, GossipEntryBatch
 from weave.names import PeerName
 
 IdentityOf = Callable[[PeerName], bytes | None]
@@ -77,7 +77,7 @@ def _split_into_chunks(entries: list[GossipEntry]) -> list[list[GossipEntry]]:
     return chunks
 
 
-def _group_by_owner(entries: list[GossipEntry], identity_of: IdentityOf) -> tuple[OwnerEntryGroup, ...]:
+def _group_by_owner(entries: list[GossipEntry], identity_of: IdentityOf) -> tuple[GossipEntryBatch, ...]:
     """Group sorted gossip entries by the peer that wrote them. Skip peers that have since left the mesh."""
     by_owner: dict[PeerName, list[GossipEntry]] = {}
     for entry in entries:
@@ -86,5 +86,5 @@ def _group_by_owner(entries: list[GossipEntry], identity_of: IdentityOf) -> tupl
     for owner, owned in by_owner.items():
         identity = identity_of(owner)
         if identity is not None:
-            groups.append(OwnerEntryGroup(owner, identity, tuple(owned)))
+            groups.append(GossipEntryBatch(owner, identity, tuple(owned)))
     return tuple(groups)

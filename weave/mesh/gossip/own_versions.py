@@ -27,14 +27,14 @@ class LocalVersionTracker:
 
     def __init__(self, incarnation: int) -> None:
         self.incarnation = incarnation
-        self.outdated_at = -inf
+        self.foreign_version_seen_at = -inf
         """When entries that are newer than the state file last arrived."""
         self.next_incarnation_bump_at = inf
         """The time at which the next incarnation bump is due."""
-        self._has_bumped = False
+        self._has_bumped_incarnation = False
         self._highest_foreign_version = 0
-        self._next_bump = -inf
-        self._backoff = limits.REASSERT_INTERVAL_S
+        self._bump_not_before = -inf
+        self._bump_backoff_s = limits.REASSERT_INTERVAL_S
 
     @property
     def first_version(self) -> int:
@@ -47,10 +47,10 @@ class LocalVersionTracker:
 
     def record_foreign_version(self, version: int, now: float) -> bool:
         """Record a version that another process wrote with this peer's key; return True if that process is a clone."""
-        is_answer = self._has_bumped and version > self._highest_foreign_version
+        is_answer = self._has_bumped_incarnation and version > self._highest_foreign_version
         self._highest_foreign_version = max(self._highest_foreign_version, version)
-        self.outdated_at = now
-        self.next_incarnation_bump_at = min(self.next_incarnation_bump_at, max(now + GATHER_S, self._next_bump))
+        self.foreign_version_seen_at = now
+        self.next_incarnation_bump_at = min(self.next_incarnation_bump_at, max(now + GATHER_S, self._bump_not_before))
         return is_answer
 
     def bump_incarnation(self, now: float) -> bool:
@@ -62,7 +62,7 @@ class LocalVersionTracker:
         if not self.is_foreign_version(self._highest_foreign_version):
             return False
         self.incarnation = (self._highest_foreign_version >> INCARNATION_SHIFT) + INCARNATION_BUMP
-        self._has_bumped = True
-        self._next_bump = now + self._backoff
-        self._backoff = min(2 * self._backoff, limits.REASSERT_INTERVAL_MAX_S)
+        self._has_bumped_incarnation = True
+        self._bump_not_before = now + self._bump_backoff_s
+        self._bump_backoff_s = min(2 * self._bump_backoff_s, limits.REASSERT_INTERVAL_MAX_S)
         return True

@@ -15,7 +15,7 @@ from weave.mesh import limits
 from weave.mesh.connections import MeshConnection
 from weave.mesh.gossip import rows
 from weave.mesh.gossip.anti_entropy import AntiEntropy, ChannelReplica
-from weave.mesh.gossip.author import EntryWriter, EntryWriteResult
+from weave.mesh.gossip.author import EntryWriteResult, LocalEntryWriter
 from weave.mesh.gossip.channel import GossipChannel, live_keys
 from weave.mesh.gossip.entries import (
     MIN_VERSION_KEY,
@@ -26,7 +26,7 @@ from weave.mesh.gossip.entries import (
     entry_bytes_to_sign,
 )
 from weave.mesh.gossip.own_versions import LocalVersionTracker
-from weave.mesh.messages import GossipDelta, Message, OwnerEntryGroup
+from weave.mesh.messages import GossipDelta, GossipEntryBatch, Message
 from weave.mesh.peers import LocalPeer, MeshConfig
 from weave.mesh.routing import topology
 from weave.mesh.views import ChannelView
@@ -81,7 +81,7 @@ class PinnedPeerKeys:
             return TOO_MANY
         return ""
 
-    def names(self) -> set[PeerName]:
+    def pinned_peers(self) -> set[PeerName]:
         """Return the peer names that are pinned to a public key."""
         return set(self._pinned_keys)
 
@@ -95,7 +95,7 @@ class GossipReceiveResult:
     """The result of merging received gossip entries: changes for the listeners, and rows for the state file."""
 
     changes: list[ChannelChange] = field(default_factory=list)
-    rows: list[Change] = field(default_factory=list)
+    store_changes: list[Change] = field(default_factory=list)
     has_new_entries: bool = False
     unknown_self_originated_entries: list[GossipEntry] = field(default_factory=list)
     """Entries under the local key that are newer than the state file and that this process did not write."""
@@ -108,7 +108,7 @@ class EntryRemovalResult:
     """The result of removing a peer's gossip entries: changes for the listeners by channel, and state file rows."""
 
     changes: dict[str, tuple[ChannelChange, ...]] = field(default_factory=dict)
-    rows: list[Change] = field(default_factory=list)
+    store_changes: list[Change] = field(default_factory=list)
 
 
 class Gossip:
@@ -123,25 +123,27 @@ class Gossip:
         restored: rows.Tables,
     ) -> None:
         self.rejection_counts: Counter[str] = Counter()
-        self.identities = PinnedPeerKeys(verifier)
+        self.pinned_keys = PinnedPeerKeys(verifier)
         self.replicas: dict[str, ChannelReplica] = {}
         self.anti_entropy: dict[str, AntiEntropy] = {}
-        self.entry_writers: dict[str, EntryWriter] = {}
+        self.entry_writers: dict[str, LocalEntryWriter] = {}
         self.own_versions = LocalVersionTracker(local_peer.incarnation)
         self._local_peer = local_peer.name
         self._verifier = verifier
-        self._decoders = {**config.decoders, topology.CHANNEL: topology.decode_entry}
-        self._stored_identities: set[PeerName] = set()
+        self._decoders_by_channel = {**config.decoders_by_channel, topology.CHANNEL: topology.decode_entry}
+        self._peers_with_stored_identity: set[PeerName] = set()
         self._purged_entry_digests: OrderedDict[int, None] = OrderedDict()
         """The digests of garbage-collected entries that older routers still offer, the oldest first."""
-        self.identities.pin(local_peer.name, local_peer.identity)
+        self.pinned_keys.pin(local_peer.name, local_peer.identity)
         for name in sorted({topology.CHANNEL, *config.channels}):
             replica = ChannelReplica(GossipChannel(name, durable=name in config.durable_channels))
             self.replicas[name] = replica
             self.anti_entropy[name] = AntiEntropy(replica)
         self._restore(restored)
         for name, replica in self.replicas.items():
-            self.entry_writers[name] = EntryWriter(local_peer.name, replica.channel, signer, local_peer.incarnation)
+            self.entry_writers[name] = LocalEntryWriter(
+                local_peer.name, replica.channel, signer, local_peer.incarnation
+            )
 
     def channel(self, name: str) -> GossipChannel:
         """Return a channel; raise `LocalError` if there is none of this name."""
@@ -154,7 +156,7 @@ class Gossip:
         """Raise `LocalError` if this entry cannot be published now."""
         self.channel(name)
         self.entry_writers[name].check_publishable(key, value)
-        decode = self._decoders.get(name)
+        decode = self._decoders_by_channel.get(name)
         if decode is None or value is None:
             return
         try:
@@ -170,7 +172,7 @@ class Gossip:
     def delete_stale_entries(self, next_hops: NextHops, now: float) -> None:
         """Delete the entries of this peer's previous processes, except in persisted channels and the topology."""
         for name, replica in self.replicas.items():
-            if not replica.channel.durable and name != topology.CHANNEL:
+            if not replica.channel.is_durable and name != topology.CHANNEL:
                 self._queue_own_entries(name, self.entry_writers[name].delete_stale_entries(), next_hops, now)
 
     def bump_incarnation(self, next_hops: NextHops, now: float) -> bool:
@@ -182,7 +184,7 @@ class Gossip:
             return False
         for name, author in self.entry_writers.items():
             author.bump_incarnation(self.own_versions.first_version)
-            if not self.replicas[name].channel.durable:
+            if not self.replicas[name].channel.is_durable:
                 self._queue_own_entries(name, author.purge_tombstones(), next_hops, now)
         return True
 
@@ -190,7 +192,7 @@ class Gossip:
         """Delete this peer's entries in non-persisted channels, except its list of connections, which routing needs."""
         for name, replica in self.replicas.items():
             held = replica.channel.entries_of(self._local_peer)
-            if replica.channel.durable or held is None:
+            if replica.channel.is_durable or held is None:
                 continue
             for key in sorted(live_keys(held)):
                 if (name, key) != (topology.CHANNEL, topology.LINKS_KEY):
@@ -204,8 +206,8 @@ class Gossip:
         if replica is None:
             self._count_rejection(UNKNOWN_CHANNEL)
             return received
-        for group in delta.groups:
-            self._receive_entry_group(replica, connection_id, group, received, next_hops, now)
+        for group in delta.batches:
+            self._receive_entry_batch(replica, connection_id, group, received, next_hops, now)
         if received.has_new_entries:
             replica.last_merged_at = now
         return received
@@ -239,7 +241,7 @@ class Gossip:
         return [
             ChannelView(
                 channel=name,
-                owner_count=len(replica.channel.owners),
+                owner_count=len(replica.channel.entries_by_owner),
                 entry_count=replica.channel.entry_count,
                 merged_entry_count=replica.merge_count,
                 sent_bytes=sent_bytes[name],
@@ -259,7 +261,7 @@ class Gossip:
         """
         for _, channel in self.channels():
             held = channel.entries_of(owner)
-            if is_offered_again and channel.durable and held is not None:
+            if is_offered_again and channel.is_durable and held is not None:
                 self._purged_entry_digests.update((entry.digest, None) for entry in held.entries.values())
         while len(self._purged_entry_digests) > limits.MAX_COLLECTED_ENTRIES:
             self._purged_entry_digests.popitem(last=False)
@@ -277,18 +279,18 @@ class Gossip:
             held = channel.entries_of(owner)
             if held is None:
                 continue
-            if channel.durable != durable:
+            if channel.is_durable != durable:
                 has_other_entries = True
                 continue
             if durable:
-                removed.rows += [rows.delete_entry_row(name, owner, key) for key in sorted(held.entries)]
+                removed.store_changes += [rows.delete_entry_row(name, owner, key) for key in sorted(held.entries)]
             if changes := channel.forget_peer(owner):
                 removed.changes[name] = changes
         if not has_other_entries:
-            self.identities.forget(owner)
-        if owner in self._stored_identities and (durable or not has_other_entries):
-            self._stored_identities.remove(owner)
-            removed.rows.append(rows.delete_identity_row(owner))
+            self.pinned_keys.forget(owner)
+        if owner in self._peers_with_stored_identity and (durable or not has_other_entries):
+            self._peers_with_stored_identity.remove(owner)
+            removed.store_changes.append(rows.delete_identity_row(owner))
         return removed
 
     def set_replicated_owners(self, reachable: frozenset[PeerName], departed: frozenset[PeerName]) -> None:
@@ -300,7 +302,7 @@ class Gossip:
         """Return the peers that have withdrawn their description, as `weave reset` does."""
         return {
             owner
-            for owner, held in self.channel(topology.CHANNEL).owners.items()
+            for owner, held in self.channel(topology.CHANNEL).entries_by_owner.items()
             if topology.PEER_KEY in held.entries and held.entries[topology.PEER_KEY].value is None
         }
 
@@ -313,9 +315,9 @@ class Gossip:
         durable: set[PeerName] = set()
         volatile: set[PeerName] = set()
         for replica in self.replicas.values():
-            owners = durable if replica.channel.durable else volatile
-            owners.update(replica.channel.owners)
-        return volatile | (self.identities.names() - durable)
+            owners = durable if replica.channel.is_durable else volatile
+            owners.update(replica.channel.entries_by_owner)
+        return volatile | (self.pinned_keys.pinned_peers() - durable)
 
     def root_hashes(self) -> tuple[tuple[str, int], ...]:
         """Return the root hashes of all non-empty channels, for a heartbeat."""
@@ -326,11 +328,11 @@ class Gossip:
         """Return the root hash of one channel."""
         return self.replicas[name].channel.root_hash
 
-    def _receive_entry_group(
+    def _receive_entry_batch(
         self,
         replica: ChannelReplica,
         connection_id: int,
-        group: OwnerEntryGroup,
+        group: GossipEntryBatch,
         received: GossipReceiveResult,
         next_hops: NextHops,
         now: float,
@@ -341,16 +343,20 @@ class Gossip:
             fresh = [entry for entry in fresh if entry.digest not in self._purged_entry_digests]
         if not fresh:
             return
-        rejection = self.identities.rejection_reason(group.owner, group.identity)
+        rejection = self.pinned_keys.rejection_reason(group.owner, group.owner_identity)
         if rejection:
             self._count_rejection(rejection, len(fresh))
             return
-        fresh = [entry for entry in fresh if entry.owner == group.owner and self._verify(channel.name, group, entry)]
+        fresh = [
+            entry
+            for entry in fresh
+            if entry.owner == group.owner and self._verify_signature(channel.name, group, entry)
+        ]
         if not fresh:
             return
-        self.identities.pin(group.owner, group.identity)
+        self.pinned_keys.pin(group.owner, group.owner_identity)
         if group.owner == self._local_peer:
-            fresh = self._handle_foreign_entries(replica, fresh, received, now)
+            fresh = self._handle_self_originated(replica, fresh, received, now)
         merged = self._merge(replica, fresh, received)
         if merged:
             received.has_new_entries = True
@@ -358,7 +364,7 @@ class Gossip:
             for connection in next_hops(group.owner, connection_id, now):
                 connection.outbox.add(channel.name, merged)
 
-    def _handle_foreign_entries(
+    def _handle_self_originated(
         self, replica: ChannelReplica, fresh: list[GossipEntry], received: GossipReceiveResult, now: float
     ) -> list[GossipEntry]:
         """Process entries that a previous process or a clone signed with the local key; return the entries to merge.
@@ -367,13 +373,13 @@ class Gossip:
         """
         own = self.own_versions
         top = max(entry.version for entry in fresh)
-        if replica.channel.durable:
+        if replica.channel.is_durable:
             self.entry_writers[replica.channel.name].advance_version_past(top)
         if own.is_foreign_version(top):
             received.unknown_self_originated_entries += fresh
             received.is_from_clone |= own.record_foreign_version(top, now)
         received.has_new_entries = True
-        return fresh if replica.channel.durable else []
+        return fresh if replica.channel.is_durable else []
 
     def _merge(
         self, replica: ChannelReplica, fresh: list[GossipEntry], received: GossipReceiveResult
@@ -390,8 +396,10 @@ class Gossip:
                 continue
             kept.append(entry)
             received.changes.extend(merged.changes)
-            if channel.durable:
-                received.rows.extend(self._entries_to_rows(channel.name, entry.owner, [entry], merged.dropped_keys))
+            if channel.is_durable:
+                received.store_changes.extend(
+                    self._entries_to_rows(channel.name, entry.owner, [entry], merged.dropped_keys)
+                )
         return kept
 
     def _queue_own_entries(self, name: str, written: EntryWriteResult, next_hops: NextHops, now: float) -> list[Change]:
@@ -405,7 +413,7 @@ class Gossip:
             connection.outbox.add(name, written.entries)
         return (
             self._entries_to_rows(name, self._local_peer, written.entries, written.dropped_keys)
-            if replica.channel.durable
+            if replica.channel.is_durable
             else []
         )
 
@@ -413,16 +421,16 @@ class Gossip:
         self, name: str, owner: PeerName, entries: Iterable[GossipEntry], dropped: tuple[bytes, ...]
     ) -> list[Change]:
         changes: list[Change] = []
-        if owner not in self._stored_identities:
-            self._stored_identities.add(owner)
-            changes.append(rows.identity_row(owner, self.identities.identity_of(owner) or b""))
+        if owner not in self._peers_with_stored_identity:
+            self._peers_with_stored_identity.add(owner)
+            changes.append(rows.identity_row(owner, self.pinned_keys.identity_of(owner) or b""))
         changes.extend(rows.delete_entry_row(name, owner, key) for key in dropped)
         changes.extend(rows.entry_row(name, entry) for entry in entries)
         return changes
 
-    def _verify(self, channel: str, group: OwnerEntryGroup, entry: GossipEntry) -> bool:
+    def _verify_signature(self, channel: str, group: GossipEntryBatch, entry: GossipEntry) -> bool:
         data = entry_bytes_to_sign(channel, entry.owner, entry.key, entry.version, entry.value)
-        if self._verifier.verify(group.identity, entry.signature, data):
+        if self._verifier.verify(group.owner_identity, entry.signature, data):
             return True
         self._count_rejection(BAD_SIGNATURE)
         return False
@@ -430,12 +438,16 @@ class Gossip:
     def _restore(self, restored: Mapping[str, Mapping[bytes, bytes]]) -> None:
         identities, entries = rows.read(restored)
         for owner, identity in identities:
-            rejection = self.identities.pin(owner, identity)
+            rejection = self.pinned_keys.pin(owner, identity)
             self._count_rejection(rejection, 1 if rejection else 0)
-            self._stored_identities.add(owner)
+            self._peers_with_stored_identity.add(owner)
         for name, entry in entries:
             replica = self.replicas.get(name)
-            if replica is not None and replica.channel.durable and self.identities.identity_of(entry.owner) is not None:
+            if (
+                replica is not None
+                and replica.channel.is_durable
+                and self.pinned_keys.identity_of(entry.owner) is not None
+            ):
                 replica.channel.put(entry)
 
     def _count_rejection(self, reason: str, number: int = 1) -> None:

@@ -37,7 +37,7 @@ class GossipSender:
         for message in messages:
             self.send(connection, message)
 
-    def relay(self, connection: MeshConnection, message: Unicast) -> bool:
+    def send_or_queue_unicast(self, connection: MeshConnection, message: Unicast) -> bool:
         """Send a unicast message, or queue it while the connection is congested; return False if the queue is full."""
         if not connection.is_congested:
             self.send(connection, message)
@@ -47,7 +47,7 @@ class GossipSender:
             return False
         return True
 
-    def resume(self, connection: MeshConnection) -> None:
+    def send_queued_unicasts(self, connection: MeshConnection) -> None:
         """Send the queued unicast messages when the connection is no longer congested."""
         while connection.queued_unicasts:
             self.send(connection, connection.queued_unicasts.popleft())
@@ -82,7 +82,7 @@ class GossipSender:
             return False
         gossip = self._gossip
         deltas = connection.outbox.drain(
-            gossip.root_hash_of, gossip.identities.identity_of, limits.MAX_DELTAS_PER_FLUSH
+            gossip.root_hash_of, gossip.pinned_keys.identity_of, limits.MAX_DELTAS_PER_FLUSH
         )
         for delta in deltas:
             self._count_sent_bytes(delta)

@@ -72,7 +72,7 @@ class HandshakeResult:
     hello: Hello
     session: NoiseSession
     unread_bytes: bytes
-    protocol: int
+    protocol_version: int
     """The protocol version that both ends use."""
     psk_index: int
     """The index of the local pre-shared key that the other end used; shows which peers still use an old password."""
@@ -102,8 +102,8 @@ class Handshake:
         """
         if hello.identity != identity.public:
             raise LocalError("the identity in the hello message differs from the local handshake identity")
-        self.established: HandshakeResult | None = None
-        self._initiator = initiator
+        self.result: HandshakeResult | None = None
+        self._is_initiator = initiator
         self._hello = hello
         self._authorize = authorize
         self._select_psk = select_psk
@@ -115,7 +115,7 @@ class Handshake:
         self._ciphers: tuple[CipherState, CipherState] | None = None
         self._remote_preamble: Preamble | None = None
         self._remote_hello: Hello | None = None
-        self._protocol = 0
+        self._protocol_version = 0
         self._preamble_sent = False
         self._step = _HandshakeStep.PREAMBLE
         self._buffer = bytearray()
@@ -123,7 +123,7 @@ class Handshake:
 
     def start(self) -> bytes:
         """Return the bytes that open the handshake; empty for the responder."""
-        if self._initiator:
+        if self._is_initiator:
             self._noise = self._start_noise(self._preamble)
             self._send(_RecordType.NOISE, self._noise.write_message())
         return self._take_outbox()
@@ -151,7 +151,7 @@ class Handshake:
 
         The caller must send the exception's `reply` to the peer, and then raise the exception.
         """
-        assert self.established is None, "an established connection is closed, not refused"
+        assert self.result is None, "an established connection is closed, not refused"
         self._step = _HandshakeStep.OVER
         body = encode_refusal(reason, detail)
         if self._ciphers:
@@ -168,21 +168,21 @@ class Handshake:
             if len(self._buffer) < PREAMBLE_BYTES:
                 return
             remote = Preamble.parse(bytes(self._buffer[:PREAMBLE_BYTES]))
-            self._protocol = self._preamble.negotiate_version(remote)
+            self._protocol_version = self._preamble.negotiate_version(remote)
         except HandshakeRefused as exc:
             if exc.reason is RefusalReason.NOT_WEAVE:
                 raise
             raise self.refuse(exc.reason, exc.detail) from exc
         del self._buffer[:PREAMBLE_BYTES]
         self._remote_preamble = remote
-        if not self._initiator:
+        if not self._is_initiator:
             self._noise = self._start_noise(remote)
-        self._step = _HandshakeStep.MESSAGE_2 if self._initiator else _HandshakeStep.MESSAGE_1
+        self._step = _HandshakeStep.MESSAGE_2 if self._is_initiator else _HandshakeStep.MESSAGE_1
 
     def _start_noise(self, initiators: Preamble) -> HandshakeState:
         return HandshakeState(
             NOISE_PROTOCOL,
-            initiator=self._initiator,
+            initiator=self._is_initiator,
             prologue=_PROLOGUE + initiators.raw,
             static=self._identity.static_keys,
             ephemeral=self._ephemeral_seed,
@@ -235,7 +235,7 @@ class Handshake:
             noise.set_psk(self._select_psk(self._remote_hello))
         self._send(_RecordType.NOISE, noise.write_message(self._encode_hello()))
         self._ciphers = noise.split()
-        self._send_verdict(self._remote_hello)
+        self._accept_or_refuse_peer(self._remote_hello)
         self._step = _HandshakeStep.VERDICT
 
     def _on_noise_message_3(self, body: bytes) -> None:
@@ -252,14 +252,19 @@ class Handshake:
         verdict = receive.decrypt(body)
         if verdict:
             raise self._refusal_to_error(verdict)
-        if not self._initiator:
-            self._send_verdict(self._remote_hello)
+        if not self._is_initiator:
+            self._accept_or_refuse_peer(self._remote_hello)
         self._step = _HandshakeStep.OVER
         leftover = bytes(self._buffer)
         self._buffer.clear()
         noise = self._noise_state()
-        self.established = HandshakeResult(
-            self._remote_hello, NoiseSession(send, receive), leftover, self._protocol, noise.psk_index, noise.psk
+        self.result = HandshakeResult(
+            self._remote_hello,
+            NoiseSession(send, receive),
+            leftover,
+            self._protocol_version,
+            noise.psk_index,
+            noise.psk,
         )
 
     # -- hellos and verdicts ------------------------------------------------------------------------------------------
@@ -284,10 +289,10 @@ class Handshake:
             )
         return hello
 
-    def _send_verdict(self, remote: Hello) -> None:
+    def _accept_or_refuse_peer(self, remote: Hello) -> None:
         """Send the handshake verdict: an empty record to accept the remote peer, or else a refusal."""
         assert self._ciphers is not None
-        reason = self._reject_own_key(remote) or self._authorize(remote, self._noise_state().psk)
+        reason = self._own_key_refusal_reason(remote) or self._authorize(remote, self._noise_state().psk)
         if isinstance(reason, tuple):
             raise self.refuse(*reason)
         if reason is not None:
@@ -296,7 +301,7 @@ class Handshake:
             raise self.refuse(reason, f"{local_label} refused {remote_label}")
         self._send(_RecordType.VERDICT, self._ciphers[0].encrypt(b""))
 
-    def _reject_own_key(self, remote: Hello) -> RefusalReason | None:
+    def _own_key_refusal_reason(self, remote: Hello) -> RefusalReason | None:
         """Reject a peer that presents the local key: the peer is either this process itself or a clone."""
         if remote.identity.signing_key != self._hello.identity.signing_key:
             return None

@@ -75,7 +75,7 @@ class RefusalReason(Enum):
         self.code = code
         self.cause = cause
         self.remedy = remedy
-        self.retry = retry
+        self.is_retryable = retry
         """Whether dialling the same address again may succeed."""
 
     @property

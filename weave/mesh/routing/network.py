@@ -32,9 +32,11 @@ class RouteCache:
     """Caches route computations. In the simulator, all peers of one process share the cache."""
 
     graphs: LruCache[int, Graph] = field(default_factory=lambda: LruCache(2))
-    links: LruCache[tuple[PeerName, bytes], PeerLinksRecord] = field(default_factory=lambda: LruCache(0))
-    peers: LruCache[bytes, PeerRecord] = field(default_factory=lambda: LruCache(0))
-    addresses: LruCache[tuple[int, frozenset[PeerName]], Addresses] = field(default_factory=lambda: LruCache(1))
+    link_records: LruCache[tuple[PeerName, bytes], PeerLinksRecord] = field(default_factory=lambda: LruCache(0))
+    peer_records: LruCache[bytes, PeerRecord] = field(default_factory=lambda: LruCache(0))
+    dialable_addresses: LruCache[tuple[int, frozenset[PeerName]], Addresses] = field(
+        default_factory=lambda: LruCache(1)
+    )
 
     @classmethod
     def for_simulation(cls) -> "RouteCache":
@@ -56,19 +58,19 @@ class TopologyChange:
     """Whether the links of so many peers changed that broadcast trees are not useful."""
 
 
-class MeshNetwork:
+class MeshTopologyView:
     """This peer's view of the mesh graph."""
 
     def __init__(self, local_peer: PeerName, route_cache: RouteCache) -> None:
         self._local_peer = local_peer
         self._route_cache = route_cache
         self._topology = Topology()
-        self._graph_key = -1
+        self._graph_fingerprint = -1
         self.graph = EMPTY
         self._peers_with_link_changes: set[PeerName] = set()
         """The peers whose links changed since the last refresh."""
-        self.reachable: frozenset[PeerName] = frozenset((local_peer,))
-        self._has_new_records = False
+        self.reachable_peers: frozenset[PeerName] = frozenset((local_peer,))
+        self._has_new_peer_records = False
         """Whether any peer published a new record of itself since the last refresh."""
         self._rejection_reasons: list[str] = []
         self._peer_views: dict[PeerName, PeerView] = {}
@@ -81,12 +83,12 @@ class MeshNetwork:
     @property
     def is_stale(self) -> bool:
         """Return whether a peer's description or the established links have changed since the last `refresh`."""
-        return self._has_new_records or self._graph_key != self._topology.fingerprint
+        return self._has_new_peer_records or self._graph_fingerprint != self._topology.links_fingerprint
 
-    def apply(self, changes: Iterable[ChannelChange]) -> list[str]:
+    def apply_topology_changes(self, changes: Iterable[ChannelChange]) -> list[str]:
         """Apply gossiped topology changes. Treat invalid records as absent, and return the rejection reasons."""
         for change in changes:
-            self._invalidate(change.owner)
+            self._invalidate_peer_view(change.owner)
             if change.key == topology.PEER_KEY:
                 self._set_peer(change.owner, self._decode_peer_record(change.value))
             elif change.key == topology.LINKS_KEY and change.owner != self._local_peer:
@@ -97,27 +99,27 @@ class MeshNetwork:
 
     def set_own_links(self, links: tuple[LinkRecord, ...]) -> None:
         """Replace this peer's own links in the topology."""
-        self._invalidate(self._local_peer)
-        self._set_links(self._local_peer, topology.links_record(self._local_peer, links))
+        self._invalidate_peer_view(self._local_peer)
+        self._set_links(self._local_peer, topology.build_links_record(self._local_peer, links))
 
     def refresh(self) -> TopologyChange:
         """Recompute the graph; return which peers became reachable or unreachable."""
-        is_rewired = self._graph_key != self._topology.fingerprint
+        is_rewired = self._graph_fingerprint != self._topology.links_fingerprint
         is_large_topology_change = is_rewired and len(self._peers_with_link_changes) > limits.MASS_CHANGE_PEERS
         if is_rewired:
-            self._graph_key = self._topology.fingerprint
-            self.graph = self._route_cache.graphs.get(self._graph_key, self._build_graph)
+            self._graph_fingerprint = self._topology.links_fingerprint
+            self.graph = self._route_cache.graphs.get(self._graph_fingerprint, self._build_graph)
             self._peers_with_link_changes.clear()
-        has_new_peer_records = self._has_new_records
-        self._has_new_records = False
-        before = self.reachable
-        self.reachable = self.graph.connected_component(self._local_peer)
-        if before is self.reachable or before == self.reachable:
+        has_new_peer_records = self._has_new_peer_records
+        self._has_new_peer_records = False
+        before = self.reachable_peers
+        self.reachable_peers = self.graph.connected_component(self._local_peer)
+        if before is self.reachable_peers or before == self.reachable_peers:
             return TopologyChange((), (), has_new_peer_records, is_rewired, is_large_topology_change)
-        appeared = sorted(self.reachable - before)
-        vanished = sorted(before - self.reachable)
+        appeared = sorted(self.reachable_peers - before)
+        vanished = sorted(before - self.reachable_peers)
         for name in (*appeared, *vanished):
-            self._invalidate(name)
+            self._invalidate_peer_view(name)
         return TopologyChange(
             tuple(appeared), tuple(vanished), has_new_peer_records, is_rewired, is_large_topology_change
         )
@@ -128,7 +130,7 @@ class MeshNetwork:
         They are this peer's children in `owner`'s broadcast tree, and neighbours whose link is not yet in the graph.
         """
         local = self.graph.neighbours.get(self._local_peer, ())
-        children = self.graph.children(owner, self._local_peer)
+        children = self.graph.broadcast_children(owner, self._local_peer)
         return [name for name in neighbours if name in children or name not in local]
 
     def neighbours_without_link_to(self, owner: PeerName, neighbours: Iterable[PeerName]) -> list[PeerName]:
@@ -142,7 +144,7 @@ class MeshNetwork:
 
     def dialable_addresses(self, root: int) -> Addresses:
         """Return the addresses at which the reachable peers may be dialled, cached by `root`, the topology's hash."""
-        return self._route_cache.addresses.get((root, self.reachable), self._find_addresses)
+        return self._route_cache.dialable_addresses.get((root, self.reachable_peers), self._collect_peer_addresses)
 
     def peers(self) -> list[PeerView]:
         """Return all known peers, reachable or not, sorted by name."""
@@ -156,14 +158,14 @@ class MeshNetwork:
                 }
             self._peer_views = {
                 name: valid.get(name) or self._peer_view(name)
-                for name in sorted(self._topology.peers.keys() | self.reachable)
+                for name in sorted(self._topology.peers.keys() | self.reachable_peers)
             }
             self._sorted_views = list(self._peer_views.values())
         return self._sorted_views.copy()
 
     def nicknames(self) -> dict[PeerName, str]:
         """Return the nicknames of all known peers; some may be empty."""
-        return {name: self.nickname(name) for name in self._topology.peers.keys() | self.reachable}
+        return {name: self.nickname(name) for name in self._topology.peers.keys() | self.reachable_peers}
 
     def nickname(self, name: PeerName) -> str:
         """Return the nickname of a peer, or an empty string."""
@@ -172,7 +174,7 @@ class MeshNetwork:
 
     def unicast_routes(self) -> list[UnicastRoute]:
         """Return the next hop to every reachable peer, sorted by name."""
-        hops = ((name, self.graph.next_hop(self._local_peer, name)) for name in sorted(self.reachable))
+        hops = ((name, self.graph.next_hop(self._local_peer, name)) for name in sorted(self.reachable_peers))
         return [UnicastRoute(name, hop if hop is not None else name) for name, hop in hops]
 
     def broadcast_routes(self) -> list[BroadcastRoute]:
@@ -180,20 +182,22 @@ class MeshNetwork:
 
         Peers and neighbours are sorted by name.
         """
-        children = ((name, self.graph.children(name, self._local_peer)) for name in sorted(self.reachable))
+        children = (
+            (name, self.graph.broadcast_children(name, self._local_peer)) for name in sorted(self.reachable_peers)
+        )
         return [BroadcastRoute(name, tuple(sorted(below))) for name, below in children]
 
     def _build_graph(self) -> Graph:
-        claims = {name: record.established_peers for name, record in self._topology.links.items()}
-        return self.graph.with_links(claims, self._peers_with_link_changes)
+        claims = {name: record.established_peers for name, record in self._topology.links_by_peer.items()}
+        return self.graph.with_updated_links(claims, self._peers_with_link_changes)
 
-    def _invalidate(self, name: PeerName) -> None:
+    def _invalidate_peer_view(self, name: PeerName) -> None:
         self._peer_views.pop(name, None)
         self._sorted_views = None
 
     def _set_peer(self, owner: PeerName, record: PeerRecord | None) -> None:
         before = self.nickname(owner)
-        self._has_new_records |= self._topology.set_peer(owner, record)
+        self._has_new_peer_records |= self._topology.set_peer(owner, record)
         if self._peer_views and self.nickname(owner) != before:
             self._renamed_peers.add(owner)
 
@@ -205,7 +209,7 @@ class MeshNetwork:
         if value is None:
             return None
         try:
-            return self._route_cache.peers.get(value, lambda: topology.decode_peer(value))
+            return self._route_cache.peer_records.get(value, lambda: topology.decode_peer(value))
         except RemoteError:
             self._rejection_reasons.append(BAD_PEER_RECORD)
             return None
@@ -214,12 +218,12 @@ class MeshNetwork:
         if value is None:
             return NO_LINKS
         try:
-            return self._route_cache.links.get((owner, value), lambda: topology.decode_links(owner, value))
+            return self._route_cache.link_records.get((owner, value), lambda: topology.decode_links(owner, value))
         except RemoteError:
             self._rejection_reasons.append(BAD_LINKS_RECORD)
             return NO_LINKS
 
-    def _find_addresses(self) -> Addresses:
+    def _collect_peer_addresses(self) -> Addresses:
         """Return each peer's published addresses, and the addresses at which other peers have reached it.
 
         If a peer publishes no addresses, use the source IPs of its connections to other peers, combined with its
@@ -227,14 +231,14 @@ class MeshNetwork:
         """
         by_peer: dict[PeerName, dict[str, None]] = {}
         ports = {}
-        for name in sorted(self.reachable):
+        for name in sorted(self.reachable_peers):
             record = self._topology.peers.get(name)
             if record is not None and record.control_port:
                 by_peer[name] = {join_host_port(address, record.control_port): None for address in record.addresses}
                 if not record.addresses:
                     ports[name] = record.control_port
-        for name in sorted(self.reachable):
-            for link in self._topology.links.get(name, NO_LINKS).links:
+        for name in sorted(self.reachable_peers):
+            for link in self._topology.links_by_peer.get(name, NO_LINKS).links:
                 if not link.address:
                     continue
                 if link.outbound and link.peer in by_peer:
@@ -247,7 +251,7 @@ class MeshNetwork:
         record = self._topology.peers.get(name)
         links = tuple(
             LinkView(link.peer, self.nickname(link.peer), link.address, link.outbound, link.established)
-            for link in self._topology.links.get(name, NO_LINKS).links
+            for link in self._topology.links_by_peer.get(name, NO_LINKS).links
         )
         return PeerView(
             name=name,
@@ -255,7 +259,7 @@ class MeshNetwork:
             uid=record.uid if record else 0,
             version=record.version if record else "",
             is_self=name == self._local_peer,
-            reachable=name in self.reachable,
+            reachable=name in self.reachable_peers,
             control_port=record.control_port if record else 0,
             protocol_min=record.protocol_min if record else 0,
             protocol_max=record.protocol_max if record else 0,

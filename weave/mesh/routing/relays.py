@@ -13,31 +13,36 @@ from typing import TYPE_CHECKING
 from weave.mesh import limits
 from weave.mesh.connections import Connections, MeshConnection
 from weave.mesh.gossip.sender import GossipSender
-from weave.mesh.routing.network import MeshNetwork, TopologyChange
+from weave.mesh.routing.network import MeshTopologyView, TopologyChange
 from weave.names import PeerName
 
 if TYPE_CHECKING:
     from random import Random
 
 
-class GossipRelays:
+class GossipRelaySelector:
     """Choose the next hops of gossip."""
 
     def __init__(
-        self, local_peer: PeerName, network: MeshNetwork, connections: Connections, sender: GossipSender, rng: "Random"
+        self,
+        local_peer: PeerName,
+        network: MeshTopologyView,
+        connections: Connections,
+        sender: GossipSender,
+        rng: "Random",
     ) -> None:
         self._local_peer = local_peer
-        self._network = network
+        self._topology_view = network
         self._connections = connections
         self._sender = sender
         self._rng = rng
-        self._rewired_at = self._mass_change_at = -inf
+        self._links_changed_at = self._large_topology_change_at = -inf
 
-    def graph_changed(self, change: TopologyChange, now: float) -> None:
+    def on_graph_changed(self, change: TopologyChange, now: float) -> None:
         """Record the time of a topology change, because broadcast trees may be inconsistent until gossip converges."""
         if change.has_link_changes:
-            self._rewired_at = now
-            self._mass_change_at = now if change.is_large_topology_change else self._mass_change_at
+            self._links_changed_at = now
+            self._large_topology_change_at = now if change.is_large_topology_change else self._large_topology_change_at
 
     def next_hops(self, owner: PeerName, source: int | None, now: float) -> list[MeshConnection]:
         """Return the connections on which to forward the gossip entries that `owner` wrote, and schedule the send.
@@ -51,14 +56,19 @@ class GossipRelays:
         return connections
 
     def _select_relays(self, owner: PeerName, neighbours: Iterable[PeerName], now: float) -> list[PeerName]:
-        if owner not in self._network.reachable or now - self._mass_change_at < limits.CONVERGENCE_S:
+        if (
+            owner not in self._topology_view.reachable_peers
+            or now - self._large_topology_change_at < limits.CONVERGENCE_S
+        ):
             return self._sample_peers(
-                self._network.neighbours_without_link_to(owner, neighbours), limits.EPIDEMIC_FANOUT
+                self._topology_view.neighbours_without_link_to(owner, neighbours), limits.EPIDEMIC_FANOUT
             )
-        below = self._network.downstream_neighbours(owner, neighbours)
-        if not self._network.is_stale and now - self._rewired_at >= limits.CONVERGENCE_S:
+        below = self._topology_view.downstream_neighbours(owner, neighbours)
+        if not self._topology_view.is_stale and now - self._links_changed_at >= limits.CONVERGENCE_S:
             return below
-        others = [name for name in self._network.neighbours_without_link_to(owner, neighbours) if name not in below]
+        others = [
+            name for name in self._topology_view.neighbours_without_link_to(owner, neighbours) if name not in below
+        ]
         return [*below, *self._sample_peers(others, limits.CONVERGENCE_FANOUT)]
 
     def _sample_peers(self, names: list[PeerName], count: int) -> list[PeerName]:

@@ -41,7 +41,7 @@ class Graph:
         self._shortest_path_trees: dict[PeerName, Tree] = {}
         self._component_of: dict[PeerName, frozenset[PeerName]] = {}
 
-    def with_links(self, published_links: Claims, rewired: Iterable[PeerName]) -> "Graph":
+    def with_updated_links(self, published_links: Claims, rewired: Iterable[PeerName]) -> "Graph":
         """Return an updated graph, given the published links and the peers whose links have changed.
 
         Neighbour lists and shortest-path trees that the change does not affect are reused.
@@ -64,7 +64,7 @@ class Graph:
             graph._shortest_path_trees = {
                 root: tree
                 for root, tree in self._shortest_path_trees.items()
-                if not _affects_tree(tree, root, gained, lost)
+                if not _edge_changes_affect_tree(tree, root, gained, lost)
             }
         return graph
 
@@ -85,7 +85,7 @@ class Graph:
             tree = self._shortest_path_trees[root] = _breadth_first_tree(self.neighbours, root)
         return tree
 
-    def children(self, root: PeerName, origin: PeerName) -> list[PeerName]:
+    def broadcast_children(self, root: PeerName, origin: PeerName) -> list[PeerName]:
         """Return the neighbours to which `origin` forwards the gossip of `root`."""
         tree = self.shortest_path_tree(root)
         return [other for other in self.neighbours.get(origin, ()) if tree.get(other) == origin]
@@ -114,7 +114,7 @@ def _breadth_first_tree(neighbours: Mapping[PeerName, tuple[PeerName, ...]], roo
     return tree
 
 
-def _affects_tree(tree: Tree, root: PeerName, gained: Iterable[Edge], lost: Iterable[Edge]) -> bool:
+def _edge_changes_affect_tree(tree: Tree, root: PeerName, gained: Iterable[Edge], lost: Iterable[Edge]) -> bool:
     """Return whether the changed edges can alter a shortest-path tree, so that it must be recomputed."""
     if any(tree.get(here) == there or tree.get(there) == here for here, there in lost):
         return True
@@ -151,7 +151,7 @@ class LruCache(Generic[K, V]):
     """A cache of the most recently used values."""
 
     def __init__(self, size: int) -> None:
-        self._size = size
+        self._capacity = size
         self._values: OrderedDict[K, V] = OrderedDict()
 
     def get(self, key: K, make: Callable[[], V]) -> V:
@@ -162,6 +162,6 @@ class LruCache(Generic[K, V]):
             return values[key]
         made = make()
         values[key] = made
-        if len(values) > self._size:
+        if len(values) > self._capacity:
             values.popitem(last=False)
         return made

@@ -110,7 +110,7 @@ def withdrawn_peers(changes: Iterable[ChannelChange]) -> set[PeerName]:
     return {change.owner for change in changes if change.key == PEER_KEY and change.value is None}
 
 
-def clone_addresses(value: bytes | None, local_peer: LocalPeer) -> tuple[str, ...]:
+def addresses_of_clone(value: bytes | None, local_peer: LocalPeer) -> tuple[str, ...]:
     """Return a clone's addresses from `value`, a received peer description that is signed with this peer's key.
 
     This host's own addresses are omitted, so the description of a previous process on this host normally yields none.
@@ -155,10 +155,10 @@ def decode_links(owner: PeerName, value: bytes) -> PeerLinksRecord:
         outbound = wire.expect_bool(fields[1], "direction")
         address = wire.expect_str(fields[2], "address")
         links.append(LinkRecord(name, outbound, address, wire.expect_bool(fields[3], "state")))
-    return links_record(owner, tuple(links))
+    return build_links_record(owner, tuple(links))
 
 
-def links_record(owner: PeerName, links: tuple[LinkRecord, ...]) -> PeerLinksRecord:
+def build_links_record(owner: PeerName, links: tuple[LinkRecord, ...]) -> PeerLinksRecord:
     """Return the record of a peer's links, with a hash of the established links."""
     established = frozenset(link.peer for link in links if link.established and link.peer != owner)
     if not established:
@@ -172,8 +172,8 @@ class Topology:
 
     def __init__(self) -> None:
         self.peers: dict[PeerName, PeerRecord] = {}
-        self.links: dict[PeerName, PeerLinksRecord] = {}
-        self.fingerprint = 0
+        self.links_by_peer: dict[PeerName, PeerLinksRecord] = {}
+        self.links_fingerprint = 0
 
     def set_peer(self, owner: PeerName, record: PeerRecord | None) -> bool:
         """Replace the description of a peer; return whether it changed."""
@@ -187,12 +187,12 @@ class Topology:
 
     def set_links(self, owner: PeerName, record: PeerLinksRecord) -> bool:
         """Replace the links of a peer; return whether the graph changed."""
-        before = self.links.get(owner, NO_LINKS)
+        before = self.links_by_peer.get(owner, NO_LINKS)
         if record is NO_LINKS:
-            self.links.pop(owner, None)
+            self.links_by_peer.pop(owner, None)
         else:
-            self.links[owner] = record
-        self.fingerprint ^= before.fingerprint ^ record.fingerprint
+            self.links_by_peer[owner] = record
+        self.links_fingerprint ^= before.fingerprint ^ record.fingerprint
         return before.fingerprint != record.fingerprint
 
 

@@ -11,7 +11,7 @@ from weave.mesh.connections import Connections, MeshConnection
 from weave.mesh.effects import DeliverUnicast, Effect
 from weave.mesh.gossip.sender import GossipSender
 from weave.mesh.messages import Unicast
-from weave.mesh.routing.network import MeshNetwork
+from weave.mesh.routing.network import MeshTopologyView
 from weave.names import PeerName
 
 
@@ -21,14 +21,14 @@ class UnicastRouter:
     def __init__(
         self,
         local_peer: PeerName,
-        network: MeshNetwork,
+        network: MeshTopologyView,
         connections: Connections,
         sender: GossipSender,
         effects: list[Effect],
         refused: Counter[str],
     ) -> None:
         self._local_peer = local_peer
-        self._network = network
+        self._topology_view = network
         self._connections = connections
         self._sender = sender
         self._effects = effects
@@ -51,12 +51,12 @@ class UnicastRouter:
         connection = self._next_hop(message.destination)
         if connection is None:
             self._rejection_counts["unicast without a route"] += 1
-        elif not self._sender.relay(connection, message):
+        elif not self._sender.send_or_queue_unicast(connection, message):
             self._rejection_counts["unicast over a congested link"] += 1
 
     def _next_hop(self, destination: PeerName) -> MeshConnection | None:
         chosen = self._connections.active_by_peer
         if destination in chosen:
             return chosen[destination]
-        hop = self._network.graph.next_hop(self._local_peer, destination)
+        hop = self._topology_view.graph.next_hop(self._local_peer, destination)
         return None if hop is None else chosen.get(hop)

@@ -24,19 +24,19 @@ class DesiredForwarding:
     """Stores the desired FDB entry for every MAC, and the desired neighbour entry for every IP address."""
 
     def __init__(self) -> None:
-        self.has_ipv6 = True
+        self.bridge_has_ipv6 = True
         """Whether the bridge accepts neighbour entries of IPv6. Call `mark_all_dirty` after a change."""
         self._is_all_dirty = True
         self._local_entries = NO_LOCAL
         self._vteps: Mapping[PeerName, Packed] | None = None
-        self._endpoint_list: Sequence[Endpoint] | None = None
-        self._endpoints: dict[int, Endpoint] = {}
+        self._last_endpoint_list: Sequence[Endpoint] | None = None
+        self._endpoints_by_id: dict[int, Endpoint] = {}
         """The endpoints by `id`: the same object has not changed."""
-        self._by_mac: dict[Mac, tuple[Endpoint, ...]] = {}
-        self._by_address: dict[Packed, tuple[Endpoint, ...]] = {}
+        self._endpoints_by_mac: dict[Mac, tuple[Endpoint, ...]] = {}
+        self._endpoints_by_ip: dict[Packed, tuple[Endpoint, ...]] = {}
         self._dirty_macs: set[Mac] = set()
         self._dirty_addresses: set[Packed] = set()
-        self._departed_addresses: set[Packed] = set()
+        self._removed_local_ips: set[Packed] = set()
         """Addresses of containers that have left this host since `clear_dirty`."""
 
     # The desired state
@@ -45,7 +45,7 @@ class DesiredForwarding:
         """Replace the set of peers, each with its VTEP (underlay) address."""
         before = self._vteps or {}
         moved = {peer for peer in before.keys() | vteps.keys() if before.get(peer) != vteps.get(peer)}
-        for endpoint in self._endpoints.values() if moved else ():
+        for endpoint in self._endpoints_by_id.values() if moved else ():
             if endpoint.peer in moved:
                 self._mark_dirty(_mac_of(endpoint))
         self._is_all_dirty |= self._vteps is None
@@ -53,20 +53,20 @@ class DesiredForwarding:
 
     def set_endpoints(self, endpoints: Sequence[Endpoint]) -> Iterator[None]:
         """Replace the remote endpoints. This generator yields after each batch, so that other tasks can run."""
-        if endpoints is self._endpoint_list:
+        if endpoints is self._last_endpoint_list:
             return
         current = {id(endpoint): endpoint for endpoint in endpoints}
-        for keys in batches([*(self._endpoints.keys() - current.keys())]):
+        for keys in batches([*(self._endpoints_by_id.keys() - current.keys())]):
             for key in keys:
-                self._remove_endpoint(self._endpoints.pop(key))
+                self._remove_endpoint(self._endpoints_by_id.pop(key))
             yield
-        for keys in batches([*(current.keys() - self._endpoints.keys())]):
+        for keys in batches([*(current.keys() - self._endpoints_by_id.keys())]):
             for key in keys:
                 self._add_endpoint(current[key])
-                self._endpoints[key] = current[key]
+                self._endpoints_by_id[key] = current[key]
             yield
-        self._is_all_dirty |= self._endpoint_list is None
-        self._endpoint_list = endpoints
+        self._is_all_dirty |= self._last_endpoint_list is None
+        self._last_endpoint_list = endpoints
 
     def set_local_entries(self, local: LocalMacsAndIps, macs: Collection[Mac], addresses: Collection[Packed]) -> None:
         """Replace the local MACs and IPs.
@@ -76,7 +76,7 @@ class DesiredForwarding:
         self._dirty_addresses |= local.bridge_addresses ^ self._local_entries.bridge_addresses
         self._local_entries = local
         self._dirty_addresses.update(addresses)
-        self._departed_addresses.update(address for address in addresses if address not in local.neighbours)
+        self._removed_local_ips.update(address for address in addresses if address not in local.container_macs_by_ip)
         for mac in macs:
             self._mark_dirty(mac)
 
@@ -89,9 +89,11 @@ class DesiredForwarding:
     def plan_changes(self, actual: ForwardingEntries) -> Iterator[ForwardingChange]:
         """Yield the FDB and neighbour changes in batches. Only entries marked as dirty are compared with the kernel."""
         if self._is_all_dirty:
-            self._dirty_macs |= self._by_mac.keys() | actual.vtep_by_mac.keys()
+            self._dirty_macs |= self._endpoints_by_mac.keys() | actual.vtep_by_mac.keys()
             self._dirty_addresses |= (
-                self._by_address.keys() | actual.neighbours.keys() | self._local_entries.neighbours.keys()
+                self._endpoints_by_ip.keys()
+                | actual.neighbours.keys()
+                | self._local_entries.container_macs_by_ip.keys()
             )
         for macs in batches(sorted(self._dirty_macs)):
             pairs = [(mac, actual.vtep_by_mac.get(mac), self.vtep_for(mac, actual)) for mac in macs]
@@ -114,30 +116,30 @@ class DesiredForwarding:
         """Clear the dirty marks of all FDB and neighbour entries, because the kernel is now in sync."""
         self._dirty_macs = set()
         self._dirty_addresses = set()
-        self._departed_addresses = set()
+        self._removed_local_ips = set()
         self._is_all_dirty = False
 
     def vtep_for(self, mac: Mac, actual: ForwardingEntries) -> Packed | None:
         """Return the VTEP address for a MAC; None if the MAC needs no FDB entry."""
         if mac in self._local_entries.macs:
             return None
-        if self._vteps is None or self._endpoint_list is None:
+        if self._vteps is None or self._last_endpoint_list is None:
             return actual.vtep_by_mac.get(mac)
         best = self._preferred_endpoint(mac)
         return None if best is None or best.peer is None else self._vteps[best.peer]
 
     def mac_for(self, address: Packed, actual: ForwardingEntries) -> Mac | None:
         """Return the MAC with which the bridge answers ARP or NDP for an IP; None if the bridge must not answer."""
-        if len(address) != 4 and not self.has_ipv6:
+        if len(address) != 4 and not self.bridge_has_ipv6:
             return None
-        local = self._local_entries.neighbours.get(address)
+        local = self._local_entries.container_macs_by_ip.get(address)
         if local is not None or address in self._local_entries.bridge_addresses:
             return local
-        if self._vteps is None or self._endpoint_list is None:
-            return None if address in self._departed_addresses else actual.neighbours.get(address)
+        if self._vteps is None or self._last_endpoint_list is None:
+            return None if address in self._removed_local_ips else actual.neighbours.get(address)
         candidates = [
             (endpoint.peer or "", mac)
-            for endpoint in self._by_address.get(address, ())
+            for endpoint in self._endpoints_by_ip.get(address, ())
             if (mac := _mac_of(endpoint)) not in self._local_entries.macs and self._preferred_endpoint(mac) is endpoint
         ]
         return min(candidates)[1] if candidates else None
@@ -145,7 +147,7 @@ class DesiredForwarding:
     def _preferred_endpoint(self, mac: Mac) -> Endpoint | None:
         """Return the remote endpoint with this MAC, or None. In a MAC conflict, the lowest peer name wins."""
         vteps = self._vteps or {}
-        candidates = [endpoint for endpoint in self._by_mac.get(mac, ()) if endpoint.peer in vteps]
+        candidates = [endpoint for endpoint in self._endpoints_by_mac.get(mac, ()) if endpoint.peer in vteps]
         if len(candidates) == 1:
             return candidates[0]
         return min(candidates, key=_peer_of, default=None)
@@ -154,23 +156,23 @@ class DesiredForwarding:
 
     def _add_endpoint(self, endpoint: Endpoint) -> None:
         mac = _mac_of(endpoint)
-        self._by_mac[mac] = (*self._by_mac.get(mac, ()), endpoint)
+        self._endpoints_by_mac[mac] = (*self._endpoints_by_mac.get(mac, ()), endpoint)
         for interface_address in endpoint.addresses:
             address = Packed(interface_address.packed)
-            self._by_address[address] = (*self._by_address.get(address, ()), endpoint)
+            self._endpoints_by_ip[address] = (*self._endpoints_by_ip.get(address, ()), endpoint)
         self._mark_dirty(mac)
 
     def _remove_endpoint(self, endpoint: Endpoint) -> None:
         mac = _mac_of(endpoint)
         self._mark_dirty(mac)
-        _remove_from_index(self._by_mac, mac, endpoint)
+        _remove_from_index(self._endpoints_by_mac, mac, endpoint)
         for address in endpoint.addresses:
-            _remove_from_index(self._by_address, Packed(address.packed), endpoint)
+            _remove_from_index(self._endpoints_by_ip, Packed(address.packed), endpoint)
 
     def _mark_dirty(self, mac: Mac) -> None:
         """Mark the FDB and neighbour entries of a MAC and its IPs as dirty, so they are compared with the kernel."""
         self._dirty_macs.add(mac)
-        for endpoint in self._by_mac.get(mac, ()):
+        for endpoint in self._endpoints_by_mac.get(mac, ()):
             self._dirty_addresses.update(Packed(address.packed) for address in endpoint.addresses)
 
 

@@ -72,7 +72,7 @@ TUNNEL_PORT = {
 class DeviceReconcileResult:
     """The result of reconciling the bridge and its tunnel devices: the working devices, and the errors."""
 
-    links: Mapping[str, NetworkDevice]
+    ready_devices: Mapping[str, NetworkDevice]
     """The devices that are in the desired state, by name."""
     errors: Mapping[str, EnvironmentFailure]
     """The devices that could not be set up, each with the reason."""
@@ -132,7 +132,7 @@ def _vxlan_device(config: DatapathConfig, version: int, mtu: int, *, no_link_loc
         naming.tunnel_mac(name, config.peer),
         mtu,
         immutable_options=fixed,
-        unreported_options={nl.IFLA_VXLAN_LOCAL6: _UNSPECIFIED} if version == 6 else {},
+        write_only_options={nl.IFLA_VXLAN_LOCAL6: _UNSPECIFIED} if version == 6 else {},
         master=config.bridge,
         port_options=TUNNEL_PORT,
         disables_ipv6_link_local=no_link_local,
@@ -153,7 +153,9 @@ def reconcile_devices(targets: list[DesiredDevice], netlink: Netlink, namespace:
     for _ in range(limits.DEVICE_ROUNDS):
         links = {desired.name: link for desired in targets if (link := find_device(netlink, desired.name)) is not None}
         steps = [
-            step for step in plan_devices(targets, _links_to_devices(links)) if _device_name_of_step(step) not in failed
+            step
+            for step in plan_devices(targets, _to_actual_devices(links))
+            if _device_name_of_step(step) not in failed
         ]
         if not steps:
             return DeviceReconcileResult(
@@ -185,7 +187,7 @@ def find_device(netlink: Netlink, name: str) -> NetworkDevice | None:
         raise
 
 
-def _links_to_devices(links: Mapping[str, NetworkDevice]) -> dict[str, ActualDevice]:
+def _to_actual_devices(links: Mapping[str, NetworkDevice]) -> dict[str, ActualDevice]:
     names = {link.index: name for name, link in links.items()}
     return {
         name: ActualDevice(
@@ -195,7 +197,7 @@ def _links_to_devices(links: Mapping[str, NetworkDevice]) -> dict[str, ActualDev
             mtu=link.mtu,
             is_up=link.is_up,
             master=names.get(link.master, str(link.master)) if link.master else None,
-            has_no_link_local=link.ipv6_addr_gen_mode in (None, nl.IN6_ADDR_GEN_MODE_NONE),
+            is_link_local_disabled=link.ipv6_addr_gen_mode in (None, nl.IN6_ADDR_GEN_MODE_NONE),
             options=link.info_data,
             port_options=link.port_options,
             group=link.group,
@@ -220,7 +222,7 @@ def _apply_step(step: DeviceStep, netlink: Netlink, links: Mapping[str, NetworkD
         case CreateDevice(desired) if desired.kind == TAP_KIND:
             run_in_netns(namespace, partial(tap.create, desired.name))
         case CreateDevice(desired):
-            data = {**desired.immutable_options, **desired.unreported_options, **desired.options}
+            data = {**desired.immutable_options, **desired.write_only_options, **desired.options}
             create = messages.create_link(desired.name, desired.kind, desired.mac, data)
             netlink.run([create], f"create the {desired.kind} {desired.name}")
         case AlterDevice():
@@ -245,7 +247,7 @@ def _reconfigure_link_messages(step: AlterDevice, links: Mapping[str, NetworkDev
     if step.options:
         changes.append(messages.set_link_info_data(step.index, step.kind, step.options))
     if step.remove_link_local:
-        changes.append(messages.set_no_link_local(step.index))
+        changes.append(messages.disable_ipv6_link_local(step.index))
     if step.group is not None:
         changes.append(messages.set_group(step.index, step.group))
     if step.master is not None and step.master in links:
@@ -253,5 +255,5 @@ def _reconfigure_link_messages(step: AlterDevice, links: Mapping[str, NetworkDev
     if step.port_options:
         changes.append(messages.set_bridge_port(step.index, step.port_options))
     if step.up:
-        changes.append(messages.set_up(step.index))
+        changes.append(messages.set_link_up(step.index))
     return changes

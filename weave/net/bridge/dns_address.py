@@ -12,14 +12,14 @@ stops. If no other host answers DNS queries, there is no table, and the local ro
 import errno
 from collections.abc import Sequence
 
-from weave.addresses import IPAddress, IPInterface, parse_interface
-from weave.net.bridge.dns_port import HAS_LISTENER, PORT, NftSocketSupport
+from weave.addresses import IPAddress, IPInterface, parse_ip_interface
+from weave.net.bridge.dns_port import HAS_LISTENER, PORT, NftSocketMatchDetector
 from weave.netlink import messages
 from weave.netlink.connection import Netlink, NetlinkFailure
 from weave.netlink.replies import read_link
 from weave.nft.hooks import DNS
 from weave.nft.managed import ManagedTable
-from weave.nft.table import IP, MASQUERADE, Table, base_chain, rule
+from weave.nft.table import IP, MASQUERADE, Table, base_chain, commented_rule
 
 
 def dns_forwarding_table(
@@ -42,14 +42,16 @@ def dns_forwarding_table(
             query = f"{ip} daddr {address} meta l4proto {protocol} ct original proto-dst {PORT}"
             if index:
                 for chain in ("prerouting", "output"):
-                    chains[chain].append(rule(f"{query} {dnat}", "DNS to another host"))
+                    chains[chain].append(commented_rule(f"{query} {dnat}", "DNS to another host"))
             else:
                 chains["prerouting"] += [
-                    rule(f"{query} {HAS_LISTENER} accept", "DNS to the local router"),
-                    rule(f"{query} {dnat}", "DNS while no local router listens"),
+                    commented_rule(f"{query} {HAS_LISTENER} accept", "DNS to the local router"),
+                    commented_rule(f"{query} {dnat}", "DNS while no local router listens"),
                 ]
         chains["postrouting"].append(
-            rule(f"ct original {ip} daddr {address} ct status dnat {MASQUERADE}", "DNS forwarded to another host")
+            commented_rule(
+                f"ct original {ip} daddr {address} ct status dnat {MASQUERADE}", "DNS forwarded to another host"
+            )
         )
     if not chains["postrouting"]:
         return None
@@ -65,29 +67,31 @@ def _dnat_statement(address: IPAddress, servers: Sequence[IPAddress]) -> str:
     return f"dnat {IP[address.version]} to numgen inc mod {len(usable)} map {{ {targets} }}"
 
 
-class DnsAddresses:
+class DnsAddressManager:
     """Owns the DNS addresses on the bridge, and the table that forwards queries to other hosts."""
 
     def __init__(self, bridge: str, addresses: Sequence[IPAddress]) -> None:
         """`addresses` are the one or two DNS server IPs that clients query. The caller must start `table.run`."""
         self.addresses = tuple(addresses)
-        self.table = ManagedTable(
+        self.failover_table = ManagedTable(
             "dns-failover", (DNS,), self._desired_tables, impact="DNS queries are not forwarded to other hosts"
         )
         self._bridge = bridge
-        self._servers: Sequence[IPAddress] | None = None
-        self._socket_match = NftSocketSupport()
+        self._failover_servers: Sequence[IPAddress] | None = None
+        self._nft_socket_support = NftSocketMatchDetector()
 
     async def reconcile(self, servers: Sequence[IPAddress]) -> None:
         """Add the DNS server IPs to the bridge. DNAT queries for the second DNS IP to the routers `servers`."""
         self._add_to_bridge()
-        self._servers = servers
-        await self._socket_match.load_table_with_fallback(self.table)
+        self._failover_servers = servers
+        await self._nft_socket_support.load_table_with_fallback(self.failover_table)
 
     def _desired_tables(self) -> list[Table] | None:
-        if self._servers is None:
+        if self._failover_servers is None:
             return None
-        table = dns_forwarding_table(self.addresses, self._servers, has_socket_match=self._socket_match.is_supported)
+        table = dns_forwarding_table(
+            self.addresses, self._failover_servers, has_socket_match=self._nft_socket_support.is_supported
+        )
         return [] if table is None else [table]
 
     def _add_to_bridge(self) -> None:
@@ -96,7 +100,7 @@ class DnsAddresses:
             batch = [messages.add_address(index, _with_host_prefix(address)) for address in self.addresses]
             for error in netlink.run_collecting_errors(batch):
                 if error.code != errno.EEXIST:
-                    address = self.addresses[error.index]
+                    address = self.addresses[error.message_index]
                     raise NetlinkFailure(f"add {address} to the bridge {self._bridge}", error.code, error.reason)
 
 
@@ -108,9 +112,9 @@ def remove_from_bridge(bridge: str, addresses: Sequence[IPAddress]) -> None:
             [messages.delete_address(index, _with_host_prefix(address)) for address in addresses]
         ):
             if error.code != errno.EADDRNOTAVAIL:
-                address = addresses[error.index]
+                address = addresses[error.message_index]
                 raise NetlinkFailure(f"remove {address} from the bridge {bridge}", error.code, error.reason)
 
 
 def _with_host_prefix(address: IPAddress) -> IPInterface:
-    return parse_interface(f"{address}/{address.max_prefixlen}")
+    return parse_ip_interface(f"{address}/{address.max_prefixlen}")

@@ -18,11 +18,11 @@ import trio
 
 from weave.addresses import IPAddress
 from weave.errors import EnvironmentFailure
-from weave.netlink.nftables import NFPROTO_INET, Element, transaction
+from weave.netlink.nftables import NFPROTO_INET, Element, element_transaction
 from weave.nft.hooks import DNS_PORT_REWRITE
 from weave.nft.managed import ManagedTable
 from weave.nft.runner import is_in_user_namespace
-from weave.nft.table import IP, Chain, NftSet, SetUpdateMethod, Table, base_chain, rule
+from weave.nft.table import IP, Chain, NftSet, SetUpdateMethod, Table, base_chain, commented_rule
 
 PORT = 53
 LISTEN_PORT = 6753
@@ -40,7 +40,7 @@ def port_rewrite_table(addresses: Collection[IPAddress], *, has_socket_match: bo
 
     def matching(side: str, port: int, action: str, comment: str) -> list[str]:
         return [
-            rule(f"th {side}port {port} {ip} {side}addr @listen{version} {action}", comment)
+            commented_rule(f"th {side}port {port} {ip} {side}addr @listen{version} {action}", comment)
             for version, ip in IP.items()
         ]
 
@@ -84,7 +84,7 @@ def port_rewrite_table(addresses: Collection[IPAddress], *, has_socket_match: bo
     )
 
 
-class NftSocketSupport:
+class NftSocketMatchDetector:
     """Detects whether the kernel has nft_socket. Rules need that module to test for a listening local socket."""
 
     def __init__(self) -> None:
@@ -119,18 +119,18 @@ class DnsPortRewriter:
             impact=f"weave DNS binds port {PORT}, so no other program can bind 0.0.0.0:{PORT}",
         )
         self._addresses: frozenset[IPAddress] = frozenset()
-        self._socket_match = NftSocketSupport()
+        self._nft_socket_support = NftSocketMatchDetector()
         self._is_rootless = is_in_user_namespace()
         """Recent kernels forbid header rewrites in a user namespace, so the router binds port 53 there."""
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Keep the DNS port rewrite table loaded until cancelled. Omit the socket match if nft_socket is missing."""
         if self._is_rootless:
-            self.table.on_diverged()
+            self.table.on_out_of_sync()
             task_status.started()
             return
         with suppress(EnvironmentFailure):  # the reconciler reports the failure
-            await self._socket_match.load_table_with_fallback(self.table)
+            await self._nft_socket_support.load_table_with_fallback(self.table)
         await self.table.run(task_status)
 
     def set_addresses(self, addresses: Collection[IPAddress]) -> None:
@@ -140,7 +140,7 @@ class DnsPortRewriter:
         if before != self._addresses and not self._is_rootless:
             try:
                 self.table.update_elements(
-                    transaction(
+                    element_transaction(
                         _listen_set_elements(before - self._addresses), _listen_set_elements(self._addresses - before)
                     )
                 )
@@ -148,7 +148,7 @@ class DnsPortRewriter:
                 self.table.trigger()  # the reconciler retries, and reports a lasting failure
 
     def _desired_tables(self) -> list[Table]:
-        return [port_rewrite_table(self._addresses, has_socket_match=self._socket_match.is_supported)]
+        return [port_rewrite_table(self._addresses, has_socket_match=self._nft_socket_support.is_supported)]
 
 
 def _listen_set_elements(addresses: Collection[IPAddress]) -> list[Element]:

@@ -11,7 +11,7 @@ from weave.addresses import IPInterface, IPNetwork, mac_bytes
 from weave.errors import EnvironmentFailure
 from weave.logs import fields
 from weave.net import naming
-from weave.net.containers.frames import gratuitous_frame
+from weave.net.containers.frames import gratuitous_arp_ndp_frame
 from weave.net.containers.gratuitous import queue_gratuitous_arp_ndp
 from weave.net.host import inspection, sysctl
 from weave.net.host.namespace import run_in_netns, run_in_netns_async
@@ -33,7 +33,7 @@ class BridgeAddressManager:
         self._config = config
         self._overlay = overlay
         self._netlink = netlink
-        self._namespace = namespace
+        self._netns_fd = namespace
         self._repair_log = repairs
         self.has_enabled_forwarding = False
         self._addresses: set[IPInterface] = set()
@@ -59,7 +59,7 @@ class BridgeAddressManager:
 
     def adopt_existing_addresses(self) -> None:
         """Treat all IPs that are on the bridge at start-up as weave's. `restore` later replaces this set of IPs."""
-        self._addresses = set(inspection.interface_addresses(self._netlink, self._overlay.bridge))
+        self._addresses = set(inspection.interface_addresses(self._netlink, self._overlay.bridge_index))
 
     def reconcile(self) -> None:
         """Add missing addresses to the bridge. Also enable IPv4 forwarding if an IPv4 subnet is masqueraded."""
@@ -70,7 +70,7 @@ class BridgeAddressManager:
                 "external hosts; the router set it to 1 again",
                 trio.current_time(),
             )
-        missing = self._addresses - set(inspection.interface_addresses(self._netlink, self._overlay.bridge))
+        missing = self._addresses - set(inspection.interface_addresses(self._netlink, self._overlay.bridge_index))
         self._add_addresses(list(in_order(missing)))
 
     async def restore(
@@ -104,15 +104,15 @@ class BridgeAddressManager:
 
     async def _announce_addresses(self, interfaces: Collection[IPInterface]) -> None:
         mac = mac_bytes(naming.bridge_mac(self._config.peer))
-        frames = [gratuitous_frame(mac, interface.packed) for interface in interfaces]
+        frames = [gratuitous_arp_ndp_frame(mac, interface.packed) for interface in interfaces]
         if frames:
-            await run_in_netns_async(self._namespace, partial(queue_gratuitous_arp_ndp, self._config.bridge, frames))
+            await run_in_netns_async(self._netns_fd, partial(queue_gratuitous_arp_ndp, self._config.bridge, frames))
 
     async def remove(self, interface: IPInterface) -> bool:
         """Remove an address from the bridge; return whether weave had assigned it."""
         known = interface in self._addresses
         self._addresses.discard(interface)
-        self._netlink.run_collecting_errors([messages.delete_address(self._overlay.bridge, interface)])
+        self._netlink.run_collecting_errors([messages.delete_address(self._overlay.bridge_index, interface)])
         await self._set_overlay_subnets(self._addresses)
         return known
 
@@ -135,7 +135,7 @@ class BridgeAddressManager:
 
     async def _update_masquerading(self) -> None:
         """Update the set of subnets that the firewall masquerades."""
-        before = self._overlay.firewall.masqueraded
+        before = self._overlay.firewall.subnets_to_masquerade
         after = frozenset(address.network for address in self._masqueraded_addresses)
         if any(subnet.version == 4 for subnet in after):
             self._enable_forwarding()
@@ -151,12 +151,12 @@ class BridgeAddressManager:
                 )
 
     async def _set_overlay_subnets(self, addresses: Collection[IPInterface]) -> None:
-        await self._overlay.set_subnets(frozenset(address.network for address in addresses))
+        await self._overlay.set_bridge_subnets(frozenset(address.network for address in addresses))
 
     def _enable_forwarding(self) -> bool:
         """Enable IPv4 forwarding; return False if it was enabled already."""
         try:
-            was_off = run_in_netns(self._namespace, sysctl.enable_forwarding)
+            was_off = run_in_netns(self._netns_fd, sysctl.enable_ipv4_forwarding)
         except OSError as exc:
             raise EnvironmentFailure(
                 f"cannot enable IPv4 forwarding: {exc.strerror}; set net.ipv4.ip_forward=1 with sysctl"
@@ -169,7 +169,7 @@ class BridgeAddressManager:
         return was_off
 
     def _add_addresses(self, interfaces: list[IPInterface]) -> None:
-        batch = [messages.add_address(self._overlay.bridge, address) for address in interfaces]
+        batch = [messages.add_address(self._overlay.bridge_index, address) for address in interfaces]
         for error in self._netlink.run_collecting_errors(batch):
             if error.code != errno.EEXIST:
-                raise NetlinkFailure(f"add {interfaces[error.index]} to the bridge", error.code, error.reason)
+                raise NetlinkFailure(f"add {interfaces[error.message_index]} to the bridge", error.code, error.reason)

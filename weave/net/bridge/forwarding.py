@@ -45,18 +45,18 @@ class ForwardingTable:
 
     def __init__(self, netlink: Netlink) -> None:
         self._netlink = netlink
-        self._bridge = 0
-        self._tunnels: dict[int, int] = {}
+        self._bridge_ifindex = 0
+        self._ifindex_by_vtep_length: dict[int, int] = {}
         self._flood_vteps: set[Packed] = set()
         self._multicast_entries: set[tuple[Mac, Packed]] = set()
-        self._macs: dict[Mac, Packed] = {}
+        self._vtep_by_mac: dict[Mac, Packed] = {}
         self._neighbours: dict[Packed, Mac] = {}
 
     @property
     def cached_entries(self) -> ForwardingEntries:
         """Return the cached copy of the kernel's FDB and neighbour entries."""
         return ForwardingEntries(
-            frozenset(self._flood_vteps), self._macs, self._neighbours, frozenset(self._multicast_entries)
+            frozenset(self._flood_vteps), self._vtep_by_mac, self._neighbours, frozenset(self._multicast_entries)
         )
 
     def neighbour_mac(self, address: Packed) -> Mac | None:
@@ -69,10 +69,10 @@ class ForwardingTable:
             return vtep in self._flood_vteps
         if mac[0] & _GROUP_BIT:
             return (mac, vtep) in self._multicast_entries
-        cached = self._macs.get(mac)
+        cached = self._vtep_by_mac.get(mac)
         return cached is not None and vtep in (None, cached)
 
-    def read(self, netlink: Netlink, bridge: int, tunnels: Mapping[int, int]) -> Iterator[int]:
+    def load_from_kernel(self, netlink: Netlink, bridge: int, tunnels: Mapping[int, int]) -> Iterator[int]:
         """Dump the FDB and neighbour entries in batches. Yield the size of each batch, so that other tasks can run.
 
         No other task may use the connection `netlink` until the iterator ends. `tunnels` holds the device index for
@@ -84,21 +84,25 @@ class ForwardingTable:
         for version in (4, 6):
             for entries in _dump_entries(netlink, messages.dump_neighbours(version), "list neighbours"):
                 for entry in entries:
-                    if entry.device == bridge and entry.protocol == messages.PROTOCOL and entry.destination is not None:
+                    if (
+                        entry.ifindex == bridge
+                        and entry.protocol == messages.PROTOCOL
+                        and entry.destination is not None
+                    ):
                         table._neighbours[Packed(entry.destination)] = Mac(entry.mac)
                 yield len(entries)
-        self._bridge = bridge
-        self._tunnels = {ADDRESS_BYTES[version]: device for version, device in tunnels.items()}
+        self._bridge_ifindex = bridge
+        self._ifindex_by_vtep_length = {ADDRESS_BYTES[version]: device for version, device in tunnels.items()}
         self._flood_vteps = table._flood_vteps
         self._multicast_entries = table._multicast_entries
-        self._macs = table._macs
+        self._vtep_by_mac = table._vtep_by_mac
         self._neighbours = table._neighbours
 
     def _read_tunnel_fdb(self, version: int, device: int) -> Iterator[int]:
         halves: dict[Mac, list[Packed | None]] = {}
         for entries in _dump_entries(self._netlink, messages.dump_fdb(device), "list forwarding entries"):
             for entry in entries:
-                if entry.device != device:
+                if entry.ifindex != device:
                     continue
                 mac = Mac(entry.mac)
                 vtep = None if entry.destination is None else Packed(entry.destination)
@@ -112,7 +116,7 @@ class ForwardingTable:
         for batch in _batches([*halves.items()]):
             for mac, vteps in batch:
                 known = [vtep for vtep in vteps if vtep is not None]
-                self._macs[mac] = known[0] if len(known) == 1 and len(vteps) == 2 else _INCOMPLETE[version]
+                self._vtep_by_mac[mac] = known[0] if len(known) == 1 and len(vteps) == 2 else _INCOMPLETE[version]
                 if len(known) > 1:  # replacing one entry would leave the other entries
                     self._multicast_entries.update((mac, vtep) for vtep in known)
             yield len(batch)
@@ -121,68 +125,72 @@ class ForwardingTable:
         """Apply FDB and neighbour changes in batches. Yield the number of netlink messages in each batch.
 
         The cache is updated after each batch, before another task can read the kernel's notifications for that batch.
-        After an error, call `read` before applying the next change.
+        After an error, call `load_from_kernel` before applying the next change.
         """
         for vteps in _batches(change.flood_vteps):
             done = self._add_entries(
-                [messages.append_vxlan_fdb(self._tunnels[len(vtep)], FLOOD, vtep) for vtep in vteps]
+                [messages.append_vxlan_fdb(self._ifindex_by_vtep_length[len(vtep)], FLOOD, vtep) for vtep in vteps]
             )
             self._flood_vteps.update(vteps)
             yield done
         for copies in _batches(change.multicast_entries):
-            done = self._add_entries([self._add_multicast(mac, vtep) for mac, vtep in copies])
+            done = self._add_entries([self._add_multicast_message(mac, vtep) for mac, vtep in copies])
             self._multicast_entries.update(copies)
             yield done
         for copies in _batches(change.stale_multicast_entries):
-            done = self._remove_entries([self._delete_multicast(mac, vtep) for mac, vtep in copies])
+            done = self._remove_entries([self._delete_multicast_message(mac, vtep) for mac, vtep in copies])
             self._multicast_entries.difference_update(copies)
             yield done
         for tunnels in _batches(change.fdb_entries):
-            done = self._add_entries([message for mac, vtep in tunnels for message in self._set_unicast(mac, vtep)])
-            self._macs.update(tunnels)
+            done = self._add_entries(
+                [message for mac, vtep in tunnels for message in self._set_unicast_messages(mac, vtep)]
+            )
+            self._vtep_by_mac.update(tunnels)
             yield done
         for neighbours in _batches(change.neighbours):
-            done = self._add_entries([messages.set_neighbour(self._bridge, ip, mac) for ip, mac in neighbours])
+            done = self._add_entries([messages.set_neighbour(self._bridge_ifindex, ip, mac) for ip, mac in neighbours])
             self._neighbours.update(neighbours)
             yield done
         for neighbours in _batches(change.stale_neighbours):
-            done = self._remove_entries([messages.delete_neighbour(self._bridge, ip, mac) for ip, mac in neighbours])
+            done = self._remove_entries(
+                [messages.delete_neighbour(self._bridge_ifindex, ip, mac) for ip, mac in neighbours]
+            )
             for ip, _ in neighbours:
                 del self._neighbours[ip]
             yield done
         for tunnels in _batches(change.stale_fdb_entries):
             done = self._remove_entries(
-                [message for mac, vtep in tunnels for message in self._delete_unicast(mac, vtep)]
+                [message for mac, vtep in tunnels for message in self._delete_unicast_messages(mac, vtep)]
             )
             for mac, vtep in tunnels:
-                if self._macs.get(mac) == vtep:
-                    del self._macs[mac]
+                if self._vtep_by_mac.get(mac) == vtep:
+                    del self._vtep_by_mac[mac]
             yield done
         for vteps in _batches(change.stale_flood_vteps):
             done = self._remove_entries(
-                [messages.delete_vxlan_fdb(self._tunnels[len(vtep)], FLOOD, vtep) for vtep in vteps]
+                [messages.delete_vxlan_fdb(self._ifindex_by_vtep_length[len(vtep)], FLOOD, vtep) for vtep in vteps]
             )
             self._flood_vteps.difference_update(vteps)
             yield done
 
-    def _set_unicast(self, mac: Mac, vtep: Packed) -> tuple[Message, ...]:
-        device = self._tunnels[len(vtep)]
+    def _set_unicast_messages(self, mac: Mac, vtep: Packed) -> tuple[Message, ...]:
+        device = self._ifindex_by_vtep_length[len(vtep)]
         if vtep == SLEEVE:
             return (messages.set_bridge_fdb(device, mac),)
         return messages.set_vxlan_fdb(device, mac, vtep), messages.set_bridge_fdb(device, mac)
 
-    def _delete_unicast(self, mac: Mac, vtep: Packed) -> tuple[Message, ...]:
-        device = self._tunnels[len(vtep)]
+    def _delete_unicast_messages(self, mac: Mac, vtep: Packed) -> tuple[Message, ...]:
+        device = self._ifindex_by_vtep_length[len(vtep)]
         if vtep == SLEEVE:
             return (messages.delete_bridge_fdb(device, mac),)
         return messages.delete_bridge_fdb(device, mac), messages.delete_vxlan_fdb(device, mac, vtep)
 
-    def _add_multicast(self, mac: Mac, vtep: Packed) -> Message:
-        device = self._tunnels[len(vtep)]
+    def _add_multicast_message(self, mac: Mac, vtep: Packed) -> Message:
+        device = self._ifindex_by_vtep_length[len(vtep)]
         return (messages.add_blackhole_fdb if vtep in _BLACK_HOLES else messages.append_vxlan_fdb)(device, mac, vtep)
 
-    def _delete_multicast(self, mac: Mac, vtep: Packed) -> Message:
-        device = self._tunnels[len(vtep)]
+    def _delete_multicast_message(self, mac: Mac, vtep: Packed) -> Message:
+        device = self._ifindex_by_vtep_length[len(vtep)]
         return (messages.delete_blackhole_fdb if vtep in _BLACK_HOLES else messages.delete_vxlan_fdb)(device, mac, vtep)
 
     def _add_entries(self, batch: Sequence[Message]) -> int:

@@ -8,17 +8,17 @@ from weave.net.model import Mac, Packed
 
 
 @dataclass(frozen=True, slots=True)
-class BridgePorts:
+class BridgeForwardingView:
     """A view of the bridge's container ports, VXLAN devices and forwarding entries.
 
     Other tasks may change the data, so the caller must not use the view after an `await`.
     """
 
-    containers: Mapping[int, VethRecord]
+    veths_by_ifindex: Mapping[int, VethRecord]
     """The veth pairs, by the ifindex of the host end."""
     vxlan_ifindexes: Mapping[int, int]
     """The ifindex of each VXLAN device, by the IP version of its underlay."""
-    vteps: Mapping[Mac, Packed]
+    vtep_by_mac: Mapping[Mac, Packed]
     """The underlay address for each remote MAC; empty for a MAC behind the sleeve."""
-    neighbours: Mapping[Packed, Mac]
+    mac_by_ip: Mapping[Packed, Mac]
     """The MAC for each address of a known endpoint."""

@@ -9,7 +9,7 @@ from ipaddress import IPv4Address, IPv6Address
 from struct import Struct
 
 from weave.net.bridge.groups import multicast_mac
-from weave.net.containers.frames import ETHERTYPE_IPV4, ICMPV6, all_nodes_frame
+from weave.net.containers.frames import ETHERTYPE_IPV4, ICMPV6, icmpv6_all_nodes_frame
 from weave.system.checksum import with_checksum
 
 MAX_RESPONSE_S = 10
@@ -30,7 +30,7 @@ def general_query_frames(mac: bytes) -> tuple[bytes, bytes]:
     mld = bytes([_MLD_QUERY, 0, 0, 0]) + (MAX_RESPONSE_S * 1000).to_bytes(2) + bytes(18)
     return (
         multicast_mac(_ALL_SYSTEMS) + mac + ETHERTYPE_IPV4.to_bytes(2) + _igmp_query(),
-        all_nodes_frame(mac, _LOWEST, mld, hop_limit=1, options=_ROUTER_ALERT6),
+        icmpv6_all_nodes_frame(mac, _LOWEST, mld, hop_limit=1, options=_ROUTER_ALERT6),
     )
 
 

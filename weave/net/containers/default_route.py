@@ -31,7 +31,7 @@ def replace_default_route(container_netlink: Netlink, route: Message, version: i
 
 def plan_default_route_demotion(bodies: Iterable[bytes], version: int) -> list[list[Message]]:
     """Return netlink messages that give a higher metric to each default route that has the kernel's default metric."""
-    routes = [(route_metric(body), body) for body in bodies if _is_default(body)]
+    routes = [(route_metric(body), body) for body in bodies if _is_default_route(body)]
     reserved = min((metric for metric, _ in routes if metric > METRICS[version]), default=RESERVE_METRIC + 1)
     return [
         [
@@ -43,7 +43,7 @@ def plan_default_route_demotion(bodies: Iterable[bytes], version: int) -> list[l
     ]
 
 
-def _is_default(body: bytes) -> bool:
+def _is_default_route(body: bytes) -> bool:
     _, prefix, _, _, table, *_ = read_header(messages.ROUTE, body)
     return prefix == 0 and table == RT_TABLE_MAIN
 

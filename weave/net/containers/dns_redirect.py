@@ -7,7 +7,7 @@ remains because it is public API.
 from collections.abc import Iterable
 from pathlib import Path
 
-from weave.addresses import IPAddress, ip_address, without_zone
+from weave.addresses import IPAddress, ip_address, strip_zone_id
 from weave.net.host.namespace import namespace
 from weave.nft import runner
 from weave.nft.hooks import REDIRECT, hook_declaration
@@ -18,7 +18,7 @@ DEFAULTS = ("8.8.8.8", "8.8.4.4")
 
 def redirect_rules(servers: Iterable[str], resolver: IPAddress) -> str:
     """Return the nft commands that replace a container's table of DNS redirection (DNAT) rules."""
-    addresses = [ip_address(without_zone(server)) for server in servers]
+    addresses = [ip_address(strip_zone_id(server)) for server in servers]
     upstreams = {address for address in addresses if address.version == 4 and not address.is_loopback}
     listed = ", ".join(sorted(map(str, upstreams or map(ip_address, DEFAULTS))))
     return f"""

@@ -29,7 +29,7 @@ _OVERRIDE = 0x20000000
 _TARGET_LINK_ADDRESS = 2
 
 
-def gratuitous_frame(mac: bytes, packed_address: bytes) -> bytes:
+def gratuitous_arp_ndp_frame(mac: bytes, packed_address: bytes) -> bytes:
     """Return a gratuitous ARP frame for an IPv4 address, or an unsolicited neighbour advertisement for IPv6."""
     if len(packed_address) == _IPV4_BYTES:
         return _ARP.pack(
@@ -49,10 +49,10 @@ def gratuitous_frame(mac: bytes, packed_address: bytes) -> bytes:
     message = _ADVERTISEMENT.pack(
         _NEIGHBOUR_ADVERTISEMENT, 0, 0, _OVERRIDE, packed_address, _TARGET_LINK_ADDRESS, 1, mac
     )
-    return all_nodes_frame(mac, packed_address, message, hop_limit=_HOPS)
+    return icmpv6_all_nodes_frame(mac, packed_address, message, hop_limit=_HOPS)
 
 
-def all_nodes_frame(mac: bytes, source: bytes, message: bytes, *, hop_limit: int, options: bytes = b"") -> bytes:
+def icmpv6_all_nodes_frame(mac: bytes, source: bytes, message: bytes, *, hop_limit: int, options: bytes = b"") -> bytes:
     """Return the Ethernet frame of an ICMPv6 message to all nodes on the link, with these hop-by-hop `options`."""
     pseudo = source + _ALL_NODES + len(message).to_bytes(4) + bytes([0, 0, 0, ICMPV6])
     header = _IP6.pack(

@@ -59,13 +59,13 @@ def _move_routes(container_netlink: Netlink, steps: Sequence[tuple[Message, Mess
 
 def plan_move_to_temporary_table(bodies: Iterable[bytes], subnet: IPNetwork) -> list[tuple[Message, Message]]:
     """Return netlink message pairs (add, delete) that move the routes overlapping `subnet` to a temporary table."""
-    return [_move_messages(body, RT_TABLE_MAIN, TABLE) for body in bodies if _overlaps(body, subnet)]
+    return [_route_move_messages(body, RT_TABLE_MAIN, TABLE) for body in bodies if _overlaps(body, subnet)]
 
 
 def plan_route_restore(bodies: Iterable[bytes]) -> list[tuple[Message, Message]]:
     """Return the netlink messages that move routes from the temporary table back to the main table."""
     return [
-        _move_messages(body, TABLE, RT_TABLE_MAIN)
+        _route_move_messages(body, TABLE, RT_TABLE_MAIN)
         for body in bodies
         if (route := read_route(body)) is not None and route.table == TABLE
     ]
@@ -81,7 +81,7 @@ def _overlaps(body: bytes, subnet: IPNetwork) -> bool:
     )
 
 
-def _move_messages(body: bytes, old_table: int, new_table: int) -> tuple[Message, Message]:
+def _route_move_messages(body: bytes, old_table: int, new_table: int) -> tuple[Message, Message]:
     return (
         modified_route_message(RTM_NEWROUTE, body, {RTA_TABLE: new_table}),
         modified_route_message(RTM_DELROUTE, body, {RTA_TABLE: old_table}),

@@ -8,7 +8,7 @@ from weave.netlink import messages
 from weave.netlink.connection import Netlink
 
 
-class SecondaryLinks:
+class SecondaryInterfaceManager:
     """Finds and deletes the interfaces that other CNI plugins create in a container."""
 
     async def exists(self, netns: Path, interface: str) -> bool:

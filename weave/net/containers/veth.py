@@ -18,7 +18,7 @@ from weave.addresses import EVERYWHERE, IPInterface, mac_bytes
 from weave.errors import EnvironmentFailure, LocalError
 from weave.net import limits, naming
 from weave.net.containers.default_route import replace_default_route
-from weave.net.containers.frames import gratuitous_frame
+from weave.net.containers.frames import gratuitous_arp_ndp_frame
 from weave.net.containers.gratuitous import queue_gratuitous_arp_ndp
 from weave.net.containers.shaping import BandwidthLimit, limit_bandwidth
 from weave.net.host import sysctl
@@ -43,7 +43,7 @@ LOOPBACK = 1
 
 
 @dataclass(frozen=True, slots=True)
-class VethPair:
+class VethPairSpec:
     """The parameters of a veth pair to create: the attach request, with defaults filled in."""
 
     request: AttachRequest
@@ -54,7 +54,7 @@ class VethPair:
     mtu: int
     netns_descriptor: int
     """Descriptor of the container's network namespace."""
-    has_port_guard: bool
+    has_anti_spoofing: bool
     """The port guard is enabled, so only the container itself can send through this port."""
 
     @property
@@ -65,13 +65,13 @@ class VethPair:
     @property
     def bridge_port_options(self) -> dict[int, bytes]:
         """Return the bridge port options of the veth pair's host end."""
-        return container_port_options(hairpin=self.request.hairpin, is_guarded=self.has_port_guard)
+        return container_port_options(hairpin=self.request.hairpin, is_guarded=self.has_anti_spoofing)
 
     def __str__(self) -> str:
         return f"attach {self.request.interface} of container {naming.short_id(self.request.container)}"
 
 
-def attach(veth_pair: VethPair, host_netlink: Netlink, deferred: ExitStack) -> tuple[int, Attachment]:
+def attach(veth_pair: VethPairSpec, host_netlink: Netlink, deferred: ExitStack) -> tuple[int, Attachment]:
     """Create the veth pair, or add missing addresses and routes to an existing pair. Roll back on failure.
 
     Return the index of the host end, and the attachment. The slow steps, gratuitous ARP and cleanup, run when the
@@ -82,7 +82,7 @@ def attach(veth_pair: VethPair, host_netlink: Netlink, deferred: ExitStack) -> t
         if present is not None:
             current = _read_addresses(inside, present.index), _read_routes(inside, present.index)
             return _add_missing_config(veth_pair, inside, present, deferred, *current)
-        _create(veth_pair, host_netlink)
+        _create_veth_pair(veth_pair, host_netlink)
         try:
             return _add_missing_config(veth_pair, inside, _find_container_veth(veth_pair, inside), deferred)
         except BaseException:
@@ -90,10 +90,10 @@ def attach(veth_pair: VethPair, host_netlink: Netlink, deferred: ExitStack) -> t
             raise
 
 
-def create_on_host(veth_pair: VethPair, host_netlink: Netlink) -> tuple[int, Attachment]:
+def create_on_host(veth_pair: VethPairSpec, host_netlink: Netlink) -> tuple[int, Attachment]:
     """Create a veth pair with both ends on the host. The container runtime then moves one end into the container."""
     remove(veth_pair.host_interface, host_netlink)
-    _create(veth_pair, host_netlink)
+    _create_veth_pair(veth_pair, host_netlink)
     host_end = find_link(host_netlink, veth_pair.host_interface)
     if host_end is None:
         raise EnvironmentFailure(f"cannot {veth_pair}: another program removed the interface; try again")
@@ -131,7 +131,7 @@ def remove_addresses(interface: str, addresses: Sequence[IPInterface]) -> None:
             [messages.delete_address(link.index, address) for address in addresses]
         ):
             if error.code not in NOT_FOUND:
-                subject = f"remove {addresses[error.index]} from {interface}"
+                subject = f"remove {addresses[error.message_index]} from {interface}"
                 raise NetlinkFailure(subject, error.code, error.reason)
 
 
@@ -172,7 +172,7 @@ def adjust_mtu(host_interface: str, interface: str, old_mtu: int, new_mtu: int, 
         mtu = adjusted_mtu(link.mtu, old_mtu, new_mtu)
         if mtu is None:
             return link.mtu
-        no_link_local = [messages.set_no_link_local(host_end.index)] if _supports_ipv6(mtu) else []
+        no_link_local = [messages.disable_ipv6_link_local(host_end.index)] if _supports_ipv6(mtu) else []
         ends = [
             (host_netlink, [messages.set_mtu(host_end.index, mtu), *no_link_local]),
             (inside, [messages.set_mtu(link.index, mtu)]),
@@ -208,7 +208,7 @@ def shape_traffic(
 
 
 def _find_existing_container_veth(
-    veth_pair: VethPair, host_netlink: Netlink, container_netlink: Netlink
+    veth_pair: VethPairSpec, host_netlink: Netlink, container_netlink: Netlink
 ) -> NetworkDevice | None:
     """Return the container-side veth if the pair exists. First delete any stale pair with the same host-side name."""
     host_end = find_link(host_netlink, veth_pair.host_interface)
@@ -232,14 +232,14 @@ def _find_existing_container_veth(
     return None
 
 
-def _find_container_veth(veth_pair: VethPair, container_netlink: Netlink) -> NetworkDevice:
+def _find_container_veth(veth_pair: VethPairSpec, container_netlink: Netlink) -> NetworkDevice:
     link = find_link(container_netlink, veth_pair.request.interface)
     if link is None:
         raise EnvironmentFailure(f"cannot {veth_pair}: the interface was removed; the container may be stopping")
     return link
 
 
-def _create(veth_pair: VethPair, host_netlink: Netlink) -> None:
+def _create_veth_pair(veth_pair: VethPairSpec, host_netlink: Netlink) -> None:
     """Create the veth pair and add its host end to the bridge, in one batch. Roll back on failure."""
     request = veth_pair.request
     create = messages.create_veth(
@@ -255,14 +255,14 @@ def _create(veth_pair: VethPair, host_netlink: Netlink) -> None:
     if not errors:
         return
     first = errors[0]
-    if first.index:
+    if first.message_index:
         remove(veth_pair.host_interface, host_netlink)
     elif first.code == errno.EEXIST:
         raise LocalError(f"cannot {veth_pair}: the container has another interface of that name; choose another name")
     raise NetlinkFailure(str(veth_pair), first.code, first.reason)
 
 
-def _is_host_veth_configured(veth_pair: VethPair, host_end: NetworkDevice) -> bool:
+def _is_host_veth_configured(veth_pair: VethPairSpec, host_end: NetworkDevice) -> bool:
     alias = naming.veth_alias(veth_pair.request.container, veth_pair.request.interface)
     return (
         host_end.is_up
@@ -273,9 +273,11 @@ def _is_host_veth_configured(veth_pair: VethPair, host_end: NetworkDevice) -> bo
     )
 
 
-def _host_veth_setup_message(veth_pair: VethPair, index: int) -> Message:
+def _host_veth_setup_message(veth_pair: VethPairSpec, index: int) -> Message:
     alias = naming.veth_alias(veth_pair.request.container, veth_pair.request.interface)
-    return set_up_host_end(veth_pair.mtu, index, veth_pair.bridge_port_options, veth_pair.host_interface, alias=alias)
+    return host_end_setup_message(
+        veth_pair.mtu, index, veth_pair.bridge_port_options, veth_pair.host_interface, alias=alias
+    )
 
 
 def container_port_options(*, hairpin: bool, is_guarded: bool) -> dict[int, bytes]:
@@ -291,7 +293,7 @@ def container_port_options(*, hairpin: bool, is_guarded: bool) -> dict[int, byte
     }
 
 
-def set_up_host_end(
+def host_end_setup_message(
     mtu: int, index: int, port: Mapping[int, bytes], name: str = "", *, alias: str | None = None
 ) -> Message:
     """Return the netlink message that makes a host-side veth (by index or name) a bridge port and brings it up."""
@@ -299,11 +301,11 @@ def set_up_host_end(
 
 
 def _supports_ipv6(mtu: int) -> bool:
-    return mtu >= limits.MIN_MTU_V6 and sysctl.has_ipv6()
+    return mtu >= limits.MIN_MTU_V6 and sysctl.kernel_supports_ipv6()
 
 
 def _add_missing_config(
-    veth_pair: VethPair,
+    veth_pair: VethPairSpec,
     container_netlink: Netlink,
     link: NetworkDevice,
     deferred: ExitStack,
@@ -317,10 +319,10 @@ def _add_missing_config(
     """
     missing = plan_missing_ip_config(veth_pair.request, addresses, routes)
     _write_sysctls(veth_pair, [*addresses, *missing.addresses])
-    left_out = _configure(veth_pair, container_netlink, link, missing)
+    left_out = _configure_container_end(veth_pair, container_netlink, link, missing)
     mac = mac_bytes(link.mac)
     queue_gratuitous_arp_ndp(
-        link.name, [gratuitous_frame(mac, address.packed) for address in missing.addresses], deferred
+        link.name, [gratuitous_arp_ndp_frame(mac, address.packed) for address in missing.addresses], deferred
     )
     return link.peer_index, Attachment(
         container=veth_pair.request.container,
@@ -333,7 +335,7 @@ def _add_missing_config(
     )
 
 
-def _write_sysctls(veth_pair: VethPair, addresses: Sequence[IPInterface]) -> None:
+def _write_sysctls(veth_pair: VethPairSpec, addresses: Sequence[IPInterface]) -> None:
     try:
         sysctl.configure_container_interface(
             veth_pair.request.interface, ipv6=any(address.version == 6 for address in addresses)
@@ -344,8 +346,8 @@ def _write_sysctls(veth_pair: VethPair, addresses: Sequence[IPInterface]) -> Non
         ) from exc
 
 
-def _configure(
-    veth_pair: VethPair, container_netlink: Netlink, link: NetworkDevice, missing: MissingIpConfig
+def _configure_container_end(
+    veth_pair: VethPairSpec, container_netlink: Netlink, link: NetworkDevice, missing: MissingIpConfig
 ) -> tuple[Route, ...]:
     """Bring up the interface and add its missing addresses and routes; return the optional routes that were skipped.
 
@@ -355,7 +357,7 @@ def _configure(
     optional = {_describe_add_route(route): route for route in (Route(MULTICAST), *veth_pair.request.optional_routes)}
     left_out: list[Route] = []
     steps: list[tuple[str, Message]] = [
-        ("bring up lo", messages.set_up(LOOPBACK)),
+        ("bring up lo", messages.set_link_up(LOOPBACK)),
         (f"bring up {link.name}", messages.set_container_link_up(link.index)),
     ]
     steps += [
@@ -371,7 +373,7 @@ def _configure(
         for route in missing.routes
     ]
     for error in container_netlink.run_collecting_errors([message for _, message in steps]):
-        step, message = steps[error.index]
+        step, message = steps[error.message_index]
         gateway = veth_pair.request.gateway
         if error.code == errno.EEXIST and gateway and step == _describe_add_route(Route(EVERYWHERE[gateway.version])):
             replace_default_route(container_netlink, message, gateway.version, str(veth_pair))

@@ -18,7 +18,7 @@ from weave.net import limits, naming
 from weave.net.containers import veth
 from weave.net.containers.registry import Key, VethRecord, VethRegistry
 from weave.net.containers.shaping import BandwidthLimit
-from weave.net.containers.veth import VethPair
+from weave.net.containers.veth import VethPairSpec
 from weave.net.firewall.port_guard import GuardedPort
 from weave.net.firewall.port_guard_table import AntiSpoofingTable
 from weave.net.host import inspection
@@ -68,28 +68,28 @@ class VethPairManager:
     ) -> None:
         self.created_count = 0
         self.removed_count = 0
-        self._source_guard = guard
+        self._anti_spoofing = guard
         self._repair_log = repairs
         self._config = config
         self._mtu = mtu
         self._netlink = netlink
-        self._namespace = namespace
-        self._identity = namespace_identity(namespace)
+        self._netns_fd = namespace
+        self._host_netns_identity = namespace_identity(namespace)
         self.registry = VethRegistry(Mac(mac_bytes(naming.bridge_mac(config.peer))))
-        """The veth pairs that the last `scan` found, and the pairs attached since."""
-        self._pre_restart_assignments = dict(grants)
-        """The assignments of the previous router process for veth pairs that `scan` has not found yet."""
+        """The veth pairs that the last `scan_attachments` found, and the pairs attached since."""
+        self._pre_restart_addresses = dict(grants)
+        """The assignments of the previous router process for veth pairs that `scan_attachments` has not found yet."""
         self._kernel_job_slots = trio.Semaphore(limits.KERNEL_JOBS)
-        self._sockets = ExitStack()
-        self._idle_sockets: list[Netlink] = []
-        self._host_namespace = open_namespace(OWN)
-        self._sockets.callback(os.close, self._host_namespace)
+        self._exit_stack = ExitStack()
+        self._netlink_pool: list[Netlink] = []
+        self._process_netns_fd = open_namespace(OWN)
+        self._exit_stack.callback(os.close, self._process_netns_fd)
 
     def close(self) -> None:
         """Close weave's sockets and descriptors; the veth pairs stay."""
-        self._sockets.close()
+        self._exit_stack.close()
 
-    def scan(self, *, adopting: bool = False) -> list[Attachment]:
+    def scan_attachments(self, *, adopting: bool = False) -> list[Attachment]:
         """Read the veth pairs from the kernel; return the attachments, sorted by container and interface.
 
         MACs and IPs come from weave's registry, because a container may have changed its interface. For a veth pair
@@ -98,9 +98,9 @@ class VethPairManager:
         """
         known: dict[Key, VethRecord] = {}
         for end in inspection.list_host_veths(self._netlink):
-            key = (end.container, end.interface)
-            cached = self.registry.pairs.get(key)
-            if cached is not None and cached.index == end.link.index:
+            key = (end.container_id, end.container_ifname)
+            cached = self.registry.records_by_key.get(key)
+            if cached is not None and cached.host_ifindex == end.link.index:
                 known[key] = cached
                 continue
             attachment = inspection.read_attachment(self._netlink, end)
@@ -113,7 +113,7 @@ class VethPairManager:
 
     def _apply_assigned_addresses(self, attachment: Attachment, *, adopting: bool) -> Attachment:
         unknown = AssignedAddresses(attachment.mac, attachment.addresses if adopting else ())
-        grant = self._pre_restart_assignments.pop((attachment.container, attachment.interface), unknown)
+        grant = self._pre_restart_addresses.pop((attachment.container, attachment.interface), unknown)
         return replace(attachment, mac=grant.mac, addresses=grant.addresses)
 
     def reconcile(self, bridge: int) -> int:
@@ -125,23 +125,23 @@ class VethPairManager:
         ]
         for end, fault in broken:
             batch = [
-                messages.set_up(end.link.index),
+                messages.set_link_up(end.link.index),
                 messages.set_bridge_port(end.link.index, {IFLA_BRPORT_ISOLATED: b"\0"}),
             ]
             if end.link.master != bridge:
                 port = veth.container_port_options(hairpin=True, is_guarded=self._config.guard_sources)
                 batch = [
                     messages.set_master(end.link.index, bridge),
-                    veth.set_up_host_end(end.link.mtu, end.link.index, port),
+                    veth.host_end_setup_message(end.link.mtu, end.link.index, port),
                 ]
-            self._netlink.run(batch, f"repair the bridge port of container {naming.short_id(end.container)}")
+            self._netlink.run(batch, f"repair the bridge port of container {naming.short_id(end.container_id)}")
             log.info(
                 "repaired the settings of a container's bridge port",
-                extra=fields(container=end.container, interface=end.interface, device=end.link.name),
+                extra=fields(container=end.container_id, interface=end.container_ifname, device=end.link.name),
             )
             self._repair_log.record(
                 "forwarding",
-                f"the bridge port {end.link.name} of {naming.short_id(end.container)} {fault}; the router reset it",
+                f"the bridge port {end.link.name} of {naming.short_id(end.container_id)} {fault}; the router reset it",
                 trio.current_time(),
             )
         return len(broken)
@@ -160,23 +160,23 @@ class VethPairManager:
 
     def registered_attachments(self) -> list[Attachment]:
         """Return the attachments from the registry, without reading the kernel's state."""
-        return [known.attachment for known in self.registry.pairs.values()]
+        return [known.attachment for known in self.registry.records_by_key.values()]
 
     async def attach(self, request: AttachRequest, bridge: int) -> Attachment:
         """Connect a container to the bridge, or add the container's missing IPs and routes. Roll back on failure."""
-        mac, mtu = self.plan_interface(request)
-        before = self.registry.pairs.get((request.container, request.interface))
-        host_netns = Path(f"/proc/self/fd/{self._host_namespace if self._namespace is None else self._namespace}")
+        mac, mtu = self.choose_mac_and_mtu(request)
+        before = self.registry.records_by_key.get((request.container, request.interface))
+        host_netns = Path(f"/proc/self/fd/{self._process_netns_fd if self._netns_fd is None else self._netns_fd}")
         with namespace(request.netns if request.waits_as is None else host_netns) as descriptor:
-            if request.waits_as is None and namespace_identity(descriptor) == self._identity:
+            if request.waits_as is None and namespace_identity(descriptor) == self._host_netns_identity:
                 raise LocalError(
                     f"{request.netns} is the host's own network namespace, not a container's; "
                     "a container on the host's network needs no attachment (use `weave expose`)"
                 )
             host_mac = self.host_end_name_and_mac(request.container, request.interface)[1]
-            veth_pair = VethPair(request, bridge, mac, host_mac, mtu, descriptor, self._config.guard_sources)
+            veth_pair = VethPairSpec(request, bridge, mac, host_mac, mtu, descriptor, self._config.guard_sources)
             addresses = frozenset(Packed(address.packed) for address in request.addresses)
-            with self._source_guard.allow_with_rollback(
+            with self._anti_spoofing.allow_with_rollback(
                 GuardedPort(veth_pair.host_interface, Mac(mac_bytes(mac)), addresses)
             ):
                 async with self._pooled_netlink() as socket:
@@ -187,7 +187,7 @@ class VethPairManager:
                         index, attachment = veth.create_on_host(veth_pair, socket)
         joined = _merge_veth_record(index, attachment, before)
         self.registry.put((request.container, request.interface), joined)
-        self._pre_restart_assignments.pop((request.container, request.interface), None)
+        self._pre_restart_addresses.pop((request.container, request.interface), None)
         self.created_count += 1
         self.allow_sibling_interface_ips([joined.attachment])
         return joined.attachment
@@ -201,7 +201,7 @@ class VethPairManager:
         for attachment in attachments:
             for sibling in self._same_subnet_attachments(attachment):
                 for port, others in ((attachment, sibling), (sibling, attachment)):
-                    self._source_guard.allow_source_ips(
+                    self._anti_spoofing.allow_source_ips(
                         GuardedPort(
                             port.host_interface,
                             Mac(mac_bytes(port.mac)),
@@ -229,41 +229,41 @@ class VethPairManager:
             with self.registry.expect_removal((container, interface)):
                 existed = await run_in_netns_async(None, lambda _: veth.remove(name, socket))
         # Update the registry only now: until here `scan` would find the veth pair again, and its removal may fail.
-        known = self.registry.pairs.get((container, interface))
+        known = self.registry.records_by_key.get((container, interface))
         for other in [] if known is None else self._same_subnet_attachments(known.attachment):
-            self._source_guard.revoke_source_addresses(other.host_interface, known.attachment.addresses)  # type: ignore[union-attr]
+            self._anti_spoofing.revoke_source_ips(other.host_interface, known.attachment.addresses)  # type: ignore[union-attr]
         self.registry.drop((container, interface))
-        self._pre_restart_assignments.pop((container, interface), None)
-        self._source_guard.revoke_source_addresses(name)
+        self._pre_restart_addresses.pop((container, interface), None)
+        self._anti_spoofing.revoke_source_ips(name)
         self.removed_count += existed
         return existed
 
-    async def rename(self, container: str, interface: str, new_container: str) -> None:
+    async def reassign_to_container(self, container: str, interface: str, new_container: str) -> None:
         """Reassign a veth pair to the container id `new_container`, and rename the host-side veth to match.
 
         The veth is briefly down, because the kernel requires that for a rename.
         """
         name = naming.host_veth_name(new_container, interface)
-        known = self.registry.pairs.get((container, interface))
+        known = self.registry.records_by_key.get((container, interface))
         if known is None:
             raise EnvironmentFailure(
                 f"cannot rename {interface} of container {naming.short_id(container)}: the interface no longer exists"
             )
-        self._source_guard.allow_source_ips(GuardedPort(name, known.mac, frozenset(known.packed_addresses)))
+        self._anti_spoofing.allow_source_ips(GuardedPort(name, known.mac, frozenset(known.packed_addresses)))
         async with self._pooled_netlink() as socket:
             socket.run(
                 [
-                    messages.set_down(known.index),
-                    messages.rename_link(known.index, name),
-                    messages.set_bridge_port(known.index, {}, alias=naming.veth_alias(new_container, interface)),
-                    messages.set_up(known.index),
+                    messages.set_link_down(known.host_ifindex),
+                    messages.rename_link(known.host_ifindex, name),
+                    messages.set_bridge_port(known.host_ifindex, {}, alias=naming.veth_alias(new_container, interface)),
+                    messages.set_link_up(known.host_ifindex),
                 ],
                 f"rename {interface} of container {container}",
             )
         attachment = replace(known.attachment, container=new_container, host_interface=name)
         self.registry.drop((container, interface))
         self.registry.put((new_container, interface), replace(known, attachment=attachment))
-        self._source_guard.revoke_source_addresses(naming.host_veth_name(container, interface))
+        self._anti_spoofing.revoke_source_ips(naming.host_veth_name(container, interface))
 
     async def remove_addresses(
         self, container: str, interface: str, netns: Path | int | None, addresses: Sequence[IPInterface]
@@ -273,18 +273,18 @@ class VethPairManager:
         if where is not None:
             with namespace(where) as descriptor:
                 await run_in_netns_async(descriptor, lambda _: veth.remove_addresses(interface, addresses))
-        self._source_guard.revoke_source_addresses(naming.host_veth_name(container, interface), addresses)
-        known = self.registry.pairs.get((container, interface))
+        self._anti_spoofing.revoke_source_ips(naming.host_veth_name(container, interface), addresses)
+        known = self.registry.records_by_key.get((container, interface))
         if known is not None:
             kept = tuple(address for address in known.attachment.addresses if address not in addresses)
             self.registry.put(
                 (container, interface),
-                VethRecord.from_attachment(known.index, replace(known.attachment, addresses=kept)),
+                VethRecord.from_attachment(known.host_ifindex, replace(known.attachment, addresses=kept)),
             )
 
     def has_oversized_mtu(self) -> bool:
         """Return whether any container interface has an MTU above the current overlay MTU."""
-        return any(known.attachment.mtu > self._mtu for known in self.registry.pairs.values())
+        return any(known.attachment.mtu > self._mtu for known in self.registry.records_by_key.values())
 
     async def set_mtu(self, mtu: int) -> None:
         """Set the overlay MTU for new interfaces, and for the existing interfaces that use the default MTU.
@@ -293,9 +293,9 @@ class VethPairManager:
         """
         before = self._mtu
         self._mtu = mtu
-        paths = dict(inspection.namespaces(self._netlink))
+        paths = dict(inspection.list_namespaces(self._netlink))
         for end in inspection.list_host_veths(self._netlink):
-            where = paths.get(end.link.peer_namespace)
+            where = paths.get(end.link.peer_nsid)
             try:
                 if where is None:
                     raise EnvironmentFailure("cannot find the container's network namespace")
@@ -303,7 +303,7 @@ class VethPairManager:
             except WeaveError as exc:
                 log.warning(
                     "cannot change the MTU of a container",
-                    extra=fields(container=end.container, interface=end.interface, mtu=mtu, reason=exc),
+                    extra=fields(container=end.container_id, interface=end.container_ifname, mtu=mtu, reason=exc),
                 )
 
     async def _adjust_mtu(self, host_end: HostVeth, netns: Path, old_mtu: int) -> None:
@@ -311,12 +311,15 @@ class VethPairManager:
             async with self._pooled_netlink() as socket:
                 mtu = await run_in_netns_async(
                     descriptor,
-                    lambda _: veth.adjust_mtu(host_end.link.name, host_end.interface, old_mtu, self._mtu, socket),
+                    lambda _: veth.adjust_mtu(
+                        host_end.link.name, host_end.container_ifname, old_mtu, self._mtu, socket
+                    ),
                 )
-        known = self.registry.pairs.get((host_end.container, host_end.interface))
+        known = self.registry.records_by_key.get((host_end.container_id, host_end.container_ifname))
         if known is not None and mtu is not None:
             self.registry.put(
-                (host_end.container, host_end.interface), replace(known, attachment=replace(known.attachment, mtu=mtu))
+                (host_end.container_id, host_end.container_ifname),
+                replace(known, attachment=replace(known.attachment, mtu=mtu)),
             )
 
     async def inspect(self, container: str, interface: str, netns: Path, bridge: int) -> ContainerLinkState | None:
@@ -338,7 +341,7 @@ class VethPairManager:
     async def _run_job_in_netns(self, descriptor: int, job: Callable[[ExitStack], T]) -> T:
         """Run a short job in a network namespace. Use a thread if the job could block on the kernel's rtnl lock."""
         if self._kernel_job_slots.value == limits.KERNEL_JOBS - 1:
-            return run_inline_in_netns(descriptor, self._host_namespace, job)
+            return run_inline_in_netns(descriptor, self._process_netns_fd, job)
         return await run_in_netns_async(descriptor, job)
 
     @asynccontextmanager
@@ -346,31 +349,31 @@ class VethPairManager:
         """Provide a netlink socket for the host's namespace, from a pool of open sockets."""
         async with self._kernel_job_slots:
             socket = (
-                self._idle_sockets.pop()
-                if self._idle_sockets
-                else self._sockets.enter_context(run_in_netns(self._namespace, Netlink))
+                self._netlink_pool.pop()
+                if self._netlink_pool
+                else self._exit_stack.enter_context(run_in_netns(self._netns_fd, Netlink))
             )
             try:
                 yield socket
             finally:
-                self._idle_sockets.append(socket)
+                self._netlink_pool.append(socket)
 
     def _find_namespace(self, container: str, interface: str) -> Path | None:
         for end in inspection.list_host_veths(self._netlink):
-            if (end.container, end.interface) == (container, interface) and end.link.peer_namespace is not None:
-                return inspection.find_namespace(self._netlink, end.link.peer_namespace)
+            if (end.container_id, end.container_ifname) == (container, interface) and end.link.peer_nsid is not None:
+                return inspection.find_namespace(self._netlink, end.link.peer_nsid)
         return None
 
     def host_end_name_and_mac(self, container: str, interface: str) -> tuple[str, str]:
         """Return the name and MAC for the host end of a veth pair."""
         name = naming.host_veth_name(container, interface)
-        return name, naming.host_mac(name, self._config.peer)
+        return name, naming.host_veth_mac(name, self._config.peer)
 
     def has_host_end(self, container: str, interface: str) -> bool:
         """Return whether the host end of a veth pair exists in the kernel."""
         return veth.find_link(self._netlink, naming.host_veth_name(container, interface)) is not None
 
-    def plan_interface(self, request: AttachRequest) -> tuple[str, int]:
+    def choose_mac_and_mtu(self, request: AttachRequest) -> tuple[str, int]:
         """Return the MAC and MTU for an interface; raise `LocalError` for an invalid request."""
         naming.validate_container_id(request.container)
         naming.validate_interface_name(request.interface)
@@ -381,13 +384,13 @@ class VethPairManager:
                 f"an MTU of {mtu} is out of range; choose one between {minimum} and {self._mtu}, the "
                 "largest MTU that the underlay of all hosts supports"
             )
-        known = self.registry.pairs.get((request.container, request.interface))
+        known = self.registry.records_by_key.get((request.container, request.interface))
         mac = request.mac or (
             naming.container_mac(request.container, request.interface, self._config.peer)
             if known is None
             else known.attachment.mac
         )
-        return naming.check_mac(mac), mtu
+        return naming.normalize_unicast_mac(mac), mtu
 
 
 def _describe_port_fault(port: NetworkDevice, bridge: int) -> str:
@@ -401,6 +404,6 @@ def _describe_port_fault(port: NetworkDevice, bridge: int) -> str:
 
 def _merge_veth_record(index: int, attachment: Attachment, old_record: VethRecord | None) -> VethRecord:
     """Return a veth pair's new registry record. If the old record (`old_record`) has the same ifindex, keep its IPs."""
-    if old_record is not None and old_record.index == index:
+    if old_record is not None and old_record.host_ifindex == index:
         attachment = replace(attachment, addresses=in_order([*old_record.attachment.addresses, *attachment.addresses]))
     return VethRecord.from_attachment(index, attachment)

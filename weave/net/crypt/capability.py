@@ -39,17 +39,17 @@ def probe_kernel() -> KernelCapabilities:
         return run_in_netns(
             scratch,
             lambda: KernelCapabilities(
-                _failure_reason("WireGuard", "wireguard", _try_wireguard),
-                _failure_reason("ESP with AES-GCM", "esp4", lambda: _probe_esp_support(4)),
-                _failure_reason("ESP with AES-GCM over IPv6", "esp6", lambda: _probe_esp_support(6)),
+                _try_kernel_feature("WireGuard", "wireguard", _probe_wireguard_support),
+                _try_kernel_feature("ESP with AES-GCM", "esp4", lambda: _probe_esp_support(4)),
+                _try_kernel_feature("ESP with AES-GCM over IPv6", "esp6", lambda: _probe_esp_support(6)),
             ),
         )
     finally:
         os.close(scratch)
 
 
-def _try_wireguard() -> None:
-    if not sysctl.has_ipv6():
+def _probe_wireguard_support() -> None:
+    if not sysctl.kernel_supports_ipv6():
         raise EnvironmentFailure(
             "IPv6 is off on this host, but weave uses IPv6 inside WireGuard; boot without ipv6.disable=1"
         )
@@ -67,7 +67,7 @@ def _probe_esp_support(version: int) -> None:
         )
 
 
-def _failure_reason(subject: str, module: str, attempt: Callable[[], None]) -> str:
+def _try_kernel_feature(subject: str, module: str, attempt: Callable[[], None]) -> str:
     try:
         attempt()
     except NetlinkFailure as exc:

@@ -14,7 +14,7 @@ from weave.addresses import IPAddress
 from weave.names import PeerName
 from weave.net.crypt import keys, limits, probe_messages
 from weave.net.crypt.candidates import KernelTunnel
-from weave.net.crypt.effects import Effect, LinksChanged, ReconcileKernel, SecureLink, SendProbe, TunnelQuality
+from weave.net.crypt.effects import Effect, LinkStatusChanged, ReconcileKernel, SecureLink, SendProbe, TunnelQuality
 from weave.net.crypt.key_messages import UnderlayAddressPair
 from weave.net.crypt.peer import LocalTunnelConfig, PeerTunnels, TunnelPeer
 from weave.net.ipsec.plan import AssociationId
@@ -50,53 +50,55 @@ class EncryptedTunnelCore:
         entropy: Callable[[int], bytes],
         now: float,
     ) -> None:
-        self.refused = 0
+        self.rejected_message_count = 0
         """The number of invalid or forged key exchange messages and probes."""
         self._local_config = host
-        self._wireguard = wireguard
+        self._wireguard_key_pair = wireguard
         self._rng = rng
-        self._entropy = entropy
+        self._random_bytes = entropy
         self._peers: dict[PeerName, PeerTunnels] = {}
         self._peers_by_epoch: dict[bytes, PeerName] = {}
-        self._adopted_keys = adopted.wireguard_keys
-        self._adopted_pairs = dict(adopted.outbound_spis or {})
-        self._adopted_until = now + limits.KEPT_S
-        self._links: dict[PeerName, SecureLink] = {}
+        self._adopted_wireguard_keys = adopted.wireguard_keys
+        self._adopted_outbound_spis = dict(adopted.outbound_spis or {})
+        self._adopted_tunnels_expire_at = now + limits.KEPT_S
+        self._link_status_by_peer: dict[PeerName, SecureLink] = {}
 
     # -- queries --------------------------------------------------------------------------------------------------
 
     def links(self) -> Mapping[PeerName, SecureLink]:
         """Return the cached status of each peer's encrypted tunnels."""
-        return self._links
+        return self._link_status_by_peer
 
     def desired_wireguard(self) -> DesiredWireGuardDevice:
         """Return the desired state of the WireGuard device."""
         peers = (peer.desired_wireguard() for peer in self._peers.values())
         return DesiredWireGuardDevice(
-            self._wireguard.private,
+            self._wireguard_key_pair.private,
             self._local_config.tunnel_support.wireguard_port,
             tuple(peer for peer in peers if peer is not None),
-            self._adopted_keys,
+            self._adopted_wireguard_keys,
         )
 
     def outbound_spis(self) -> dict[UnderlayAddressPair, int]:
         """Return the outbound SPI of each address pair that has XFRM policies."""
-        return dict(peer.esp_in_use for peer in self._peers.values() if peer.esp_in_use is not None)
+        return dict(
+            peer.esp_ips_and_outbound_spi for peer in self._peers.values() if peer.esp_ips_and_outbound_spi is not None
+        )
 
     def adopted_ipsec_pairs(self) -> frozenset[UnderlayAddressPair]:
         """Return the address pairs that still use XFRM policies and SAs from the previous router process."""
-        return frozenset(self._adopted_pairs) - self.outbound_spis().keys()
+        return frozenset(self._adopted_outbound_spis) - self.outbound_spis().keys()
 
     def ipsec_addresses(self) -> frozenset[IPAddress]:
         """Return the peer addresses to which VXLAN must be encapsulated in IPsec ESP."""
         return frozenset(pair.other for pair in (*self.outbound_spis(), *self.adopted_ipsec_pairs()))
 
-    def association_ids(self) -> set[AssociationId]:
+    def ipsec_sa_ids(self) -> set[AssociationId]:
         """Return all IPsec SAs in use."""
         return {
             (association.destination, association.spi)
             for peer in self._peers.values()
-            for association in peer.key_exchange.installed_associations()
+            for association in peer.key_exchange.installed_ipsec_sas()
         }
 
     def tunnel_qualities(
@@ -107,7 +109,7 @@ class EncryptedTunnelCore:
         `traffic` maps each WireGuard public key and each IPsec SA to its counters of sent and received bytes.
         """
         qualities = {}
-        for name, link in self._links.items():
+        for name, link in self._link_status_by_peer.items():
             peer = self._peers[name]
             if link.mode is None:
                 continue
@@ -115,13 +117,15 @@ class EncryptedTunnelCore:
             is_ipsec = current is not None and link.mode is KernelTunnel.IPSEC
             held = (current.outbound_sa, current.inbound_sa) if current is not None and is_ipsec else ()
             keys_ = (
-                [peer.desired.claim.wireguard_key]
+                [peer.peer_config.claim.wireguard_key]
                 if link.mode is KernelTunnel.WIREGUARD
                 else [(association.destination, association.spi) for association in held if association is not None]
             )
             sums = [traffic.get(key, (0, 0)) for key in keys_]
             qualities[name] = TunnelQuality(
-                *peer.rtt_loss_and_size(link.mode), sum(sent for sent, _ in sums), sum(received for _, received in sums)
+                *peer.rtt_loss_and_probe_bytes(link.mode),
+                sum(sent for sent, _ in sums),
+                sum(received for _, received in sums),
             )
         return qualities
 
@@ -131,21 +135,23 @@ class EncryptedTunnelCore:
         return sorted(
             name
             for name, peer in self._peers.items()
-            if (peer.desired_wireguard() if is_wireguard else peer.esp_in_use) is not None
+            if (peer.desired_wireguard() if is_wireguard else peer.esp_ips_and_outbound_spi) is not None
         )
 
     def next_tick_at(self) -> float:
         """Return the time at which `tick` must run next."""
         return min(
             (peer.deadline() for peer in self._peers.values()),
-            default=inf if not (self._adopted_keys or self._adopted_pairs) else self._adopted_until,
+            default=inf
+            if not (self._adopted_wireguard_keys or self._adopted_outbound_spis)
+            else self._adopted_tunnels_expire_at,
         )
 
     def set_segment_mtu(self, segment_mtu: int) -> None:
         """Set the overlay MTU, which determines the size of the full-size tunnel probes."""
         self._local_config = replace(self._local_config, segment_mtu=segment_mtu)
         for peer in self._peers.values():
-            peer.set_local_host(self._local_config)
+            peer.set_local_config(self._local_config)
 
     def set_password_keys(self, password_keys: tuple[bytes, ...]) -> None:
         """Replace the pre-shared keys of the key exchange. Existing tunnels keep their keys until they are rekeyed."""
@@ -168,8 +174,8 @@ class EncryptedTunnelCore:
         for name in sorted(by_name):
             desired = by_name[name]
             known = self._peers.get(name)
-            if known is not None and known.desired.static_key == desired.static_key:
-                if known.desired != desired:
+            if known is not None and known.peer_config.static_key == desired.static_key:
+                if known.peer_config != desired:
                     changed.append(name)
                     effects += known.update(desired, now)
                 continue
@@ -177,19 +183,19 @@ class EncryptedTunnelCore:
             peer = self._peers[name] = PeerTunnels(
                 self._local_config,
                 desired,
-                adopted=self._adopted_tunnels(desired),
+                adopted=self._find_adopted_tunnels(desired),
                 rng=self._rng,
-                entropy=self._entropy,
+                entropy=self._random_bytes,
                 now=now,
             )
             effects += peer.tick(now)
-        return self._refresh_links(effects, now, [*removed, *changed])
+        return self._refresh_link_status(effects, now, [*removed, *changed])
 
     def set_trusted_addresses(self, addresses: Collection[IPAddress], now: float) -> list[Effect]:
         """Allow plain VXLAN to these addresses: remove the XFRM policies that the previous router process left."""
-        return self._refresh_links(
+        return self._refresh_link_status(
             self._release_adopted_tunnels(
-                frozenset(), {pair for pair in self._adopted_pairs if pair.other in addresses}
+                frozenset(), {pair for pair in self._adopted_outbound_spis if pair.other in addresses}
             ),
             now,
             (),
@@ -197,11 +203,11 @@ class EncryptedTunnelCore:
 
     def remove_unused_adopted_tunnels(self, now: float) -> list[Effect]:
         """Remove the previous router process's tunnels, except those to the peers that were passed to `set_peers`."""
-        known = [peer.desired for peer in self._peers.values()]
-        return self._refresh_links(
+        known = [peer.peer_config for peer in self._peers.values()]
+        return self._refresh_link_status(
             self._release_adopted_tunnels(
-                self._adopted_keys - {peer.claim.wireguard_key for peer in known},
-                self._adopted_pairs.keys() - {peer.underlay_address_pair for peer in known},
+                self._adopted_wireguard_keys - {peer.claim.wireguard_key for peer in known},
+                self._adopted_outbound_spis.keys() - {peer.underlay_address_pair for peer in known},
             ),
             now,
             (),
@@ -212,18 +218,20 @@ class EncryptedTunnelCore:
         known = self._peers.get(peer)
         if known is None:
             return []
-        return self._refresh_links(known.handle_message(payload, now), now, [peer])
+        return self._refresh_link_status(known.handle_message(payload, now), now, [peer])
 
     def handle_probe(self, data: bytes, source: IPAddress, now: float) -> list[Effect]:
         """Authenticate and process a tunnel probe or probe reply; count authentication failures."""
         try:
             probe = probe_messages.decode(data)
         except WireError:
-            self.refused += 1
+            self.rejected_message_count += 1
             return []
-        name = self._peers_by_epoch.get(probe.epoch, PeerName(""))
+        name = self._peers_by_epoch.get(probe.epoch_id, PeerName(""))
         peer = self._peers.get(name)
-        epoch = next((epoch for epoch in peer.key_exchange.epochs() if epoch.id == probe.epoch), None) if peer else None
+        epoch = (
+            next((epoch for epoch in peer.key_exchange.epochs() if epoch.id == probe.epoch_id), None) if peer else None
+        )
         if (
             peer is None
             or epoch is None
@@ -231,9 +239,9 @@ class EncryptedTunnelCore:
             or peer.vtep_address(KernelTunnel(probe.tunnel_type)) != source
             or not probe_messages.is_authentic(data, keys.probe_key(epoch.receive_key))
         ):
-            self.refused += 1
+            self.rejected_message_count += 1
             return []
-        return self._refresh_links(peer.handle_probe(probe, epoch, now), now, [name])
+        return self._refresh_link_status(peer.handle_probe(probe, epoch, now), now, [name])
 
     def handle_expired_sas(self, association_ids: Iterable[AssociationId], now: float) -> list[Effect]:
         """Rekey the IPsec SAs that have expired or that the kernel no longer has."""
@@ -247,20 +255,22 @@ class EncryptedTunnelCore:
                 for association in held
             ):
                 effects += peer.rekey(now)
-        return self._refresh_links(effects, now, ())
+        return self._refresh_link_status(effects, now, ())
 
     def handle_xfrm_acquire(self, destination: IPAddress, now: float) -> list[Effect]:
         """Rekey after an XFRM acquire: the kernel has packets for this address but no SA."""
         effects: list[Effect] = []
         for peer in self._peers.values():
-            if peer.esp_in_use is not None and peer.esp_in_use[0].other == destination:
+            if peer.esp_ips_and_outbound_spi is not None and peer.esp_ips_and_outbound_spi[0].other == destination:
                 effects += peer.rekey(now)
-        return self._refresh_links(effects, now, ())
+        return self._refresh_link_status(effects, now, ())
 
     def disable_tunnel(self, peer: PeerName, tunnel: KernelTunnel, reason: str, now: float) -> list[Effect]:
         """Disable a tunnel type for one peer temporarily, because the local kernel rejected its configuration."""
         known = self._peers.get(peer)
-        return [] if known is None else self._refresh_links(known.disable_tunnel(tunnel, reason, now), now, [peer])
+        return (
+            [] if known is None else self._refresh_link_status(known.disable_tunnel(tunnel, reason, now), now, [peer])
+        )
 
     def record_send_error(self, probe: SendProbe, error: str) -> None:
         """Record that a probe could not be sent."""
@@ -272,63 +282,73 @@ class EncryptedTunnelCore:
         """Run the timers that are due."""
         due = [name for name in sorted(self._peers) if self._peers[name].deadline() <= now]
         effects = [effect for name in due for effect in self._peers[name].tick(now)]
-        if now >= self._adopted_until:
-            effects += self._release_adopted_tunnels(self._adopted_keys, set(self._adopted_pairs))
-        return self._refresh_links(effects, now, due)
+        if now >= self._adopted_tunnels_expire_at:
+            effects += self._release_adopted_tunnels(self._adopted_wireguard_keys, set(self._adopted_outbound_spis))
+        return self._refresh_link_status(effects, now, due)
 
     # -- work -----------------------------------------------------------------------------------------------------
 
-    def _adopted_tunnels(self, desired: TunnelPeer) -> Sequence[KernelTunnel]:
+    def _find_adopted_tunnels(self, desired: TunnelPeer) -> Sequence[KernelTunnel]:
         """Return the tunnels to a peer that the previous router process left in the kernel."""
         tunnels = []
-        if desired.claim.wireguard_key in self._adopted_keys:
+        if desired.claim.wireguard_key in self._adopted_wireguard_keys:
             tunnels.append(KernelTunnel.WIREGUARD)
-        if desired.underlay_address_pair in self._adopted_pairs:
+        if desired.underlay_address_pair in self._adopted_outbound_spis:
             tunnels.append(KernelTunnel.IPSEC)
         return tunnels
 
-    def _refresh_links(self, effects: list[Effect], now: float, changed_peers: Sequence[PeerName]) -> list[Effect]:
+    def _refresh_link_status(
+        self, effects: list[Effect], now: float, changed_peers: Sequence[PeerName]
+    ) -> list[Effect]:
         """Refresh the cached link status and key epochs of the `changed_peers` peers.
 
-        Return `effects`, plus the removal of replaced tunnels, and `LinksChanged` if a link's status has changed.
+        Return `effects`, plus the removal of replaced tunnels, and `LinkStatusChanged` if a link's status has changed.
         """
         changed = False
         for name in changed_peers:
             peer = self._peers.get(name)
-            before = self._links.pop(name, None)
+            before = self._link_status_by_peer.pop(name, None)
             if peer is None:
                 changed = True
                 continue
-            link = self._links[name] = peer.link(now)
-            changed = changed or before is None or _link_change_key(before) != _link_change_key(link)
+            link = self._link_status_by_peer[name] = peer.link_status(now)
+            changed = changed or before is None or _significant_link_fields(before) != _significant_link_fields(link)
             self._peers_by_epoch |= {epoch.id: name for epoch in peer.key_exchange.epochs()}
             effects += self._release_replaced_tunnels(peer, link)
         if len(self._peers_by_epoch) > MAX_EPOCHS_PER_PEER * (1 + len(self._peers)):
             self._peers_by_epoch = {
                 epoch.id: name for name, peer in self._peers.items() for epoch in peer.key_exchange.epochs()
             }
-        return [*effects, LinksChanged()] if changed else effects
+        return [*effects, LinkStatusChanged()] if changed else effects
 
     def _release_replaced_tunnels(self, peer: PeerTunnels, link: SecureLink) -> list[Effect]:
         """Remove the previous router process's tunnels to a peer, once a new tunnel to that peer works."""
         current = peer.key_exchange.current_epoch
-        if current is None or not (self._adopted_keys or self._adopted_pairs):
+        if current is None or not (self._adopted_wireguard_keys or self._adopted_outbound_spis):
             return []
-        has_better = current.outbound_sa is not None or current.no_esp_reason or link.mode is KernelTunnel.WIREGUARD
+        has_better = (
+            current.outbound_sa is not None or current.esp_unavailable_reason or link.mode is KernelTunnel.WIREGUARD
+        )
         return self._release_adopted_tunnels(
-            {peer.desired.claim.wireguard_key}, {peer.desired.underlay_address_pair} if has_better else ()
+            {peer.peer_config.claim.wireguard_key}, {peer.peer_config.underlay_address_pair} if has_better else ()
         )
 
     def _release_adopted_tunnels(
         self, wireguard_keys: Collection[bytes], pairs: Collection[UnderlayAddressPair]
     ) -> list[Effect]:
         """Stop preserving these WireGuard peers and IPsec address pairs, which the previous router process left."""
-        before = len(self._adopted_keys) + len(self._adopted_pairs)
-        self._adopted_keys -= frozenset(wireguard_keys)
-        self._adopted_pairs = {pair: spi for pair, spi in self._adopted_pairs.items() if pair not in pairs}
-        return [ReconcileKernel()] if len(self._adopted_keys) + len(self._adopted_pairs) != before else []
+        before = len(self._adopted_wireguard_keys) + len(self._adopted_outbound_spis)
+        self._adopted_wireguard_keys -= frozenset(wireguard_keys)
+        self._adopted_outbound_spis = {
+            pair: spi for pair, spi in self._adopted_outbound_spis.items() if pair not in pairs
+        }
+        return (
+            [ReconcileKernel()]
+            if len(self._adopted_wireguard_keys) + len(self._adopted_outbound_spis) != before
+            else []
+        )
 
 
-def _link_change_key(link: SecureLink) -> tuple[object, ...]:
-    """Return the link status fields whose change triggers `LinksChanged`. The RTT is not among these fields."""
+def _significant_link_fields(link: SecureLink) -> tuple[object, ...]:
+    """Return the link status fields whose change triggers `LinkStatusChanged`. The RTT is not among these fields."""
     return link.mode, link.vtep, link.reasons

@@ -25,7 +25,7 @@ class InstallIpsecSa:
 
 
 @dataclass(frozen=True, slots=True)
-class RemoveAssociation:
+class UninstallIpsecSa:
     """Remove an IPsec SA from the kernel."""
 
     association: SecurityAssociation
@@ -49,15 +49,15 @@ class SendProbe:
     address: IPAddress
     port: int
     datagram: bytes
-    is_answer: bool
+    is_reply: bool
 
 
 @dataclass(frozen=True, slots=True)
-class LinksChanged:
+class LinkStatusChanged:
     """The state of an encrypted link has changed."""
 
 
-Effect = SendKeyMessage | InstallIpsecSa | RemoveAssociation | ReconcileKernel | SendProbe | LinksChanged
+Effect = SendKeyMessage | InstallIpsecSa | UninstallIpsecSa | ReconcileKernel | SendProbe | LinkStatusChanged
 
 
 @dataclass(frozen=True, slots=True)

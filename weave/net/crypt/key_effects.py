@@ -21,7 +21,7 @@ class KeyEpoch:
     inbound_sa: SecurityAssociation | None
     """The inbound IPsec SA. Without IPsec, both this field and `outbound_sa` are None."""
     outbound_sa: SecurityAssociation | None
-    no_esp_reason: str = ""
+    esp_unavailable_reason: str = ""
     """The reason why IPsec was requested but not negotiated."""
 
 
@@ -43,7 +43,7 @@ class AddIpsecSa:
 class ActivateOutboundSa:
     """Use the IPsec SA with this SPI for packets to the remote address."""
 
-    pair: UnderlayAddressPair
+    address_pair: UnderlayAddressPair
     spi: int
 
 
@@ -55,13 +55,13 @@ class RemoveIpsecSa:
 
 
 @dataclass(frozen=True, slots=True)
-class KeysAgreed:
+class ActivateKeyEpoch:
     """Switch outbound traffic to the keys of a new epoch."""
 
     epoch: KeyEpoch
 
 
-Effect = SendKeyExchangeMessage | AddIpsecSa | ActivateOutboundSa | RemoveIpsecSa | KeysAgreed
+Effect = SendKeyExchangeMessage | AddIpsecSa | ActivateOutboundSa | RemoveIpsecSa | ActivateKeyEpoch
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,7 +78,7 @@ class LocalIdentity:
 class PendingOffer:
     """A key offer that the peer has not answered yet."""
 
-    state: HandshakeState
+    noise_state: HandshakeState
     id: bytes
     parameters: KeyExchangeParameters
 
@@ -88,5 +88,5 @@ class PendingKeyExchange:
     """A key exchange that waits for the initiator's confirmation message."""
 
     epoch: KeyEpoch
-    offer: bytes
-    answer: bytes
+    offer_message: bytes
+    accept_message: bytes

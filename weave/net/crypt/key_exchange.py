@@ -56,49 +56,51 @@ class KeyExchange:
         now: float,
     ) -> None:
         self.current_epoch: KeyEpoch | None = None
-        self.failure = ""
+        self.failure_reason = ""
         """Why the last attempt failed, as shown to the operator."""
-        self.rejection_counts = 0
+        self.rejected_message_count = 0
         self._identity = identity
         self._peer = peer
-        self._static_key = static_key
+        self._remote_static_key = static_key
         self._rng = rng
-        self._entropy = entropy
+        self._random_bytes = entropy
         self._is_initiator = identity.name < peer
         ends = (identity.name, peer) if self._is_initiator else (peer, identity.name)
         self._prologue = wire.prologue(*ends)
-        self._address_pair: UnderlayAddressPair | None = None
+        self._underlay_ips: UnderlayAddressPair | None = None
         self._previous_epoch: KeyEpoch | None = None
-        self._previous_until = inf
+        self._previous_epoch_expires_at = inf
         self._pending_offer: PendingOffer | None = None
         self._pending_exchange: PendingKeyExchange | None = None
         self._confirm_message: bytes | None = None
-        self._confirms_left = 0
-        self._confirm_at = inf
+        self._confirm_sends_left = 0
+        self._next_confirm_at = inf
         self._rekey_at = inf
-        self._attempt_at = now
-        self._backoff = limits.OFFER_RETRY_S
-        self._latest_sent = (identity.incarnation, 0)
+        self._next_attempt_at = now
+        self._backoff_s = limits.OFFER_RETRY_S
+        self._sent_offer_sequence = (identity.incarnation, 0)
         """The incarnation and number of the latest offer sent.
 
         The incarnation may exceed the stored one if the state file was restored.
         """
-        self._latest_received = (0, 0)
+        self._received_offer_sequence = (0, 0)
         """Incarnation and number of the latest offer received."""
-        self._attempted_at = -inf
+        self._last_attempt_at = -inf
         self._effects: list[Effect] = []
 
     # -- requests ------------------------------------------------------------------------------------------------
 
     def set_underlay_ips(self, pair: UnderlayAddressPair | None, now: float) -> list[Effect]:
         """Set the local and remote underlay IPs for IPsec; None disables IPsec. SAs for the old IPs are removed."""
-        if pair == self._address_pair:
+        if pair == self._underlay_ips:
             return []
-        self._address_pair = pair
+        self._underlay_ips = pair
         for epoch in self.epochs():
             self._drop_epoch(epoch)
         if self.current_epoch is not None:
-            self.current_epoch = replace(self.current_epoch, inbound_sa=None, outbound_sa=None, no_esp_reason="")
+            self.current_epoch = replace(
+                self.current_epoch, inbound_sa=None, outbound_sa=None, esp_unavailable_reason=""
+            )
         self._previous_epoch = None
         self._pending_exchange = None
         if pair is not None:
@@ -136,7 +138,7 @@ class KeyExchange:
         pending = None if self._pending_exchange is None else self._pending_exchange.epoch
         return [epoch for epoch in (pending, self.current_epoch, self._previous_epoch) if epoch is not None]
 
-    def installed_associations(self) -> list[SecurityAssociation]:
+    def installed_ipsec_sas(self) -> list[SecurityAssociation]:
         """Return the installed IPsec SAs. An unconfirmed key exchange has only an inbound SA."""
         held = [] if self._pending_exchange is None else [self._pending_exchange.epoch.inbound_sa]
         for epoch in filter(None, (self.current_epoch, self._previous_epoch)):
@@ -147,8 +149,8 @@ class KeyExchange:
 
     def deadline(self) -> float:
         """Return the time at which `tick` must run next."""
-        attempt = max(self._attempt_at, self._rekey_at if self._has_current_keys() else 0.0)
-        return min(attempt, self._previous_until, self._confirm_at)
+        attempt = max(self._next_attempt_at, self._rekey_at if self._has_current_keys() else 0.0)
+        return min(attempt, self._previous_epoch_expires_at, self._next_confirm_at)
 
     def tick(self, now: float) -> list[Effect]:
         """Run the timers that are due."""
@@ -172,25 +174,25 @@ class KeyExchange:
                 case wire.POKE if self._is_initiator:
                     self._on_rekey_request(now)
         except PskMismatchError:
-            self.failure = "the peer uses a password that is not configured on this host"
+            self.failure_reason = "the peer uses a password that is not configured on this host"
         except RemoteError:
-            self.rejection_counts += 1
+            self.rejected_message_count += 1
         return self._run_due_timers(now)
 
     def _on_offer(self, message: wire.KeyMessage, now: float) -> None:
-        if self._pending_exchange is not None and self._pending_exchange.offer == message.body:
-            self._effects.append(SendKeyExchangeMessage(self._pending_exchange.answer))
+        if self._pending_exchange is not None and self._pending_exchange.offer_message == message.body:
+            self._effects.append(SendKeyExchangeMessage(self._pending_exchange.accept_message))
             return
         state = self._new_handshake(self._identity.password_keys)
         remote = wire.unpack_parameters(state.read_message(message.body))
-        if state.remote_static != self._static_key:
+        if state.remote_static != self._remote_static_key:
             raise WireError("key offer rejected: sent with the static key of another peer")
-        if (remote.incarnation, remote.sequence) <= self._latest_received:
-            floor = state.write_message(wire.pack_min_sequence(self._latest_received))
+        if (remote.incarnation, remote.sequence) <= self._received_offer_sequence:
+            floor = state.write_message(wire.pack_min_offer_sequence(self._received_offer_sequence))
             self._effects.append(SendKeyExchangeMessage(wire.encode(wire.STALE, message.id, floor)))
             raise WireError("stale key offer: replayed, or older than the latest offer")
-        self._latest_received = remote.incarnation, remote.sequence
-        if self._pending_exchange is not None and remote.current_epoch == self._pending_exchange.epoch.id:
+        self._received_offer_sequence = remote.incarnation, remote.sequence
+        if self._pending_exchange is not None and remote.current_epoch_id == self._pending_exchange.epoch.id:
             self._activate_pending_epoch(now)
         local = self._local_parameters(remote)
         answer = wire.encode(wire.ACCEPT, message.id, state.write_message(wire.pack_parameters(local)))
@@ -207,37 +209,37 @@ class KeyExchange:
         if offer is None or message.id != offer.id:
             return
         self._pending_offer = None  # the handshake state is useless after an invalid message
-        remote = wire.unpack_parameters(offer.state.read_message(message.body))
+        remote = wire.unpack_parameters(offer.noise_state.read_message(message.body))
         epoch = self._derive_epoch(
-            offer.state, offer.parameters, remote, self._identity.password_keys[offer.state.psk_index]
+            offer.noise_state, offer.parameters, remote, self._identity.password_keys[offer.noise_state.psk_index]
         )
         if epoch.inbound_sa is not None:
             self._effects.append(key_effects.AddIpsecSa(epoch.inbound_sa))
         self._activate_epoch(epoch, now)
         confirm = wire.confirmation_mac(keys.confirmation_key(epoch.send_key), wire.CONFIRM, epoch.id)
         self._confirm_message = wire.encode(wire.CONFIRM, epoch.id, confirm)
-        self._confirms_left = limits.CONFIRM_ATTEMPTS
-        self._confirm_at = now
+        self._confirm_sends_left = limits.CONFIRM_ATTEMPTS
+        self._next_confirm_at = now
 
     def _on_offer_rejected_as_stale(self, message: wire.KeyMessage, now: float) -> None:
         offer = self._pending_offer
         if offer is None or message.id != offer.id:
             return
         self._pending_offer = None
-        self._latest_sent = max(
-            self._latest_sent, wire.unpack_min_offer_sequence(offer.state.read_message(message.body))
+        self._sent_offer_sequence = max(
+            self._sent_offer_sequence, wire.unpack_min_offer_sequence(offer.noise_state.read_message(message.body))
         )
         self._retry_soon(now)
 
     def _on_confirm(self, message: wire.KeyMessage, now: float) -> None:
         pending = self._pending_exchange
         if pending is not None and message.id == pending.epoch.id:
-            self._verify_mac(pending.epoch, message)
+            self._verify_confirmation_mac(pending.epoch, message)
             self._activate_pending_epoch(now)
         elif self.current_epoch is None or message.id != self.current_epoch.id:
             return
         assert self.current_epoch is not None
-        self._verify_mac(self.current_epoch, message)
+        self._verify_confirmation_mac(self.current_epoch, message)
         done = wire.confirmation_mac(keys.confirmation_key(self.current_epoch.send_key), wire.DONE, message.id)
         self._effects.append(SendKeyExchangeMessage(wire.encode(wire.DONE, message.id, done)))
 
@@ -246,46 +248,46 @@ class KeyExchange:
         epoch = self._pending_exchange.epoch
         self._pending_exchange = None
         self._activate_epoch(epoch, now)
-        self._previous_until = now + limits.GRACE_S
+        self._previous_epoch_expires_at = now + limits.GRACE_S
 
     def _on_confirm_ack(self, message: wire.KeyMessage, now: float) -> None:
         if self.current_epoch is None or message.id != self.current_epoch.id or self._confirm_message is None:
             return
-        self._verify_mac(self.current_epoch, message)
+        self._verify_confirmation_mac(self.current_epoch, message)
         self._confirm_message = None
-        self._confirm_at = inf
-        self._previous_until = now + limits.GRACE_S
+        self._next_confirm_at = inf
+        self._previous_epoch_expires_at = now + limits.GRACE_S
 
     def _on_rekey_request(self, now: float) -> None:
-        if now - self._attempted_at >= limits.MIN_POKE_S:
+        if now - self._last_attempt_at >= limits.MIN_POKE_S:
             self._rekey_at = now
             self._retry_soon(now)
 
     # -- work ---------------------------------------------------------------------------------------------------
 
     def _run_due_timers(self, now: float) -> list[Effect]:
-        if self._previous_epoch is not None and self._previous_until <= now:
+        if self._previous_epoch is not None and self._previous_epoch_expires_at <= now:
             self._drop_epoch(self._previous_epoch)
             self._previous_epoch = None
         if self._previous_epoch is None:
-            self._previous_until = inf
-        if self._confirm_at <= now:
+            self._previous_epoch_expires_at = inf
+        if self._next_confirm_at <= now:
             self._retransmit_confirm(now)
-        if self._needs_rekey(now) and self._attempt_at <= now:
+        if self._needs_rekey(now) and self._next_attempt_at <= now:
             self._start_exchange(now)
         effects = self._effects
         self._effects = []
         return effects
 
     def _retransmit_confirm(self, now: float) -> None:
-        if not self._confirms_left or self._confirm_message is None:
+        if not self._confirm_sends_left or self._confirm_message is None:
             self._confirm_message = None
-            self._confirm_at = inf
+            self._next_confirm_at = inf
             self._rekey_at = now
             return
         self._effects.append(SendKeyExchangeMessage(self._confirm_message))
-        self._confirms_left -= 1
-        self._confirm_at = now + limits.CONFIRM_RETRY_S
+        self._confirm_sends_left -= 1
+        self._next_confirm_at = now + limits.CONFIRM_RETRY_S
 
     def _has_current_keys(self) -> bool:
         """Return whether the current keys suffice until the next scheduled rekey.
@@ -295,37 +297,37 @@ class KeyExchange:
         if self.current_epoch is None:
             return False
         return (
-            self._address_pair is None
+            self._underlay_ips is None
             or self.current_epoch.outbound_sa is not None
-            or bool(self.current_epoch.no_esp_reason)
+            or bool(self.current_epoch.esp_unavailable_reason)
         )
 
     def _needs_rekey(self, now: float) -> bool:
         return not self._has_current_keys() or self._rekey_at <= now
 
     def _retry_soon(self, now: float) -> None:
-        self._attempt_at = max(now, self._attempted_at + limits.MIN_POKE_S)
-        self._backoff = limits.OFFER_RETRY_S
+        self._next_attempt_at = max(now, self._last_attempt_at + limits.MIN_POKE_S)
+        self._backoff_s = limits.OFFER_RETRY_S
 
     def _start_exchange(self, now: float) -> None:
         """Start a key exchange. The initiator sends a key offer; the responder asks the initiator to send one."""
-        self._attempted_at = now
-        self._attempt_at = now + self._backoff * self._rng.uniform(1.0, 1.25)
-        self._backoff = min(2 * self._backoff, limits.MAX_OFFER_RETRY_S)
+        self._last_attempt_at = now
+        self._next_attempt_at = now + self._backoff_s * self._rng.uniform(1.0, 1.25)
+        self._backoff_s = min(2 * self._backoff_s, limits.MAX_OFFER_RETRY_S)
         if not self._is_initiator:
             self._effects.append(
-                SendKeyExchangeMessage(wire.encode(wire.POKE, b"", bytes([self._address_pair is not None])))
+                SendKeyExchangeMessage(wire.encode(wire.POKE, b"", bytes([self._underlay_ips is not None])))
             )
             return
-        incarnation, number = self._latest_sent
-        self._latest_sent = incarnation, number + 1
+        incarnation, number = self._sent_offer_sequence
+        self._sent_offer_sequence = incarnation, number + 1
         terms = self._local_parameters(None)
         state = self._new_handshake(self._identity.password_keys)
         try:
             message = state.write_message(wire.pack_parameters(terms))
         except RemoteError as exc:
             # The peer's key is invalid. The mesh admits no such peer, but one peer must never stop the others.
-            self.failure = str(exc)
+            self.failure_reason = str(exc)
             return
         self._pending_offer = PendingOffer(state, message[: wire.ID_BYTES], terms)
         self._effects.append(SendKeyExchangeMessage(wire.encode(wire.OFFER, b"", message)))
@@ -336,30 +338,36 @@ class KeyExchange:
             initiator=self._is_initiator,
             prologue=self._prologue,
             static=self._identity.static_key_pair,
-            ephemeral=self._entropy(keys.KEY_BYTES),
+            ephemeral=self._random_bytes(keys.KEY_BYTES),
             psks=psks,
-            remote_static=self._static_key if self._is_initiator else None,
+            remote_static=self._remote_static_key if self._is_initiator else None,
         )
 
     def _local_parameters(self, remote: KeyExchangeParameters | None) -> KeyExchangeParameters:
         """Return the local IPsec parameters for a key offer, or for the reply to the peer's offer."""
         current = b"" if self.current_epoch is None else self.current_epoch.id
         local = KeyExchangeParameters(
-            pair=self._address_pair,
-            incarnation=self._latest_sent[0],
-            sequence=self._latest_sent[1],
-            current_epoch=current,
+            address_pair=self._underlay_ips,
+            incarnation=self._sent_offer_sequence[0],
+            sequence=self._sent_offer_sequence[1],
+            current_epoch_id=current,
         )
-        if self._address_pair is None:
-            return replace(local, no_esp_reason="the other end does not need IPsec now")
-        if remote is not None and remote.spi and not self._address_pair.matches_remote_view(remote.pair):
-            return replace(local, no_esp_reason="there is NAT between the two hosts, which ESP does not support")
-        return replace(local, spi=self._new_spi())
+        if self._underlay_ips is None:
+            return replace(local, esp_unavailable_reason="the other end does not need IPsec now")
+        if (
+            remote is not None
+            and remote.inbound_spi
+            and not self._underlay_ips.matches_remote_view(remote.address_pair)
+        ):
+            return replace(
+                local, esp_unavailable_reason="there is NAT between the two hosts, which ESP does not support"
+            )
+        return replace(local, inbound_spi=self._new_spi())
 
     def _new_spi(self) -> int:
         used = {epoch.inbound_sa.spi for epoch in self.epochs() if epoch.inbound_sa is not None}
         while True:
-            spi = int.from_bytes(self._entropy(4))
+            spi = int.from_bytes(self._random_bytes(4))
             if spi >= limits.MIN_SPI and spi not in used:
                 return spi
 
@@ -368,14 +376,29 @@ class KeyExchange:
     ) -> KeyEpoch:
         send, receive = state.split_keys()
         inbound = outbound = None
-        why = remote.no_esp_reason or local.no_esp_reason if local.pair == self._address_pair else ""
-        if local.spi and remote.spi and local.pair == self._address_pair and self._address_pair is not None:
-            if self._address_pair.matches_remote_view(remote.pair):
+        why = (
+            remote.esp_unavailable_reason or local.esp_unavailable_reason
+            if local.address_pair == self._underlay_ips
+            else ""
+        )
+        if (
+            local.inbound_spi
+            and remote.inbound_spi
+            and local.address_pair == self._underlay_ips
+            and self._underlay_ips is not None
+        ):
+            if self._underlay_ips.matches_remote_view(remote.address_pair):
                 inbound = SecurityAssociation(
-                    self._address_pair.other, self._address_pair.own, local.spi, keys.esp_key(receive, local.spi)
+                    self._underlay_ips.other,
+                    self._underlay_ips.own,
+                    local.inbound_spi,
+                    keys.esp_key(receive, local.inbound_spi),
                 )
                 outbound = SecurityAssociation(
-                    self._address_pair.own, self._address_pair.other, remote.spi, keys.esp_key(send, remote.spi)
+                    self._underlay_ips.own,
+                    self._underlay_ips.other,
+                    remote.inbound_spi,
+                    keys.esp_key(send, remote.inbound_spi),
                 )
             else:
                 why = why or "the two hosts see each other at different addresses"
@@ -387,17 +410,17 @@ class KeyExchange:
             self._drop_epoch(self._previous_epoch)
         self._previous_epoch = self.current_epoch
         self.current_epoch = epoch
-        self._previous_until = inf
+        self._previous_epoch_expires_at = inf
         self._rekey_at = now + limits.REKEY_S * self._rng.uniform(1.0 - limits.REKEY_SPREAD, 1.0)
-        self._backoff = limits.OFFER_RETRY_S
-        self.failure = ""
+        self._backoff_s = limits.OFFER_RETRY_S
+        self.failure_reason = ""
         if epoch.outbound_sa is not None:
             pair = UnderlayAddressPair(epoch.outbound_sa.source, epoch.outbound_sa.destination)
             self._effects += [
                 key_effects.AddIpsecSa(epoch.outbound_sa),
                 key_effects.ActivateOutboundSa(pair, epoch.outbound_sa.spi),
             ]
-        self._effects.append(key_effects.KeysAgreed(epoch))
+        self._effects.append(key_effects.ActivateKeyEpoch(epoch))
 
     def _drop_epoch(self, epoch: KeyEpoch) -> None:
         self._effects += [
@@ -406,6 +429,6 @@ class KeyExchange:
             if association is not None
         ]
 
-    def _verify_mac(self, epoch: KeyEpoch, message: wire.KeyMessage) -> None:
+    def _verify_confirmation_mac(self, epoch: KeyEpoch, message: wire.KeyMessage) -> None:
         if not wire.has_valid_mac(keys.confirmation_key(epoch.receive_key), message):
             raise WireError("key confirmation is not authentic: invalid message authentication code")

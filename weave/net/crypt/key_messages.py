@@ -59,15 +59,15 @@ Way = UnderlayAddressPair  # the name in earlier releases
 class KeyExchangeParameters:
     """One peer's key exchange parameters: its inbound SPI, the IPsec addresses, and counters against replay."""
 
-    spi: int = 0
+    inbound_spi: int = 0
     """The SPI for receiving ESP; 0 if the sender does not want ESP."""
-    pair: UnderlayAddressPair | None = None
+    address_pair: UnderlayAddressPair | None = None
     incarnation: int = 0
     sequence: int = 0
     """Increases with every offer of one incarnation."""
-    current_epoch: bytes = b""
+    current_epoch_id: bytes = b""
     """The id of the sender's current epoch."""
-    no_esp_reason: str = ""
+    esp_unavailable_reason: str = ""
     """The reason why the sender declines IPsec."""
 
 
@@ -124,12 +124,12 @@ def pack_parameters(parameters: KeyExchangeParameters) -> bytes:
     value: dict[str, Plain] = {
         "i": parameters.incarnation,
         "n": parameters.sequence,
-        "cur": parameters.current_epoch,
-        "spi": parameters.spi,
-        "why": parameters.no_esp_reason[:MAX_REASON_CHARACTERS],
+        "cur": parameters.current_epoch_id,
+        "spi": parameters.inbound_spi,
+        "why": parameters.esp_unavailable_reason[:MAX_REASON_CHARACTERS],
     }
-    if parameters.pair is not None:
-        value |= {"from": parameters.pair.own.packed, "to": parameters.pair.other.packed}
+    if parameters.address_pair is not None:
+        value |= {"from": parameters.address_pair.own.packed, "to": parameters.address_pair.other.packed}
     return pack(value)
 
 
@@ -150,7 +150,7 @@ def unpack_parameters(data: bytes) -> KeyExchangeParameters:
     )
 
 
-def pack_min_sequence(min_sequence: tuple[int, int]) -> bytes:
+def pack_min_offer_sequence(min_sequence: tuple[int, int]) -> bytes:
     """Encode the sequence number that the peer's next key offer must exceed, for replay protection."""
     return pack({"floor": list(min_sequence)})
 

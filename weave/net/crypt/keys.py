@@ -28,7 +28,7 @@ INNER_NETWORK = IPv6Network("fd77:6561:7665::/48")
 """The addresses of peers inside WireGuard; the bytes after `fd` spell `weave`."""
 
 
-def wireguard_keys(static_private: bytes) -> KeyPair:
+def wireguard_key_pair(static_private: bytes) -> KeyPair:
     """Derive a peer's WireGuard key pair from its static key.
 
     The WireGuard private key is clamped (RFC 7748, section 5), so that it equals the clamped copy in the kernel.

@@ -23,16 +23,16 @@ from weave.net.crypt.effects import (
     Effect,
     InstallIpsecSa,
     ReconcileKernel,
-    RemoveAssociation,
     SecureLink,
     SendKeyMessage,
     SendProbe,
+    UninstallIpsecSa,
 )
 from weave.net.crypt.key_effects import KeyEpoch, LocalIdentity
 from weave.net.crypt.key_exchange import KeyExchange
 from weave.net.crypt.key_messages import UnderlayAddressPair
 from weave.net.crypt.probe_messages import ANSWER, REQUEST, TunnelProbe
-from weave.net.crypt.probing import FAILED, VERIFIED, ProbeRequest, TunnelMonitor
+from weave.net.crypt.probing import FAILED, VERIFIED, ProbeToSend, TunnelMonitor
 from weave.net.wireguard.plan import DesiredWireGuardPeer
 
 
@@ -84,28 +84,28 @@ class PeerTunnels:
         entropy: Callable[[int], bytes],
         now: float,
     ) -> None:
-        self.desired = desired
+        self.peer_config = desired
         self.key_exchange = KeyExchange(
             host.identity, desired.peer, desired.static_key, rng=rng, entropy=entropy, now=now
         )
         self.monitors: dict[KernelTunnel, TunnelMonitor] = {}
-        self.esp_in_use: tuple[UnderlayAddressPair, int] | None = None
+        self.esp_ips_and_outbound_spi: tuple[UnderlayAddressPair, int] | None = None
         """The address pair with IPsec policies, and the outbound SPI."""
         self._local_config = host
-        self._entropy = entropy
+        self._random_bytes = entropy
         self._needs_esp = False
-        self._drop_esp_at = inf
+        self._remove_esp_fallback_at = inf
         """The time at which the IPsec fallback is removed because WireGuard works."""
         self._disabled_tunnels: dict[KernelTunnel, tuple[str, float]] = {}
         """Tunnels that the local kernel rejected, each with the reason and the time of the next attempt."""
         self._adopted_tunnels = frozenset(adopted)
-        self._adopted_until = now + limits.ADOPTED_S
+        self._adopted_tunnels_expire_at = now + limits.ADOPTED_S
 
     # -- queries --------------------------------------------------------------------------------------------------
 
     def candidate_tunnels(self) -> tuple[KernelTunnel, ...]:
         """Return the tunnel types that both peers support, except types that the local kernel recently rejected."""
-        desired = self.desired
+        desired = self.peer_config
         tunnels = common_tunnels(
             self._local_config.tunnel_support,
             desired.claim,
@@ -117,15 +117,15 @@ class PeerTunnels:
     def vtep_address(self, tunnel: KernelTunnel) -> IPAddress:
         """Return the VXLAN destination address for traffic through this tunnel."""
         return (
-            keys.inner_address(self.desired.peer)
+            keys.inner_address(self.peer_config.peer)
             if tunnel is KernelTunnel.WIREGUARD
-            else self.desired.underlay_address_pair.other
+            else self.peer_config.underlay_address_pair.other
         )
 
     def desired_wireguard(self) -> DesiredWireGuardPeer | None:
         """Return the WireGuard peer configuration; None if the link does not use WireGuard or has no keys yet."""
         epoch = self.key_exchange.current_epoch
-        desired = self.desired
+        desired = self.peer_config
         if epoch is None or KernelTunnel.WIREGUARD not in self.candidate_tunnels():
             return None
         remote = desired.claim.wireguard_key
@@ -137,7 +137,7 @@ class PeerTunnels:
             limits.KEEPALIVE_S if desired.translated else 0,
         )
 
-    def link(self, now: float) -> SecureLink:
+    def link_status(self, now: float) -> SecureLink:
         """Return the status of the encrypted tunnels to this peer."""
         local = self.candidate_tunnels()
         reasons: list[tuple[KernelTunnel, str]] = []
@@ -152,41 +152,43 @@ class PeerTunnels:
                         unsupported_reason(
                             tunnel,
                             self._local_config.tunnel_support,
-                            self.desired.claim,
-                            self.desired.underlay_address_pair.other.version,
+                            self.peer_config.claim,
+                            self.peer_config.underlay_address_pair.other.version,
                             self._local_config.capabilities,
                         ),
                     )
                 )
                 continue
             monitor = self.monitors.get(tunnel)
-            if self._is_usable_now(tunnel, now):
+            if self._is_usable_or_adopted(tunnel, now):
                 return SecureLink(
-                    self.desired.peer,
+                    self.peer_config.peer,
                     tunnel,
                     self.vtep_address(tunnel),
                     monitor.rtt_s if monitor else None,
                     tuple(reasons),
                 )
             reasons.append((tunnel, self._tunnel_unused_reason(tunnel, monitor)))
-        return SecureLink(self.desired.peer, None, None, None, tuple(reasons))
+        return SecureLink(self.peer_config.peer, None, None, None, tuple(reasons))
 
-    def rtt_loss_and_size(self, tunnel: KernelTunnel) -> tuple[float | None, float, int]:
+    def rtt_loss_and_probe_bytes(self, tunnel: KernelTunnel) -> tuple[float | None, float, int]:
         """Return the RTT, the packet loss and the datagram size of a tunnel."""
         monitor = self.monitors.get(tunnel)
-        return (None, 0.0, 0) if monitor is None else (monitor.rtt_s, monitor.loss, self._large_probe_bytes(tunnel))
+        return (
+            (None, 0.0, 0) if monitor is None else (monitor.rtt_s, monitor.loss_rate, self._large_probe_bytes(tunnel))
+        )
 
     def deadline(self) -> float:
         """Return the time at which `tick` must run next."""
         return min(
             self.key_exchange.deadline(),
-            self._drop_esp_at,
-            self._adopted_until if self._adopted_tunnels else inf,
+            self._remove_esp_fallback_at,
+            self._adopted_tunnels_expire_at if self._adopted_tunnels else inf,
             *(until for _, until in self._disabled_tunnels.values()),
             *(monitor.deadline() for monitor in self.monitors.values()),
         )
 
-    def set_local_host(self, host: LocalTunnelConfig) -> None:
+    def set_local_config(self, host: LocalTunnelConfig) -> None:
         """Store the local host's settings (`host`), which contain a new overlay MTU."""
         self._local_config = host
 
@@ -194,12 +196,12 @@ class PeerTunnels:
 
     def update(self, desired: TunnelPeer, now: float) -> list[Effect]:
         """Apply a change of the remote peer's tunnel parameters, such as its address or capabilities."""
-        has_moved = replace(self.desired, reachable=desired.reachable) != desired
-        self.desired = desired
+        has_moved = replace(self.peer_config, reachable=desired.reachable) != desired
+        self.peer_config = desired
         for monitor in self.monitors.values():
             if has_moved or desired.reachable:
-                monitor.retry(now)
-            monitor.set_suspended(now, suspended=not desired.reachable)
+                monitor.retry_now(now)
+            monitor.set_peer_unreachable(now, suspended=not desired.reachable)
         return [*self._translate_key_effects(self.key_exchange.retry_now(now), now), *self.tick(now), ReconcileKernel()]
 
     def handle_message(self, payload: bytes, now: float) -> list[Effect]:
@@ -220,13 +222,13 @@ class PeerTunnels:
             monitor.record_peer_probe(now, peer_verified=probe.is_tunnel_verified)
         return [
             SendProbe(
-                self.desired.peer,
+                self.peer_config.peer,
                 tunnel,
                 probe.token,
                 self.vtep_address(tunnel),
-                self.desired.claim.probe_port,
+                self.peer_config.claim.probe_port,
                 datagram,
-                is_answer=True,
+                is_reply=True,
             ),
             *self.tick(now),
         ]
@@ -242,7 +244,7 @@ class PeerTunnels:
 
     def tick(self, now: float) -> list[Effect]:
         """Run the timers that are due."""
-        if self._adopted_until <= now:
+        if self._adopted_tunnels_expire_at <= now:
             self._adopted_tunnels = frozenset()
         self._disabled_tunnels = {
             tunnel: failure for tunnel, failure in self._disabled_tunnels.items() if failure[1] > now
@@ -252,9 +254,9 @@ class PeerTunnels:
             del self.monitors[tunnel]
         effects: list[Effect] = []
         for tunnel, monitor in sorted(self.monitors.items()):
-            before = monitor.phase
+            before = monitor.verification_state
             effects += [self._build_probe(tunnel, request, now) for request in monitor.tick(now)]
-            if tunnel is KernelTunnel.IPSEC and monitor.phase == FAILED != before:
+            if tunnel is KernelTunnel.IPSEC and monitor.verification_state == FAILED != before:
                 effects += self._translate_key_effects(
                     self.key_exchange.rekey(now), now
                 )  # the other end may have lost the keys
@@ -266,12 +268,12 @@ class PeerTunnels:
 
     def close(self) -> list[Effect]:
         """Return the effects that remove the peer's keys and tunnels from the kernel."""
-        self.esp_in_use = None
+        self.esp_ips_and_outbound_spi = None
         return [*self._translate_key_effects(self.key_exchange.close(), 0.0), ReconcileKernel()]
 
     # -- work -----------------------------------------------------------------------------------------------------
 
-    def _is_usable_now(self, tunnel: KernelTunnel, now: float) -> bool:
+    def _is_usable_or_adopted(self, tunnel: KernelTunnel, now: float) -> bool:
         """Return whether a tunnel may carry traffic, because it is verified or was in use before the router restart."""
         monitor = self.monitors.get(tunnel)
         if monitor is not None and monitor.is_usable(now):
@@ -285,14 +287,14 @@ class PeerTunnels:
         for a limited time, unless it fails.
         """
         monitor = self.monitors.get(tunnel)
-        return (monitor is not None and monitor.phase == VERIFIED) or self._is_adopted(tunnel, now)
+        return (monitor is not None and monitor.verification_state == VERIFIED) or self._is_adopted(tunnel, now)
 
     def _is_adopted(self, tunnel: KernelTunnel, now: float) -> bool:
         monitor = self.monitors.get(tunnel)
         return (
             tunnel in self._adopted_tunnels
-            and now < self._adopted_until
-            and (monitor is None or monitor.phase != FAILED)
+            and now < self._adopted_tunnels_expire_at
+            and (monitor is None or monitor.verification_state != FAILED)
         )
 
     def _reconcile_esp(self, local: Sequence[KernelTunnel], now: float) -> list[Effect]:
@@ -300,32 +302,32 @@ class PeerTunnels:
         wireguard = self.monitors.get(KernelTunnel.WIREGUARD)
         if KernelTunnel.IPSEC not in local:
             return self._set_esp_address_pair(None, now)
-        if KernelTunnel.WIREGUARD not in local or (wireguard is not None and wireguard.phase == FAILED):
-            self._drop_esp_at = inf
-            return self._set_esp_address_pair(self.desired.underlay_address_pair, now)
+        if KernelTunnel.WIREGUARD not in local or (wireguard is not None and wireguard.verification_state == FAILED):
+            self._remove_esp_fallback_at = inf
+            return self._set_esp_address_pair(self.peer_config.underlay_address_pair, now)
         if self._needs_esp and wireguard is not None and wireguard.is_usable(now):
-            self._drop_esp_at = min(self._drop_esp_at, now + limits.GRACE_S)
-        if self._drop_esp_at <= now:
+            self._remove_esp_fallback_at = min(self._remove_esp_fallback_at, now + limits.GRACE_S)
+        if self._remove_esp_fallback_at <= now:
             return self._set_esp_address_pair(None, now)
-        return self._set_esp_address_pair(self.desired.underlay_address_pair, now) if self._needs_esp else []
+        return self._set_esp_address_pair(self.peer_config.underlay_address_pair, now) if self._needs_esp else []
 
     def _set_esp_address_pair(self, pair: UnderlayAddressPair | None, now: float) -> list[Effect]:
         if pair is None:
-            self._drop_esp_at = inf
+            self._remove_esp_fallback_at = inf
         self._needs_esp = pair is not None
         effects = self._translate_key_effects(self.key_exchange.set_underlay_ips(pair, now), now)
-        if self.esp_in_use is not None and self.esp_in_use[0] != pair:
+        if self.esp_ips_and_outbound_spi is not None and self.esp_ips_and_outbound_spi[0] != pair:
             self._stop_esp()
             effects.append(ReconcileKernel())
         return effects
 
     def _start_monitor(self, tunnel: KernelTunnel, now: float) -> None:
         if tunnel not in self.monitors:
-            self.monitors[tunnel] = TunnelMonitor(now, self._entropy)
-            self.monitors[tunnel].set_suspended(now, suspended=not self.desired.reachable)
+            self.monitors[tunnel] = TunnelMonitor(now, self._random_bytes)
+            self.monitors[tunnel].set_peer_unreachable(now, suspended=not self.peer_config.reachable)
 
     def _stop_esp(self) -> None:
-        self.esp_in_use = None
+        self.esp_ips_and_outbound_spi = None
         self.monitors.pop(KernelTunnel.IPSEC, None)
 
     def _translate_key_effects(self, effects: Sequence[key_effects.Effect], now: float) -> list[Effect]:
@@ -333,34 +335,34 @@ class PeerTunnels:
         for effect in effects:
             match effect:
                 case key_effects.SendKeyExchangeMessage(payload):
-                    actions.append(SendKeyMessage(self.desired.peer, payload))
+                    actions.append(SendKeyMessage(self.peer_config.peer, payload))
                 case key_effects.AddIpsecSa(association):
-                    actions.append(InstallIpsecSa(self.desired.peer, association))
+                    actions.append(InstallIpsecSa(self.peer_config.peer, association))
                 case key_effects.RemoveIpsecSa(association):
-                    actions.append(RemoveAssociation(association))
+                    actions.append(UninstallIpsecSa(association))
                 case key_effects.ActivateOutboundSa(pair, spi):
-                    self.esp_in_use = pair, spi
+                    self.esp_ips_and_outbound_spi = pair, spi
                     self._start_monitor(KernelTunnel.IPSEC, now)
                     actions.append(ReconcileKernel())
-                case key_effects.KeysAgreed(epoch):
+                case key_effects.ActivateKeyEpoch(epoch):
                     if epoch.outbound_sa is None:
                         self._stop_esp()
                     actions.append(ReconcileKernel())
         return actions
 
-    def _build_probe(self, tunnel: KernelTunnel, request: ProbeRequest, now: float) -> SendProbe:
+    def _build_probe(self, tunnel: KernelTunnel, request: ProbeToSend, now: float) -> SendProbe:
         epoch = self.key_exchange.current_epoch
         assert epoch is not None, "tunnels are monitored only once keys are agreed"
         probe = TunnelProbe(REQUEST, tunnel, self._is_verified(tunnel, now), epoch.id, request.token)
         size = self._large_probe_bytes(tunnel) if request.is_large else 0
         return SendProbe(
-            self.desired.peer,
+            self.peer_config.peer,
             tunnel,
             request.token,
             self.vtep_address(tunnel),
-            self.desired.claim.probe_port,
+            self.peer_config.claim.probe_port,
             probe_messages.encode(probe, keys.probe_key(epoch.send_key), size),
-            is_answer=False,
+            is_reply=False,
         )
 
     def _large_probe_bytes(self, tunnel: KernelTunnel) -> int:
@@ -373,9 +375,11 @@ class PeerTunnels:
 
     def _tunnel_unused_reason(self, tunnel: KernelTunnel, monitor: TunnelMonitor | None) -> str:
         if self.key_exchange.current_epoch is None:
-            return self.key_exchange.failure or "the key exchange with the peer has not completed yet"
-        if tunnel is KernelTunnel.IPSEC and self._needs_esp and self.esp_in_use is None:
-            return self.key_exchange.current_epoch.no_esp_reason or "the IPsec key exchange has not completed yet"
+            return self.key_exchange.failure_reason or "the key exchange with the peer has not completed yet"
+        if tunnel is KernelTunnel.IPSEC and self._needs_esp and self.esp_ips_and_outbound_spi is None:
+            return (
+                self.key_exchange.current_epoch.esp_unavailable_reason or "the IPsec key exchange has not completed yet"
+            )
         if monitor is None:
             return "the tunnel is not needed"
-        return monitor.reason or "the other end has not verified the tunnel yet"
+        return monitor.unusable_reason or "the other end has not verified the tunnel yet"

@@ -33,16 +33,16 @@ class TunnelProbe:
     kind: int
     tunnel_type: int
     is_tunnel_verified: bool
-    epoch: bytes
+    epoch_id: bytes
     token: bytes
 
 
 def encode(probe: TunnelProbe, key: bytes, size: int = 0) -> bytes:
     """Encode and authenticate a tunnel probe, and pad the datagram to `size` bytes."""
     header = _HEADER.pack(
-        probe.kind, probe.tunnel_type, VERIFIED if probe.is_tunnel_verified else 0, probe.epoch, probe.token
+        probe.kind, probe.tunnel_type, VERIFIED if probe.is_tunnel_verified else 0, probe.epoch_id, probe.token
     )
-    return (header + _mac(key, header)).ljust(size, b"\0")
+    return (header + _hmac(key, header)).ljust(size, b"\0")
 
 
 def decode(data: bytes) -> TunnelProbe:
@@ -57,8 +57,8 @@ def decode(data: bytes) -> TunnelProbe:
 
 def is_authentic(data: bytes, key: bytes) -> bool:
     """Return whether a datagram was authenticated with this key."""
-    return compare_digest(data[_HEADER.size : PROBE_BYTES], _mac(key, data[: _HEADER.size]))
+    return compare_digest(data[_HEADER.size : PROBE_BYTES], _hmac(key, data[: _HEADER.size]))
 
 
-def _mac(key: bytes, header: bytes) -> bytes:
+def _hmac(key: bytes, header: bytes) -> bytes:
     return digest(key, header, "sha256")[:_MAC_BYTES]

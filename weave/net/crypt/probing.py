@@ -37,14 +37,14 @@ LARGE_DROPPED = "large packets vanish on the way: reduce --mtu, or fix the MTU o
 
 
 @dataclass(frozen=True, slots=True)
-class ProbeRequest:
+class ProbeToSend:
     """A probe to send."""
 
     token: bytes
     is_large: bool
 
 
-class ProbeTimeout:
+class AdaptiveProbeTimeout:
     """The adaptive timeout for tunnel probes to one peer.
 
     As in TCP (RFC 6298), the timeout adapts to the measured RTT. Otherwise an overloaded host would fail over from its
@@ -61,7 +61,7 @@ class ProbeTimeout:
         return max(limits.ANSWER_S, min(limits.MAX_ANSWER_S, limits.SLOW_FACTOR * self._peak_rtt_s))
 
     @property
-    def ratio_to_default(self) -> float:
+    def timeout_factor(self) -> float:
         """Return the ratio of the current probe timeout to the default probe timeout."""
         return self.timeout_s / limits.ANSWER_S
 
@@ -75,191 +75,205 @@ class TunnelMonitor:
 
     def __init__(self, now: float, entropy: Callable[[int], bytes], slot_s: float = limits.PROBE_SLOT_S) -> None:
         """Start monitoring an unverified tunnel. Periodic probes are aligned to multiples of `slot_s`."""
-        self.phase = PROVING
-        self.reason = "no probe has been answered yet"
+        self.verification_state = PROVING
+        self.unusable_reason = "no probe has been answered yet"
         """Why the tunnel is not used, as shown to the operator."""
         self.rtt_s: float | None = None
-        self.loss = 0.0
+        self.loss_rate = 0.0
         """The probe loss rate, as an exponentially weighted moving average."""
-        self._entropy = entropy
-        self._slot_s = slot_s
-        self._in_flight: dict[bytes, tuple[float, bool]] = {}
+        self._random_bytes = entropy
+        self._probe_alignment_s = slot_s
+        self._probes_in_flight: dict[bytes, tuple[float, bool]] = {}
         self._overdue_probes: dict[bytes, tuple[float, bool]] = {}
         """Lost probes whose answers may still arrive."""
-        self._timeout = ProbeTimeout()
-        self._answered_sizes: set[bool] = set()
+        self._timeout = AdaptiveProbeTimeout()
+        self._answered_probe_sizes: set[bool] = set()
         """The probe sizes (True: large, False: small) that were answered in the current `proving` state."""
-        self._lost_small = 0
-        self._lost_large = 0
-        self._recent_losses: deque[bool] = deque(maxlen=limits.PROBES_KEPT)
+        self._lost_small_probes = 0
+        self._lost_large_probes = 0
+        self._probe_loss_history: deque[bool] = deque(maxlen=limits.PROBES_KEPT)
         """For each of the latest small probes, whether it was lost."""
         self._is_lossy = False
         """Whether the tunnel failed because of high packet loss."""
         self._probe_count = 0
-        self._next_at = now
+        self._next_probe_at = now
         self._verifying_since = now
         self._retry_at = -inf
         """When to try a failed tunnel again."""
-        self._backoff = limits.FIRST_RETRY_S
+        self._backoff_s = limits.FIRST_RETRY_S
         self._failed_at = -inf
         self._verified_at = inf
-        self._peer_verified_at = -inf
+        self._verified_by_peer_at = -inf
         self._send_error = ""
-        self._is_suspended = False
-        self.interval_factor = 1.0
+        self._is_peer_unreachable = False
+        self.probe_interval_factor = 1.0
         """The probe interval as a multiple of the default interval."""
-        self._resume_until = -inf
+        self._resume_grace_until = -inf
         """The end of the grace period for unanswered probes after the peer's router comes back up."""
 
     def is_usable(self, now: float) -> bool:
         """Return whether both peers have verified the tunnel with probes."""
-        if self.phase != VERIFIED or self._peer_verified_at == -inf:
+        if self.verification_state != VERIFIED or self._verified_by_peer_at == -inf:
             return False
-        return self._is_suspended or now < self._resume_until or now < self._peer_verification_expires_at()
+        return self._is_peer_unreachable or now < self._resume_grace_until or now < self._peer_verification_expires_at()
 
     @property
     def consecutive_losses(self) -> int:
         """Return how many of the latest small probes were lost in a row."""
-        return self._lost_small
+        return self._lost_small_probes
 
     def deadline(self) -> float:
         """Return the time at which `tick` must run next."""
-        if self._is_suspended:
+        if self._is_peer_unreachable:
             return inf
-        if self.phase == FAILED:
+        if self.verification_state == FAILED:
             return self._retry_at
-        lost = min((sent_at for sent_at, _ in self._in_flight.values()), default=inf) + self._timeout.timeout_s
-        ends = self._verification_deadline() if self.phase == PROVING else inf
+        lost = min((sent_at for sent_at, _ in self._probes_in_flight.values()), default=inf) + self._timeout.timeout_s
+        ends = self._verification_deadline() if self.verification_state == PROVING else inf
         fades = self._peer_verification_expires_at()
-        return min(self._next_at, lost, ends, fades if fades > self._next_at else inf)
+        return min(self._next_probe_at, lost, ends, fades if fades > self._next_probe_at else inf)
 
-    def tick(self, now: float) -> list[ProbeRequest]:
+    def tick(self, now: float) -> list[ProbeToSend]:
         """Return the probes to send now."""
-        if self._is_suspended:
+        if self._is_peer_unreachable:
             return []
-        self._extend_timeouts(now - self.deadline())
-        if self.phase == FAILED:
+        self._extend_timeouts_after_stall(now - self.deadline())
+        if self.verification_state == FAILED:
             if now < self._retry_at:
                 return []
             self._start_verifying(now)
         self._count_lost_probes(now)
-        if self.phase == PROVING and self._verification_deadline() <= now:
+        if self.verification_state == PROVING and self._verification_deadline() <= now:
             self._fail(self._unverified_reason(), now)
-        if self.phase == FAILED or now < self._next_at:
+        if self.verification_state == FAILED or now < self._next_probe_at:
             return []
         return self._request_probes(now)
 
     def record_reply(self, token: bytes, now: float, *, peer_verified: bool) -> None:
         """Record a probe reply; ignore a reply whose token matches no sent probe."""
         is_overdue = token in self._overdue_probes
-        sent = (self._overdue_probes if is_overdue else self._in_flight).pop(token, None)
+        sent = (self._overdue_probes if is_overdue else self._probes_in_flight).pop(token, None)
         if sent is None or now - sent[0] > limits.OVERDUE_S:
             return
         sent_at, large = sent
         self.rtt_s = now - sent_at
         self._timeout.add_sample(self.rtt_s)
-        if self.phase == FAILED and not self._is_lossy:
+        if self.verification_state == FAILED and not self._is_lossy:
             self._start_verifying(now)
-        self.loss -= self.loss * limits.LOSS_WEIGHT
+        self.loss_rate -= self.loss_rate * limits.LOSS_WEIGHT
         self._send_error = ""
-        self._lost_small = 0
-        if large or now < self._resume_until:
-            self._lost_large = 0
-        self._resume_until = -inf
+        self._lost_small_probes = 0
+        if large or now < self._resume_grace_until:
+            self._lost_large_probes = 0
+        self._resume_grace_until = -inf
         self._record_peer_verification(now, peer_verified=peer_verified)
-        self._answered_sizes.add(large)
+        self._answered_probe_sizes.add(large)
         if not large:
-            if is_overdue and True in self._recent_losses:
-                self._recent_losses.remove(True)
-            self._recent_losses.append(False)
-        if self.phase == PROVING and len(self._answered_sizes) == 2 and self._has_acceptable_loss():
-            self.phase = VERIFIED
-            self.reason = ""
+            if is_overdue and True in self._probe_loss_history:
+                self._probe_loss_history.remove(True)
+            self._probe_loss_history.append(False)
+        if self.verification_state == PROVING and len(self._answered_probe_sizes) == 2 and self._has_acceptable_loss():
+            self.verification_state = VERIFIED
+            self.unusable_reason = ""
             self._is_lossy = False
-            self._verified_at = self._next_at = now  # notify the peer immediately
+            self._verified_at = self._next_probe_at = now  # notify the peer immediately
 
     def record_peer_probe(self, now: float, *, peer_verified: bool) -> None:
         """Record a probe from the peer, which shows that the tunnel works in the inbound direction."""
         self._record_peer_verification(now, peer_verified=peer_verified)
-        if self.phase == FAILED and not self._is_lossy and now - self._failed_at >= limits.PROBE_INTERVAL_S:
+        if (
+            self.verification_state == FAILED
+            and not self._is_lossy
+            and now - self._failed_at >= limits.PROBE_INTERVAL_S
+        ):
             self._start_verifying(now)
 
     def record_send_error(self, token: bytes, error: str) -> None:
         """Record why a probe could not be sent. The probe counts as lost after the normal timeout."""
-        if token in self._in_flight:
+        if token in self._probes_in_flight:
             self._send_error = error
 
-    def set_suspended(self, now: float, *, suspended: bool) -> None:
+    def set_peer_unreachable(self, now: float, *, suspended: bool) -> None:
         """Record whether the peer's router is down. Reset the count of lost probes when that router returns."""
-        if suspended == self._is_suspended:
+        if suspended == self._is_peer_unreachable:
             return
-        self._is_suspended = suspended
-        self._in_flight.clear()
+        self._is_peer_unreachable = suspended
+        self._probes_in_flight.clear()
         self._overdue_probes.clear()
-        self._recent_losses.clear()
-        self._lost_small = 0
-        self._lost_large = 0
-        self._next_at = now
-        self._resume_until = -inf if suspended else now + limits.ADOPTED_S
-        if self.phase == PROVING:
+        self._probe_loss_history.clear()
+        self._lost_small_probes = 0
+        self._lost_large_probes = 0
+        self._next_probe_at = now
+        self._resume_grace_until = -inf if suspended else now + limits.ADOPTED_S
+        if self.verification_state == PROVING:
             self._verifying_since = now
-        if self._peer_verified_at != -inf:
-            self._peer_verified_at = now
+        if self._verified_by_peer_at != -inf:
+            self._verified_by_peer_at = now
 
     def probe_soon(self, now: float) -> None:
         """Send the next probe immediately, because the path may have failed."""
-        if self.phase == VERIFIED:
-            self._next_at = now
+        if self.verification_state == VERIFIED:
+            self._next_probe_at = now
 
     @property
     def timeout_factor(self) -> float:
         """Return the ratio of this peer's adaptive probe timeout to the default probe timeout."""
-        return self._timeout.ratio_to_default
+        return self._timeout.timeout_factor
 
     def record_peak_rtt(self, peak_rtt_s: float) -> None:
         """Adapt the probe timeout to the peer's latency, as measured by messages outside the tunnel."""
         self._timeout.add_sample(peak_rtt_s)
 
-    def retry(self, now: float) -> None:
+    def retry_now(self, now: float) -> None:
         """Start probing a failed tunnel again now, without waiting for the backoff."""
-        if self.phase == FAILED:
+        if self.verification_state == FAILED:
             self._start_verifying(now)
 
     # -- work -----------------------------------------------------------------------------------------------------
 
-    def _extend_timeouts(self, late_s: float) -> None:
+    def _extend_timeouts_after_stall(self, late_s: float) -> None:
         """Extend the probe timeouts after this process has stalled, because unread replies may be in the socket."""
         if late_s <= limits.STALLED_S:
             return
-        self._in_flight = {token: (sent_at + late_s, large) for token, (sent_at, large) in self._in_flight.items()}
+        self._probes_in_flight = {
+            token: (sent_at + late_s, large) for token, (sent_at, large) in self._probes_in_flight.items()
+        }
         self._verifying_since += late_s
-        self._resume_until += late_s
-        self._peer_verified_at += late_s
+        self._resume_grace_until += late_s
+        self._verified_by_peer_at += late_s
 
     def _peer_verification_expires_at(self) -> float:
         """Return the expiry time of the peer's latest report that it has verified this tunnel."""
-        return self._peer_verified_at + limits.PEER_FRESH_S * max(self.interval_factor, self._timeout.ratio_to_default)
+        return self._verified_by_peer_at + limits.PEER_FRESH_S * max(
+            self.probe_interval_factor, self._timeout.timeout_factor
+        )
 
     def _verification_deadline(self) -> float:
         """Return the time at which the verification of a new tunnel times out."""
         longer_s = limits.PROBES_STEADY * limits.PROVE_INTERVAL_S if self._is_lossy else 0.0
-        return self._verifying_since + (limits.PROVE_S + longer_s) * self._timeout.ratio_to_default
+        return self._verifying_since + (limits.PROVE_S + longer_s) * self._timeout.timeout_factor
 
-    def _request_probes(self, now: float) -> list[ProbeRequest]:
+    def _request_probes(self, now: float) -> list[ProbeToSend]:
         self._probe_count += 1
         sizes = [False]
-        if self.phase == PROVING or self._lost_large or self._probe_count % limits.LARGE_EVERY == 0:
+        if self.verification_state == PROVING or self._lost_large_probes or self._probe_count % limits.LARGE_EVERY == 0:
             sizes.append(True)
-        is_stale = now - self._peer_verified_at > limits.PEER_FRESH_S * self.interval_factor
-        is_fast = self.phase == PROVING or self._lost_small > 0 or self._lost_large > 0 or is_stale
-        self._next_at = now + self._fast_probe_interval_s() if is_fast else self._next_periodic_probe_at(now)
-        requests = [ProbeRequest(self._entropy(TOKEN_BYTES), large) for large in sizes]
-        self._in_flight |= {request.token: (now, request.is_large) for request in requests}
+        is_stale = now - self._verified_by_peer_at > limits.PEER_FRESH_S * self.probe_interval_factor
+        is_fast = (
+            self.verification_state == PROVING or self._lost_small_probes > 0 or self._lost_large_probes > 0 or is_stale
+        )
+        self._next_probe_at = now + self._fast_probe_interval_s() if is_fast else self._next_periodic_probe_at(now)
+        requests = [ProbeToSend(self._random_bytes(TOKEN_BYTES), large) for large in sizes]
+        self._probes_in_flight |= {request.token: (now, request.is_large) for request in requests}
         return requests
 
     def _next_periodic_probe_at(self, now: float) -> float:
         """Return the time of the next periodic probe through a tunnel that is in use."""
-        return (now + limits.PROBE_INTERVAL_S * self.interval_factor) // self._slot_s * self._slot_s
+        return (
+            (now + limits.PROBE_INTERVAL_S * self.probe_interval_factor)
+            // self._probe_alignment_s
+            * self._probe_alignment_s
+        )
 
     def _fast_probe_interval_s(self) -> float:
         """Return the short probe interval, which applies while a tunnel is being verified or is losing probes.
@@ -267,12 +281,12 @@ class TunnelMonitor:
         During verification, the interval doubles with each lost probe. The interval also grows with the number of peers
         and with the peer's RTT, so that probes do not overload hosts that start at the same time.
         """
-        backs_off = self.phase == PROVING and not self._is_lossy
-        doublings = min(self._lost_small, limits.MAX_DOUBLINGS) if backs_off else 0
+        backs_off = self.verification_state == PROVING and not self._is_lossy
+        doublings = min(self._lost_small_probes, limits.MAX_DOUBLINGS) if backs_off else 0
         return (
             limits.PROVE_INTERVAL_S
             * (1 << doublings)
-            * max(self._timeout.ratio_to_default, self.interval_factor / limits.FAST_INTERVAL_RATIO)
+            * max(self._timeout.timeout_factor, self.probe_interval_factor / limits.FAST_INTERVAL_RATIO)
         )
 
     def _count_lost_probes(self, now: float) -> None:
@@ -280,64 +294,72 @@ class TunnelMonitor:
             token for token, (sent_at, _) in self._overdue_probes.items() if sent_at + limits.OVERDUE_S <= now
         ]:
             del self._overdue_probes[token]
-        lost = [token for token, (sent_at, _) in self._in_flight.items() if sent_at + self._timeout.timeout_s <= now]
+        lost = [
+            token for token, (sent_at, _) in self._probes_in_flight.items() if sent_at + self._timeout.timeout_s <= now
+        ]
         for token in lost:
-            self._overdue_probes[token] = self._in_flight.pop(token)
+            self._overdue_probes[token] = self._probes_in_flight.pop(token)
             _, large = self._overdue_probes[token]
             if large:
-                self._lost_large += 1
+                self._lost_large_probes += 1
             else:
-                self._lost_small += 1
-                self._recent_losses.append(True)
-            self.loss += (1.0 - self.loss) * limits.LOSS_WEIGHT
+                self._lost_small_probes += 1
+                self._probe_loss_history.append(True)
+            self.loss_rate += (1.0 - self.loss_rate) * limits.LOSS_WEIGHT
         if lost:
-            self._next_at = min(self._next_at, now + self._fast_probe_interval_s())
-        if self.phase != VERIFIED or now < self._resume_until:
+            self._next_probe_at = min(self._next_probe_at, now + self._fast_probe_interval_s())
+        if self.verification_state != VERIFIED or now < self._resume_grace_until:
             return
-        if self._lost_small >= limits.LOST_PROBES:
+        if self._lost_small_probes >= limits.LOST_PROBES:
             self._fail(self._send_error or NO_LONGER_ANSWERED, now)
-        elif self._lost_large >= limits.LOST_PROBES:
+        elif self._lost_large_probes >= limits.LOST_PROBES:
             self._fail(LARGE_DROPPED, now)
-        elif sum(self._recent_losses) >= limits.MANY_LOST:
-            self._fail(f"{sum(self._recent_losses)} of the latest {len(self._recent_losses)} probes were lost", now)
+        elif sum(self._probe_loss_history) >= limits.MANY_LOST:
+            self._fail(
+                f"{sum(self._probe_loss_history)} of the latest {len(self._probe_loss_history)} probes were lost", now
+            )
 
     def _has_acceptable_loss(self) -> bool:
         """Return whether the tunnel's packet loss is acceptable."""
         return not self._is_lossy or (
-            len(self._recent_losses) >= limits.PROBES_STEADY and sum(self._recent_losses) <= limits.FEW_LOST
+            len(self._probe_loss_history) >= limits.PROBES_STEADY and sum(self._probe_loss_history) <= limits.FEW_LOST
         )
 
     def _unverified_reason(self) -> str:
         if self._send_error:
             return self._send_error
-        if self._is_lossy and False in self._recent_losses:
-            return f"{sum(self._recent_losses)} of the latest {len(self._recent_losses)} probes were lost"
-        if not self._answered_sizes:
+        if self._is_lossy and False in self._probe_loss_history:
+            return f"{sum(self._probe_loss_history)} of the latest {len(self._probe_loss_history)} probes were lost"
+        if not self._answered_probe_sizes:
             return NEVER_ANSWERED
-        return NO_LONGER_ANSWERED if self._lost_small > 1 or False not in self._answered_sizes else LARGE_DROPPED
+        return (
+            NO_LONGER_ANSWERED
+            if self._lost_small_probes > 1 or False not in self._answered_probe_sizes
+            else LARGE_DROPPED
+        )
 
     def _fail(self, reason: str, now: float) -> None:
         if now - self._verified_at >= limits.STEADY_S:
-            self._backoff = limits.FIRST_RETRY_S
-        if self.phase == VERIFIED:
-            self._is_lossy = sum(self._recent_losses) >= limits.MANY_LOST
-        self.phase = FAILED
-        self.reason = reason
+            self._backoff_s = limits.FIRST_RETRY_S
+        if self.verification_state == VERIFIED:
+            self._is_lossy = sum(self._probe_loss_history) >= limits.MANY_LOST
+        self.verification_state = FAILED
+        self.unusable_reason = reason
         self._verified_at = inf
-        self._in_flight.clear()
+        self._probes_in_flight.clear()
         self._failed_at = now
-        self._retry_at = now + self._backoff
-        self._peer_verified_at = -inf
-        self._backoff = min(2 * self._backoff, limits.MAX_RETRY_S)
+        self._retry_at = now + self._backoff_s
+        self._verified_by_peer_at = -inf
+        self._backoff_s = min(2 * self._backoff_s, limits.MAX_RETRY_S)
 
     def _start_verifying(self, now: float) -> None:
-        self.phase = PROVING
-        self._answered_sizes.clear()
-        self._recent_losses.clear()
-        self._lost_small = 0
-        self._lost_large = 0
+        self.verification_state = PROVING
+        self._answered_probe_sizes.clear()
+        self._probe_loss_history.clear()
+        self._lost_small_probes = 0
+        self._lost_large_probes = 0
         self._send_error = ""
-        self._next_at = self._verifying_since = now
+        self._next_probe_at = self._verifying_since = now
 
     def _record_peer_verification(self, now: float, *, peer_verified: bool) -> None:
-        self._peer_verified_at = now if peer_verified else -inf
+        self._verified_by_peer_at = now if peer_verified else -inf

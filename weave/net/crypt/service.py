@@ -28,22 +28,22 @@ from weave.net.crypt.core import AdoptedTunnels, EncryptedTunnelCore
 from weave.net.crypt.effects import (
     Effect,
     InstallIpsecSa,
-    LinksChanged,
+    LinkStatusChanged,
     ReconcileKernel,
-    RemoveAssociation,
     SecureLink,
     SendKeyMessage,
     SendProbe,
     TunnelQuality,
+    UninstallIpsecSa,
 )
 from weave.net.crypt.key_effects import LocalIdentity
 from weave.net.crypt.key_messages import UnderlayAddressPair
-from weave.net.crypt.keys import key_exchange_psk, wireguard_keys
+from weave.net.crypt.keys import key_exchange_psk, wireguard_key_pair
 from weave.net.crypt.peer import LocalTunnelConfig, TunnelPeer
 from weave.net.crypt.probe_sockets import ProbeSockets, source_address_for
 from weave.net.crypt.ruleset import encryption_filter_table
 from weave.net.host.namespace import run_in_netns
-from weave.net.ipsec.kernel import Ipsec, listen, open_monitor
+from weave.net.ipsec.kernel import Ipsec, dispatch_xfrm_events, open_xfrm_monitor
 from weave.net.ipsec.plan import AssociationId, desired_policies
 from weave.net.model import DatapathConfig
 from weave.net.wireguard.device import WireGuard
@@ -83,7 +83,7 @@ class CryptConfig:
     def claim(self) -> TunnelSupport:
         """Return the tunnel types that this host supports, with its WireGuard public key and UDP ports, for gossip."""
         return build_tunnel_support(
-            self.ability, wireguard_keys(self.static.private).public, self.wireguard_port, self.probe_port
+            self.ability, wireguard_key_pair(self.static.private).public, self.wireguard_port, self.probe_port
         )
 
 
@@ -94,9 +94,9 @@ class SecureLinks:
         self.on_send = Hook[[PeerName, bytes]]()
         self.on_changed = Hook[[]]()
         self._config = config
-        self._namespace = namespace
-        self._sockets = sockets
-        self._table = encrypted_vxlan_filter_table(self._desired_table, namespace)
+        self._netns_fd = namespace
+        self._probe_sockets = sockets
+        self._vxlan_filter_table = encrypted_vxlan_filter_table(self._desired_vxlan_filter, namespace)
         self._allowed_vxlan_sources: tuple[frozenset[IPAddress], frozenset[IPAddress]] | None = None
         """The peer addresses for plain VXLAN and for VXLAN in ESP; None leaves the existing nftables table as is."""
         tunnel_mtu = config.underlay_mtu - limits.WIREGUARD_OVERHEAD
@@ -105,14 +105,14 @@ class SecureLinks:
         )
         has_esp = not (config.ability.esp4 and config.ability.esp6)
         self._ipsec = Ipsec(namespace) if has_esp else None
-        self._adopted_inner: dict[bytes, IPAddress] = {}
+        self._adopted_inner_ip_by_key: dict[bytes, IPAddress] = {}
         """The inner addresses of the WireGuard peers that the previous router process left."""
         party = LocalIdentity(
             config.datapath.peer, config.static, config.incarnation, tuple(map(key_exchange_psk, config.password_keys))
         )
         self._core = EncryptedTunnelCore(
             LocalTunnelConfig(party, config.ability, config.claim, config.segment_mtu, tunnel_mtu),
-            wireguard_keys(config.static.private),
+            wireguard_key_pair(config.static.private),
             self._read_adopted_tunnels(),
             rng=random.SystemRandom(),
             entropy=secrets.token_bytes,
@@ -156,7 +156,7 @@ class SecureLinks:
         """Return each active tunnel's RTT and packet loss from probes, and its byte counters from the kernel."""
         traffic: dict[bytes | AssociationId, tuple[int, int]] = {}
         with suppress(EnvironmentFailure):
-            device = None if self._wireguard is None else self._wireguard.read()
+            device = None if self._wireguard is None else self._wireguard.read_state()
             traffic |= (
                 {}
                 if device is None
@@ -175,12 +175,12 @@ class SecureLinks:
 
     def adopted_vteps(self) -> frozenset[IPAddress]:
         """Return the VTEPs of all IPsec peers, and of the WireGuard peers that the previous router process left."""
-        kept = self._core.desired_wireguard().preserved_keys
-        return frozenset(self._adopted_inner[key] for key in kept) | self._core.ipsec_addresses()
+        kept = self._core.desired_wireguard().preserved_peer_keys
+        return frozenset(self._adopted_inner_ip_by_key[key] for key in kept) | self._core.ipsec_addresses()
 
     def address_pair(self, address: IPAddress) -> UnderlayAddressPair | None:
         """Return the source and destination address of packets to a host; None if there is no route."""
-        source = run_in_netns(self._namespace, lambda: source_address_for(address))
+        source = run_in_netns(self._netns_fd, lambda: source_address_for(address))
         return None if source is None else UnderlayAddressPair(source, address)
 
     def accepted_vxlan_sources(self) -> frozenset[IPAddress]:
@@ -202,8 +202,8 @@ class SecureLinks:
         """Allow plain VXLAN only to the `trusted` addresses; wait until the nftables table is updated."""
         self._trusted_addresses = frozenset(trusted)
         self._apply_effects(self._core.set_trusted_addresses(self._trusted_addresses, trio.current_time()))
-        self._update_table()
-        await self._table.apply()
+        self._update_vxlan_filter()
+        await self._vxlan_filter_table.apply()
 
     def set_psks(self, psks: Iterable[bytes]) -> None:
         """Replace the pre-shared keys derived from the mesh passwords. Tunnels keep their keys until they rekey."""
@@ -224,26 +224,26 @@ class SecureLinks:
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Send probes, renew keys and maintain the kernel's state until cancelled."""
-        if self._allowed_vxlan_sources is None and self._table.nft_client.table_schema(LINKS) is None:
-            self._update_table()
-        await self._table.apply()  # fail closed: without the table, the router must not start
+        if self._allowed_vxlan_sources is None and self._vxlan_filter_table.nft_client.table_schema(LINKS) is None:
+            self._update_vxlan_filter()
+        await self._vxlan_filter_table.apply()  # fail closed: without the table, the router must not start
         async with trio.open_nursery() as nursery:
-            for version in self._sockets.ip_versions:
+            for version in self._probe_sockets.ip_versions:
                 nursery.start_soon(self._receive_probes, version)
             nursery.start_soon(self._run_timers)
             nursery.start_soon(self._wireguard_reconciler.run)
             nursery.start_soon(self._resync_kernel_periodically)
             if self._ipsec is not None:
-                monitor = run_in_netns(self._namespace, open_monitor)
+                monitor = run_in_netns(self._netns_fd, open_xfrm_monitor)
                 nursery.start_soon(self._watch_xfrm_events, monitor)
-            await nursery.start(self._table.run)
+            await nursery.start(self._vxlan_filter_table.run)
             task_status.started()
 
     # -- events -----------------------------------------------------------------------------------------------------
 
     async def _receive_probes(self, version: int) -> None:
         while True:
-            for data, source in await self._sockets.receive(version):
+            for data, source in await self._probe_sockets.receive(version):
                 self._apply_effects(self._core.handle_probe(data, source, trio.current_time()))
 
     async def _run_timers(self) -> None:
@@ -255,7 +255,7 @@ class SecureLinks:
 
     async def _watch_xfrm_events(self, monitor: socket.socket) -> None:
         with closing(monitor):
-            await listen(monitor, self._on_kernel_event)
+            await dispatch_xfrm_events(monitor, self._on_kernel_event)
 
     def _on_kernel_event(self, event: SaExpired | SaAcquire) -> None:
         now = trio.current_time()
@@ -269,10 +269,10 @@ class SecureLinks:
         """Periodically check the kernel's tunnel configuration, and restore any missing parts."""
         while True:
             await sleep_aligned_to_second(limits.CHECK_INTERVAL_S)
-            self._reconcile()
+            self._reconcile_kernel()
             if self._ipsec is not None:
                 try:
-                    missing = self._ipsec.remove_orphans(self._core.association_ids(), self._core.adopted_ipsec_pairs())
+                    missing = self._ipsec.remove_orphans(self._core.ipsec_sa_ids(), self._core.adopted_ipsec_pairs())
                 except EnvironmentFailure as exc:
                     log.warning("cannot check the IPsec SAs; retrying", extra=fields(reason=exc))
                     continue
@@ -297,39 +297,39 @@ class SecureLinks:
                     self._ipsec.install_association(association)
                 except EnvironmentFailure as exc:
                     self._disable_tunnel([peer], KernelTunnel.IPSEC, exc)
-            case RemoveAssociation(association):
+            case UninstallIpsecSa(association):
                 assert self._ipsec is not None, "there are associations only with ESP"
                 try:
                     self._ipsec.remove_association((association.destination, association.spi))
                 except EnvironmentFailure as exc:
                     log.warning("cannot remove an IPsec SA; retrying", extra=fields(reason=exc))
             case ReconcileKernel():
-                self._reconcile()
+                self._reconcile_kernel()
             case SendProbe():
                 self._send_probe(effect)
-            case LinksChanged():
+            case LinkStatusChanged():
                 self.on_changed()
 
-    def _reconcile(self) -> None:
+    def _reconcile_kernel(self) -> None:
         """Reconcile the XFRM policies immediately, and schedule the slower WireGuard update."""
-        self._update_table()
+        self._update_vxlan_filter()
         self._wireguard_reconciler.trigger()
         if self._ipsec is not None:
             policies = desired_policies(
                 self._core.outbound_spis(), (self._config.datapath.port, self._config.probe_port)
             )
             try:
-                self._ipsec.reconcile(policies, self._core.adopted_ipsec_pairs())
+                self._ipsec.reconcile_policies(policies, self._core.adopted_ipsec_pairs())
             except EnvironmentFailure as exc:
                 self._disable_tunnel(self._core.peers_using(KernelTunnel.IPSEC), KernelTunnel.IPSEC, exc)
 
-    def _update_table(self) -> None:
+    def _update_vxlan_filter(self) -> None:
         allowed = self._trusted_addresses, self._core.ipsec_addresses()
         if allowed != self._allowed_vxlan_sources:
             self._allowed_vxlan_sources = allowed
-            self._table.trigger()
+            self._vxlan_filter_table.trigger()
 
-    def _desired_table(self) -> list[Table] | None:
+    def _desired_vxlan_filter(self) -> list[Table] | None:
         if self._allowed_vxlan_sources is None:
             return None
         return [
@@ -356,7 +356,7 @@ class SecureLinks:
             self._apply_effects(self._core.disable_tunnel(peer, tunnel, str(exc), now))
 
     def _send_probe(self, probe: SendProbe) -> None:
-        error = self._sockets.send(probe.datagram, probe.address, probe.port)
+        error = self._probe_sockets.send(probe.datagram, probe.address, probe.port)
         if error:
             self._core.record_send_error(probe, error)
 
@@ -367,15 +367,17 @@ class SecureLinks:
         device = None
         if self._wireguard is not None:
             with suppress(NetlinkFailure):
-                device = self._wireguard.read()
-        has_local_key = device is not None and device.private_key == wireguard_keys(self._config.static.private).private
+                device = self._wireguard.read_state()
+        has_local_key = (
+            device is not None and device.private_key == wireguard_key_pair(self._config.static.private).private
+        )
         if device is not None and has_local_key:
-            self._adopted_inner = {
+            self._adopted_inner_ip_by_key = {
                 peer.public_key: ip_address(network.network_address)
                 for peer in device.peers
                 for network in peer.allowed_ips
             }
-        return AdoptedTunnels(frozenset(self._adopted_inner), self._read_adopted_ipsec_pairs())
+        return AdoptedTunnels(frozenset(self._adopted_inner_ip_by_key), self._read_adopted_ipsec_pairs())
 
     def _read_adopted_ipsec_pairs(self) -> dict[UnderlayAddressPair, int]:
         if self._ipsec is None:

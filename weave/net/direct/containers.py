@@ -23,7 +23,7 @@ class RemoteEndpoint:
 
     endpoint: Endpoint
     first_seen_at: float
-    addresses: tuple[Packed, ...]
+    eligible_addresses: tuple[Packed, ...]
     """The addresses that may get packets directly."""
 
     @cached_property
@@ -32,7 +32,7 @@ class RemoteEndpoint:
         assert self.endpoint.peer is not None
         return [
             remote_container_element_text(Mac(mac_bytes(self.endpoint.mac)), address, self.endpoint.peer)
-            for address in self.addresses
+            for address in self.eligible_addresses
         ]
 
 
@@ -49,9 +49,9 @@ class DirectContainerMaps:
 
     def __init__(self, networks: Sequence[IPNetwork]) -> None:
         """Start with no containers. Only containers with IPs in `networks` use direct links."""
-        self.local: Mapping[Packed, Mac] = {}
+        self.local_macs_by_ip: Mapping[Packed, Mac] = {}
         """The local containers that are in the table."""
-        self._networks = networks
+        self._eligible_subnets = networks
         self._endpoints: Sequence[Endpoint] = ()
         self._endpoints_by_id: dict[int, RemoteEndpoint] = {}
         """By the identity of the endpoint, which is the same object until it is announced again."""
@@ -83,22 +83,27 @@ class DirectContainerMaps:
             for key, remote in self._endpoints_by_id.items()
             if remote.endpoint.peer in usable
             and remote.first_seen_at + ELIGIBLE_AFTER_S <= now
-            and not _has_local_address(local, remote.addresses)
+            and not _has_local_address(local, remote.eligible_addresses)
         }
         stale = sorted(self._programmed_endpoints.keys() - eligible.keys())
         new = sorted(eligible.keys() - self._programmed_endpoints.keys())
         removed = [element for key in stale for element in _map_elements(self._programmed_endpoints[key])]
         added = [element for key in new for element in _map_elements(eligible[key])]
-        if local != self.local:
-            removed += [local_container_element(ip, mac) for ip, mac in self.local.items() if local.get(ip) != mac]
-            added += [local_container_element(ip, mac) for ip, mac in local.items() if self.local.get(ip) != mac]
+        if local != self.local_macs_by_ip:
+            removed += [
+                local_container_element(ip, mac) for ip, mac in self.local_macs_by_ip.items() if local.get(ip) != mac
+            ]
+            added += [
+                local_container_element(ip, mac) for ip, mac in local.items() if self.local_macs_by_ip.get(ip) != mac
+            ]
         self._programmed_endpoints = eligible
-        self.local = dict(local)
+        self.local_macs_by_ip = dict(local)
         return NftMapUpdate(
-            [element._replace(goto=None, value=b"") for element in _sort_by_set_name(removed)], _sort_by_set_name(added)
+            [element._replace(goto_chain=None, value=b"") for element in _sort_by_set_name(removed)],
+            _sort_by_set_name(added),
         )
 
-    def next_eligible_at(self, now: float) -> float:
+    def next_endpoint_eligible_at(self, now: float) -> float:
         """Return the next time at which a new remote interface becomes eligible for direct links."""
         return min(
             (
@@ -117,7 +122,7 @@ class DirectContainerMaps:
             dict.fromkeys(
                 Packed(address.packed)
                 for address in endpoint.addresses
-                if any(address.ip in network for network in self._networks)
+                if any(address.ip in network for network in self._eligible_subnets)
             )
         )
 
@@ -126,7 +131,7 @@ def _map_elements(remote: RemoteEndpoint) -> list[Element]:
     peer = remote.endpoint.peer
     assert peer is not None
     mac = Mac(mac_bytes(remote.endpoint.mac))
-    return [remote_container_element(mac, address, peer) for address in remote.addresses]
+    return [remote_container_element(mac, address, peer) for address in remote.eligible_addresses]
 
 
 def _has_local_address(local: Container[Packed], addresses: Sequence[Packed]) -> bool:

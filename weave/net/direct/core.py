@@ -35,12 +35,14 @@ class DirectProbeCore:
         """MTU of the container network; large probes have this size."""
         self._local_peer = local_peer
         self._network = network
-        self._entropy = entropy
+        self._random_bytes = entropy
         self._monitors: dict[PeerName, TunnelMonitor] = {}
 
     def set_peers(self, peers: Collection[PeerName], now: float) -> list[SendDirectProbe]:
         """Set the peers to probe; return the probes that are due. A re-added peer must pass its probes again."""
-        self._monitors = {name: self._monitors.get(name) or TunnelMonitor(now, self._entropy) for name in sorted(peers)}
+        self._monitors = {
+            name: self._monitors.get(name) or TunnelMonitor(now, self._random_bytes) for name in sorted(peers)
+        }
         return self.tick(now)
 
     def usable_peers(self, now: float) -> frozenset[PeerName]:
@@ -61,7 +63,7 @@ class DirectProbeCore:
             "it has not been probed yet"
             if monitor is None
             else (
-                monitor.reason
+                monitor.unusable_reason
                 or (
                     "the last probe was not answered"
                     if monitor.consecutive_losses
@@ -80,9 +82,9 @@ class DirectProbeCore:
         if monitor is None:
             return []
         if probe.kind == ANSWER:
-            monitor.record_reply(probe.token, now, peer_verified=probe.is_path_verified)
+            monitor.record_reply(probe.token, now, peer_verified=probe.has_sender_verified_path)
             return self._due_probes(name, monitor, now)
-        monitor.record_peer_probe(now, peer_verified=probe.is_path_verified)
+        monitor.record_peer_probe(now, peer_verified=probe.has_sender_verified_path)
         answer = self._build_probe(name, monitor, ANSWER, probe.token)
         return [answer, *self._due_probes(name, monitor, now)]
 
@@ -113,5 +115,5 @@ class DirectProbeCore:
     def _build_probe(
         self, name: PeerName, monitor: TunnelMonitor, kind: int, token: bytes, packet: int = 0
     ) -> SendDirectProbe:
-        probe = VxlanProbe(kind, monitor.phase == VERIFIED, token)
+        probe = VxlanProbe(kind, monitor.verification_state == VERIFIED, token)
         return SendDirectProbe(name, token, encode(probe, name, self._local_peer, self._network, packet=packet))

@@ -56,12 +56,12 @@ def ensure_injection_veth(netlink: Netlink, config: DatapathConfig, bridge: int)
         raise EnvironmentFailure(f"another program removed {PORT} or {INJECTOR} right after its creation")
     netlink.run(
         [
-            messages.set_no_link_local(end.index),
-            messages.set_no_link_local(port.index),
+            messages.disable_ipv6_link_local(end.index),
+            messages.disable_ipv6_link_local(port.index),
             messages.set_group(port.index, TUNNELS),
             messages.set_bridge_port(port.index, PORT_OPTIONS),
-            messages.set_up(end.index),
-            messages.set_up(port.index),
+            messages.set_link_up(end.index),
+            messages.set_link_up(port.index),
         ],
         f"set up {PORT}",
     )

@@ -47,7 +47,7 @@ def find_lan_route(netlink: Netlink, address: IPAddress) -> LanRoute | str:
 def route_device_exists(netlink: Netlink, route: LanRoute) -> bool:
     """Return whether the device of a route still exists. The kernel rejects rules for a missing device."""
     device = find_device(netlink, route.device)
-    return device is not None and device.index == route.index
+    return device is not None and device.index == route.ifindex
 
 
 def untrusted_lan_reason(peer: DirectPeer, source: IPAddress) -> str:

@@ -13,7 +13,7 @@ from contextlib import closing
 import trio
 
 from weave.addresses import IPNetwork
-from weave.clock import Timer, sleep_aligned_to_second
+from weave.clock import DeadlineTimer, sleep_aligned_to_second
 from weave.errors import EnvironmentFailure
 from weave.hooks import Hook
 from weave.logs import fields
@@ -29,7 +29,7 @@ from weave.net.direct.table import LEASE, DirectRuleInputs, LanRoute, direct_tab
 from weave.net.model import DatapathConfig, Endpoint, Mac, Packed
 from weave.netlink.codec import Message
 from weave.netlink.connection import Netlink, NetlinkFailure
-from weave.netlink.nftables import NFPROTO_NETDEV, Element, add_elements, as_batch, flush_set, transaction
+from weave.netlink.nftables import NFPROTO_NETDEV, Element, add_elements, element_transaction, flush_set, wrap_in_batch
 from weave.nft import runner as nft
 from weave.nft.hooks import DIRECT
 from weave.nft.managed import ManagedTable
@@ -56,12 +56,12 @@ class DirectLinks:
         self._networks = tuple(networks)
         self._local_macs_by_ip = near
         self._probe_core = DirectProbeCore(config.peer, networks[0], secrets.token_bytes)
-        self._timer = Timer(self._probe_core.deadline)
+        self._timer = DeadlineTimer(self._probe_core.deadline)
         self._peers: Mapping[PeerName, DirectPeer] = {}
-        self._containers = DirectContainerMaps(self._networks)
+        self._container_maps = DirectContainerMaps(self._networks)
         self._routes: dict[PeerName, LanRoute | str] = {}
         """The route to each peer, or why there is none."""
-        self._resolved_at = 0.0
+        self._routes_resolved_at = 0.0
         self._accepted_peers: dict[PeerName, tuple[LanRoute, float]] = {}
         """The hosts from which packets are accepted, and until when."""
         self._table = ManagedTable(
@@ -73,15 +73,15 @@ class DirectLinks:
             impact="container traffic uses VXLAN instead of direct links",
         )
         self._table.on_applied.subscribe(self._on_table_loaded)
-        self._planned_peers: frozenset[PeerName] | None = None
+        self._peers_with_desired_chain: frozenset[PeerName] | None = None
         """The peers that have a chain in the latest description of the table; None before the first description."""
-        self._routed_peers: frozenset[PeerName] = frozenset()
+        self._peers_with_loaded_chain: frozenset[PeerName] = frozenset()
         """The subset of those peers whose chain is also in the kernel."""
         self._is_stopping = False
         self._direct_peers: frozenset[PeerName] = frozenset()
         """The hosts that get packets directly."""
-        self._reported_states: Mapping[PeerName, str] = {}
-        self._sender: socket.socket | None = None
+        self._reported_link_states: Mapping[PeerName, str] = {}
+        self._probe_socket: socket.socket | None = None
 
     @property
     def host_wide_error(self) -> str | None:
@@ -91,10 +91,10 @@ class DirectLinks:
     def set_peers(self, peers: Mapping[PeerName, DirectPeer], endpoints: Sequence[Endpoint], mtu: int) -> None:
         """Set the overlay MTU, the remote container interfaces, and the peers that are eligible for direct links."""
         if peers != self._peers:
-            self._resolved_at = 0.0
+            self._routes_resolved_at = 0.0
         self._peers = dict(peers)
         self._probe_core.mtu = mtu
-        self._containers.set_endpoints(endpoints, trio.current_time())
+        self._container_maps.set_endpoints(endpoints, trio.current_time())
         self._send_due_probes()
         self._table.trigger()
 
@@ -124,7 +124,7 @@ class DirectLinks:
         task_status.started()
         if self._table.nft_client.table_schema(DIRECT) is not None:
             await trio.sleep(HANDOVER_S)
-        with _open_receive_socket() as receiver, _open_send_socket() as self._sender:
+        with _open_receive_socket() as receiver, _open_send_socket() as self._probe_socket:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._receive_probes, receiver)
                 nursery.start_soon(self._renew_nft_lease)
@@ -156,11 +156,11 @@ class DirectLinks:
         """Send probes, and apply the latest probe results to the nftables table."""
         for send in sends:
             peer = self._peers.get(send.peer)
-            if peer is None or self._sender is None:
+            if peer is None or self._probe_socket is None:
                 continue
             device = self._config.tunnel_device_names[peer.address.version]
             try:
-                self._sender.sendto(send.frame, (device, ETH_P[self._networks[0].version]))
+                self._probe_socket.sendto(send.frame, (device, ETH_P[self._networks[0].version]))
             except OSError as exc:
                 self._probe_core.record_send_error(send, f"cannot send to {peer.address}: {exc.strerror}")
         self._timer.reschedule()
@@ -173,14 +173,16 @@ class DirectLinks:
         eligible = {
             name
             for name, peer in self._peers.items()
-            if peer.is_reachable and name in self._routed_peers and isinstance(self._routes.get(name), LanRoute)
+            if peer.is_reachable
+            and name in self._peers_with_loaded_chain
+            and isinstance(self._routes.get(name), LanRoute)
         }
         self._send_probes_and_update_table(self._probe_core.set_peers(eligible, trio.current_time()))
 
     def _notify_if_changed(self) -> None:
         states = self.inactive_reasons()
-        if states != self._reported_states:
-            self._reported_states = states
+        if states != self._reported_link_states:
+            self._reported_link_states = states
             self.on_changed()
 
     # -- the kernel -----------------------------------------------------------------------------------------------
@@ -189,9 +191,9 @@ class DirectLinks:
         now = trio.current_time()
         with closing(Netlink()) as netlink:
             if (
-                now >= self._resolved_at + ROUTE_AGE_S or self.host_wide_error is not None
+                now >= self._routes_resolved_at + ROUTE_AGE_S or self.host_wide_error is not None
             ):  # a device may have been removed
-                self._resolve_routes(netlink, now)
+                self._resolve_lan_routes(netlink, now)
             routes = {name: route for name, (route, _) in sorted(self._accepted_peers.items())}
             bridge = find_device(netlink, self._config.bridge)
             if bridge is None:
@@ -208,22 +210,24 @@ class DirectLinks:
                 self._networks,
                 routes,
             )
-        self._planned_peers = frozenset(routes)
-        self._routed_peers &= self._planned_peers
+        self._peers_with_desired_chain = frozenset(routes)
+        self._peers_with_loaded_chain &= self._peers_with_desired_chain
         self._update_nft_maps()
-        return [direct_table(rules, self._containers.local, self._containers.remote_nft_map_elements())]
+        return [
+            direct_table(rules, self._container_maps.local_macs_by_ip, self._container_maps.remote_nft_map_elements())
+        ]
 
     def _on_table_loaded(self) -> None:
         now = trio.current_time()
-        self._routed_peers = self._planned_peers or frozenset()
+        self._peers_with_loaded_chain = self._peers_with_desired_chain or frozenset()
         self._renew_or_revoke_lease(lease_elements())
         self._update_nft_maps()
         self._send_due_probes()
-        self._table.reconciler.trigger_at(min(now + ROUTE_AGE_S, self._containers.next_eligible_at(now)))
+        self._table.reconciler.trigger_at(min(now + ROUTE_AGE_S, self._container_maps.next_endpoint_eligible_at(now)))
 
-    def _resolve_routes(self, netlink: Netlink, now: float) -> None:
+    def _resolve_lan_routes(self, netlink: Netlink, now: float) -> None:
         """Look up the LAN next hop of each peer that is eligible for a direct link."""
-        self._resolved_at = now
+        self._routes_resolved_at = now
         for name, peer in self._peers.items():
             route = find_lan_route(netlink, peer.address)
             if isinstance(route, LanRoute):
@@ -240,13 +244,13 @@ class DirectLinks:
 
     def _update_nft_maps(self) -> None:
         """Update the nftables maps of local and remote containers via netlink, which takes under a millisecond."""
-        if self._planned_peers is None:
+        if self._peers_with_desired_chain is None:
             return
-        self._set_direct_peers(self._probe_core.usable_peers(trio.current_time()) & self._routed_peers)
-        change = self._containers.plan_update(self._direct_peers, self._local_macs_by_ip(), trio.current_time())
+        self._set_direct_peers(self._probe_core.usable_peers(trio.current_time()) & self._peers_with_loaded_chain)
+        change = self._container_maps.plan_update(self._direct_peers, self._local_macs_by_ip(), trio.current_time())
         for changes in (
-            *(transaction(removed, ()) for removed in batches(change.removed)),
-            *(transaction((), added) for added in batches(change.added)),
+            *(element_transaction(removed, ()) for removed in split_into_batches(change.removed)),
+            *(element_transaction((), added) for added in split_into_batches(change.added)),
         ):
             self._update_elements(changes)
 
@@ -256,7 +260,7 @@ class DirectLinks:
             mode, reason = ("direct", "") if name in usable else ("vxlan", self.link_unused_reason(name))
             log.info("link mode changed", extra=fields(peer=name, mode=mode, reason=reason))
         if self._direct_peers - usable:
-            self._resolved_at = 0.0
+            self._routes_resolved_at = 0.0
             self._table.trigger()
         self._direct_peers = usable
 
@@ -266,17 +270,17 @@ class DirectLinks:
             if self.host_wide_error is None:
                 self._renew_or_revoke_lease(lease_elements())
             else:
-                self._routed_peers = frozenset()
+                self._peers_with_loaded_chain = frozenset()
                 self._send_due_probes()
             self._notify_if_changed()
 
     def _renew_or_revoke_lease(self, elements_: Sequence[Element]) -> None:
         """Renew or revoke the expiring nftables set element (the lease) that enables direct links."""
         elements_ = [] if self._is_stopping else elements_
-        self._update_elements(as_batch([flush_set(NFPROTO_NETDEV, DIRECT.name, LEASE), *add_elements(elements_)]))
+        self._update_elements(wrap_in_batch([flush_set(NFPROTO_NETDEV, DIRECT.name, LEASE), *add_elements(elements_)]))
 
     def _update_elements(self, messages: Sequence[Message]) -> None:
-        if self._planned_peers is None:
+        if self._peers_with_desired_chain is None:
             return
         try:
             self._table.update_elements(messages)
@@ -298,7 +302,7 @@ async def remove_stale_direct_links() -> None:
         )
 
 
-def batches(items: Sequence[Element]) -> Iterator[Sequence[Element]]:
+def split_into_batches(items: Sequence[Element]) -> Iterator[Sequence[Element]]:
     """Yield nftables set elements in batches that fit into one netlink transaction."""
     return (items[start : start + BATCH] for start in range(0, len(items), BATCH))
 

@@ -22,7 +22,7 @@ from weave.net.direct.probe import ETH_P, ETHERTYPE
 from weave.net.model import DIRECT_DEVICE, Mac, Packed
 from weave.netlink.nftables import NFPROTO_NETDEV, Element
 from weave.nft.hooks import DIRECT, quote_interface
-from weave.nft.table import IP, Chain, NftSet, SetUpdateMethod, Table, base_chain, rule
+from weave.nft.table import IP, Chain, NftSet, SetUpdateMethod, Table, base_chain, commented_rule
 
 PORT = DIRECT_DEVICE
 INJECTOR = "weave-lan"
@@ -36,7 +36,7 @@ class LanRoute:
     """The next hop for a peer on the same LAN."""
 
     device: str
-    index: int
+    ifindex: int
     """The interface index. A new device with the same name needs new rules."""
     source: IPAddress
     """This host's address on the LAN."""
@@ -94,10 +94,10 @@ def direct_table(
         Chain(
             _peer_chain_name(peer),
             [
-                rule(
+                commented_rule(
                     f"ether saddr set {route.local_mac} ether daddr set {route.peer_mac} "
                     f"fwd to {quote_interface(route.device)}",
-                    f"ifindex {route.index}",
+                    f"ifindex {route.ifindex}",
                 )
             ],
         )
@@ -152,7 +152,7 @@ def _egress_rules(inputs: DirectRuleInputs) -> Iterator[str]:
     indexes = " ".join(
         str(index) for index in (*(index for _, index in inputs.vxlan_devices), inputs.injection_ifindex)
     )
-    yield rule(
+    yield commented_rule(
         f"{_probe_packet_match(inputs.networks[0])} ether daddr vmap {{ {targets} }}", f"probes; ifindex {indexes}"
     )
     yield f"meta protocol != @{LEASE} accept"

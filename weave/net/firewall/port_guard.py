@@ -21,7 +21,7 @@ from weave.net.model import Attachment, Mac, Packed
 from weave.net.naming import HOST_PREFIX
 from weave.netlink.nftables import NFPROTO_BRIDGE, Element
 from weave.nft.hooks import PORTS, TUNNELS
-from weave.nft.table import Chain, NftSet, SetUpdateMethod, Table, base_chain, rule
+from weave.nft.table import Chain, NftSet, SetUpdateMethod, Table, base_chain, commented_rule
 
 SENDERS4 = "senders4"
 MACS = "macs"
@@ -144,11 +144,14 @@ def anti_spoofing_table(ports: Iterable[GuardedPort], *, match_nd_target: bool =
         )
         for name, kind in _TYPES.items()
     ]
-    advertised = [rule(text, comment) for comment, text in (_ADVERTISED if match_nd_target else _UNCHECKED)]
+    advertised = [commented_rule(text, comment) for comment, text in (_ADVERTISED if match_nd_target else _UNCHECKED)]
     return Table(
         PORTS,
         sets,
-        [Chain("advertised", advertised), base_chain(PORTS, GUARD, (rule(text, comment) for comment, text in _RULES))],
+        [
+            Chain("advertised", advertised),
+            base_chain(PORTS, GUARD, (commented_rule(text, comment) for comment, text in _RULES)),
+        ],
     )
 
 

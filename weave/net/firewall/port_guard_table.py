@@ -9,7 +9,7 @@ from weave.addresses import IPInterface
 from weave.logs import fields
 from weave.net.firewall.port_guard import GuardedPort, anti_spoofing_elements, anti_spoofing_table, can_match_nd_target
 from weave.net.model import Packed
-from weave.netlink.nftables import transaction
+from weave.netlink.nftables import element_transaction
 from weave.nft import runner as nft
 from weave.nft.hooks import PORTS
 from weave.nft.kernel import Nftables
@@ -72,7 +72,7 @@ class AntiSpoofingTable:
                 self._set_port(port.name, before)
             raise
 
-    def revoke_source_addresses(self, name: str, addresses: Iterable[IPInterface] | None = None) -> None:
+    def revoke_source_ips(self, name: str, addresses: Iterable[IPInterface] | None = None) -> None:
         """Stop accepting these source addresses from a bridge port. If `addresses` is None, drop all its packets."""
         known = self._ports.get(name)
         if known is not None:
@@ -91,7 +91,7 @@ class AntiSpoofingTable:
             old = anti_spoofing_elements(before) if before else []
             new = anti_spoofing_elements(port) if port else []
             self.table.update_elements(
-                transaction(
+                element_transaction(
                     [element for element in old if element not in new],
                     [element for element in new if element not in old],
                 )

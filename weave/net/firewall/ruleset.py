@@ -22,7 +22,7 @@ from contextlib import suppress
 from weave.addresses import IPAddress, IPNetwork, ip_network
 from weave.netlink.conntrack import NatEntry
 from weave.nft.hooks import GUARD, NAT
-from weave.nft.table import IP, MASQUERADE, Chain, Table, address_sets, anonymous_set, base_chain, rule
+from weave.nft.table import IP, MASQUERADE, Chain, Table, address_sets, anonymous_set, base_chain, commented_rule
 
 VTEPS = "vteps"
 LOCAL = "local"
@@ -44,7 +44,7 @@ def vxlan_filter_table(
     The table therefore drops VXLAN from weave's containers, and exempts VXLAN from other unknown sources from NAT.
     WireGuard, ESP, the sleeve and the mesh authenticate by key, so their ports need no such rules.
     """
-    not_vxlan = rule(f"th dport != {port} accept", "not VXLAN")  # faster than also comparing the protocol
+    not_vxlan = commented_rule(f"th dport != {port} accept", "not VXLAN")  # faster than also comparing the protocol
     isolated = None if subnets is None else _sort_subnets(subnets)
     vxlan = f"th dport {port} meta l4proto 17"
     return Table(
@@ -57,14 +57,14 @@ def vxlan_filter_table(
                 [
                     not_vxlan,
                     *(
-                        rule(
+                        commented_rule(
                             f'{ip} saddr @{VTEPS}{version} iifname != "{bridge}" accept',
                             f"VXLAN from IPv{version} peers",
                         )
                         for version, ip in IP.items()
                     ),
-                    rule(f'{vxlan} iifname "{bridge}" counter drop', "VXLAN from containers"),
-                    rule(f"{vxlan} counter drop", "VXLAN from unknown hosts"),
+                    commented_rule(f'{vxlan} iifname "{bridge}" counter drop', "VXLAN from containers"),
+                    commented_rule(f"{vxlan} counter drop", "VXLAN from unknown hosts"),
                 ],
             ),
             base_chain(
@@ -73,17 +73,17 @@ def vxlan_filter_table(
                 [
                     not_vxlan,
                     *(
-                        rule(f"{ip} saddr @{VTEPS}{version} accept", f"VXLAN from IPv{version} peers")
+                        commented_rule(f"{ip} saddr @{VTEPS}{version} accept", f"VXLAN from IPv{version} peers")
                         for version, ip in IP.items()
                     ),
-                    rule(f'{vxlan} iifname != "{bridge}" notrack', "no SNAT for VXLAN from unknown hosts"),
+                    commented_rule(f'{vxlan} iifname != "{bridge}" notrack', "no SNAT for VXLAN from unknown hosts"),
                 ],
             ),
             base_chain(
                 GUARD,
                 "forward",
                 [
-                    rule(
+                    commented_rule(
                         f'{vxlan} iifname "{bridge}" oifname != "{bridge}" counter drop',
                         "VXLAN from containers to other hosts",
                     ),
@@ -105,8 +105,8 @@ def _drop_redirects_chain(bridge: str) -> Chain:
         GUARD,
         "redirects",
         [
-            rule(f'oifname "{bridge}" icmp type 5 drop', "ICMP redirects"),
-            rule(f'oifname "{bridge}" icmpv6 type 137 drop', "ICMPv6 redirects"),
+            commented_rule(f'oifname "{bridge}" icmp type 5 drop', "ICMP redirects"),
+            commented_rule(f'oifname "{bridge}" icmpv6 type 137 drop', "ICMPv6 redirects"),
         ],
     )
 
@@ -120,12 +120,12 @@ def _subnet_isolation_rules(ordered: Sequence[IPNetwork], bridge: str, mac: str)
     """
     for subnet in ordered:
         ip = IP[subnet.version]
-        yield rule(f"{ip} saddr {subnet} {ip} daddr {subnet} accept", f"within {subnet}")
-    yield rule(f'iifname "{bridge}" oifname "{bridge}" ether daddr {mac} drop', "between subnets")
+        yield commented_rule(f"{ip} saddr {subnet} {ip} daddr {subnet} accept", f"within {subnet}")
+    yield commented_rule(f'iifname "{bridge}" oifname "{bridge}" ether daddr {mac} drop', "between subnets")
     for version, ip in IP.items():
         if sum(subnet.version == version for subnet in ordered) > 1:
             listed = anonymous_set(ordered, version)
-            yield rule(
+            yield commented_rule(
                 f'iifname "{bridge}" oifname "{bridge}" {ip} saddr {listed} {ip} daddr {listed} drop',
                 f"bridged between IPv{version} subnets",
             )
@@ -158,18 +158,22 @@ def nat_table(
         ip = IP[subnet.version]
         comment = f"{MASQUERADE_COMMENT} {subnet}"
         masquerading += [
-            rule(f'oifname "{bridge}" {ip} daddr {subnet} {ip} saddr != {subnet} {MASQUERADE}', f"{comment} in"),
-            rule(f'oifname != "{bridge}" {ip} saddr {subnet} {ip} daddr != {subnet} {MASQUERADE}', f"{comment} out"),
+            commented_rule(
+                f'oifname "{bridge}" {ip} daddr {subnet} {ip} saddr != {subnet} {MASQUERADE}', f"{comment} in"
+            ),
+            commented_rule(
+                f'oifname != "{bridge}" {ip} saddr {subnet} {ip} daddr != {subnet} {MASQUERADE}', f"{comment} out"
+            ),
         ]
         identity_snat.append(
-            rule(
+            commented_rule(
                 f'oifname "{bridge}" {ip} saddr {subnet} {ip} daddr {subnet} {ip} daddr != @{LOCAL}{subnet.version} '
                 f"snat {ip} to {ip} saddr",
                 f"keep sources between hosts {subnet}",
             )
         )
         identity_snat += [
-            rule(
+            commented_rule(
                 f'oifname "{bridge}" {ip} saddr {subnet} {ip} daddr {whole} {ip} daddr != {own} '
                 f"snat {ip} to {ip} saddr",
                 f"keep sources to other clusters {subnet}",
@@ -180,7 +184,7 @@ def nat_table(
     if not masquerading:
         return None
     masquerading[:0] = [
-        rule(
+        commented_rule(
             f'oifname "{bridge}" {IP[own.version]} saddr {whole} {IP[own.version]} saddr != {own} accept',
             f"keep sources of other clusters in {whole}",
         )
@@ -189,7 +193,7 @@ def nat_table(
     if local is None:
         return Table(NAT, [], [base_chain(NAT, SOURCE_CHAIN, masquerading)])
     exempt = [
-        rule(f'oifname "{bridge}" {ip} daddr @{LOCAL}{version} accept', "keep sources for local containers")
+        commented_rule(f'oifname "{bridge}" {ip} daddr @{LOCAL}{version} accept', "keep sources for local containers")
         for version, ip in IP.items()
     ]
     return Table(
@@ -201,7 +205,7 @@ def nat_table(
 
 def is_flow_missing_snat(subnets: Iterable[IPNetwork], entry: NatEntry) -> bool:
     """Return whether a flow enters or leaves a masqueraded subnet without SNAT, and has never been answered."""
-    if entry.has_seen_reply or entry.source != entry.client_address:
+    if entry.has_seen_reply or entry.snat_address != entry.client_address:
         return False
     return any((entry.client_address in subnet) != (entry.server_address in subnet) for subnet in subnets)
 
@@ -211,10 +215,10 @@ def is_stale_masquerade(subnets: Iterable[IPNetwork], former: Iterable[IPNetwork
 
     An established TCP connection keeps its SNAT.
     """
-    if entry.source == entry.client_address:
+    if entry.snat_address == entry.client_address:
         return is_flow_missing_snat(subnets, entry)
     crosses_former = any((entry.client_address in subnet) != (entry.server_address in subnet) for subnet in former)
-    return crosses_former and not entry.is_answered_tcp
+    return crosses_former and not entry.is_tcp_with_reply
 
 
 def masqueraded_subnets(comments: Iterable[str]) -> frozenset[IPNetwork]:

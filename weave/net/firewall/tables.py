@@ -33,36 +33,38 @@ class WeaveFirewallTables:
     """Owns the nftables tables `weave` and `weave_nat`. After changing an attribute, call `table.apply`."""
 
     def __init__(self, config: DatapathConfig, kernel: Nftables) -> None:
-        self.vteps: frozenset[IPAddress] = frozenset()
-        self.masqueraded: frozenset[IPNetwork] = frozenset()
-        self.subnets: frozenset[IPNetwork] = frozenset()
+        self.allowed_vteps: frozenset[IPAddress] = frozenset()
+        self.subnets_to_masquerade: frozenset[IPNetwork] = frozenset()
+        self.bridge_subnets: frozenset[IPNetwork] = frozenset()
         """The subnets in which the bridge has an address of the host."""
-        self.source_preserving_ips: frozenset[IPAddress] | None = None
+        self.snat_exempt_container_ips: frozenset[IPAddress] | None = None
         """The local containers that see the addresses of external clients despite masquerading; None turns that off."""
-        self._conntrack = ConntrackCleaner("masquerade", self._stale_conntrack_filter)
+        self._conntrack_cleaner = ConntrackCleaner("masquerade", self._stale_conntrack_filter)
         self.table = ManagedTable(
             "firewall",
             (GUARD, NAT),
             self._desired_tables,
             kernel=kernel,
             impact="the VXLAN guard and masquerading are not up to date",
-            conntrack=self._conntrack if kernel.namespace is None else None,
+            conntrack=self._conntrack_cleaner if kernel.namespace is None else None,
         )
         self._nat_changed_at = -inf
         self._loaded_masqueraded_subnets: frozenset[IPNetwork] = frozenset()
         """The masqueraded subnets of the last load."""
-        self.table.on_damaged.subscribe(self._on_table_drift)
+        self.table.on_drift.subscribe(self._on_table_drift)
         self._config = config
         self._is_wiped = False
 
     def adopt_existing_tables(self) -> None:
         """Read the allowed VTEPs and the SNAT settings from the existing tables, so a restart interrupts no traffic."""
         kernel = self.table.nft_client
-        self.vteps = self._read_address_set(GUARD, VTEPS)
-        self.masqueraded = masqueraded_subnets(rule.comment for rule in kernel.rules(NAT))
-        self._loaded_masqueraded_subnets = self.masqueraded
+        self.allowed_vteps = self._read_address_set(GUARD, VTEPS)
+        self.subnets_to_masquerade = masqueraded_subnets(rule.comment for rule in kernel.rules(NAT))
+        self._loaded_masqueraded_subnets = self.subnets_to_masquerade
         nat = kernel.table_schema(NAT)
-        self.source_preserving_ips = self._read_address_set(NAT, LOCAL) if nat is not None and nat.sets else None
+        self.snat_exempt_container_ips = (
+            self._read_address_set(NAT, LOCAL) if nat is not None and nat.set_names else None
+        )
 
     async def wipe(self) -> None:
         """Delete the nftables tables `weave` and `weave_nat`."""
@@ -91,19 +93,22 @@ class WeaveFirewallTables:
     def _desired_tables(self) -> list[Table]:
         if self._is_wiped:
             return []
-        if self.masqueraded != self._loaded_masqueraded_subnets:
-            self._conntrack.record_removed_rules(self._loaded_masqueraded_subnets - self.masqueraded)
-            self._loaded_masqueraded_subnets = self.masqueraded
+        if self.subnets_to_masquerade != self._loaded_masqueraded_subnets:
+            self._conntrack_cleaner.record_removed_rules(self._loaded_masqueraded_subnets - self.subnets_to_masquerade)
+            self._loaded_masqueraded_subnets = self.subnets_to_masquerade
             self._nat_changed_at = trio.current_time()
         config = self._config
         guard = vxlan_filter_table(
-            self.vteps,
-            None if config.route_subnets else self.subnets,
+            self.allowed_vteps,
+            None if config.route_subnets else self.bridge_subnets,
             bridge=config.bridge,
             mac=naming.bridge_mac(config.peer),
             port=config.port,
         )
         nat = nat_table(
-            self.masqueraded, bridge=config.bridge, local=self.source_preserving_ips, joined=config.joined_ranges
+            self.subnets_to_masquerade,
+            bridge=config.bridge,
+            local=self.snat_exempt_container_ips,
+            joined=config.joined_ranges,
         )
         return [guard] if nat is None else [guard, nat]

@@ -31,41 +31,41 @@ NAMESPACE_DIRECTORIES = (Path("/run/netns"), Path("/run/docker/netns"))
 class HostVeth:
     """The host end of a container's veth pair."""
 
-    container: str
-    interface: str
+    container_id: str
+    container_ifname: str
     link: NetworkDevice
 
 
 def list_host_veths(netlink: Netlink) -> list[HostVeth]:
     """Return all host-side veths, including those detached from the bridge, sorted by container and interface."""
     ends = []
-    for link in links(netlink):
+    for link in list_links(netlink):
         owner = naming.parse_veth_owner(link.name, link.alias) if link.kind == "veth" else None
         if owner is not None:
             ends.append(HostVeth(*owner, link))
-    return sorted(ends, key=lambda end: (end.container, end.interface))
+    return sorted(ends, key=lambda end: (end.container_id, end.container_ifname))
 
 
 def read_attachment(netlink: Netlink, host_end: HostVeth) -> Attachment | None:
     """Return the container end of a veth pair; None if its namespace is being removed or cannot be identified."""
-    if host_end.link.peer_namespace is None:
+    if host_end.link.peer_nsid is None:
         return None
     try:
-        device = link_by_index(netlink, host_end.link.peer_index, host_end.link.peer_namespace)
-        assigned = interface_addresses(netlink, host_end.link.peer_index, host_end.link.peer_namespace)
+        device = link_by_index(netlink, host_end.link.peer_index, host_end.link.peer_nsid)
+        assigned = interface_addresses(netlink, host_end.link.peer_index, host_end.link.peer_nsid)
     except NetlinkFailure:
         return None
     return Attachment(
-        host_end.container, host_end.interface, device.mac, in_order(assigned), device.mtu, host_end.link.name
+        host_end.container_id, host_end.container_ifname, device.mac, in_order(assigned), device.mtu, host_end.link.name
     )
 
 
 def find_namespace(netlink: Netlink, nsid: int) -> Path | None:
     """Return a path to the namespace with this nsid; None if it is not found."""
-    return next((path for candidate, path in namespaces(netlink) if candidate == nsid), None)
+    return next((path for candidate, path in list_namespaces(netlink) if candidate == nsid), None)
 
 
-def namespaces(netlink: Netlink) -> Iterator[tuple[int | None, Path]]:
+def list_namespaces(netlink: Netlink) -> Iterator[tuple[int | None, Path]]:
     """Yield the nsid and the path of each network namespace that has a name or a running process."""
     seen: set[int] = set()
     for path in _namespace_paths():
@@ -86,12 +86,12 @@ def link_by_index(netlink: Netlink, index: int, nsid: int | None = None) -> Netw
     return read_link(netlink.query(messages.get_link_by_index(index, nsid), "look up a device"))
 
 
-def links(netlink: Netlink) -> list[NetworkDevice]:
+def list_links(netlink: Netlink) -> list[NetworkDevice]:
     """Return every device."""
     return [read_link(body) for body in netlink.dump(messages.dump_links(), "list devices")]
 
 
-def addresses(netlink: Netlink, index: int = 0, nsid: int | None = None) -> list[Address]:
+def list_addresses(netlink: Netlink, index: int = 0, nsid: int | None = None) -> list[Address]:
     """Return the IPs of the device with the ifindex `index`, or by default of all devices.
 
     `nsid` is the nsid of the namespace to read; the default is the current namespace. The result omits weave's VIPs,
@@ -103,7 +103,9 @@ def addresses(netlink: Netlink, index: int = 0, nsid: int | None = None) -> list
 
 def interface_addresses(netlink: Netlink, index: int, nsid: int | None = None) -> list[IPInterface]:
     """Return the addresses of one device, without link-local ones."""
-    return [address.interface for address in addresses(netlink, index, nsid) if not address.interface.ip.is_link_local]
+    return [
+        address.interface for address in list_addresses(netlink, index, nsid) if not address.interface.ip.is_link_local
+    ]
 
 
 def underlay_addresses(
@@ -111,27 +113,27 @@ def underlay_addresses(
 ) -> tuple[IPAddress, ...]:
     """Return this host's underlay addresses. `confirmed` lists this host's source IPs as observed by peers."""
     return uplink.underlay_addresses(
-        links(netlink), addresses(netlink), _read_routes(netlink), config.devices, confirmed
+        list_links(netlink), list_addresses(netlink), _read_routes(netlink), config.devices, confirmed
     )
 
 
 def foreign_container_bridges(netlink: Netlink, config: DatapathConfig) -> frozenset[str]:
     """Return the bridges of other container networks on this host."""
-    return uplink.foreign_container_bridges(links(netlink), _read_routes(netlink), config.devices)
+    return uplink.foreign_container_bridges(list_links(netlink), _read_routes(netlink), config.devices)
 
 
 def uplink_bridges(netlink: Netlink) -> frozenset[str]:
     """Return the bridges that connect this host to a LAN."""
-    devices = links(netlink)
+    devices = list_links(netlink)
     bridges = frozenset(device.name for device in devices if device.kind == "bridge")
     return bridges - uplink.foreign_container_bridges(devices, _read_routes(netlink), ())
 
 
-def segment_mtu(netlink: Netlink, config: DatapathConfig) -> int:
+def overlay_mtu(netlink: Netlink, config: DatapathConfig) -> int:
     """Return the overlay MTU, computed from the underlay MTU."""
-    return uplink.segment_mtu(
-        links(netlink),
-        addresses(netlink),
+    return uplink.overlay_mtu(
+        list_links(netlink),
+        list_addresses(netlink),
         _read_routes(netlink),
         config.devices,
         advertised=config.advertise,
@@ -141,7 +143,7 @@ def segment_mtu(netlink: Netlink, config: DatapathConfig) -> int:
 
 def underlay_mtu(netlink: Netlink, own_devices: Collection[str]) -> int:
     """Return the lowest MTU of the uplinks."""
-    return uplink.underlay_mtu(links(netlink), addresses(netlink), _read_routes(netlink), own_devices)
+    return uplink.underlay_mtu(list_links(netlink), list_addresses(netlink), _read_routes(netlink), own_devices)
 
 
 def max_udp_payload(netlink: Netlink, own_devices: Collection[str]) -> int:
@@ -158,8 +160,8 @@ def overlapping_routes(netlink: Netlink, network: IPNetwork, bridge: str) -> lis
     }
     if not overlapping:
         return []
-    names = {link.index: link.name for link in links(netlink)}
-    assigned = addresses(netlink)
+    names = {link.index: link.name for link in list_links(netlink)}
+    assigned = list_addresses(netlink)
     return [
         ForeignRoute(
             destination,
@@ -173,15 +175,15 @@ def overlapping_routes(netlink: Netlink, network: IPNetwork, bridge: str) -> lis
 
 def host_addresses(netlink: Netlink, own_devices: Collection[str]) -> dict[IPAddress, str]:
     """Return the host's addresses with their device names, except the addresses on weave's devices."""
-    names = {link.index: link.name for link in links(netlink)}
+    names = {link.index: link.name for link in list_links(netlink)}
     return {
         address.interface.ip: names[address.ifindex]
-        for address in addresses(netlink)
+        for address in list_addresses(netlink)
         if address.ifindex in names and names[address.ifindex] not in own_devices
     }
 
 
-def addresses_by_stability(netlink: Netlink, own_devices: Collection[str]) -> dict[IPAddress, str]:
+def addresses_most_stable_first(netlink: Netlink, own_devices: Collection[str]) -> dict[IPAddress, str]:
     """Return the host's addresses that have passed duplicate address detection, the most stable first.
 
     The order is: static, then SLAAC or DHCP, then temporary (secondary in IPv4), then deprecated addresses. Ties are
@@ -199,7 +201,7 @@ def addresses_by_stability(netlink: Netlink, own_devices: Collection[str]) -> di
     devices = host_addresses(netlink, own_devices)
     return {
         address.interface.ip: devices[address.interface.ip]
-        for address in sorted(addresses(netlink), key=rank)
+        for address in sorted(list_addresses(netlink), key=rank)
         if address.interface.ip in devices and not address.flags & IFA_F_TENTATIVE
     }
 

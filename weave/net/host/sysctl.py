@@ -12,7 +12,7 @@ _NF_CALL = _NET / "bridge/bridge-nf-call-iptables"
 
 
 @cache
-def has_ipv6() -> bool:
+def kernel_supports_ipv6() -> bool:
     """Return whether this kernel supports IPv6."""
     return (_NET / "ipv6").is_dir()
 
@@ -44,7 +44,7 @@ def configure_container_interface(interface: str, *, ipv6: bool) -> None:
         os.close(directory)
 
 
-def configure_interface(interface: str, *, ipv6: bool) -> bool:
+def configure_address_sysctls(interface: str, *, ipv6: bool) -> bool:
     """Set the address-related sysctls of an interface; return whether IPv6 is enabled. Raises `OSError`.
 
     The interface ignores router advertisements, and promotes secondary addresses when the primary address is removed.
@@ -59,7 +59,7 @@ def configure_interface(interface: str, *, ipv6: bool) -> bool:
     return is_ipv6_enabled(interface)
 
 
-def enable_forwarding() -> bool:
+def enable_ipv4_forwarding() -> bool:
     """Enable IPv4 forwarding; return False if it was enabled already. Raises `OSError`."""
     if (_NET / "ipv4/ip_forward").read_text().strip() == "1":
         return False

@@ -45,7 +45,7 @@ def underlay_addresses(
     return tuple(dict.fromkeys(address.interface.ip for address in usable))
 
 
-def segment_mtu(
+def overlay_mtu(
     links: Sequence[NetworkDevice],
     addresses: Sequence[Address],
     routes: Sequence[KernelRoute],
@@ -80,7 +80,7 @@ def underlay_mtu(
     primary = {link.index: link.mtu for link in _primary_uplinks(links, addresses, routes, own_devices)}
     if not primary:
         return limits.DEFAULT_UNDERLAY_MTU
-    limiting = [route.mtu for route in routes if _is_default(route) and route.mtu and route.ifindex in primary]
+    limiting = [route.mtu for route in routes if _is_default_route(route) and route.mtu and route.ifindex in primary]
     return min(limits.MAX_PACKET, *primary.values(), *limiting)
 
 
@@ -91,7 +91,7 @@ def foreign_container_bridges(
 
     A bridge with the default route or with a NIC is omitted, because it is an uplink.
     """
-    defaults = {route.ifindex for route in routes if _is_default(route)}
+    defaults = {route.ifindex for route in routes if _is_default_route(route)}
     with_nics = _bridges_with_nics(links)
     return frozenset(
         link.name
@@ -130,7 +130,7 @@ def _primary_uplinks(
 ) -> list[NetworkDevice]:
     """Return the uplinks with a default route; if there is no default route, all uplinks that have an address."""
     uplinks = _uplinks(links, routes, own_devices)
-    defaults = {route.ifindex for route in routes if _is_default(route)}
+    defaults = {route.ifindex for route in routes if _is_default_route(route)}
     addressed = {address.ifindex for address in addresses if address.scope == RT_SCOPE_UNIVERSE}
     return [link for link in uplinks if link.index in defaults] or [link for link in uplinks if link.index in addressed]
 
@@ -142,7 +142,7 @@ def _uplinks(
 
     A bridge that has a NIC as a port is an uplink, because such a bridge has the host's IP (Proxmox, libvirt, LXD).
     """
-    defaults = {route.ifindex for route in routes if _is_default(route)}
+    defaults = {route.ifindex for route in routes if _is_default_route(route)}
     uplinks = [
         link
         for link in links
@@ -160,5 +160,5 @@ def _bridges_with_nics(links: Iterable[NetworkDevice]) -> frozenset[int]:
     return frozenset(link.master for link in links if link.master and link.kind in NIC_KINDS)
 
 
-def _is_default(route: KernelRoute) -> bool:
+def _is_default_route(route: KernelRoute) -> bool:
     return route.destination.prefixlen == 0 and route.gateway is not None

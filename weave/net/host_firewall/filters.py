@@ -131,7 +131,9 @@ class IptablesLegacyFilter:
 
 async def _run_iptables_restore(program: str, edits: Sequence[Edit], namespace: int | None) -> None:
     """Apply rule edits atomically with `iptables-restore`."""
-    await _run([f"{program}-restore", "--noflush", f"--wait={LOCK_WAIT_S}"], iptables.restore_script(edits), namespace)
+    await _run(
+        [f"{program}-restore", "--noflush", f"--wait={LOCK_WAIT_S}"], iptables.build_restore_input(edits), namespace
+    )
 
 
 async def _run(command: Sequence[str], stdin: str, namespace: int | None) -> str:

@@ -46,8 +46,8 @@ def desired_xml_files(
     """
     ports = tuple(ports)
     subnets = sorted(exposed, key=lambda subnet: (subnet.version, subnet))
-    inside = [port for port in ports if port.is_used_by_containers]
-    outside = [port for port in ports if not port.is_used_by_containers]
+    inside = [port for port in ports if port.is_inbound_from_containers]
+    outside = [port for port in ports if not port.is_inbound_from_containers]
     files = {
         ZONE: _xml_file(
             "<zone>",
@@ -80,7 +80,7 @@ def _xml_name_attribute(bridge: str) -> str:
     return f"name={quoteattr(bridge)}"
 
 
-def plan_files(desired: Mapping[str, str], actual: Mapping[str, str]) -> dict[str, str | None]:
+def plan_file_changes(desired: Mapping[str, str], actual: Mapping[str, str]) -> dict[str, str | None]:
     """Return the new content of each file to change (None: delete). Files without weave's marker are skipped."""
     managed = {name for name in FILES if MARK in actual.get(name, MARK)}
     return {name: desired.get(name) for name in FILES if name in managed and desired.get(name) != actual.get(name)}
@@ -121,12 +121,12 @@ def runtime_only_settings(running: Settings, permanent: Settings, podman_subnets
     )
 
 
-def subnets_of_podman(networks: str) -> list[str]:
+def parse_podman_subnets(networks: str) -> list[str]:
     """Return the subnets in the output of `podman network inspect`. The output format varies by Podman version."""
     return _SUBNET.findall(networks)
 
 
-def weave_networks_of_podman(networks: str) -> frozenset[str]:
+def parse_podman_weave_networks(networks: str) -> frozenset[str]:
     """Return the networks with the driver `weave` in the output of `podman network inspect`."""
     try:
         return frozenset(

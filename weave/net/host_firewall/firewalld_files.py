@@ -21,12 +21,12 @@ from weave.net.host_firewall.firewalld import (
     desired_xml_files,
     is_config_loaded,
     is_in_a_zone,
+    parse_podman_subnets,
+    parse_podman_weave_networks,
     parse_settings,
-    plan_files,
+    plan_file_changes,
     plan_podman_reload,
     runtime_only_settings,
-    subnets_of_podman,
-    weave_networks_of_podman,
 )
 from weave.net.limits import SLOW_PROGRAM_DEADLINE_S
 from weave.net.model import RequiredInboundPort
@@ -60,7 +60,7 @@ class Firewalld:
     def __init__(self, namespace: int | None, directory: Path = DIRECTORY) -> None:
         self._namespace = namespace
         self._directory = directory
-        self._is_loaded: bool | None = None
+        self._is_config_loaded: bool | None = None
         """Whether firewalld has loaded the current contents of weave's files; None if unknown, as after a start."""
 
     async def reconcile(self, bridge: str, exposed: Iterable[IPNetwork], ports: Iterable[RequiredInboundPort]) -> bool:
@@ -78,17 +78,17 @@ class Firewalld:
 
     async def _apply_files(self, desired: Mapping[str, str]) -> bool:
         actual = {name: path.read_text(errors="replace") for name in FILES if (path := self._directory / name).exists()}
-        changes = plan_files(desired, actual)
+        changes = plan_file_changes(desired, actual)
         for name, text in changes.items():
-            self._write(self._directory / name, text)
+            self._write_or_delete(self._directory / name, text)
         if changes:
-            self._is_loaded = False
-        if not self._is_loaded:
+            self._is_config_loaded = False
+        if not self._is_config_loaded:
             await self._reload_if_safe()
-            self._is_loaded = True
+            self._is_config_loaded = True
         return bool(changes)
 
-    def _write(self, path: Path, text: str | None) -> None:
+    def _write_or_delete(self, path: Path, text: str | None) -> None:
         try:
             if text is None:
                 path.unlink(missing_ok=True)
@@ -104,16 +104,16 @@ class Firewalld:
             running, permanent = await self._zones_and_policies()
         except EnvironmentFailure:  # a listing fails if firewalld detects a removed file in the middle of it
             running, permanent = await self._zones_and_policies()
-        if self._is_loaded is None and is_config_loaded(running, permanent):
+        if self._is_config_loaded is None and is_config_loaded(running, permanent):
             return  # not after a change of files, which firewalld detects a little later
         running |= await self._direct_rules_and_ipsets()
         if any(running[name] for name in _OTHERS) or any(map(any, map(self._directory.glob, _FILES_OF_OTHERS))):
             permanent |= await self._direct_rules_and_ipsets("--permanent")
         networks = await self._inspect_podman_networks()
-        weave_networks = weave_networks_of_podman(networks)
-        lost = runtime_only_settings(running, permanent, subnets_of_podman(networks))
+        weave_networks = parse_podman_weave_networks(networks)
+        lost = runtime_only_settings(running, permanent, parse_podman_subnets(networks))
         if lost:
-            self._is_loaded = True  # not loaded, but only the operator can decide, so do not retry
+            self._is_config_loaded = True  # not loaded, but only the operator can decide, so do not retry
             raise EnvironmentFailure(
                 "firewalld must reload to accept container traffic, but a reload would discard runtime-only settings "
                 f"({', '.join(lost)}); to keep them, run `firewall-cmd --runtime-to-permanent`, "
@@ -141,7 +141,7 @@ class Firewalld:
 
     async def _zones_and_policies(self) -> tuple[dict[str, frozenset[str]], dict[str, frozenset[str]]]:
         """Return firewalld's runtime configuration and its permanent configuration."""
-        zones, policies, saved_zones, saved_policies = await self._query_all(
+        zones, policies, saved_zones, saved_policies = await self._run_queries(
             [
                 ["--list-all-zones"],
                 ["--list-all-policies"],
@@ -156,7 +156,7 @@ class Firewalld:
 
     async def _direct_rules_and_ipsets(self, *which: str) -> Settings:
         """Return firewalld's direct rules and ipsets."""
-        outputs = await self._query_all([(*which, *query) for query in _OTHERS.values()])
+        outputs = await self._run_queries([(*which, *query) for query in _OTHERS.values()])
         settings = {name: frozenset(output.splitlines()) for name, output in zip(_OTHERS, outputs, strict=True)}
         for name in " ".join(settings["ipsets"]).split():
             try:
@@ -166,7 +166,7 @@ class Firewalld:
             settings[f"ipset {name}"] = frozenset(entries)
         return settings
 
-    async def _query_all(self, queries: Sequence[Sequence[str]]) -> list[str]:
+    async def _run_queries(self, queries: Sequence[Sequence[str]]) -> list[str]:
         """Run the `firewall-cmd` queries concurrently, because the command starts slowly; return each output."""
         outputs: dict[int, str | EnvironmentFailure] = {}
 

@@ -56,7 +56,7 @@ def read_table(saved: str) -> FilterTable:
     return FilterTable(bases, tuple(steps), {chain: tuple(rules[chain]) for chain in WEAVE_CHAINS & policies.keys()})
 
 
-def restore_script(edits: Sequence[Edit]) -> str:
+def build_restore_input(edits: Sequence[Edit]) -> str:
     """Return the input for `iptables-restore --noflush`. Each chain that the input declares is flushed first."""
     declared = [f":{edit.chain} - [0:0]" for edit in edits if isinstance(edit, ReplaceChainRules)]
     return "\n".join([f"*{TABLE}", *declared, *(line for edit in edits for line in _edit_to_lines(edit)), "COMMIT", ""])

@@ -76,7 +76,7 @@ def accepting_base_chains(listing: Json) -> list[tuple[TableName, str]]:
     )
 
 
-def is_firewalld(listing: Json) -> bool:
+def is_managed_by_firewalld(listing: Json) -> bool:
     """Return whether firewalld manages the firewall of this host."""
     return any(
         chain["table"].startswith(FIREWALLD) or chain["name"] == _FIREWALLD_CHAIN

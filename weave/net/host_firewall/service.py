@@ -53,7 +53,7 @@ class HostFirewall:
     def __init__(
         self, config: DatapathConfig, netlink: Netlink, namespace: int | None, repairs: DriftRepairLog
     ) -> None:
-        self.chains: frozenset[str] = frozenset()
+        self.chains_that_may_drop: frozenset[str] = frozenset()
         """Chains of other programs whose rules may drop weave's packets."""
         self._config = config
         self._netlink = netlink
@@ -63,7 +63,7 @@ class HostFirewall:
         """None until the first `set_exposed_subnets`, so that the rules of the previous router process stay."""
         self._last_written_rules: dict[tuple[str, NetfilterHook], LastWrittenRules] = {}
         """The router's last write to each table."""
-        self._failures: dict[str, str] = {}
+        self._errors_by_table: dict[str, str] = {}
         """The failures that have been logged, by table."""
         self._firewalld = Firewalld(namespace)
         self._legacy_fingerprints = iptables_legacy_fingerprints(namespace)
@@ -93,10 +93,10 @@ class HostFirewall:
 
     async def wipe(self) -> None:
         """Remove weave's rules; raise `FirewallNotCleaned` if some rules remain."""
-        self._failures.clear()
+        self._errors_by_table.clear()
         await self._apply_rules(NO_RULES)
-        if self._failures:
-            reasons = "; ".join(f"{subject}: {reason}" for subject, reason in sorted(self._failures.items()))
+        if self._errors_by_table:
+            reasons = "; ".join(f"{subject}: {reason}" for subject, reason in sorted(self._errors_by_table.items()))
             raise FirewallNotCleaned(
                 f"cannot remove weave's rules from the host's firewall ({reasons}); repair the "
                 "firewall, then run `weave reset --force`"
@@ -107,9 +107,9 @@ class HostFirewall:
         return iptables_legacy_fingerprints(self._namespace) != self._legacy_fingerprints
 
     @property
-    def has_failed(self) -> bool:
+    def has_last_update_failed(self) -> bool:
         """Return whether the last update of any host firewall table failed, so that weave's rules may be missing."""
-        return bool(self._failures)
+        return bool(self._errors_by_table)
 
     async def _apply_rules(self, rules: Rules) -> None:
         async with self._lock:
@@ -124,13 +124,13 @@ class HostFirewall:
                     NftFilter(table_name, self._namespace, nftables.is_iptables_nft(table_name, listing))
                     for table_name in await self._list_tables_that_may_drop(listing, deciding)
                 ]
-                if nftables.is_firewalld(listing):
+                if nftables.is_managed_by_firewalld(listing):
                     with self._catch_and_log_failure("firewalld"):
                         await self._update_firewalld(enabled=rules is not NO_RULES)
             for table in filters:
                 with self._catch_and_log_failure(str(table)):
                     deciding |= await self._reconcile_table_with_retry(table, rules)
-            self.chains = frozenset(deciding)
+            self.chains_that_may_drop = frozenset(deciding)
 
     async def _reconcile_table_with_retry(self, table: HostFilterBackend, rules: Rules) -> set[str]:
         """Reconcile a filter table, and retry on failure: a concurrent firewall reload may be changing the table."""
@@ -197,11 +197,11 @@ class HostFirewall:
         """Catch and log a failure to update the firewall table `subject`. A repeated error is logged only once."""
         try:
             yield
-            self._failures.pop(subject, None)
+            self._errors_by_table.pop(subject, None)
         except EnvironmentFailure as exc:
-            if self._failures.get(subject) != str(exc):
+            if self._errors_by_table.get(subject) != str(exc):
                 log.warning(
                     "cannot add weave's rules to the host's firewall, which may drop container traffic",
                     extra=fields(table=subject, reason=exc),
                 )
-            self._failures[subject] = str(exc)
+            self._errors_by_table[subject] = str(exc)

@@ -1,4 +1,7 @@
-"""Configure XFRM associations and policies, and receive notifications about them. Blocking, except for `listen`."""
+"""Configure XFRM associations and policies, and receive notifications about them.
+
+All functions block, except for `dispatch_xfrm_events`.
+"""
 
 import errno
 import logging
@@ -22,7 +25,14 @@ from weave.netlink import constants as nl
 from weave.netlink import listener, xfrm
 from weave.netlink.codec import Message, split_datagram
 from weave.netlink.connection import RECEIVE_BYTES, Netlink, NetlinkFailure
-from weave.netlink.xfrm import AssociationState, PolicySelector, PolicyState, SaAcquire, SaExpired, SecurityAssociation
+from weave.netlink.xfrm import (
+    InstalledAssociation,
+    InstalledPolicy,
+    PolicySelector,
+    SaAcquire,
+    SaExpired,
+    SecurityAssociation,
+)
 
 if TYPE_CHECKING:
     from weave.net.crypt.key_messages import UnderlayAddressPair
@@ -52,7 +62,7 @@ class Ipsec:
         """Remove an IPsec SA; ignore a missing SA."""
         self._remove(xfrm.delete_association(*association_id), f"remove an ESP association to {association_id[0]}")
 
-    def reconcile(
+    def reconcile_policies(
         self, desired: Mapping[PolicySelector, int], preserved_pairs: Collection["UnderlayAddressPair"]
     ) -> XfrmPolicyChange:
         """Reconcile the XFRM policies with `desired`; return the changes.
@@ -61,9 +71,9 @@ class Ipsec:
         process. Those policies are not removed.
         """
         change = plan_policies(desired, self.policies(), preserved_pairs)
-        if change.desired:
-            self._netlink.run([xfrm.set_policy(key, spi) for key, spi in change.desired], "set an IPsec policy")
-        for key in change.removed:
+        if change.policies_to_set:
+            self._netlink.run([xfrm.set_policy(key, spi) for key, spi in change.policies_to_set], "set an IPsec policy")
+        for key in change.policies_to_remove:
             self._remove(xfrm.delete_policy(key), "remove an IPsec policy")
         return change
 
@@ -80,21 +90,21 @@ class Ipsec:
             self.remove_association(association_id)
         return missing_associations(actual, known)
 
-    def associations(self) -> list[AssociationState]:
+    def associations(self) -> list[InstalledAssociation]:
         """Return all IPsec SAs in the kernel, including those of other software."""
         return [
             xfrm.read_association(body)
             for body in self._netlink.dump(xfrm.dump_associations(), "list the IPsec associations")
         ]
 
-    def policies(self) -> list[PolicyState]:
+    def policies(self) -> list[InstalledPolicy]:
         """Return weave's XFRM policies in the kernel."""
         policies = map(xfrm.read_policy, self._netlink.dump(xfrm.dump_policies(), "list the IPsec policies"))
         return [policy for policy in policies if policy is not None]
 
     def wipe(self) -> None:
         """Remove weave's IPsec SAs and XFRM policies."""
-        self.reconcile({}, ())
+        self.reconcile_policies({}, ())
         self.remove_orphans((), ())
 
     def _remove(self, message: Message, subject: str) -> None:
@@ -103,14 +113,14 @@ class Ipsec:
                 raise NetlinkFailure(subject, failure.code, failure.reason)
 
 
-def open_monitor() -> socket.socket:
+def open_xfrm_monitor() -> socket.socket:
     """Return a socket for notifications about expired and missing associations, in the calling thread's namespace."""
     return listener.listen(
         nl.NETLINK_XFRM, (xfrm.XFRMNLGRP_ACQUIRE, xfrm.XFRMNLGRP_EXPIRE), subject="listen for IPsec notifications"
     )
 
 
-async def listen(monitor: socket.socket, handle: Callable[[SaExpired | SaAcquire], None]) -> None:
+async def dispatch_xfrm_events(monitor: socket.socket, handle: Callable[[SaExpired | SaAcquire], None]) -> None:
     """Dispatch XFRM expire and acquire notifications. If any are lost, the next `sweep` resyncs the SAs."""
     while True:
         await trio.lowlevel.wait_readable(monitor)

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from weave.addresses import IPAddress
-from weave.netlink.xfrm import REQID, AssociationState, PolicySelector, PolicyState
+from weave.netlink.xfrm import REQID, InstalledAssociation, InstalledPolicy, PolicySelector
 
 if TYPE_CHECKING:
     from weave.net.crypt.key_messages import UnderlayAddressPair
@@ -26,12 +26,12 @@ AssociationId = tuple[IPAddress, int]
 class XfrmPolicyChange:
     """The XFRM policy changes: policies are set first, then obsolete policies are removed."""
 
-    desired: tuple[tuple[PolicySelector, int], ...] = ()
+    policies_to_set: tuple[tuple[PolicySelector, int], ...] = ()
     """The policies to set, each with the outbound SPI; 0 for inbound policies."""
-    removed: tuple[PolicySelector, ...] = ()
+    policies_to_remove: tuple[PolicySelector, ...] = ()
 
     def __bool__(self) -> bool:
-        return bool(self.desired or self.removed)
+        return bool(self.policies_to_set or self.policies_to_remove)
 
 
 def desired_policies(
@@ -51,24 +51,24 @@ def desired_policies(
 
 def plan_policies(
     desired: Mapping[PolicySelector, int],
-    actual: Iterable[PolicyState],
+    actual: Iterable[InstalledPolicy],
     preserved_pairs: Collection["UnderlayAddressPair"] = (),
 ) -> XfrmPolicyChange:
     """Return the XFRM policies to set and to remove. Policies of the IP pairs in `preserved_pairs` are not removed."""
     has = {state.selector: state.spi for state in actual if state.reqid == REQID}
     spared = {(pair.own, pair.other) for pair in preserved_pairs}
     return XfrmPolicyChange(
-        desired=tuple(
+        policies_to_set=tuple(
             (key, desired[key]) for key in sorted(desired, key=_policy_sort_key) if has.get(key) != desired[key]
         ),
-        removed=tuple(
+        policies_to_remove=tuple(
             key for key in sorted(has, key=_policy_sort_key) if key not in desired and _address_pair(key) not in spared
         ),
     )
 
 
 def orphaned_associations(
-    actual: Iterable[AssociationState],
+    actual: Iterable[InstalledAssociation],
     known: Collection[AssociationId],
     preserved_pairs: Collection["UnderlayAddressPair"],
 ) -> list[AssociationId]:
@@ -86,7 +86,9 @@ def orphaned_associations(
     )
 
 
-def missing_associations(actual: Iterable[AssociationState], known: Collection[AssociationId]) -> set[AssociationId]:
+def missing_associations(
+    actual: Iterable[InstalledAssociation], known: Collection[AssociationId]
+) -> set[AssociationId]:
     """Return the IPsec SAs that the router expects but that are missing in the kernel."""
     return set(known) - {(state.destination, state.spi) for state in actual}
 

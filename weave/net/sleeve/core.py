@@ -23,7 +23,7 @@ from weave.net.sleeve.peer import Peer, ReceiveState
 from weave.net.sleeve.protocol import handshake
 from weave.net.sleeve.protocol.handshake import Initiation
 from weave.net.sleeve.protocol.handshake_limiter import HandshakeLimiter, HandshakeVerdict, decrypt_cookie
-from weave.net.sleeve.protocol.keys import matching_key_index, tag_key
+from weave.net.sleeve.protocol.keys import derive_auth_tag_key, matching_key_index
 from weave.net.sleeve.protocol.session import SleeveSession
 from weave.net.sleeve.protocol.wire import (
     COOKIE_HEAD,
@@ -59,27 +59,27 @@ class SleeveCore:
         self, static: KeyPair, psks: Sequence[bytes], random_bytes: Callable[[int], bytes], max_payload: int
     ) -> None:
         self.effects: list[Effect] = []
-        self.refused: Counter[str] = Counter()
+        self.drop_counts: Counter[str] = Counter()
         self.receive_states: dict[int, ReceiveState] = {}
         """The receive state of each session, by local session index."""
-        self.incomplete_sessions: dict[int, ReceiveState] = {}
+        self.sessions_awaiting_batches: dict[int, ReceiveState] = {}
         """The sessions that wait for fragments or for a missing frame batch. `Receiver` also adds sessions."""
         self.peers: dict[str, Peer] = {}
-        self.relay_router = SleeveRelayRouter(Key(static.public), self.peers, self.refused)
+        self.relay_router = SleeveRelayRouter(Key(static.public), self.peers, self.drop_counts)
         """The relaying state, both for local traffic and for traffic forwarded for other peers."""
         self.idle_links = IdleLinks(
-            Key(static.public), self.peers, self.relay_router, self.refused, self.send, self.schedule_timer
+            Key(static.public), self.peers, self.relay_router, self.drop_counts, self.send, self.schedule_timer
         )
         self._timers: list[tuple[float, str]] = []
         self._peers_by_key: dict[Key, Peer] = {}
-        self._initiations: dict[int, Peer] = {}
+        self._peers_by_initiation_index: dict[int, Peer] = {}
         self._static_key_pair = static
         self._path_quality_prober = PathQualityProber(Key(static.public), self.relay_router, self.send)
         self._random_bytes = random_bytes
         self._max_payload = max_payload
         self._handshake_limiter = HandshakeLimiter(random_bytes)
         self._psks: tuple[bytes, ...] = ()
-        self._tag_keys: tuple[bytes, ...] = ()
+        self._handshake_auth_keys: tuple[bytes, ...] = ()
         self.set_psks(psks)
 
     # -- configuration --------------------------------------------------------------------------------------------
@@ -87,7 +87,7 @@ class SleeveCore:
     def set_psks(self, psks: Sequence[bytes]) -> None:
         """Set the pre-shared keys; new handshakes use the first key. Existing sessions last until rekeying."""
         self._psks = tuple(psks)
-        self._tag_keys = tuple(tag_key(psk, Key(self._static_key_pair.public)) for psk in psks)
+        self._handshake_auth_keys = tuple(derive_auth_tag_key(psk, Key(self._static_key_pair.public)) for psk in psks)
 
     def set_peers(self, configs: Sequence[PeerConfig], now: float) -> None:
         """Replace the list of peers. An existing peer keeps its sessions unless its key changed."""
@@ -102,17 +102,17 @@ class SleeveCore:
             if peer is None:
                 peer = self.peers[name] = self._peers_by_key[config.key] = Peer(config, self._max_payload)
                 self.relay_router.add(peer)
-                peer.handshake_at = now
+                peer.next_handshake_at = now
             elif peer.config != config:
                 peer.config = config
                 self.idle_links.wake(peer, now)
                 if peer.needs_handshake(now):
                     peer.handshake_attempts = 0
-                    peer.handshake_at = now
+                    peer.next_handshake_at = now
             self.schedule_timer(peer, now)
         self.idle_links.wake_links_without_relay(now)
 
-    def statuses(self) -> list[PeerStatus]:
+    def peer_statuses(self) -> list[PeerStatus]:
         """Return the state of every path, sorted by peer."""
         return [self.peers[name].status() for name in sorted(self.peers)]
 
@@ -123,7 +123,7 @@ class SleeveCore:
         try:
             match data[0] if data else 0:
                 case DatagramType.CONTROL:
-                    self._handle_control(data, address, now)
+                    self._handle_control_datagram(data, address, now)
                 case DatagramType.INITIATION:
                     self._handle_initiation(data, address, now)
                 case DatagramType.RESPONSE:
@@ -131,9 +131,9 @@ class SleeveCore:
                 case DatagramType.COOKIE:
                     self._handle_cookie(data, now)
                 case _:
-                    self.refused["unknown kind of datagram"] += 1
+                    self.drop_counts["unknown kind of datagram"] += 1
         except RemoteError as exc:
-            self.refused[str(exc)] += 1  # safe as a metric label: a remote host cannot vary these texts
+            self.drop_counts[str(exc)] += 1  # safe as a metric label: a remote host cannot vary these texts
 
     def on_batch_authenticated(
         self, receive_state: ReceiveState, counter: int, previous_highest: int, address: Address, now: float
@@ -146,18 +146,18 @@ class SleeveCore:
         peer.last_frame_at = now
         if (
             counter == previous_highest + 1
-            and receive_state is peer.current
+            and receive_state is peer.current_session
             and address == peer.address
             and not receive_state.recovery.gaps
         ):
             # the common case: the next unit, from the known address, with nothing missing
-            peer.received_at = now
+            peer.last_received_at = now
             peer.unanswered_since = None
             return
         self.idle_links.wake(peer, now)
         receive_state.recovery.record_arrival(counter, previous_highest, now)
         if counter > previous_highest + 1:
-            self.incomplete_sessions[receive_state.session.local] = receive_state
+            self.sessions_awaiting_batches[receive_state.session.local_index] = receive_state
         self._on_authenticated_datagram(receive_state, address, now, is_newest=counter > previous_highest)
 
     # -- time ---------------------------------------------------------------------------------------------------
@@ -167,9 +167,9 @@ class SleeveCore:
         while self._timers and self._timers[0][0] <= now:
             due, name = heappop(self._timers)
             peer = self.peers.get(name)
-            if peer is None or due != peer.scheduled_at:
+            if peer is None or due != peer.timer_scheduled_at:
                 continue
-            peer.scheduled_at = FAR
+            peer.timer_scheduled_at = FAR
             self._run_peer_timers(peer, now)
             self.schedule_timer(peer, now)
         self.send_nacks(now)
@@ -178,18 +178,18 @@ class SleeveCore:
         self._expire_sessions(peer, now)
         if peer.is_idle:
             return
-        if peer.needs_handshake(now) and peer.handshake_at <= now:
-            if peer.is_waking and not peer.handshake_attempts:
+        if peer.needs_handshake(now) and peer.next_handshake_at <= now:
+            if peer.is_waking_from_idle and not peer.handshake_attempts:
                 self._request_peer_address(peer, now)  # the peer's NAT mapping may have changed
             self._initiate_handshake(peer, now, self.relay_router.handshake_addresses(peer))
         elif addresses := self._path_quality_prober.probe_and_select_path(peer, now):
             self._initiate_handshake(peer, now, addresses)
-        elif peer.relay is not None and not peer.answers_quality_probes and peer.retry_direct_path_at <= now:
+        elif peer.relay_name is not None and not peer.supports_quality_probes and peer.retry_direct_path_at <= now:
             peer.retry_direct_path_at = now + limits.DIRECT_RETRY_S
             self._initiate_handshake(peer, now, direct_addresses(peer))
-        if peer.relay in self.peers and now - peer.address_requested_at >= limits.RELOCATE_INTERVAL_S:
+        if peer.relay_name in self.peers and now - peer.address_requested_at >= limits.RELOCATE_INTERVAL_S:
             peer.address_requested_at = now
-            self._send_control(self.peers[peer.relay], PeerAddressRequest(peer.config.key))
+            self._send_control(self.peers[peer.relay_name], PeerAddressRequest(peer.config.key))
         if peer.next_probe_at(now) <= now:
             self._send_probe(peer, now)
             self.idle_links.request_idle(peer, now)
@@ -203,17 +203,17 @@ class SleeveCore:
     def schedule_timer(self, peer: Peer, now: float) -> None:
         """Schedule a peer's next timer. Call this after any change that may bring the peer's deadline forward."""
         due = peer.next_timer_at(now)
-        if due < peer.scheduled_at:
-            peer.scheduled_at = due
+        if due < peer.timer_scheduled_at:
+            peer.timer_scheduled_at = due
             heappush(self._timers, (due, peer.config.name))
 
     def send_nacks(self, now: float) -> None:
         """Send the retransmission requests that are due. This is cheap enough to run after every burst."""
-        for number, receive_state in list(self.incomplete_sessions.items()):
+        for number, receive_state in list(self.sessions_awaiting_batches.items()):
             if (
-                receive_state.recovery.is_idle and not receive_state.reorder_buffer.waiting_batches
+                receive_state.recovery.has_no_missing_batches and not receive_state.reorder_buffer.waiting_batches
             ) or number not in self.receive_states:
-                del self.incomplete_sessions[number]
+                del self.sessions_awaiting_batches[number]
                 continue
             batches = receive_state.recovery.due_nacks(now, receive_state.peer.probe_stats.rtt_s or 0.0)
             if batches:
@@ -222,13 +222,13 @@ class SleeveCore:
     def next_tick_at(self) -> float:
         """Return the time at which `tick` must run next."""
         due = self._timers[0][0] if self._timers else FAR
-        if not self.incomplete_sessions:
+        if not self.sessions_awaiting_batches:
             return due
         return min(
             due,
             *(
                 min(receive_state.recovery.deadline(), receive_state.reorder_buffer.deadline)
-                for receive_state in self.incomplete_sessions.values()
+                for receive_state in self.sessions_awaiting_batches.values()
             ),
         )
 
@@ -236,7 +236,7 @@ class SleeveCore:
 
     def _initiate_handshake(self, peer: Peer, now: float, addresses: Sequence[Address]) -> None:
         peer.schedule_handshake_retry(now, self._random_bytes(1)[0] / 255)
-        cookie = peer.cookie if now < peer.cookie_until else None
+        cookie = peer.cookie if now < peer.cookie_expires_at else None
         try:
             initiation = handshake.initiate(
                 self._static_key_pair,
@@ -249,11 +249,11 @@ class SleeveCore:
             )
         except RemoteError as exc:
             # An invalid key. The mesh admits no such peer, but one peer must never stop the others.
-            self.refused[str(exc)] += 1
+            self.drop_counts[str(exc)] += 1
             return
         for number in peer.add_initiation(initiation):
-            del self._initiations[number]
-        self._initiations[initiation.local_index] = peer
+            del self._peers_by_initiation_index[number]
+        self._peers_by_initiation_index[initiation.local_index] = peer
         for address in addresses:
             self.send(peer, initiation.datagram, address)
         if peer.handshake_attempts > 2 and now - peer.address_requested_at >= limits.LOCATE_INTERVAL_S:
@@ -261,7 +261,7 @@ class SleeveCore:
 
     def _handle_initiation(self, data: bytes, address: Address, now: float) -> None:
         sender, signed, first, second = handshake.split_initiation(data)
-        number = matching_key_index(self._tag_keys, signed, first)
+        number = matching_key_index(self._handshake_auth_keys, signed, first)
         if number is None:
             raise SleeveError(DropReason.INITIATION_MAC)
         match self._handshake_limiter.evaluate_initiation(signed + first, first, second, address, now):
@@ -269,7 +269,9 @@ class SleeveCore:
                 raise SleeveError(DropReason.INITIATION_REPLAYED_OR_RATE_LIMITED)
             case HandshakeVerdict.COOKIE:
                 if relay_name_of(address) is None:
-                    reply = self._handshake_limiter.cookie_reply(self._tag_keys[number], first, sender, address, now)
+                    reply = self._handshake_limiter.cookie_reply(
+                        self._handshake_auth_keys[number], first, sender, address, now
+                    )
                     self.effects.append(SendDatagram(reply, address))
             case HandshakeVerdict.SERVE:
                 self._accept_initiation(data, self._psks[number], address, now)
@@ -278,7 +280,7 @@ class SleeveCore:
 
     def _accept_initiation(self, data: bytes, psk: bytes, address: Address, now: float) -> None:
         opened = handshake.read_initiation(self._static_key_pair, psk, data, self._random_bytes(32))
-        peer = self._peers_by_key.get(opened.initiator)
+        peer = self._peers_by_key.get(opened.initiator_public_key)
         if peer is None:
             raise SleeveError(DropReason.INITIATION_FROM_UNKNOWN_PEER)
         response, session = handshake.respond_to_initiation(opened, psk, local_index=self._new_session_index(), now=now)
@@ -290,12 +292,12 @@ class SleeveCore:
 
     def _handle_response(self, data: bytes, address: Address, now: float) -> None:
         local = handshake.response_session_index(data)
-        peer = self._initiations.get(local)
+        peer = self._peers_by_initiation_index.get(local)
         if peer is None:
             raise SleeveError(DropReason.RESPONSE_UNSOLICITED)
-        if matching_key_index(self._tag_keys, data[:-TAG_BYTES], data[-TAG_BYTES:]) is None:
+        if matching_key_index(self._handshake_auth_keys, data[:-TAG_BYTES], data[-TAG_BYTES:]) is None:
             raise SleeveError(DropReason.RESPONSE_MAC)
-        initiation = peer.initiations[local]
+        initiation = peer.pending_initiations[local]
         self._forget_initiations(peer)
         session = handshake.complete_handshake(initiation, data, now)
         peer.probe_stats.latest_rtt_s = now - initiation.started_at
@@ -306,21 +308,21 @@ class SleeveCore:
         if len(data) != COOKIE_HEAD.size:
             raise SleeveError(DropReason.COOKIE_LENGTH)
         local = COOKIE_HEAD.unpack(data)[1]
-        peer = self._initiations.get(local)
+        peer = self._peers_by_initiation_index.get(local)
         if peer is None:
             raise SleeveError(DropReason.COOKIE_UNSOLICITED)
-        initiation: Initiation = peer.initiations[local]
-        cookie = decrypt_cookie(data, initiation.tag_key, initiation.auth_tag)
+        initiation: Initiation = peer.pending_initiations[local]
+        cookie = decrypt_cookie(data, initiation.auth_tag_key, initiation.auth_tag)
         if cookie is None:
             raise SleeveError(DropReason.COOKIE_MAC)
         peer.cookie = cookie
-        peer.cookie_until = now + limits.COOKIE_LIFE_S
-        peer.handshake_at = min(peer.handshake_at, now + limits.HANDSHAKE_RETRY_S)
+        peer.cookie_expires_at = now + limits.COOKIE_LIFE_S
+        peer.next_handshake_at = min(peer.next_handshake_at, now + limits.HANDSHAKE_RETRY_S)
         self.schedule_timer(peer, now)
 
     def _establish_session(self, peer: Peer, receive_state: ReceiveState, address: Address, now: float) -> None:
         is_new = not (peer.is_established or peer.is_idle or peer.is_queueing_frames)
-        yields = self._current_session_wins_tiebreak(receive_state, peer.current)
+        yields = self._current_session_wins_tiebreak(receive_state, peer.current_session)
         self._drop_session(
             peer.make_session_receive_only(receive_state) if yields else peer.set_current_session(receive_state)
         )
@@ -349,17 +351,17 @@ class SleeveCore:
             if receive_state.session.is_usable(now):
                 continue
             self._drop_session(receive_state)
-            if peer.current is receive_state:
-                peer.current = None
+            if peer.current_session is receive_state:
+                peer.current_session = None
                 self.effects.append(PathEvent(peer.config.name, "expired", peer.address))
-            elif peer.previous is receive_state:
-                peer.previous = None
+            elif peer.previous_session is receive_state:
+                peer.previous_session = None
             else:
-                peer.pending.remove(receive_state)
+                peer.pending_sessions.remove(receive_state)
 
     # -- control messages ---------------------------------------------------------------------------------------
 
-    def _handle_control(self, data: bytes, address: Address, now: float) -> None:
+    def _handle_control_datagram(self, data: bytes, address: Address, now: float) -> None:
         if len(data) < HEADER_BYTES + TAG_BYTES:
             raise SleeveError(DropReason.CONTROL_LENGTH)
         receive_state = self.receive_states.get(HEADER.unpack_from(data)[3])
@@ -372,7 +374,7 @@ class SleeveCore:
             return
         self._on_authenticated_datagram(receive_state, address, now, is_newest=is_newest)
         if message is not None:
-            self._handle_message(receive_state, message, len(data), address, now)
+            self._handle_control_message(receive_state, message, len(data), address, now)
         self.schedule_timer(receive_state.peer, now)
 
     def _handle_quality_probe(
@@ -381,33 +383,35 @@ class SleeveCore:
         """Answer a path-quality probe or an idle request, or record its reply. The active path does not change."""
         peer = receive_state.peer
         is_idle = message.has_idle_flag and self.idle_links.handle_idle_request(receive_state, address, now)
-        if is_idle and peer.current is not None:
-            self._drop_session(peer.make_session_receive_only(peer.current))  # frames in flight are still accepted
-            peer.current = None
+        if is_idle and peer.current_session is not None:
+            self._drop_session(
+                peer.make_session_receive_only(peer.current_session)
+            )  # frames in flight are still accepted
+            peer.current_session = None
             self._forget_initiations(peer)
             self._path_quality_prober.forget(peer)
         if isinstance(message, ProbeReply):
             self._path_quality_prober.record_reply(peer, message, now)
-        elif receive_state not in peer.pending:
-            echo = ProbeReply(size, message.number, None, is_quality_probe=True, has_idle_flag=is_idle)
+        elif receive_state not in peer.pending_sessions:
+            echo = ProbeReply(size, message.sequence, None, is_quality_probe=True, has_idle_flag=is_idle)
             self.send(peer, receive_state.session.encrypt_control(encode_control(echo)), address)
 
-    def _handle_message(
+    def _handle_control_message(
         self, receive_state: ReceiveState, message: Control, size: int, address: Address, now: float
     ) -> None:
         peer = receive_state.peer
         match message:
             case Probe():
-                peer.answers_quality_probes = message.supports_quality_probes
-                receive_state.reassembly.announced_batch_count = max(
-                    receive_state.reassembly.announced_batch_count, message.batches_sent
+                peer.supports_quality_probes = message.supports_quality_probes
+                receive_state.reassembly.peer_sent_batch_count = max(
+                    receive_state.reassembly.peer_sent_batch_count, message.batches_sent
                 )
                 seen_at = None if relay_name_of(address) is not None else address
-                self._send_control(peer, ProbeReply(size, message.number, seen_at), receive_state)
+                self._send_control(peer, ProbeReply(size, message.sequence, seen_at), receive_state)
             case ProbeReply():
-                self._handle_echo(peer, message, now)
+                self._handle_probe_reply(peer, message, now)
             case Nack(batches):
-                self.effects.append(RetransmitBatches(peer, receive_state.session.remote, batches, address))
+                self.effects.append(RetransmitBatches(peer, receive_state.session.remote_index, batches, address))
             case PeerAddressRequest(key):
                 self._start_hole_punching(peer, key, receive_state)
             case PeerAddressHint(key, location):
@@ -415,10 +419,10 @@ class SleeveCore:
             case other:
                 assert_never(other)
 
-    def _handle_echo(self, peer: Peer, echo: ProbeReply, now: float) -> None:
-        peer.answers_quality_probes = echo.supports_quality_probes
-        peer.probe_stats.record_echo(echo.number, now)
-        peer.mtu_search.record_success(echo.size)
+    def _handle_probe_reply(self, peer: Peer, echo: ProbeReply, now: float) -> None:
+        peer.supports_quality_probes = echo.supports_quality_probes
+        peer.probe_stats.record_reply(echo.sequence, now)
+        peer.mtu_search.record_success(echo.probe_size)
 
     def _start_hole_punching(self, requester: Peer, key: Key, receive_state: ReceiveState) -> None:
         """Start NAT hole punching between two peers: send each peer the other peer's address."""
@@ -432,12 +436,12 @@ class SleeveCore:
 
     def _handle_address_hint(self, key: Key, location: Address, now: float) -> None:
         peer = self._peers_by_key.get(key)
-        if peer is None or not (peer.is_idle or peer.relay is not None or peer.needs_handshake(now)):
+        if peer is None or not (peer.is_idle or peer.relay_name is not None or peer.needs_handshake(now)):
             return
         if location not in peer.address_hints:
             peer.address_hints = (location, *peer.address_hints)[: limits.MAX_HINTS]
             peer.handshake_attempts = 0
-            peer.handshake_at = now
+            peer.next_handshake_at = now
             self.schedule_timer(peer, now)
 
     def _request_peer_address(self, peer: Peer, now: float) -> None:
@@ -452,16 +456,18 @@ class SleeveCore:
 
         Every second probe is padded to the full datagram size, to detect a path that drops large datagrams.
         """
-        assert peer.current is not None, "only established peers are probed"
-        peer.probe_number = peer.probe_number + 1 & _LARGEST_NUMBER
-        size = peer.mtu_search.size if peer.probe_number % 2 == 0 else 0
+        assert peer.current_session is not None, "only established peers are probed"
+        peer.last_probe_sequence = peer.last_probe_sequence + 1 & _LARGEST_NUMBER
+        size = peer.mtu_search.datagram_size if peer.last_probe_sequence % 2 == 0 else 0
         was_lost = peer.probe_stats.consecutive_losses
-        peer.probe_stats.record_sent(peer.probe_number, now)
-        peer.probe_at = now
-        if peer.probe_stats.consecutive_losses > was_lost and peer.probe_number % 2 == 1:
+        peer.probe_stats.record_sent(peer.last_probe_sequence, now)
+        peer.last_probe_at = now
+        if peer.probe_stats.consecutive_losses > was_lost and peer.last_probe_sequence % 2 == 1:
             # the lost probe is the previous one, which had full size
             peer.mtu_search.record_loss(now)
-        self._send_control(peer, Probe(size, peer.probe_number, peer.current.session.batches_sent), size=size)
+        self._send_control(
+            peer, Probe(size, peer.last_probe_sequence, peer.current_session.session.batches_sent), size=size
+        )
 
     def _probe_path_mtu(self, peer: Peer, now: float) -> None:
         for size in peer.mtu_search.sizes_to_probe(now):
@@ -481,14 +487,14 @@ class SleeveCore:
         self, receive_state: ReceiveState, address: Address, now: float, *, is_newest: bool
     ) -> None:
         peer = receive_state.peer
-        if receive_state in peer.pending:
+        if receive_state in peer.pending_sessions:
             for forgotten in peer.confirm_pending_session(receive_state):
                 self._drop_session(forgotten)
             self._establish_session(peer, receive_state, address, now)
             self._send_probe(peer, now)
             return
         # Only the current session may change the path: delayed datagrams of an older one must not switch it back.
-        may_roam = receive_state is peer.current or (peer.relay is None and relay_name_of(address) is None)
+        may_roam = receive_state is peer.current_session or (peer.relay_name is None and relay_name_of(address) is None)
         if peer.record_datagram_received(address, now, is_newest=is_newest and may_roam):
             self.relay_router.record_peer_address(address, peer)
             self.effects.append(PathEvent(peer.config.name, "moved", address))
@@ -496,7 +502,7 @@ class SleeveCore:
     def _send_control(
         self, peer: Peer, message: Control, receive_state: ReceiveState | None = None, *, size: int = 0
     ) -> None:
-        through = receive_state or peer.current
+        through = receive_state or peer.current_session
         if through is None or peer.address is None:
             return
         self.send(peer, through.session.encrypt_control(encode_control(message), size), peer.address)
@@ -505,21 +511,21 @@ class SleeveCore:
         """Return an unpredictable session index that is not in use."""
         while True:
             number = int.from_bytes(self._random_bytes(4), "little")
-            if number and number not in self.receive_states and number not in self._initiations:
+            if number and number not in self.receive_states and number not in self._peers_by_initiation_index:
                 return number
 
     def _add_session(self, peer: Peer, session: SleeveSession) -> ReceiveState:
-        receive_state = self.receive_states[session.local] = ReceiveState(peer, session)
+        receive_state = self.receive_states[session.local_index] = ReceiveState(peer, session)
         return receive_state
 
     def _drop_session(self, receive_state: ReceiveState | None) -> None:
         if receive_state is not None:
-            self.receive_states.pop(receive_state.session.local, None)
+            self.receive_states.pop(receive_state.session.local_index, None)
 
     def _forget_initiations(self, peer: Peer) -> None:
-        for number in peer.initiations:
-            del self._initiations[number]
-        peer.initiations.clear()
+        for number in peer.pending_initiations:
+            del self._peers_by_initiation_index[number]
+        peer.pending_initiations.clear()
 
     def _remove_peer(self, name: str) -> None:
         peer = self.peers.pop(name)

@@ -37,7 +37,7 @@ class PathEvent:
     """Log an event, and report it to the router."""
 
     peer: str
-    event: str
+    change_kind: str
     address: Address | None
 
 

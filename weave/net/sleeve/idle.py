@@ -17,7 +17,7 @@ from collections.abc import Callable, Mapping
 
 from weave.net.sleeve import limits
 from weave.net.sleeve.peer import Peer, ReceiveState
-from weave.net.sleeve.protocol.wire import Address, Key, Probe, encode_control, relay_address, relay_name_of
+from weave.net.sleeve.protocol.wire import Address, Key, Probe, encode_control, relay_name_of, relay_pseudo_address
 from weave.net.sleeve.relaying import SleeveRelayRouter
 
 QUEUE_FULL = "frames dropped: the queue of a waking link is full"
@@ -42,7 +42,7 @@ class IdleLinks:
         self._drop_counts = refused
         self._send = send
         self._schedule_timer = schedule
-        self._queues: dict[Peer, list[bytes]] = {}
+        self._queued_batches_by_peer: dict[Peer, list[bytes]] = {}
         self._queued_bytes = 0
 
     # -- becoming idle --------------------------------------------------------------------------------------------
@@ -51,12 +51,12 @@ class IdleLinks:
         """Ask a peer to let the link become idle, if the link is unused. Successive requests rotate the relays."""
         if self._own_key > peer.config.key or not self._is_link_unused(peer, now):
             return
-        assert peer.current is not None, "an unused link is established"
+        assert peer.current_session is not None, "an unused link is established"
         if relays := self._relay_router.rendezvous_relays():
-            request = peer.current.session.encrypt_control(
+            request = peer.current_session.session.encrypt_control(
                 encode_control(Probe(0, 0, 0, is_quality_probe=True, has_idle_flag=True))
             )
-            self._send(peer, request, relay_address(relays[peer.probe_number % len(relays)]))
+            self._send(peer, request, relay_pseudo_address(relays[peer.last_probe_sequence % len(relays)]))
 
     def handle_idle_request(self, receive_state: ReceiveState, address: Address, now: float) -> bool:
         """Handle an idle request or its confirmation from `address`; return whether the link is now idle."""
@@ -64,9 +64,9 @@ class IdleLinks:
         relay = relay_name_of(address)
         if relay is None or relay not in self._relay_router.rendezvous_relays():
             return False
-        if not peer.is_idle and not (receive_state is peer.current and self._is_link_unused(peer, now)):
+        if not peer.is_idle and not (receive_state is peer.current_session and self._is_link_unused(peer, now)):
             return False
-        peer.idle_relay = relay
+        peer.idle_rendezvous_relay = relay
         return True
 
     def _is_link_unused(self, peer: Peer, now: float) -> bool:
@@ -77,7 +77,7 @@ class IdleLinks:
             and now - peer.last_frame_at >= limits.IDLE_AFTER_S
             and peer.probe_stats.rtt_s is not None
             and not peer.probe_stats.consecutive_losses
-            and peer.probe_stats.loss <= limits.LOSS_WATCHED
+            and peer.probe_stats.loss_ratio <= limits.LOSS_WATCHED
             and not self._relay_router.is_relay(peer)
         )
 
@@ -86,17 +86,17 @@ class IdleLinks:
     def wake(self, peer: Peer, now: float) -> None:
         """Start the handshake of an idle link; do nothing if the link is not idle."""
         if peer.is_idle:
-            peer.idle_relay = ""
-            peer.is_waking = True
+            peer.idle_rendezvous_relay = ""
+            peer.is_waking_from_idle = True
             peer.handshake_attempts = 0
-            peer.handshake_at = now
+            peer.next_handshake_at = now
             self._schedule_timer(peer, now)
 
     def wake_links_without_relay(self, now: float) -> None:
         """Wake the idle links whose rendezvous relay is lost."""
         relays = self._relay_router.rendezvous_relays()
         for peer in self._peers.values():
-            if peer.idle_relay not in relays:
+            if peer.idle_rendezvous_relay not in relays:
                 self.wake(peer, now)
 
     def enqueue(self, peer: Peer, batch: memoryview | bytes, now: float) -> bool:
@@ -105,7 +105,7 @@ class IdleLinks:
         if not peer.is_queueing_frames:
             return False
         peer.last_frame_at = now
-        queue = self._queues.setdefault(peer, [])
+        queue = self._queued_batches_by_peer.setdefault(peer, [])
         if len(queue) >= limits.WAKE_QUEUE_BATCHES or self._queued_bytes + len(batch) > limits.WAKE_QUEUE_BYTES:
             self._drop_counts[QUEUE_FULL] += 1
         else:
@@ -115,7 +115,7 @@ class IdleLinks:
 
     def dequeue(self, peer: Peer) -> tuple[bytes, ...]:
         """Remove and return the frame batches that are queued for a peer."""
-        batches = tuple(self._queues.pop(peer, ()))
+        batches = tuple(self._queued_batches_by_peer.pop(peer, ()))
         self._queued_bytes -= sum(map(len, batches))
         return batches
 

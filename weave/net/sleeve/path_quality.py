@@ -31,24 +31,24 @@ class PathKind(IntEnum):
 class PathQuality:
     """Recent measurements of one path."""
 
-    loss: float
+    loss_ratio: float
     rtt_s: float | None
     """The lowest round trip. Higher samples include queueing, also behind local traffic."""
 
     def describe(self) -> str:
         """Describe the measurements for `weave status`."""
         rtt = "" if self.rtt_s is None else f", the others take {self.rtt_s * 1000:.3g} ms"
-        return f"{self.loss:.0%} of round trips are lost{rtt}"
+        return f"{self.loss_ratio:.0%} of round trips are lost{rtt}"
 
 
 class _ProbePair:
     """Two path-quality probes that are sent simultaneously, one on each path."""
 
-    __slots__ = ("rtts", "sent_at")
+    __slots__ = ("rtts_by_path", "sent_at")
 
     def __init__(self, now: float) -> None:
         self.sent_at = now
-        self.rtts: list[float | None] = [None, None]
+        self.rtts_by_path: list[float | None] = [None, None]
 
 
 def _one_path_loss_filter(path: PathKind) -> Callable[[tuple[float | None, float | None]], bool]:
@@ -62,35 +62,35 @@ class DirectOrRelaySelector:
     __slots__ = (
         "_holddown_s",
         "_holddown_until",
-        "_is_leaving_direct",
-        "_last_probe_number",
+        "_is_failing_over_to_relay",
+        "_last_probe_at",
+        "_last_probe_sequence",
         "_pending_pairs",
         "_relays_tried",
         "_required_sample_count",
-        "_returned_at",
+        "_returned_to_direct_at",
         "_rtt_samples",
-        "_sent_at",
         "is_relayed",
-        "relay",
+        "relay_name",
     )
 
     def __init__(self) -> None:
-        self.relay = ""
+        self.relay_name = ""
         """The relay peer, whether in use or only being measured; empty until a relay is chosen."""
         self.is_relayed = False
         """Whether the path through the relay is in use."""
         self._rtt_samples: deque[tuple[float | None, float | None]] = deque(maxlen=limits.TRIALS_KEPT)
         self._pending_pairs: dict[int, _ProbePair] = {}
-        self._last_probe_number = 0
-        self._sent_at = NEVER
+        self._last_probe_sequence = 0
+        self._last_probe_at = NEVER
         self._relays_tried = 0
         """The number of relays tried so far, for choosing the next one round-robin."""
-        self._is_leaving_direct = False
+        self._is_failing_over_to_relay = False
         """Whether traffic is switching to the relay because the direct path is degraded."""
         self._required_sample_count = limits.FOUND_TRIALS
         self._holddown_s = 0.0
         self._holddown_until = NEVER
-        self._returned_at = NEVER
+        self._returned_to_direct_at = NEVER
 
     # -- events --------------------------------------------------------------------------------------------------
 
@@ -98,51 +98,53 @@ class DirectOrRelaySelector:
         """Record that the peer is now reached through this relay, or directly (None)."""
         self._clear_samples()
         if relay is None:
-            self._returned_at = now
-            self.is_relayed = self._is_leaving_direct = False
+            self._returned_to_direct_at = now
+            self.is_relayed = self._is_failing_over_to_relay = False
             return
         if not self.is_relayed:
-            if self._is_leaving_direct:
-                was_left_soon = now - self._returned_at < limits.STEADY_S
+            if self._is_failing_over_to_relay:
+                was_left_soon = now - self._returned_to_direct_at < limits.STEADY_S
                 longer_s = 2 * self._holddown_s if was_left_soon else 0.0
                 self._holddown_s = max(limits.HOLDDOWN_S, min(longer_s, limits.HOLDDOWN_MAX_S))
-            self._required_sample_count = limits.RETURN_TRIALS if self._is_leaving_direct else limits.FOUND_TRIALS
-            self._holddown_until = now + (self._holddown_s if self._is_leaving_direct else 0.0)
+            self._required_sample_count = (
+                limits.RETURN_TRIALS if self._is_failing_over_to_relay else limits.FOUND_TRIALS
+            )
+            self._holddown_until = now + (self._holddown_s if self._is_failing_over_to_relay else 0.0)
         self.is_relayed = True
-        self.relay = relay
-        self._is_leaving_direct = False
+        self.relay_name = relay
+        self._is_failing_over_to_relay = False
 
     def choose_relay(self, relays: list[str], now: float) -> None:
         """Select the relay to compare with the direct path. An unusable relay is replaced."""
         if self.is_relayed:
             return
         if not relays:
-            self.relay = ""
+            self.relay_name = ""
             self._clear_samples()
-        elif self.relay not in relays:
-            self.relay = relays[0]
+        elif self.relay_name not in relays:
+            self.relay_name = relays[0]
             self._clear_samples()
         elif self._is_relay_unusable():
             self._relays_tried += 1
-            self.relay = relays[self._relays_tried % len(relays)]
+            self.relay_name = relays[self._relays_tried % len(relays)]
             self._clear_samples()
-            self._sent_at = now + limits.RELAY_RETRY_S
+            self._last_probe_at = now + limits.RELAY_RETRY_S
 
     def start_probe_pair(self, now: float) -> int:
         """Start a pair of path-quality probes, one on each path, and return the pair's sequence number."""
-        self._last_probe_number = self._last_probe_number + 1 & limits.LARGEST_PAIR
-        self._sent_at = now
-        self._pending_pairs[self._last_probe_number] = _ProbePair(now)
-        return self._last_probe_number
+        self._last_probe_sequence = self._last_probe_sequence + 1 & limits.LARGEST_PAIR
+        self._last_probe_at = now
+        self._pending_pairs[self._last_probe_sequence] = _ProbePair(now)
+        return self._last_probe_sequence
 
     def record_reply(self, number: int, path: PathKind, now: float) -> None:
         """Record the reply to a path-quality probe; ignore a reply after the timeout."""
         pair = self._pending_pairs.get(number)
         if pair is None or now - pair.sent_at > limits.TRIAL_TIMEOUT_S:
             return
-        if pair.rtts[path] is None:
-            pair.rtts[path] = max(now - pair.sent_at, 1e-6)
-        if pair.rtts[1 - path] is not None:
+        if pair.rtts_by_path[path] is None:
+            pair.rtts_by_path[path] = max(now - pair.sent_at, 1e-6)
+        if pair.rtts_by_path[1 - path] is not None:
             self._finish_probe_pair(number)
 
     def expire_probes(self, now: float) -> None:
@@ -168,19 +170,19 @@ class DirectOrRelaySelector:
         return (
             is_suspect
             or any(direct is None for direct, _ in self._rtt_samples)
-            or self._is_direct_slower(limits.TRIALS_FEW)
+            or self._is_direct_much_slower(limits.TRIALS_FEW)
         )
 
     def next_probe_at(self, interval_s: float) -> float:
         """Return the time at which the next pair of path-quality probes is due, given the probe interval."""
-        return self._sent_at + interval_s
+        return self._last_probe_at + interval_s
 
-    def should_switch(self, now: float) -> bool:
+    def should_switch_path(self, now: float) -> bool:
         """Return whether to switch from the direct path to the relayed path, or back."""
         if self.is_relayed:
             return self._is_lossier(PathKind.RELAYED) or (now >= self._holddown_until and self._has_direct_recovered())
         is_bad = self._should_switch_to_relay()
-        self._is_leaving_direct = self._is_leaving_direct or is_bad
+        self._is_failing_over_to_relay = self._is_failing_over_to_relay or is_bad
         return is_bad
 
     def quality_of(self, path: PathKind) -> PathQuality | None:
@@ -197,7 +199,7 @@ class DirectOrRelaySelector:
             return True
         return (
             len(self._rtt_samples) == limits.TRIALS_KEPT
-            and self._is_direct_slower(limits.TRIALS_KEPT)
+            and self._is_direct_much_slower(limits.TRIALS_KEPT)
             and self._count_losses_only_on_path(PathKind.RELAYED)
             <= self._count_losses_only_on_path(PathKind.DIRECT) + limits.RETURN_LOST
         )
@@ -218,7 +220,7 @@ class DirectOrRelaySelector:
         latest = list(self._rtt_samples)[-self._required_sample_count :]
         direct, through = (sum(map(_one_path_loss_filter(path), latest)) for path in PathKind)
         spare = limits.RETURN_LOST if self._required_sample_count == limits.RETURN_TRIALS else 0
-        return direct <= through + spare and self._has_similar_rtt(self._required_sample_count)
+        return direct <= through + spare and self._is_direct_rtt_acceptable(self._required_sample_count)
 
     def _is_relay_unusable(self) -> bool:
         """Return whether to try another relay."""
@@ -226,7 +228,7 @@ class DirectOrRelaySelector:
         through = self._count_losses(PathKind.RELAYED)
         if count >= limits.TRIALS_ENOUGH and 2 * through >= count and through >= self._count_losses(PathKind.DIRECT):
             return True
-        is_degraded = self._count_losses(PathKind.DIRECT) or self._is_direct_slower(limits.TRIALS_FEW)
+        is_degraded = self._count_losses(PathKind.DIRECT) or self._is_direct_much_slower(limits.TRIALS_FEW)
         return count == limits.TRIALS_KEPT and bool(is_degraded) and through > limits.RETURN_LOST
 
     def _count_lossy_windows(self, path: PathKind) -> int:
@@ -240,10 +242,13 @@ class DirectOrRelaySelector:
         return (
             len(few) == enough
             and all(direct is not None for direct, _ in few)
-            and (self._has_similar_rtt(limits.TRIALS_FEW) or self._count_losses(PathKind.RELAYED) > limits.RETURN_LOST)
+            and (
+                self._is_direct_rtt_acceptable(limits.TRIALS_FEW)
+                or self._count_losses(PathKind.RELAYED) > limits.RETURN_LOST
+            )
         )
 
-    def _is_direct_slower(self, count: int) -> bool:
+    def _is_direct_much_slower(self, count: int) -> bool:
         """Return whether the direct path was much slower than the relayed path in their last `count` probes."""
         direct_s, through_s = (self._min_rtt_s(path, count) for path in PathKind)
         return (
@@ -252,7 +257,7 @@ class DirectOrRelaySelector:
             and direct_s > limits.LEAVE_RTT_TIMES * through_s + limits.LEAVE_RTT_S
         )
 
-    def _has_similar_rtt(self, count: int) -> bool:
+    def _is_direct_rtt_acceptable(self, count: int) -> bool:
         """Return whether the direct path was about as fast as the relayed path in their last `count` probes."""
         direct_s, through_s = (self._min_rtt_s(path, count) for path in PathKind)
         return direct_s is not None and (
@@ -270,7 +275,7 @@ class DirectOrRelaySelector:
         return min((rtt for pair in list(self._rtt_samples)[-count:] if (rtt := pair[path]) is not None), default=None)
 
     def _finish_probe_pair(self, number: int) -> None:
-        direct, through = self._pending_pairs.pop(number).rtts
+        direct, through = self._pending_pairs.pop(number).rtts_by_path
         self._rtt_samples.append((direct, through))
 
     def _clear_samples(self) -> None:

@@ -90,31 +90,31 @@ class Peer:
         "address",
         "address_hints",
         "address_requested_at",
-        "answers_quality_probes",
         "config",
         "cookie",
-        "cookie_until",
-        "current",
-        "handshake_at",
+        "cookie_expires_at",
+        "current_session",
         "handshake_attempts",
-        "idle_relay",
-        "initiations",
-        "is_waking",
+        "idle_rendezvous_relay",
+        "is_waking_from_idle",
         "last_frame_at",
+        "last_probe_at",
+        "last_probe_sequence",
+        "last_received_at",
         "mtu_search",
+        "next_handshake_at",
         "next_quality_probe_at",
         "path_selector",
-        "pending",
-        "previous",
-        "probe_at",
-        "probe_number",
+        "pending_initiations",
+        "pending_sessions",
+        "previous_session",
         "probe_stats",
-        "received",
-        "received_at",
+        "received_bytes",
         "relay_id",
         "retry_direct_path_at",
-        "scheduled_at",
-        "sent",
+        "sent_bytes",
+        "supports_quality_probes",
+        "timer_scheduled_at",
         "unanswered_since",
     )
 
@@ -125,71 +125,75 @@ class Peer:
         self.address: Address | None = None
         """The source of the newest authenticated datagram; None before the first."""
         self.address_hints: tuple[Address, ...] = ()
-        self.current: ReceiveState | None = None
-        self.previous: ReceiveState | None = None
-        self.pending: list[ReceiveState] = []
+        self.current_session: ReceiveState | None = None
+        self.previous_session: ReceiveState | None = None
+        self.pending_sessions: list[ReceiveState] = []
         """Sessions that the peer initiated and has not yet confirmed by sending a datagram."""
-        self.initiations: dict[int, Initiation] = {}
+        self.pending_initiations: dict[int, Initiation] = {}
         self.handshake_attempts = 0
-        self.handshake_at = NEVER
+        self.next_handshake_at = NEVER
         self.address_requested_at = NEVER
         self.retry_direct_path_at = NEVER
         """When to try the direct path again while the peer is reached through a relay."""
         self.cookie: bytes | None = None
-        self.cookie_until = NEVER
-        self.received_at = NEVER
+        self.cookie_expires_at = NEVER
+        self.last_received_at = NEVER
         self.last_frame_at = NEVER
         """When frames were last sent or received."""
         self.unanswered_since: float | None = None
         """The send time of the first frame since the last datagram from the peer."""
-        self.probe_at = NEVER
-        self.probe_number = 0
-        self.scheduled_at = FAR
+        self.last_probe_at = NEVER
+        self.last_probe_sequence = 0
+        self.timer_scheduled_at = FAR
         """When the core handles this peer's timers next."""
         self.probe_stats = ProbeStats()
         self._max_payload = max_payload
         self.mtu_search = PathMtuSearch(max_payload)
         self.path_selector = DirectOrRelaySelector()
-        self.answers_quality_probes = False
+        self.supports_quality_probes = False
         """Whether the peer answers trials; an earlier version would mistake them for ordinary probes."""
         self.next_quality_probe_at = FAR
         """When to compare the direct and the relayed path next."""
-        self.idle_relay = ""
+        self.idle_rendezvous_relay = ""
         """The rendezvous relay through which the link became idle; empty unless the link is idle."""
-        self.is_waking = False
+        self.is_waking_from_idle = False
         """Whether the link was idle, and has had no session since."""
-        self.sent = 0
-        self.received = 0
+        self.sent_bytes = 0
+        self.received_bytes = 0
 
     @property
     def is_established(self) -> bool:
         """Return whether the peer has a session for encrypting frames."""
-        return self.current is not None and self.address is not None
+        return self.current_session is not None and self.address is not None
 
     @property
     def is_idle(self) -> bool:
         """Return whether the link needs no session and no probes until the next frame."""
-        return bool(self.idle_relay)
+        return bool(self.idle_rendezvous_relay)
 
     @property
     def is_queueing_frames(self) -> bool:
         """Return whether frames wait for a handshake, because the link is waking and has not failed yet."""
-        return self.is_waking and self.handshake_attempts <= limits.WAKE_ATTEMPTS
+        return self.is_waking_from_idle and self.handshake_attempts <= limits.WAKE_ATTEMPTS
 
     @property
     def is_direct(self) -> bool:
         """Return whether the peer has a session and answers probes on the direct path, without a relay."""
-        return self.is_established and self.relay is None and self.probe_stats.consecutive_losses < limits.PROBES_LOST
+        return (
+            self.is_established and self.relay_name is None and self.probe_stats.consecutive_losses < limits.PROBES_LOST
+        )
 
     @property
-    def relay(self) -> str | None:
+    def relay_name(self) -> str | None:
         """Return this peer's relay; None if this peer is directly reachable or unreachable."""
         return None if self.address is None else relay_name_of(self.address)
 
     def receive_states(self) -> list[ReceiveState]:
         """Return the receive state of the current, previous and pending sessions."""
         return [
-            receive_state for receive_state in (self.current, self.previous, *self.pending) if receive_state is not None
+            receive_state
+            for receive_state in (self.current_session, self.previous_session, *self.pending_sessions)
+            if receive_state is not None
         ]
 
     def candidate_addresses(self) -> tuple[Address, ...]:
@@ -202,7 +206,7 @@ class Peer:
 
     def needs_handshake(self, now: float) -> bool:
         """Return whether a new session is needed."""
-        current = self.current
+        current = self.current_session
         if current is None:
             return not self.is_idle
         return self.probe_stats.consecutive_losses >= limits.PROBES_LOST or current.session.needs_rekey(now)
@@ -214,20 +218,20 @@ class Peer:
             max(limits.HANDSHAKE_RETRY_S * 2 ** min(self.handshake_attempts, 10), least), limits.HANDSHAKE_RETRY_MAX_S
         )
         self.handshake_attempts += 1
-        self.handshake_at = now + wait * (1.0 + limits.HANDSHAKE_JITTER * jitter)
+        self.next_handshake_at = now + wait * (1.0 + limits.HANDSHAKE_JITTER * jitter)
 
     def add_initiation(self, initiation: Initiation) -> list[int]:
         """Store a pending handshake initiation; return the indexes of evicted initiations."""
-        dropped = list(self.initiations)[: max(0, len(self.initiations) + 1 - limits.MAX_INITIATIONS)]
+        dropped = list(self.pending_initiations)[: max(0, len(self.pending_initiations) + 1 - limits.MAX_INITIATIONS)]
         for number in dropped:
-            del self.initiations[number]
-        self.initiations[initiation.local_index] = initiation
+            del self.pending_initiations[number]
+        self.pending_initiations[initiation.local_index] = initiation
         return dropped
 
     def add_pending_session(self, receive_state: ReceiveState) -> ReceiveState | None:
         """Store a pending session that the peer initiated; return the evicted session, if any."""
-        self.pending.append(receive_state)
-        return self.pending.pop(0) if len(self.pending) > limits.MAX_INITIATIONS else None
+        self.pending_sessions.append(receive_state)
+        return self.pending_sessions.pop(0) if len(self.pending_sessions) > limits.MAX_INITIATIONS else None
 
     def confirm_pending_session(self, receive_state: ReceiveState) -> list[ReceiveState]:
         """Record that the peer has used a pending session; remove and return the older pending sessions.
@@ -235,9 +239,9 @@ class Peer:
         Newer pending sessions are kept, because the peer may have initiated them while its datagram for this session
         was in transit.
         """
-        at = self.pending.index(receive_state)
-        dropped = self.pending[:at]
-        del self.pending[: at + 1]
+        at = self.pending_sessions.index(receive_state)
+        dropped = self.pending_sessions[:at]
+        del self.pending_sessions[: at + 1]
         return dropped
 
     def set_current_session(self, receive_state: ReceiveState) -> ReceiveState | None:
@@ -245,34 +249,36 @@ class Peer:
 
         Only one receive-only session is kept. Return the evicted one, if any.
         """
-        dropped = None if self.is_idle or self.is_waking else self.make_session_receive_only(self.current)
-        self.current = receive_state
-        self.idle_relay = ""
-        self.is_waking = False
+        dropped = (
+            None if self.is_idle or self.is_waking_from_idle else self.make_session_receive_only(self.current_session)
+        )
+        self.current_session = receive_state
+        self.idle_rendezvous_relay = ""
+        self.is_waking_from_idle = False
         self.handshake_attempts = 0
         self.unanswered_since = None
-        self.probe_stats.reset_losses()
-        self.probe_stats.unanswered.clear()
+        self.probe_stats.reset_after_outage()
+        self.probe_stats.pending_probe_sent_at.clear()
         return dropped
 
     def make_session_receive_only(self, receive_state: ReceiveState | None) -> ReceiveState | None:
         """Make a session receive-only; return the previous receive-only session, which the caller must close."""
-        dropped = self.previous
-        self.previous = receive_state
+        dropped = self.previous_session
+        self.previous_session = receive_state
         return dropped
 
     def record_datagram_received(self, address: Address, now: float, *, is_newest: bool) -> bool:
         """Record an authenticated datagram; return whether the peer's address changed."""
-        self.received_at = now
+        self.last_received_at = now
         self.unanswered_since = None
         if not is_newest or address == self.address:
             return False
-        before = self.relay
+        before = self.relay_name
         self.address = address
-        if before != self.relay:
+        if before != self.relay_name:
             # the relay header takes some room in each datagram
-            self.mtu_search = PathMtuSearch(self._max_payload, RELAY_BYTES if self.relay is not None else 0)
-            self.path_selector.set_relay(self.relay, now)
+            self.mtu_search = PathMtuSearch(self._max_payload, RELAY_BYTES if self.relay_name is not None else 0)
+            self.path_selector.set_relay(self.relay_name, now)
             self.next_quality_probe_at = now
         return True
 
@@ -282,7 +288,7 @@ class Peer:
         if self.unanswered_since is not None:
             return False
         self.unanswered_since = now
-        return now + limits.UNANSWERED_AFTER_S < self.scheduled_at
+        return now + limits.UNANSWERED_AFTER_S < self.timer_scheduled_at
 
     def has_recent_traffic(self, now: float) -> bool:
         """Return whether frames were exchanged recently."""
@@ -294,9 +300,9 @@ class Peer:
             return FAR
         suspect_at = FAR if self.unanswered_since is None else self.unanswered_since + limits.UNANSWERED_AFTER_S
         if self.probe_stats.consecutive_losses or suspect_at <= now:
-            return self.probe_at + limits.PROBE_UNANSWERED_S
-        is_watched = self.has_recent_traffic(now) or self.probe_stats.loss > limits.LOSS_WATCHED
-        regular = self.probe_at + (limits.PROBE_BUSY_S if is_watched else limits.PROBE_IDLE_S)
+            return self.last_probe_at + limits.PROBE_UNANSWERED_S
+        is_watched = self.has_recent_traffic(now) or self.probe_stats.loss_ratio > limits.LOSS_WATCHED
+        regular = self.last_probe_at + (limits.PROBE_BUSY_S if is_watched else limits.PROBE_IDLE_S)
         return min(regular, suspect_at)
 
     def next_timer_at(self, now: float) -> float:
@@ -306,28 +312,30 @@ class Peer:
         due = min(self.next_probe_at(now), self.mtu_search.deadline() if self.is_established else FAR)
         if self.is_established:
             due = min(due, self.next_quality_probe_at)
-        if self.relay is not None and not self.answers_quality_probes:
+        if self.relay_name is not None and not self.supports_quality_probes:
             due = min(due, self.retry_direct_path_at)
         if self.needs_handshake(now):
-            return min(due, self.handshake_at)
-        assert self.current is not None, "a peer without a session needs a handshake"
-        return min(due, self.current.session.rekey_at)
+            return min(due, self.next_handshake_at)
+        assert self.current_session is not None, "a peer without a session needs a handshake"
+        return min(due, self.current_session.session.rekey_at)
 
     def status(self) -> PeerStatus:
         """Return the state of the path to this peer, for the sleeve's status report to the router."""
         is_idle = self.is_idle or self.is_queueing_frames
         is_up = is_idle or (self.is_established and self.probe_stats.consecutive_losses < limits.PROBES_LOST)
-        direct, through = (self.path_selector.quality_of(path) if self.relay is not None else None for path in PathKind)
+        direct, through = (
+            self.path_selector.quality_of(path) if self.relay_name is not None else None for path in PathKind
+        )
         return PeerStatus(
             self.config.name,
             is_up,
-            None if self.relay is not None else self.address,
+            None if self.relay_name is not None else self.address,
             self.probe_stats.rtt_s,
-            self.probe_stats.loss,
-            self.mtu_search.size,
-            self.sent,
-            self.received,
-            self.relay or "",
+            self.probe_stats.loss_ratio,
+            self.mtu_search.datagram_size,
+            self.sent_bytes,
+            self.received_bytes,
+            self.relay_name or "",
             direct,
             through,
             is_idle,

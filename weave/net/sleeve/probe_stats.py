@@ -6,53 +6,60 @@ from weave.net.sleeve import limits
 class ProbeStats:
     """The smoothed RTT and packet loss of one path."""
 
-    __slots__ = ("_loss_at_last_echo", "consecutive_losses", "latest_rtt_s", "loss", "rtt_s", "unanswered")
+    __slots__ = (
+        "_loss_ratio_at_last_reply",
+        "consecutive_losses",
+        "latest_rtt_s",
+        "loss_ratio",
+        "pending_probe_sent_at",
+        "rtt_s",
+    )
 
     def __init__(self) -> None:
         self.rtt_s: float | None = None
         self.latest_rtt_s = 0.0
         """The latest RTT sample from a probe or a handshake; the only estimate before the first echo."""
-        self.loss = 0.0
+        self.loss_ratio = 0.0
         """The fraction of unanswered probes, as a moving average that excludes past outages."""
         self.consecutive_losses = 0
-        self._loss_at_last_echo = 0.0
+        self._loss_ratio_at_last_reply = 0.0
         """The loss as of the last echo."""
-        self.unanswered: dict[int, float] = {}
+        self.pending_probe_sent_at: dict[int, float] = {}
         """When each unanswered probe was sent, by its number."""
 
     def record_sent(self, number: int, now: float) -> None:
         """Record a probe that is being sent; count earlier probes that timed out as lost."""
-        timeout_s = self.echo_timeout_s()
-        for other, at in list(self.unanswered.items()):
+        timeout_s = self.reply_timeout_s()
+        for other, at in list(self.pending_probe_sent_at.items()):
             if now - at > timeout_s:
-                del self.unanswered[other]
+                del self.pending_probe_sent_at[other]
                 self._add_loss_sample(1.0)
                 self.consecutive_losses += 1
-        self.unanswered[number] = now
+        self.pending_probe_sent_at[number] = now
 
-    def record_echo(self, number: int, now: float) -> None:
+    def record_reply(self, number: int, now: float) -> None:
         """Record an echo reply, unless the probe has timed out."""
-        at = self.unanswered.pop(number, None)
+        at = self.pending_probe_sent_at.pop(number, None)
         if at is None:
             return
-        self.reset_losses()
+        self.reset_after_outage()
         self._add_loss_sample(0.0)
-        self._loss_at_last_echo = self.loss
+        self._loss_ratio_at_last_reply = self.loss_ratio
         sample = self.latest_rtt_s = max(now - at, 1e-6)
         self.rtt_s = sample if self.rtt_s is None else self.rtt_s + limits.RTT_WEIGHT * (sample - self.rtt_s)
 
-    def reset_losses(self) -> None:
+    def reset_after_outage(self) -> None:
         """Reset the loss tracking, because the path is responding again."""
         if self.consecutive_losses >= limits.PROBES_LOST:
-            self.loss = self._loss_at_last_echo
+            self.loss_ratio = self._loss_ratio_at_last_reply
         self.consecutive_losses = 0
 
-    def echo_timeout_s(self) -> float:
+    def reply_timeout_s(self) -> float:
         """Return how long to wait for an echo."""
         return max(limits.PROBE_UNANSWERED_S * 0.9, 3 * (self.latest_rtt_s if self.rtt_s is None else self.rtt_s))
 
     def _add_loss_sample(self, lost: float) -> None:
-        self.loss += limits.LOSS_WEIGHT * (lost - self.loss)
+        self.loss_ratio += limits.LOSS_WEIGHT * (lost - self.loss_ratio)
 
 
 class PathMtuSearch:
@@ -65,19 +72,19 @@ class PathMtuSearch:
     __slots__ = (
         "_candidate_sizes",
         "_initial_size",
+        "_probe_sizes",
         "_retry_at",
-        "_sizes",
         "consecutive_losses",
+        "datagram_size",
         "max_payload",
-        "size",
     )
 
     def __init__(self, max_payload: int, overhead: int = 0) -> None:
-        self._sizes = tuple(size - overhead for size in limits.SIZES)
+        self._probe_sizes = tuple(size - overhead for size in limits.SIZES)
         self._initial_size = limits.FIRST_SIZE - overhead
         self.max_payload = max_payload - overhead
         """The largest size that the local interface can send."""
-        self.size = min(self._initial_size, self.max_payload)
+        self.datagram_size = min(self._initial_size, self.max_payload)
         self.consecutive_losses = 0
         self._candidate_sizes: list[int] = []
         self._retry_at = 0.0
@@ -87,7 +94,7 @@ class PathMtuSearch:
         if now < self._retry_at:
             return []
         if not self._candidate_sizes:
-            larger = [size for size in self._sizes if self.size < size <= self.max_payload]
+            larger = [size for size in self._probe_sizes if self.datagram_size < size <= self.max_payload]
             self._candidate_sizes = larger * 2
             if not larger:
                 self._retry_at = now + limits.SIZE_RETRY_S
@@ -104,10 +111,10 @@ class PathMtuSearch:
 
     def record_success(self, size: int) -> bool:
         """Record a successful path MTU probe of this size; return whether the datagram size was raised."""
-        if size >= self.size:
+        if size >= self.datagram_size:
             self.consecutive_losses = 0
-        if self.size < size <= self.max_payload:
-            self.size = size
+        if self.datagram_size < size <= self.max_payload:
+            self.datagram_size = size
             return True
         return False
 
@@ -120,10 +127,10 @@ class PathMtuSearch:
 
     def fall_back_to_smaller_size(self, now: float) -> bool:
         """Fall back to the next smaller safe datagram size; return False if there is no smaller size."""
-        floor = self._initial_size if self.size > self._initial_size else self._sizes[0]
-        if floor >= self.size:
+        floor = self._initial_size if self.datagram_size > self._initial_size else self._probe_sizes[0]
+        if floor >= self.datagram_size:
             return False
-        self.size = floor
+        self.datagram_size = floor
         self.consecutive_losses = 0
         self._candidate_sizes = []
         self._retry_at = now

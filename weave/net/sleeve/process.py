@@ -26,8 +26,8 @@ from weave.net.sleeve.control.messages import (
     ProcessInfo,
     Quit,
     SleeveStatus,
+    build_mac_update_messages,
     build_peer_list_messages,
-    macs_messages,
 )
 from weave.net.sleeve.core import SleeveCore
 from weave.net.sleeve.effects import PathEvent, RetransmitBatches, SendDatagram, SendQueuedBatches
@@ -51,12 +51,12 @@ class SleeveProcess:
 
     def __init__(self, *, socket: Path, device: str, listen: IPAddress | None, port: int, max_payload: int) -> None:
         self._max_payload = max_payload
-        self._control_socket = ControlSocket(socket, self._greeting_messages)
+        self._control_socket = ControlSocket(socket, self._initial_sync_messages)
         self._sockets = UdpSockets(listen, port)
         self._tap, self._accepts_large_udp = tap.attach(device)
         self._epoll = select.epoll()
         self._core: SleeveCore | None = None
-        self._static_key = b""
+        self._static_private_key = b""
         self._sender: Sender | None = None
         self._receivers: dict[int, Receiver] = {}
         """The receiver of each UDP socket, by descriptor."""
@@ -64,10 +64,10 @@ class SleeveProcess:
         """Forwards most frames without the sender and the receivers, if its library is available."""
         self._peers: list[PeerConfig] = []
         """The parts received so far of a peer list that is sent in several messages."""
-        self._macs: dict[bytes, str] = {}
-        self._has_changes = False
+        self._peer_by_mac: dict[bytes, str] = {}
+        self._has_path_changes = False
         """Whether a path changed since the last status report."""
-        self._reported_at = 0.0
+        self._status_sent_at = 0.0
         self._next_control_poll_at = 0.0
         """The next time at which the control socket is served even if idle."""
         self._disconnected_at = time.monotonic()
@@ -85,7 +85,7 @@ class SleeveProcess:
         now = time.monotonic()
         if self._fast_path is None or now < self._fast_path.paused_until:
             return self._epoll.poll(max(0.0, deadline - now))
-        has_others = self._fast_path.forward(deadline)
+        has_others = self._fast_path.forward_until(deadline)
         return [ready for ready in self._epoll.poll(0) if not self._is_data_descriptor(ready[0])] if has_others else []
 
     def _is_data_descriptor(self, descriptor: int) -> bool:
@@ -96,7 +96,7 @@ class SleeveProcess:
         if self._core is not None:
             deadline = min(deadline, self._core.next_tick_at())
             for receiver in self._receivers.values():
-                deadline = min(deadline, receiver.partial_deadline)
+                deadline = min(deadline, receiver.partial_batch_deadline)
         return deadline
 
     def _handle_poll_events(self, ready: list[tuple[int, int]], now: float) -> None:
@@ -106,7 +106,7 @@ class SleeveProcess:
         for descriptor, _ in ready:
             receiver = self._receivers.get(descriptor)
             if receiver is not None:
-                receiver.process_queued(now)
+                receiver.receive_datagrams(now)
             if receiver is not None or descriptor == self._tap:
                 has_frames = True
             else:
@@ -115,14 +115,14 @@ class SleeveProcess:
             if has_frames:
                 # The kernel answers pings and acknowledges data during the write to the TAP device, so a reply is often
                 # queued already: read the device without calling `epoll` first.
-                self._sender.process_queued(now)
+                self._sender.forward_tap_frames(now)
                 # Let the process that the frames woke up run before the timers.
                 os.sched_yield()
             self._run_timers(self._core, now)
             if self._core.effects:
                 self._apply_effects(self._core, self._sender, now)
-        if has_control or self._has_changes:
-            self._serve_control(dict(ready), now)
+        if has_control or self._has_path_changes:
+            self._serve_control_socket(dict(ready), now)
 
     # -- frames -------------------------------------------------------------------------------------------------
 
@@ -131,13 +131,13 @@ class SleeveProcess:
             core.tick(now)
             self._release_reordered_batches(core, now)
         for receiver in self._receivers.values():
-            if receiver.partial_deadline <= now:
+            if receiver.partial_batch_deadline <= now:
                 receiver.flush_partial_batches(now)
 
     def _release_reordered_batches(self, core: SleeveCore, now: float) -> None:
         """Deliver the frame batches whose reorder timeout has expired."""
         receiver = next(iter(self._receivers.values()))
-        for receive_state in core.incomplete_sessions.values():
+        for receive_state in core.sessions_awaiting_batches.values():
             if receive_state.reorder_buffer.waiting_batches:
                 receiver.deliver_reordered(receive_state, now)
 
@@ -149,16 +149,16 @@ class SleeveProcess:
                 case SendDatagram(datagram, address):
                     self._sockets.send(datagram, address)
                 case RetransmitBatches():
-                    sender.resend(effect)
+                    sender.retransmit_batches(effect)
                 case SendQueuedBatches():
-                    sender.send_queued(effect, now)
+                    sender.send_queued_batches(effect, now)
                 case PathEvent(peer, event, address):
                     log.info("path to a peer changed", extra=fields(peer=peer, event=event, address=address))
-                    self._has_changes = True
+                    self._has_path_changes = True
 
     # -- routers ------------------------------------------------------------------------------------------------
 
-    def _serve_control(self, ready: dict[int, int], now: float) -> None:
+    def _serve_control_socket(self, ready: dict[int, int], now: float) -> None:
         """Exchange messages with the connected routers; schedule the next exchange."""
         self._read_control_messages(ready, now)
         self._send_status(now)
@@ -203,26 +203,26 @@ class SleeveProcess:
 
     def _update_macs(self, message: MacUpdate) -> None:
         if message.is_full_sync:
-            self._macs.clear()
+            self._peer_by_mac.clear()
         if self._fast_path is not None:
             self._fast_path.flush_macs()
-        for mac, name in message.macs:
+        for mac, name in message.mac_peer_pairs:
             if not name:
-                self._macs.pop(mac, None)
-            elif len(self._macs) < limits.MAX_MACS:
-                self._macs[mac] = name
+                self._peer_by_mac.pop(mac, None)
+            elif len(self._peer_by_mac) < limits.MAX_MACS:
+                self._peer_by_mac[mac] = name
 
     def _set_keys(self, static: bytes, psks: tuple[bytes, ...]) -> None:
-        if self._core is not None and static == self._static_key:
+        if self._core is not None and static == self._static_private_key:
             self._core.set_psks(psks)
             return
         if self._core is None:  # without keys nothing could read the traffic, so it is not polled before
             for descriptor in (self._tap, *self._udp_descriptors()):
                 self._epoll.register(descriptor, select.EPOLLIN)
-        self._static_key = static
+        self._static_private_key = static
         core = self._core = SleeveCore(KeyPair.from_private(static), psks, os.urandom, self._max_payload)
         sender = self._sender = Sender(core, self._sockets, self._tap)
-        sender.macs = self._macs
+        sender.peer_by_mac = self._peer_by_mac
         self._receivers = {
             descriptor: Receiver(
                 core, self._sockets, descriptor, self._tap, self._max_payload, supports_udp_gso=self._accepts_large_udp
@@ -242,12 +242,12 @@ class SleeveProcess:
             supports_udp_gso=self._accepts_large_udp,
         )
 
-    def _greeting_messages(self) -> list[Message]:
+    def _initial_sync_messages(self) -> list[Message]:
         """Return the messages for a router that connects: the current configuration, then the version and pid."""
         peers = [] if self._core is None else [peer.config for peer in self._core.peers.values()]
         return [
             *build_peer_list_messages(peers),
-            *macs_messages(self._macs, is_full_sync=True),
+            *build_mac_update_messages(self._peer_by_mac, is_full_sync=True),
             ProcessInfo(VERSION, os.getpid()),
         ]
 
@@ -255,22 +255,24 @@ class SleeveProcess:
         """Send the status to every router, once a second and after each change."""
         if not self._control_socket.clients or self._core is None:
             return
-        if not self._has_changes and now - self._reported_at < limits.STATUS_INTERVAL_S:
+        if not self._has_path_changes and now - self._status_sent_at < limits.STATUS_INTERVAL_S:
             return
-        self._has_changes = False
-        self._reported_at = now
-        status = SleeveStatus(tuple(self._core.statuses()), self._counters(), has_fast_path=self._fast_path is not None)
+        self._has_path_changes = False
+        self._status_sent_at = now
+        status = SleeveStatus(
+            tuple(self._core.peer_statuses()), self._counters(), has_fast_path=self._fast_path is not None
+        )
         if not self._control_socket.send_to_all(status):
             self._disconnected_at = now
 
     def _counters(self) -> dict[str, int]:
         assert self._core is not None, "status is reported only with a core"
         assert self._sender is not None, "the sender is created together with the core"
-        total = self._core.refused + self._sender.counters
+        total = self._core.drop_counts + self._sender.counters
         for receiver in self._receivers.values():
             total += receiver.counters
         total["units asked for again"] = sum(
-            receive_state.recovery.requested_batch_count for receive_state in self._core.receive_states.values()
+            receive_state.recovery.nacked_batch_count for receive_state in self._core.receive_states.values()
         )
         total["units lost"] = sum(
             receive_state.recovery.lost_batch_count for receive_state in self._core.receive_states.values()
@@ -278,7 +280,7 @@ class SleeveProcess:
         return dict(total)
 
     def _udp_descriptors(self) -> list[int]:
-        return [sock.fileno() for sock in self._sockets.by_family.values()]
+        return [sock.fileno() for sock in self._sockets.sockets_by_family.values()]
 
     def _close(self) -> None:
         if self._fast_path is not None:

@@ -17,9 +17,9 @@ from weave.net.sleeve.protocol.wire import (
     Address,
     DatagramType,
     Key,
-    relay_address,
     relay_id_of,
     relay_name_of,
+    relay_pseudo_address,
 )
 
 LOSSY = 0.05
@@ -30,26 +30,28 @@ class SleeveRelayRouter:
     """Finds a peer by its UDP address or by its id in a relay header, and routes relayed datagrams."""
 
     def __init__(self, own_key: Key, peers: Mapping[str, Peer], refused: Counter[str]) -> None:
-        self._own_id = relay_id_of(own_key)
+        self._own_relay_id = relay_id_of(own_key)
         self._peers = peers
         self._drop_counts = refused
-        self._by_relay_id: dict[bytes, Peer] = {}
-        self._by_address: dict[Address, Peer] = {}
+        self._peer_by_relay_id: dict[bytes, Peer] = {}
+        self._peer_by_address: dict[Address, Peer] = {}
         """The peer that last sent from each address. Entries may be stale: the peer may have moved or been removed."""
 
     def add(self, peer: Peer) -> None:
         """Start relaying datagrams to this peer."""
-        self._by_relay_id[peer.relay_id] = peer
+        self._peer_by_relay_id[peer.relay_id] = peer
 
     def remove(self, peer: Peer) -> None:
         """Stop relaying to this peer."""
-        self._by_relay_id.pop(peer.relay_id, None)
+        self._peer_by_relay_id.pop(peer.relay_id, None)
 
     def record_peer_address(self, address: Address, peer: Peer) -> None:
         """Record which peer sends from this address; prune stale addresses if too many are recorded."""
-        self._by_address[address] = peer
-        if len(self._by_address) > 2 * limits.MAX_PEERS:
-            self._by_address = {other.address: other for other in self._peers.values() if other.address is not None}
+        self._peer_by_address[address] = peer
+        if len(self._peer_by_address) > 2 * limits.MAX_PEERS:
+            self._peer_by_address = {
+                other.address: other for other in self._peers.values() if other.address is not None
+            }
 
     def build_send_effect(self, peer: Peer, datagram: bytes, address: Address) -> SendDatagram | None:
         """Return the `SendDatagram` for a datagram to `peer`, with a relay header if the path is relayed.
@@ -68,7 +70,7 @@ class SleeveRelayRouter:
         if relay is None or not relay.is_direct:
             return None
         assert relay.address is not None, "an established peer has an address"
-        return RELAY_HEAD.pack(DatagramType.RELAYED, 1, peer.relay_id, self._own_id), relay.address
+        return RELAY_HEAD.pack(DatagramType.RELAYED, 1, peer.relay_id, self._own_relay_id), relay.address
 
     def handle_relayed(self, data: bytes, address: Address) -> tuple[bytes, Address] | SendDatagram | None:
         """Process a received datagram that has a relay header.
@@ -76,7 +78,7 @@ class SleeveRelayRouter:
         If the datagram is for this host, return the inner datagram and the address that stands for the relayed path. If
         it is for another peer, return the `SendDatagram` that forwards it. Return None to drop the datagram.
         """
-        where = self.route(data, address)
+        where = self.next_hop(data, address)
         if where is None:
             return None
         if relay_name_of(where) is not None:
@@ -84,15 +86,15 @@ class SleeveRelayRouter:
         _, hops, to, origin = RELAY_HEAD.unpack_from(data)
         return SendDatagram(RELAY_HEAD.pack(DatagramType.RELAYED, hops - 1, to, origin) + data[RELAY_BYTES:], where)
 
-    def route(self, data: bytes, address: Address, count: int = 1) -> Address | None:
+    def next_hop(self, data: bytes, address: Address, count: int = 1) -> Address | None:
         """Return the next hop of a relayed datagram; None to drop the datagram.
 
         For a datagram that is addressed to this host, return a pseudo-address that names the relay (see
-        `relay_address`). `data` holds the relay header that all `count` datagrams share, and at least one more byte.
-        The source address must belong to an authenticated peer. A datagram is forwarded only if its relay header names
-        that peer as the origin.
+        `relay_pseudo_address`). `data` holds the relay header that all `count` datagrams share, and at least one more
+        byte. The source address must belong to an authenticated peer. A datagram is forwarded only if its relay header
+        names that peer as the origin.
         """
-        sender = self._by_address.get(address)
+        sender = self._peer_by_address.get(address)
         if (
             sender is None
             or sender.address != address
@@ -103,9 +105,9 @@ class SleeveRelayRouter:
             self._drop_counts["relayed datagrams of strangers"] += count
             return None
         _, hops, to, origin = RELAY_HEAD.unpack_from(data)
-        if to == self._own_id:
-            return relay_address(sender.config.name)
-        target = self._by_relay_id.get(to)
+        if to == self._own_relay_id:
+            return relay_pseudo_address(sender.config.name)
+        target = self._peer_by_relay_id.get(to)
         if not hops or target is None or not target.is_direct or origin != sender.relay_id:
             self._drop_counts["relayed datagrams that lead nowhere"] += count
             return None
@@ -121,7 +123,7 @@ class SleeveRelayRouter:
         able.sort(
             key=lambda other: (
                 other.config.on_demand,
-                other.probe_stats.loss > LOSSY,
+                other.probe_stats.loss_ratio > LOSSY,
                 other.probe_stats.rtt_s or FAR,
                 other.config.name,
             )
@@ -151,19 +153,22 @@ class SleeveRelayRouter:
         Relays are included after several failed attempts, or immediately for a waking link. Every second attempt of a
         waking link uses only relays: the peer answers the first copy, and the direct path may work in one direction.
         """
-        if peer.is_waking:
-            relays = list(map(relay_address, self.candidate_relays(peer)))
+        if peer.is_waking_from_idle:
+            relays = list(map(relay_pseudo_address, self.candidate_relays(peer)))
             direct = [address for address in peer.candidate_addresses() if relay_name_of(address) is None]
             return relays if relays and peer.handshake_attempts % 2 else [*direct, *relays]
         if (
             peer.address is not None
-            and peer.relay is not None
+            and peer.relay_name is not None
             and peer.probe_stats.consecutive_losses < limits.PROBES_LOST
         ):
             return [peer.address]
         has_failed = peer.handshake_attempts >= limits.RELAY_AFTER_ATTEMPTS
-        return [*peer.candidate_addresses(), *map(relay_address, self.candidate_relays(peer) if has_failed else ())]
+        return [
+            *peer.candidate_addresses(),
+            *map(relay_pseudo_address, self.candidate_relays(peer) if has_failed else ()),
+        ]
 
     def is_relay(self, peer: Peer) -> bool:
         """Return whether the given peer is in use as a relay for other peers."""
-        return any(other.relay == peer.config.name and not other.is_idle for other in self._peers.values())
+        return any(other.relay_name == peer.config.name and not other.is_idle for other in self._peers.values())

@@ -10,7 +10,15 @@ from collections.abc import Callable, Sequence
 from weave.net.sleeve import limits
 from weave.net.sleeve.path_quality import FAR, PathKind
 from weave.net.sleeve.peer import Peer
-from weave.net.sleeve.protocol.wire import Address, Key, Probe, ProbeReply, encode_control, relay_address, relay_name_of
+from weave.net.sleeve.protocol.wire import (
+    Address,
+    Key,
+    Probe,
+    ProbeReply,
+    encode_control,
+    relay_name_of,
+    relay_pseudo_address,
+)
 from weave.net.sleeve.relaying import LOSSY, SleeveRelayRouter
 
 
@@ -34,17 +42,21 @@ class PathQualityProber:
         if not self._should_compare_paths(peer, now):
             self.forget(peer)
             return ()
-        interval_s = self._interval_s(peer, now)
+        interval_s = self._probe_interval_s(peer, now)
         if comparison.next_probe_at(interval_s) <= now:
             self._send_probe_pair(peer, now)
         peer.next_quality_probe_at = comparison.next_probe_at(interval_s)
-        if not self._is_path_selection_leader(peer) or peer.handshake_at > now or not comparison.should_switch(now):
+        if (
+            not self._is_path_selection_leader(peer)
+            or peer.next_handshake_at > now
+            or not comparison.should_switch_path(now)
+        ):
             return ()
-        return direct_addresses(peer) if comparison.is_relayed else [relay_address(comparison.relay)]
+        return direct_addresses(peer) if comparison.is_relayed else [relay_pseudo_address(comparison.relay_name)]
 
     def record_reply(self, peer: Peer, echo: ProbeReply, now: float) -> None:
         """Record the reply to a path-quality probe."""
-        peer.path_selector.record_reply(echo.number >> 1, PathKind(echo.number & 1), now)
+        peer.path_selector.record_reply(echo.sequence >> 1, PathKind(echo.sequence & 1), now)
 
     def forget(self, peer: Peer) -> None:
         """Stop sending path-quality probes to this peer at the fast interval."""
@@ -52,12 +64,12 @@ class PathQualityProber:
 
     def _should_compare_paths(self, peer: Peer, now: float) -> bool:
         if (
-            not peer.answers_quality_probes
+            not peer.supports_quality_probes
             or not peer.is_established
             or peer.probe_stats.consecutive_losses >= limits.PROBES_LOST
         ):
             return False
-        if peer.relay is not None:
+        if peer.relay_name is not None:
             return True
         # a peer that relays for others stays on its direct path
         if (
@@ -67,13 +79,13 @@ class PathQualityProber:
         ):
             return False
         peer.path_selector.choose_relay(self._relay_router.candidate_relays(peer), now)
-        return bool(peer.path_selector.relay)
+        return bool(peer.path_selector.relay_name)
 
-    def _interval_s(self, peer: Peer, now: float) -> float:
+    def _probe_interval_s(self, peer: Peer, now: float) -> float:
         name = peer.config.name
         urgent = peer.path_selector.lacks_samples or (
             self._is_path_selection_leader(peer)
-            and peer.path_selector.needs_fast_probes(now, is_suspect=peer.probe_stats.loss > LOSSY / 2)
+            and peer.path_selector.needs_fast_probes(now, is_suspect=peer.probe_stats.loss_ratio > LOSSY / 2)
         )
         if urgent and (
             name in self._peers_needing_fast_probes or len(self._peers_needing_fast_probes) < limits.MAX_URGENT
@@ -85,12 +97,12 @@ class PathQualityProber:
 
     def _send_probe_pair(self, peer: Peer, now: float) -> None:
         """Send two path-quality probes simultaneously: one on the direct path and one through the relay."""
-        assert peer.current is not None, "only established peers are compared"
-        session = peer.current.session
+        assert peer.current_session is not None, "only established peers are compared"
+        session = peer.current_session.session
         number = peer.path_selector.start_probe_pair(now)
         for path, addresses in (
             (PathKind.DIRECT, direct_addresses(peer)),
-            (PathKind.RELAYED, [relay_address(peer.path_selector.relay)]),
+            (PathKind.RELAYED, [relay_pseudo_address(peer.path_selector.relay_name)]),
         ):
             trial = session.encrypt_control(
                 encode_control(Probe(0, number << 1 | path, session.batches_sent, is_quality_probe=True))
@@ -104,6 +116,6 @@ class PathQualityProber:
 
 def direct_addresses(peer: Peer) -> list[Address]:
     """Return the known addresses of a peer, excluding relayed addresses."""
-    if peer.address is not None and peer.relay is None:
+    if peer.address is not None and peer.relay_name is None:
         return [peer.address]
     return [location for location in peer.candidate_addresses() if relay_name_of(location) is None]

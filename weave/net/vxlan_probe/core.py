@@ -53,92 +53,96 @@ class _VxlanPathState:
         """The start of the grace period in which unproven VXLAN is used; infinity once that period is over."""
 
     @property
-    def unverified_grace_until(self) -> float:
+    def grace_period_end(self) -> float:
         """Return the end of the grace period in which VXLAN is used although no probe has succeeded yet."""
         return self.grace_period_start + VXLAN_GRACE_S * self.monitor.timeout_factor
 
     def deadline(self) -> float:
-        return min(self.monitor.deadline(), self.unverified_grace_until)
+        return min(self.monitor.deadline(), self.grace_period_end)
 
 
 class VxlanProbeCore:
     """Tracks the state of the VXLAN path to each peer."""
 
     def __init__(self, local_peer: PeerName, vni: int, entropy: Callable[[int], bytes]) -> None:
-        self.refused = 0
+        self.invalid_frame_count = 0
         """Number of received frames that were not a probe of a known peer."""
         self.mtu = 0
         """MTU of the container network; large probes have this size."""
-        self.broken: dict[PeerName, str] = {}
+        self.broken_path_reasons: dict[PeerName, str] = {}
         """The peers that VXLAN does not reach, each with the reason."""
         self._local_peer = local_peer
         self._vni = vni
-        self._entropy = entropy
-        self._peers: dict[PeerName, _VxlanPathState] = {}
+        self._random_bytes = entropy
+        self._path_states: dict[PeerName, _VxlanPathState] = {}
         self._deadlines: dict[PeerName, float] = {}
         """The deadline of each peer, cached because the earliest deadline is needed after every frame."""
 
     def mark_broken(self, peers: Collection[PeerName]) -> None:
         """Mark the paths to these peers as broken until probes succeed. Call this before `set_paths`."""
-        self.broken |= dict.fromkeys(peers, "VXLAN did not reach the peer before this router restarted")
+        self.broken_path_reasons |= dict.fromkeys(peers, "VXLAN did not reach the peer before this router restarted")
 
     def set_paths(self, paths: Mapping[PeerName, VxlanPath], now: float) -> list[SendVxlanProbe]:
         """Set the peers whose VXLAN paths are probed, and discard the probe state of all other peers."""
-        for name in self._peers.keys() - paths.keys():
-            del self._peers[name], self._deadlines[name]
-            self.broken.pop(name, None)
+        for name in self._path_states.keys() - paths.keys():
+            del self._path_states[name], self._deadlines[name]
+            self.broken_path_reasons.pop(name, None)
         pace = max(1.0, len(paths) / VXLAN_PEERS_AT_FULL_PACE)
         for name, path in paths.items():
-            peer = self._peers.get(name)
+            peer = self._path_states.get(name)
             if peer is None or peer.path.address != path.address:
-                peer = self._peers[name] = _VxlanPathState(path, TunnelMonitor(now, self._entropy, VXLAN_SLOT_S), now)
+                peer = self._path_states[name] = _VxlanPathState(
+                    path, TunnelMonitor(now, self._random_bytes, VXLAN_SLOT_S), now
+                )
             elif path.reachable and not peer.path.reachable:
                 peer.grace_period_start = now
-                peer.monitor.retry(now)
+                peer.monitor.retry_now(now)
             elif peer.path.connected and not path.connected:
                 peer.monitor.probe_soon(now)
             peer.path = path
-            peer.monitor.interval_factor = pace
+            peer.monitor.probe_interval_factor = pace
             peer.monitor.record_peak_rtt(path.slow_s)
-            peer.monitor.set_suspended(now, suspended=not path.reachable)
+            peer.monitor.set_peer_unreachable(now, suspended=not path.reachable)
             self._deadlines[name] = peer.deadline()
         return self.tick(now)
 
     def handle_frame(self, frame: bytes, now: float) -> list[SendVxlanProbe]:
         """Process a received frame: answer a probe request, or record a probe reply.
 
-        A frame that is not a probe, or that comes from an unknown peer, only increments `refused`.
+        A frame that is not a probe, or that comes from an unknown peer, only increments `invalid_frame_count`.
         """
         try:
             name, probe = decode(frame)
         except RemoteError:
-            self.refused += 1
+            self.invalid_frame_count += 1
             return []
-        peer = self._peers.get(name)
+        peer = self._path_states.get(name)
         if peer is None:
-            self.refused += 1
+            self.invalid_frame_count += 1
             return []
         if probe.kind == ANSWER:
-            peer.monitor.record_reply(probe.token, now, peer_verified=probe.is_path_verified)
+            peer.monitor.record_reply(probe.token, now, peer_verified=probe.has_sender_verified_path)
             return self._update_path(name, peer, now)
-        peer.monitor.record_peer_probe(now, peer_verified=probe.is_path_verified)
-        answer = self._build_probe(name, peer, VxlanProbe(ANSWER, peer.monitor.phase == VERIFIED, probe.token))
+        peer.monitor.record_peer_probe(now, peer_verified=probe.has_sender_verified_path)
+        answer = self._build_probe(
+            name, peer, VxlanProbe(ANSWER, peer.monitor.verification_state == VERIFIED, probe.token)
+        )
         return [answer, *self._update_path(name, peer, now)]
 
     def record_send_error(self, probe: SendVxlanProbe, error: str) -> None:
         """Record that a probe could not be sent."""
-        if probe.peer in self._peers:
-            self._peers[probe.peer].monitor.record_send_error(probe.token, error)
+        if probe.peer in self._path_states:
+            self._path_states[probe.peer].monitor.record_send_error(probe.token, error)
 
     def tick(self, now: float) -> list[SendVxlanProbe]:
         """Return the probes that are due."""
         overdue = sorted(name for name, at in self._deadlines.items() if at <= now)
         late_s = now - min((self._deadlines[name] for name in overdue), default=now)
         if late_s > STALLED_S:
-            for name, peer in self._peers.items():
+            for name, peer in self._path_states.items():
                 peer.grace_period_start += late_s  # this router was delayed, not the peer
                 self._deadlines[name] = peer.deadline()
-        due = [(name, self._peers[name]) for name in overdue]
+        due = [(name, self._path_states[name]) for name in overdue]
         return [emit for name, peer in due for emit in self._update_path(name, peer, now)]
 
     def next_tick_at(self) -> float:
@@ -148,21 +152,21 @@ class VxlanProbeCore:
     def _update_path(self, name: PeerName, peer: _VxlanPathState, now: float) -> list[SendVxlanProbe]:
         requests = peer.monitor.tick(now)
         if peer.monitor.is_usable(now):
-            self.broken.pop(name, None)
-            if peer.unverified_grace_until <= now:
+            self.broken_path_reasons.pop(name, None)
+            if peer.grace_period_end <= now:
                 peer.grace_period_start = inf
         elif peer.path.reachable:
-            if peer.monitor.phase == FAILED or peer.unverified_grace_until <= now:
-                self.broken[name] = peer.monitor.reason or "the peer's probes do not arrive"
+            if peer.monitor.verification_state == FAILED or peer.grace_period_end <= now:
+                self.broken_path_reasons[name] = peer.monitor.unusable_reason or "the peer's probes do not arrive"
                 peer.grace_period_start = inf
-            elif peer.grace_period_start == inf and name not in self.broken:
+            elif peer.grace_period_start == inf and name not in self.broken_path_reasons:
                 peer.grace_period_start = now  # the peer's router may have restarted, and must prove the path again
         self._deadlines[name] = peer.deadline()
         return [
             self._build_probe(
                 name,
                 peer,
-                VxlanProbe(REQUEST, peer.monitor.phase == VERIFIED, request.token),
+                VxlanProbe(REQUEST, peer.monitor.verification_state == VERIFIED, request.token),
                 self.mtu if request.is_large else 0,
             )
             for request in requests

@@ -34,7 +34,7 @@ class VxlanProbe:
     """A VXLAN reachability probe or a probe reply."""
 
     kind: int
-    is_path_verified: bool
+    has_sender_verified_path: bool
     token: bytes
 
 
@@ -47,7 +47,7 @@ def encode(probe: VxlanProbe, target: PeerName, source: PeerName, *, vni: int, p
         mac_bytes(source),
         ETHERTYPE,
         probe.kind,
-        VERIFIED if probe.is_path_verified else 0,
+        VERIFIED if probe.has_sender_verified_path else 0,
         probe.token,
     )
     return data.ljust(_VXLAN_BYTES + _ETHERNET_BYTES + packet, b"\0")

@@ -12,7 +12,7 @@ from contextlib import ExitStack, asynccontextmanager, suppress
 
 import trio
 
-from weave.clock import Timer
+from weave.clock import DeadlineTimer
 from weave.errors import EnvironmentFailure
 from weave.hooks import Hook
 from weave.names import PeerName
@@ -40,11 +40,11 @@ class VxlanProber:
         """Called when the set of peers that VXLAN reaches changes."""
         self._config = config
         self._core = proof
-        self._open_receiver = inbox
-        self._senders = outlets
+        self._receive_socket = inbox
+        self._send_sockets = outlets
         self._reported_broken_peers: frozenset[PeerName] = frozenset()
         """The unreachable peers at the last call of `on_changed`."""
-        self._timer = Timer(proof.next_tick_at)
+        self._timer = DeadlineTimer(proof.next_tick_at)
 
     @classmethod
     @asynccontextmanager
@@ -53,12 +53,12 @@ class VxlanProber:
         proof = VxlanProbeCore(config.peer, config.vni, secrets.token_bytes)
         with ExitStack() as stack:
             try:
-                inbox = stack.enter_context(run_in_netns(netns, _open_receiver))
-                outlets = {4: stack.enter_context(run_in_netns(netns, lambda: _open_sender(socket.AF_INET)))}
+                inbox = stack.enter_context(run_in_netns(netns, _open_receive_socket))
+                outlets = {4: stack.enter_context(run_in_netns(netns, lambda: _open_send_socket(socket.AF_INET)))}
             except OSError as exc:
                 raise EnvironmentFailure(f"cannot open the sockets that probe VXLAN: {exc.strerror}") from exc
             with suppress(OSError):  # the host has no IPv6
-                outlets[6] = stack.enter_context(run_in_netns(netns, lambda: _open_sender(socket.AF_INET6)))
+                outlets[6] = stack.enter_context(run_in_netns(netns, lambda: _open_send_socket(socket.AF_INET6)))
             yield cls(config, proof, inbox, outlets)
 
     def mark_broken(self, peers: Collection[PeerName]) -> None:
@@ -79,7 +79,7 @@ class VxlanProber:
 
     def broken(self) -> Mapping[PeerName, str]:
         """Return the peers that are unreachable over VXLAN, each with the reason."""
-        return self._core.broken
+        return self._core.broken_path_reasons
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Probe the VXLAN paths to the peers, and answer the peers' probes, until cancelled."""
@@ -92,10 +92,10 @@ class VxlanProber:
 
     async def _receive(self) -> None:
         while True:
-            await trio.lowlevel.wait_readable(self._open_receiver)
+            await trio.lowlevel.wait_readable(self._receive_socket)
             for _ in range(BURST):
                 try:
-                    frame, source = self._open_receiver.recvfrom(MAX_FRAME)
+                    frame, source = self._receive_socket.recvfrom(MAX_FRAME)
                 except BlockingIOError:
                     break
                 except OSError:
@@ -105,14 +105,14 @@ class VxlanProber:
 
     def _send_and_notify(self, probes: Sequence[SendVxlanProbe]) -> None:
         self._send(probes)
-        if self._core.broken.keys() != self._reported_broken_peers:
-            self._reported_broken_peers = frozenset(self._core.broken)
+        if self._core.broken_path_reasons.keys() != self._reported_broken_peers:
+            self._reported_broken_peers = frozenset(self._core.broken_path_reasons)
             self.on_changed()
 
     def _send(self, probes: Sequence[SendVxlanProbe]) -> None:
         for emit in probes:
             try:
-                self._senders[emit.address.version].sendto(emit.datagram, (str(emit.address), self._config.port))
+                self._send_sockets[emit.address.version].sendto(emit.datagram, (str(emit.address), self._config.port))
             except KeyError:
                 self._core.record_send_error(emit, f"this host has no IPv{emit.address.version}")
             except OSError as exc:
@@ -120,12 +120,12 @@ class VxlanProber:
         self._timer.reschedule()
 
 
-def _open_receiver() -> socket.socket:
+def _open_receive_socket() -> socket.socket:
     """Return a socket that receives probes on every device. The caller must check the ingress device."""
     return socket.socket(socket.AF_PACKET, socket.SOCK_RAW | socket.SOCK_NONBLOCK, socket.htons(ETHERTYPE))
 
 
-def _open_sender(family: int) -> socket.socket:
+def _open_send_socket(family: int) -> socket.socket:
     sender = socket.socket(family, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
     if family == socket.AF_INET:
         sender.setsockopt(socket.IPPROTO_IP, IP_MTU_DISCOVER, PMTUDISC_DONT)

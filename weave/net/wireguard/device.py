@@ -65,7 +65,7 @@ class WireGuard:
     def reconcile(self, desired: DesiredWireGuardDevice) -> WireGuardDeviceChange:
         """Make the device match `desired`; return the changes."""
         self._reconcile_link()
-        actual = self.read()
+        actual = self.read_state()
         if actual is None:
             raise EnvironmentFailure(f"the device {NAME} has disappeared; weave will create it again")
         change = plan_device(desired, actual, time.time())
@@ -74,11 +74,11 @@ class WireGuard:
             self._generic_netlink.run(remove_peers(self._family_id(), NAME, change.removed_peer_keys), subject)
         if change.private_key_and_port is not None:
             self._generic_netlink.run([set_device(self._family_id(), NAME, *change.private_key_and_port)], subject)
-        if change.peers:
-            self._generic_netlink.run(set_peers(self._family_id(), NAME, change.peers), subject)
+        if change.peers_to_set:
+            self._generic_netlink.run(set_peers(self._family_id(), NAME, change.peers_to_set), subject)
         return change
 
-    def read(self) -> WireGuardDevice | None:
+    def read_state(self) -> WireGuardDevice | None:
         """Return the device's state; None if it does not exist."""
         try:
             bodies = self._generic_netlink.dump(get_device(self._family_id(), NAME), f"read {NAME}")
@@ -114,11 +114,11 @@ class WireGuard:
     def _link_change_messages(self, link: NetworkDevice) -> list[Message]:
         steps = []
         if link.ipv6_addr_gen_mode not in (None, nl.IN6_ADDR_GEN_MODE_NONE):
-            steps.append(messages.set_no_link_local(link.index))
+            steps.append(messages.disable_ipv6_link_local(link.index))
         if link.mtu != self._mtu:
             steps.append(messages.set_mtu(link.index, self._mtu))
         if not link.is_up:
-            steps.append(messages.set_up(link.index))
+            steps.append(messages.set_link_up(link.index))
         if self._address.ip not in self.addresses(link.index):
             steps.append(messages.add_address(link.index, self._address))
         return steps

@@ -29,7 +29,7 @@ class DesiredWireGuardDevice:
     private_key: bytes
     port: int
     peers: tuple[DesiredWireGuardPeer, ...]
-    preserved_keys: frozenset[bytes] = frozenset()
+    preserved_peer_keys: frozenset[bytes] = frozenset()
     """The public keys of WireGuard peers from before the router restart; kept until gossip identifies the peers."""
 
 
@@ -40,10 +40,10 @@ class WireGuardDeviceChange:
     removed_peer_keys: tuple[bytes, ...] = ()
     private_key_and_port: tuple[bytes, int] | None = None
     """The private key and the port."""
-    peers: tuple[WireGuardPeer, ...] = ()
+    peers_to_set: tuple[WireGuardPeer, ...] = ()
 
     def __bool__(self) -> bool:
-        return bool(self.removed_peer_keys or self.private_key_and_port or self.peers)
+        return bool(self.removed_peer_keys or self.private_key_and_port or self.peers_to_set)
 
 
 def plan_device(desired: DesiredWireGuardDevice, actual: WireGuardDevice, unix_time_s: float) -> WireGuardDeviceChange:
@@ -56,9 +56,9 @@ def plan_device(desired: DesiredWireGuardDevice, actual: WireGuardDevice, unix_t
     changes = (_plan_peer(by_key[key], has.get(key), unix_time_s) for key in sorted(by_key))
     is_same = actual.private_key == desired.private_key and actual.port == desired.port
     return WireGuardDeviceChange(
-        removed_peer_keys=tuple(sorted(has.keys() - by_key.keys() - desired.preserved_keys)),
+        removed_peer_keys=tuple(sorted(has.keys() - by_key.keys() - desired.preserved_peer_keys)),
         private_key_and_port=None if is_same else (desired.private_key, desired.port),
-        peers=tuple(change for change in changes if change is not None),
+        peers_to_set=tuple(change for change in changes if change is not None),
     )
 
 

@@ -36,7 +36,7 @@ Origin = str | Patterns
 class LearnedAddress(NamedTuple):
     """One record of the cache."""
 
-    origin: Origin
+    name_or_patterns: Origin
     address: IPAddress
     expires_at: float
 
@@ -53,7 +53,7 @@ class LearnResult(NamedTuple):
 def collect_domain_patterns(cluster: ClusterSnapshot) -> frozenset[Patterns]:
     """Return the patterns of each domain name peer in the cluster's policies."""
     peers = (
-        peer.addresses if isinstance(peer, ExternalPeer) else peer
+        peer.cidr_or_domain if isinstance(peer, ExternalPeer) else peer
         for policies in (cluster.policies, cluster.cluster_policies)
         for policy in policies.values()
         for rule in policy.egress or ()
@@ -63,20 +63,20 @@ def collect_domain_patterns(cluster: ClusterSnapshot) -> frozenset[Patterns]:
 
 
 @dataclass(slots=True)
-class ResolvedAddresses:
+class LearnedAddressCache:
     """The IPs learned from DNS replies, and the domain names and wildcards in the policies that match them."""
 
     min_lifetime_s: float = 0.0
     ips_over_limit_count: int = 0
     """The number of addresses that were not learned, because their name has too many."""
     _expires_at: dict[tuple[Origin, IPAddress], float] = field(default_factory=dict)
-    _peer_patterns: frozenset[Patterns] = frozenset()
-    _co_listed_patterns: dict[str, frozenset[str]] = field(default_factory=dict)
+    _domain_pattern_groups: frozenset[Patterns] = frozenset()
+    _patterns_always_listed_with: dict[str, frozenset[str]] = field(default_factory=dict)
     """For each pattern, the patterns that all of its peers list."""
     _globs: tuple[str, ...] = ()
     """The patterns with a wildcard inside the name, which are compared with every reply."""
     _addresses_by_pattern: dict[str, set[IPAddress]] = field(default_factory=dict)
-    _addresses_snapshot: dict[str, frozenset[IPAddress]] = field(default_factory=dict)
+    _frozen_ips_by_pattern: dict[str, frozenset[IPAddress]] = field(default_factory=dict)
     _changed_patterns: set[str] = field(default_factory=set)
 
     def __len__(self) -> int:
@@ -86,17 +86,19 @@ class ResolvedAddresses:
         """Yield all records, including those that no pattern matches at the moment."""
         return (LearnedAddress(*key, expires_at) for key, expires_at in self._expires_at.items())
 
-    def set_peer_patterns(self, peers: frozenset[Patterns]) -> None:
+    def set_domain_pattern_groups(self, peers: frozenset[Patterns]) -> None:
         """Set the patterns of the policies. A new pattern gets the addresses of all cached names that it matches."""
-        if peers == self._peer_patterns:
+        if peers == self._domain_pattern_groups:
             return
-        self._peer_patterns = peers
-        self._co_listed_patterns = {}
+        self._domain_pattern_groups = peers
+        self._patterns_always_listed_with = {}
         for patterns in sorted(peers):
             listed = frozenset(patterns)
             for pattern in patterns:
-                self._co_listed_patterns[pattern] = self._co_listed_patterns.get(pattern, listed) & listed
-        self._globs = tuple(filter(is_glob, self._co_listed_patterns))
+                self._patterns_always_listed_with[pattern] = (
+                    self._patterns_always_listed_with.get(pattern, listed) & listed
+                )
+        self._globs = tuple(filter(is_glob, self._patterns_always_listed_with))
         self._reindex()
 
     def learn(self, resolution: ResolvedName, now: float) -> LearnResult:
@@ -105,9 +107,9 @@ class ResolvedAddresses:
         matching = self._matching_patterns(resolution.name)
         learned = LearnResult([], [])
         for address in resolution.addresses:
-            patterns = [pattern for pattern in matching if self._has_capacity(pattern, address)]
+            patterns = [pattern for pattern in matching if self._is_within_ip_limit(pattern, address)]
             self.ips_over_limit_count += len(matching) - len(patterns)
-            for origin in self._choose_origins(resolution.name, address, patterns):
+            for origin in self._names_or_patterns_for(resolution.name, address, patterns):
                 if self._expires_at.get((origin, address), now) < expires_at:
                     self._expires_at[origin, address] = expires_at
                     learned.new_or_renewed_records.append(LearnedAddress(origin, address, expires_at))
@@ -124,7 +126,7 @@ class ResolvedAddresses:
             self._expires_at[origin, address] = max(expires_at, self._expires_at.get((origin, address), expires_at))
         self._reindex()
 
-    def adopt_kernel_sets(self, sets: Mapping[Patterns, Set[IPAddress]], now: float) -> None:
+    def import_nft_set_addresses(self, sets: Mapping[Patterns, Set[IPAddress]], now: float) -> None:
         """Add the addresses in the kernel's sets that no record accounts for, so that their connections stay open.
 
         A set does not say which of its patterns an address was learned for. The record therefore lists all that are
@@ -168,22 +170,22 @@ class ResolvedAddresses:
         While the IPs of a name do not change, each call returns the same `frozenset` object for that name.
         """
         if self._changed_patterns:
-            known = self._addresses_snapshot | {
+            known = self._frozen_ips_by_pattern | {
                 name: frozenset(self._addresses_by_pattern.get(name, ())) for name in sorted(self._changed_patterns)
             }
-            self._addresses_snapshot = {name: addresses for name, addresses in known.items() if addresses}
+            self._frozen_ips_by_pattern = {name: addresses for name, addresses in known.items() if addresses}
             self._changed_patterns.clear()
-        return self._addresses_snapshot
+        return self._frozen_ips_by_pattern
 
     def _lifetime_s(self, ttl_s: float) -> float:
         return max(min(ttl_s, MAX_TTL_S) + GRACE_S, self.min_lifetime_s)
 
-    def _has_capacity(self, pattern: str, address: IPAddress) -> bool:
+    def _is_within_ip_limit(self, pattern: str, address: IPAddress) -> bool:
         return (
             len(self._addresses_by_pattern[pattern]) < MAX_ADDRESSES or address in self._addresses_by_pattern[pattern]
         )
 
-    def _choose_origins(self, name: str, address: IPAddress, patterns: Collection[str]) -> list[Origin]:
+    def _names_or_patterns_for(self, name: str, address: IPAddress, patterns: Collection[str]) -> list[Origin]:
         """Return the origins under which to store an address of `name` that `patterns` allow."""
         if patterns and (len(self._expires_at) < MAX_NAMED_RECORDS or (name, address) in self._expires_at):
             return [name]
@@ -197,19 +199,21 @@ class ResolvedAddresses:
         """
         if not isinstance(origin, str):
             return [
-                pattern for pattern in origin if self._co_listed_patterns.get(pattern, frozenset()).issuperset(origin)
+                pattern
+                for pattern in origin
+                if self._patterns_always_listed_with.get(pattern, frozenset()).issuperset(origin)
             ]
-        patterns = [pattern for pattern in matching_patterns(origin) if pattern in self._co_listed_patterns]
+        patterns = [pattern for pattern in matching_patterns(origin) if pattern in self._patterns_always_listed_with]
         return patterns + [glob for glob in self._globs if matches_domain(glob, origin)]
 
     def _reindex(self) -> None:
         """Derive the addresses of each pattern from the records."""
         before = self._addresses_by_pattern
-        self._addresses_by_pattern = {pattern: set() for pattern in self._co_listed_patterns}
+        self._addresses_by_pattern = {pattern: set() for pattern in self._patterns_always_listed_with}
         matching = {origin: self._matching_patterns(origin) for origin in {origin for origin, _ in self._expires_at}}
         for origin, address in self._expires_at:
             for pattern in matching[origin]:
-                if self._has_capacity(pattern, address):
+                if self._is_within_ip_limit(pattern, address):
                     self._addresses_by_pattern[pattern].add(address)
         self._changed_patterns.update(
             name

@@ -18,7 +18,7 @@ from zlib import crc32
 from weave.addresses import ip_address
 from weave.errors import WeaveError
 from weave.logs import fields
-from weave.npc.domains.addresses import LearnedAddress, ResolvedAddresses
+from weave.npc.domains.addresses import LearnedAddress, LearnedAddressCache
 from weave.system.text_files import replace_file
 
 log = logging.getLogger("weave.npc")
@@ -36,9 +36,9 @@ def uptime() -> float:
 
 
 class LearnedAddressJournal:
-    """Mirrors the records of a `ResolvedAddresses` in a file."""
+    """Mirrors the records of a `LearnedAddressCache` in a file."""
 
-    def __init__(self, path: Path, cache: ResolvedAddresses, boot_id: bytes | None = None) -> None:
+    def __init__(self, path: Path, cache: LearnedAddressCache, boot_id: bytes | None = None) -> None:
         self._journal_path = path
         self._cache = cache
         self._checksum_seed = crc32(BOOT_ID.read_bytes() if boot_id is None else boot_id)
@@ -104,7 +104,7 @@ class LearnedAddressJournal:
         self.error = error
 
     def _encode(self, record: LearnedAddress) -> str:
-        body = json.dumps([record.origin, str(record.address), record.expires_at])
+        body = json.dumps([record.name_or_patterns, str(record.address), record.expires_at])
         return f"{crc32(body.encode(), self._checksum_seed):08x} {body}\n"
 
     def _decode(self, line: bytes) -> LearnedAddress | None:

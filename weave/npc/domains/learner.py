@@ -26,10 +26,10 @@ from weave.netlink.connection import Netlink
 from weave.netlink.constants import NETLINK_NETFILTER
 from weave.netlink.nftables import GENERIC
 from weave.nft.hooks import NAME_REPLIES, RESENT
-from weave.npc.domains.addresses import Patterns, ResolvedAddresses, collect_domain_patterns
+from weave.npc.domains.addresses import LearnedAddressCache, Patterns, collect_domain_patterns
 from weave.npc.domains.journal import LearnedAddressJournal, uptime
 from weave.npc.domains.message import parse_dns_reply
-from weave.npc.domains.packets import UDP, ParsedPacket, prepare_for_reinjection, read_packet
+from weave.npc.domains.packets import UDP, ParsedPacket, parse_packet, prepare_for_reinjection
 from weave.npc.domains.streams import TcpReassembler
 from weave.npc.kernel.enforcer import Enforcer
 from weave.npc.kernel.reports import RECEIVE_BYTES, open_nflog_socket, parse_nflog_packets
@@ -57,7 +57,7 @@ SAFE_MTU = 1280
 FAMILIES = {4: socket.AF_INET, 6: socket.AF_INET6}
 
 
-class PacketSender:
+class DnsReplySender:
     """Sends packets to one bridge through raw sockets."""
 
     def __init__(self, bridge: str) -> None:
@@ -88,10 +88,10 @@ class PacketSender:
     def send(self, packet: ParsedPacket) -> None:
         """Send a packet to the bridge. A packet that cannot be sent is dropped."""
         mtu = self._mtu() if len(packet.data) > SAFE_MTU else SAFE_MTU
-        destination = socket.inet_ntop(FAMILIES[packet.version], packet.destination)
+        destination = socket.inet_ntop(FAMILIES[packet.ip_version], packet.packed_destination_ip)
         try:
             for data in prepare_for_reinjection(packet, mtu):
-                self._sockets[packet.version].sendto(data, (destination, 0))
+                self._sockets[packet.ip_version].sendto(data, (destination, 0))
         except OSError as exc:
             log.debug("cannot forward a DNS reply", extra=fields(to=destination, reason=exc))
 
@@ -120,60 +120,63 @@ class DomainLearner:
     enforcer: Enforcer
     on_addresses_changed: Callable[[], None]
     """Called when the addresses for the next ruleset have changed."""
-    wait_for_proxy: Callable[[Sequence[tuple[str, IPAddress]]], Awaitable[None]]
+    wait_for_http_proxy_update: Callable[[Sequence[tuple[str, IPAddress]]], Awaitable[None]]
     """Waits until the HTTP proxy is also ready for the new addresses."""
-    resolved_addresses: ResolvedAddresses
+    address_cache: LearnedAddressCache
     journal: LearnedAddressJournal
     error: str = ""
     """The reason why learning fails; empty while it works."""
     socket_overflow_count: int = 0
     """The number of receive buffer overflows."""
-    _is_needed: trio.Event = field(default_factory=trio.Event)
-    _streams: TcpReassembler = field(default_factory=TcpReassembler)
+    _start_requested: trio.Event = field(default_factory=trio.Event)
+    _tcp_reassembler: TcpReassembler = field(default_factory=TcpReassembler)
     _has_new_addresses: bool = False
     _delayed_reply_count: int = 0
-    _cached_policies: tuple[object, object] = (None, None)
+    _last_seen_policies: tuple[object, object] = (None, None)
 
     def set_policies(self, cluster: ClusterSnapshot) -> None:
         """Set the domain names to look for in DNS replies. Call this before compiling the cluster's policies."""
-        if self._cached_policies[0] is not cluster.policies or self._cached_policies[1] is not cluster.cluster_policies:
-            self._cached_policies = (cluster.policies, cluster.cluster_policies)
-            self.resolved_addresses.set_peer_patterns(collect_domain_patterns(cluster))
+        if (
+            self._last_seen_policies[0] is not cluster.policies
+            or self._last_seen_policies[1] is not cluster.cluster_policies
+        ):
+            self._last_seen_policies = (cluster.policies, cluster.cluster_policies)
+            self.address_cache.set_domain_pattern_groups(collect_domain_patterns(cluster))
 
     def start_if_dns_diverted(self, rules: PolicyRuleset) -> None:
         """Start reading DNS replies if the ruleset diverts them."""
         if rules.diverts_dns_replies:
-            self._is_needed.set()
+            self._start_requested.set()
 
-    async def restore(self, rules: PolicyRuleset) -> None:
+    async def restore_learned_addresses(self, rules: PolicyRuleset) -> None:
         """Restore the addresses that the previous controller process learned, before `rules` replace its ruleset.
 
         The journal has them all, unless it is lost or that process was an earlier release. The kernel's sets supply the
         rest.
         """
         self.journal.load()
-        self.resolved_addresses.adopt_kernel_sets(self._read_kernel_sets(rules), uptime())
-        await self._forget_expired()
+        self.address_cache.import_nft_set_addresses(self._read_nft_set_addresses(rules), uptime())
+        await self._expire_learned_addresses()
         self.journal.rewrite()
 
-    def _read_kernel_sets(self, rules: PolicyRuleset) -> dict[Patterns, set[IPAddress]]:
+    def _read_nft_set_addresses(self, rules: PolicyRuleset) -> dict[Patterns, set[IPAddress]]:
         """Read the domain name sets of `rules` that the kernel already has. A set's name is a hash of its patterns."""
         patterns_of: dict[str, list[str]] = {}
-        for (pattern, _), names in sorted(rules.domain_sets.items()):
+        for (pattern, _), names in sorted(rules.set_names_by_domain.items()):
             for name in names:
                 patterns_of.setdefault(name, []).append(pattern)
         sets: dict[Patterns, set[IPAddress]] = {}
         for name, patterns in patterns_of.items():
-            if (addresses := self.enforcer.kernel.read_set_addresses(name)) is not None:
+            if (addresses := self.enforcer.netlink.read_set_addresses(name)) is not None:
                 sets.setdefault(tuple(patterns), set()).update(addresses)
         return sets
 
     async def run(self) -> None:
         """Start learning addresses from DNS replies once there are domain name rules; never returns."""
-        await self._is_needed.wait()
+        await self._start_requested.wait()
         while True:
             try:
-                await self._run()
+                await self._process_dns_replies()
             except* EnvironmentFailure as group:
                 self.error = "; ".join(map(str, group.exceptions))
                 log.error(  # noqa: TRY400 - one line
@@ -183,48 +186,48 @@ class DomainLearner:
                 self.enforcer.is_reading_dns_replies = False
             await trio.sleep(RETRY_S)
 
-    async def _run(self) -> None:
+    async def _process_dns_replies(self) -> None:
         bridge = self.enforcer.options.bridge
-        with open_nflog_socket(NAME_REPLIES, COPIED_BYTES, is_unbatched=True) as replies, PacketSender(bridge) as out:
+        with open_nflog_socket(NAME_REPLIES, COPIED_BYTES, is_unbatched=True) as replies, DnsReplySender(bridge) as out:
             set_buffer_size(replies, socket.SO_RCVBUF, BUFFER_BYTES)
             self.enforcer.is_reading_dns_replies = True
             self.error = ""
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._renew_dns_diversion)
-                nursery.start_soon(self._run_expiry)
+                nursery.start_soon(self._run_address_expiry_loop)
                 while True:
                     await trio.lowlevel.wait_readable(replies)
-                    for packet in self._receive(replies):
+                    for packet in self._receive_dns_replies(replies):
                         self._forward_reply(packet, out, nursery)
 
     async def _renew_dns_diversion(self) -> None:
         """Periodically renew the expiring nftables element that diverts DNS replies to this process."""
         while True:
             if self.enforcer.loaded_ruleset is not None and self.enforcer.loaded_ruleset.diverts_dns_replies:
-                self.enforcer.kernel.renew_dns_diversion()
+                self.enforcer.netlink.renew_dns_diversion()
             if self._has_new_addresses:
                 self._has_new_addresses = False
                 self.on_addresses_changed()
             await trio.sleep(RENEW_INTERVAL_S)
 
-    async def _run_expiry(self) -> None:
+    async def _run_address_expiry_loop(self) -> None:
         """Periodically forget the learned IPs that have expired and have no open connection; never returns."""
         while True:
             await trio.sleep(EXPIRY_INTERVAL_S)
-            if await self._forget_expired():
+            if await self._expire_learned_addresses():
                 self.on_addresses_changed()
                 self.journal.rewrite()
             elif self.journal.error:
                 self.journal.rewrite()
 
-    async def _forget_expired(self) -> bool:
+    async def _expire_learned_addresses(self) -> bool:
         """Return whether any learned IPs were forgotten."""
-        if not self.resolved_addresses.has_expired_records(uptime()):
+        if not self.address_cache.has_expired_records(uptime()):
             return False
         in_use = await trio.to_thread.run_sync(conntrack_destinations)
-        return self.resolved_addresses.expire(in_use, uptime())
+        return self.address_cache.expire(in_use, uptime())
 
-    def _receive(self, replies: socket.socket) -> Sequence[ParsedPacket]:
+    def _receive_dns_replies(self, replies: socket.socket) -> Sequence[ParsedPacket]:
         try:
             data = replies.recv(RECEIVE_BYTES)
         except BlockingIOError:
@@ -234,15 +237,15 @@ class DomainLearner:
                 raise EnvironmentFailure(f"cannot read DNS replies: {exc.strerror}") from exc
             self.socket_overflow_count += 1  # the clients will repeat their queries
             return ()
-        packets = (read_packet(packet) for _, packet in parse_nflog_packets(data))
+        packets = (parse_packet(packet) for _, packet in parse_nflog_packets(data))
         return [packet for packet in packets if packet is not None]
 
-    def _forward_reply(self, packet: ParsedPacket, sender: PacketSender, nursery: trio.Nursery) -> None:
+    def _forward_reply(self, packet: ParsedPacket, sender: DnsReplySender, nursery: trio.Nursery) -> None:
         """Forward a DNS reply after its addresses are in the nftables sets, preserving the order of replies."""
-        messages = [packet.payload] if packet.protocol == UDP else self._streams.feed(packet)
+        messages = [packet.payload] if packet.protocol == UDP else self._tcp_reassembler.feed(packet)
         fresh: list[tuple[str, IPAddress]] = []
         for resolution in filter(None, map(parse_dns_reply, messages)):
-            learned = self.resolved_addresses.learn(resolution, uptime())
+            learned = self.address_cache.learn(resolution, uptime())
             self.journal.append(learned.new_or_renewed_records)
             fresh += learned.newly_allowed
         self._has_new_addresses = self._has_new_addresses or bool(fresh)
@@ -253,13 +256,13 @@ class DomainLearner:
         nursery.start_soon(self._allow_addresses_and_forward, fresh, packet, sender)
 
     async def _allow_addresses_and_forward(
-        self, fresh: Sequence[tuple[str, IPAddress]], packet: ParsedPacket, sender: PacketSender
+        self, fresh: Sequence[tuple[str, IPAddress]], packet: ParsedPacket, sender: DnsReplySender
     ) -> None:
         """Add the new addresses to the nftables sets, then forward the DNS reply."""
         try:
             with trio.move_on_after(MAX_DELAY_S):
-                await self.enforcer.add_addresses(fresh)
-                await self.wait_for_proxy(fresh)
+                await self.enforcer.add_domain_addresses(fresh)
+                await self.wait_for_http_proxy_update(fresh)
         except EnvironmentFailure as exc:
             log.warning(
                 "cannot add a domain name's resolved IPs to the nftables sets; reloading the policy rules",

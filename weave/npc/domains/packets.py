@@ -29,20 +29,20 @@ class ParsedPacket(NamedTuple):
     """One packet with its parsed headers."""
 
     data: bytes
-    version: int
+    ip_version: int
     protocol: int
     transport_offset: int
     payload_offset: int
 
     @property
-    def packed_addresses(self) -> bytes:
+    def packed_src_and_dst_ips(self) -> bytes:
         """Return the bytes of the source and destination addresses."""
-        return self.data[12:20] if self.version == 4 else self.data[8:40]
+        return self.data[12:20] if self.ip_version == 4 else self.data[8:40]
 
     @property
-    def destination(self) -> bytes:
+    def packed_destination_ip(self) -> bytes:
         """Return the destination address."""
-        return self.data[16:20] if self.version == 4 else self.data[24:40]
+        return self.data[16:20] if self.ip_version == 4 else self.data[24:40]
 
     @property
     def payload(self) -> bytes:
@@ -52,10 +52,10 @@ class ParsedPacket(NamedTuple):
     @property
     def stream_id(self) -> bytes:
         """Return the identifier of the TCP connection."""
-        return self.packed_addresses + self.data[self.transport_offset : self.transport_offset + _PORTS.size]
+        return self.packed_src_and_dst_ips + self.data[self.transport_offset : self.transport_offset + _PORTS.size]
 
     @property
-    def sequence(self) -> int:
+    def tcp_sequence_number(self) -> int:
         """Return the TCP sequence number of the first byte of the payload."""
         number: int = _LONG.unpack_from(self.data, self.transport_offset + 4)[0]
         return number + self.is_syn & 0xFFFFFFFF
@@ -66,7 +66,7 @@ class ParsedPacket(NamedTuple):
         return bool(self.data[self.transport_offset + 13] & _SYN)
 
 
-def read_packet(data: bytes) -> ParsedPacket | None:
+def parse_packet(data: bytes) -> ParsedPacket | None:
     """Parse a packet; None if it is neither TCP nor UDP, or truncated."""
     try:
         version = data[0] >> 4
@@ -115,7 +115,7 @@ def _replace_payload(packet: ParsedPacket, payload: bytes, offset: int, *, is_la
     """Return a copy of the packet with a new payload. For TCP, `offset` is added to the sequence number."""
     data = bytearray(packet.data[: packet.payload_offset] + payload)
     at = packet.transport_offset
-    if packet.version == 4:
+    if packet.ip_version == 4:
         _SHORT.pack_into(data, 2, len(data))
     else:
         _SHORT.pack_into(data, 4, len(data) - IPV6_HEADER)
@@ -134,6 +134,8 @@ def _update_checksums(packet: ParsedPacket, data: bytearray) -> bytes:
     place = packet.transport_offset + _CHECKSUM_AT[packet.protocol]
     data[place : place + 2] = b"\0\0"
     length = len(data) - at
-    covered = packet.packed_addresses + _LONG.pack(packet.protocol) + _LONG.pack(length) + data[at:] + bytes(length % 2)
+    covered = (
+        packet.packed_src_and_dst_ips + _LONG.pack(packet.protocol) + _LONG.pack(length) + data[at:] + bytes(length % 2)
+    )
     _SHORT.pack_into(data, place, checksum(covered) or MOST)  # in UDP, 0 means no checksum
     return bytes(data)

@@ -33,10 +33,10 @@ class TcpReassembler:
             self._streams.pop(packet.stream_id, None)
             if len(self._streams) >= MAX_STREAMS:
                 del self._streams[next(iter(self._streams))]
-            stream = self._streams[packet.stream_id] = _TcpStream(packet.sequence)
+            stream = self._streams[packet.stream_id] = _TcpStream(packet.tcp_sequence_number)
         payload = packet.payload
         if payload and len(stream.out_of_order) < MAX_EARLY_SEGMENTS:
-            stream.out_of_order[packet.sequence] = payload
+            stream.out_of_order[packet.tcp_sequence_number] = payload
         while stream.next_sequence in stream.out_of_order:
             part = stream.out_of_order.pop(stream.next_sequence)
             stream.buffer += part

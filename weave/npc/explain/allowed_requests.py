@@ -7,11 +7,11 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
 from weave.npc.explain.reachability import contains_port
-from weave.npc.policy.groups import EndpointGroup, collect_references, group_endpoints, group_ports
+from weave.npc.policy.groups import EndpointGroup, collect_references, group_endpoints, port_equivalence_classes
 from weave.npc.policy.matching import PolicyIndex, ports_with_http_rules
-from weave.npc.policy.matrix import ReachabilityMatrix, bit_indexes, replace_policies, reported_destinations
+from weave.npc.policy.matrix import ReachabilityMatrix, bit_indexes, destination_groups_to_show, replace_policies
 from weave.npc.policy.model import ClusterSnapshot, ContentPattern, Direction, Protocol
-from weave.npc.policy.requests import describe_request
+from weave.npc.policy.requests import describe_l7_pattern
 
 _Place = tuple[int, int, int]
 """The indexes of the source and destination groups, and the TCP port."""
@@ -44,7 +44,7 @@ def allowed_requests(cluster: ClusterSnapshot, family: int) -> list[AllowedHttpR
     """Return the requests that are allowed on ports with HTTP rules."""
     mentions = collect_references([cluster])
     matrix = ReachabilityMatrix(
-        PolicyIndex(cluster), group_endpoints(cluster, mentions, family), group_ports(cluster, mentions)
+        PolicyIndex(cluster), group_endpoints(cluster, mentions, family), port_equivalence_classes(cluster, mentions)
     )
     return [
         AllowedHttpRequests(matrix.groups[row], matrix.groups[column], port, requests)
@@ -52,12 +52,12 @@ def allowed_requests(cluster: ClusterSnapshot, family: int) -> list[AllowedHttpR
     ]
 
 
-def request_changes(before: ClusterSnapshot, after: ClusterSnapshot, family: int) -> list[HttpAccessChange]:
+def diff_allowed_requests(before: ClusterSnapshot, after: ClusterSnapshot, family: int) -> list[HttpAccessChange]:
     """Return how the allowed HTTP requests would change if the policies in `after` replaced those in `before`."""
     after = replace_policies(before, after)
     mentions = collect_references([before, after])
     endpoints = group_endpoints(before, mentions, family)
-    ports = group_ports(before, mentions)
+    ports = port_equivalence_classes(before, mentions)
     old = ReachabilityMatrix(PolicyIndex(before), endpoints, ports)
     new = ReachabilityMatrix(PolicyIndex(after), endpoints, ports)
     was = _allowed_requests_by_port(old)
@@ -74,7 +74,7 @@ def request_changes(before: ClusterSnapshot, after: ClusterSnapshot, family: int
                 for some, others in ((becomes[place], was[place]), (was[place], becomes[place]))
             )
             changes += [HttpAccessChange(*endpoints_and_port, opens, closes)] if opens or closes else []
-        elif _is_port_open(new, place):
+        elif _is_tcp_port_allowed(new, place):
             changes.append(HttpAccessChange(*endpoints_and_port, newly_allowed=("any request",)))
     return changes
 
@@ -83,7 +83,7 @@ def _allowed_requests_by_port(matrix: ReachabilityMatrix) -> Mapping[_Place, tup
     """Return the allowed HTTP requests by source group, destination group and port, for ports with HTTP rules."""
     requests: dict[_Place, set[ContentPattern]] = {}
     for index, group in enumerate(matrix.groups):
-        pod = group.endpoint.pod
+        pod = group.representative.pod
         if pod is None or pod.host_network:
             continue
         for direction in Direction:
@@ -93,17 +93,17 @@ def _allowed_requests_by_port(matrix: ReachabilityMatrix) -> Mapping[_Place, tup
                         row, column = (other, index) if direction is Direction.INGRESS else (index, other)
                         requests.setdefault((row, column, port), set()).add(pattern)
     return {
-        place: tuple(sorted(map(describe_request, patterns)))
+        place: tuple(sorted(map(describe_l7_pattern, patterns)))
         for place, patterns in requests.items()
-        if reported_destinations(matrix.groups, place[0]) >> place[1] & 1 and _is_port_open(matrix, place)
+        if destination_groups_to_show(matrix.groups, place[0]) >> place[1] & 1 and _is_tcp_port_allowed(matrix, place)
     }
 
 
-def _is_port_open(matrix: ReachabilityMatrix, indexes: _Place) -> bool:
+def _is_tcp_port_allowed(matrix: ReachabilityMatrix, indexes: _Place) -> bool:
     row, column, port = indexes
     return any(
         contains_port(ports, Protocol.TCP, port) and reachable[row] >> column & 1
-        for ports, reachable in zip(matrix.ports, matrix.reachable_groups, strict=True)
+        for ports, reachable in zip(matrix.port_classes, matrix.reachable_groups, strict=True)
     )
 
 
@@ -127,7 +127,7 @@ def format_allowed_requests(
     )
 
 
-def request_changes_text(changes: Sequence[HttpAccessChange]) -> str:
+def http_access_changes_text(changes: Sequence[HttpAccessChange]) -> str:
     """Format as text how a policy change affects the allowed HTTP requests."""
     return "\n".join(
         f"{verb:<7} {change.source} → {change.destination}  tcp/{change.port} {', or '.join(requests)}"
@@ -141,7 +141,7 @@ def request_changes_text(changes: Sequence[HttpAccessChange]) -> str:
     )
 
 
-def requests_json(allowed: Iterable[AllowedHttpRequests]) -> list[object]:
+def allowed_requests_json(allowed: Iterable[AllowedHttpRequests]) -> list[object]:
     """Return the allowed requests as JSON: `[{"from", "to", "port", "requests"}]`."""
     return [
         {"from": str(entry.source), "to": str(entry.destination), "port": entry.port, "requests": list(entry.requests)}
@@ -149,7 +149,7 @@ def requests_json(allowed: Iterable[AllowedHttpRequests]) -> list[object]:
     ]
 
 
-def request_changes_json(changes: Iterable[HttpAccessChange]) -> list[object]:
+def http_access_changes_json(changes: Iterable[HttpAccessChange]) -> list[object]:
     """Return request changes as JSON: `[{"from", "to", "port", "opens", "closes", "limits"}]`."""
     return [
         {

@@ -2,13 +2,13 @@
 
 from collections.abc import Collection, Iterator, Sequence
 
-from weave.api.flows import FlowReport, matches_either_endpoint
-from weave.npc.explain.allowed_requests import request_changes
+from weave.api.flows import FlowReport, matches_client_or_server
+from weave.npc.explain.allowed_requests import diff_allowed_requests
 from weave.npc.explain.reachability import diff_reachability, format_ports, pod_ip_families
 from weave.npc.explain.recorded import Owners, resolve_flows
 from weave.npc.policy.evaluator import evaluate
-from weave.npc.policy.groups import collect_references, group_ports
-from weave.npc.policy.matching import ConnectionEndpoint, PodConnection, PolicyIndex, endpoint_of
+from weave.npc.policy.groups import collect_references, port_equivalence_classes
+from weave.npc.policy.matching import ConnectionEndpoint, PodConnection, PolicyIndex, pod_to_endpoint
 from weave.npc.policy.model import DNS_PORT, ClusterSnapshot, Direction, Pod, Tier
 
 MAX_LINES = 40
@@ -29,7 +29,7 @@ def newly_allowed_traffic(before: ClusterSnapshot, after: ClusterSnapshot) -> li
                 str(change.destination),
                 f"tcp/{change.port} HTTP: {', or '.join(change.newly_allowed)}",
             )
-            for change in request_changes(before, after, family)
+            for change in diff_allowed_requests(before, after, family)
             if change.newly_allowed
         ]
     return [{"from": source, "to": destination, "opens": what} for source, destination, what in dict.fromkeys(opened)]
@@ -48,7 +48,7 @@ def format_newly_allowed(opened: Sequence[dict[str, str]], *, is_applied: bool =
     )
 
 
-def find_deny_violation(
+def find_deny_option_violation(
     after: ClusterSnapshot,
     change: ClusterSnapshot,
     endpoints: Collection[ConnectionEndpoint],
@@ -70,7 +70,7 @@ def find_deny_violation(
     recorded = [
         recorded_connection.connection
         for recorded_connection in resolve_flows(
-            policies, [flow for flow in flows if matches_either_endpoint(flow, selectors)], owners
+            policies, [flow for flow in flows if matches_client_or_server(flow, selectors)], owners
         ).connections
         if recorded_connection.connection.port != DNS_PORT
     ]
@@ -117,10 +117,14 @@ def _sample_connections(
 
     Only TCP, UDP and SCTP are covered. Samples on the DNS port are skipped.
     """
-    ports = [group for group in group_ports(cluster, collect_references([cluster])) if group.protocol is not None]
+    ports = [
+        group
+        for group in port_equivalence_classes(cluster, collect_references([cluster]))
+        if group.protocol is not None
+    ]
     for client in clients:
         family = 4 if client.address is None else client.address.version
-        for server in (endpoint_of(pod, family) for pod in servers):
+        for server in (pod_to_endpoint(pod, family) for pod in servers):
             yield from (
                 PodConnection(client, server, group.protocol, group.ranges[0][0])
                 for group in ports

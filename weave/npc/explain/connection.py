@@ -28,13 +28,13 @@ from weave.npc.policy.matching import (
 from weave.npc.policy.model import (
     AnyPort,
     CidrPeer,
-    ClusterPeer,
     Direction,
     DomainPeer,
     ExternalPeer,
     HostPeer,
     IcmpType,
     InvalidRuleEntry,
+    MultiClusterPeer,
     NamedPort,
     NamespacedName,
     NodePeer,
@@ -46,7 +46,7 @@ from weave.npc.policy.model import (
     ServicePeer,
     TierRule,
 )
-from weave.npc.policy.requests import describe_request
+from weave.npc.policy.requests import describe_l7_pattern
 from weave.npc.policy.selectors import format_selector
 
 CLUSTER_STAGES = (EvaluationStage.ADMIN, EvaluationStage.BASELINE)
@@ -67,11 +67,11 @@ def explain_verdicts_text(policies: PolicyIndex, connections: Sequence[PodConnec
             f"\nthe same: {_describe_endpoint(other.source)} → {_describe_endpoint(other.destination)}"
             for other in others
         )
-        parts.append(trace_text(policies, first) + (f"\n{also}" if also else ""))
+        parts.append(connection_verdict_text(policies, first) + (f"\n{also}" if also else ""))
     return "\n\n".join(parts)
 
 
-def trace_text(policies: PolicyIndex, connection: PodConnection) -> str:
+def connection_verdict_text(policies: PolicyIndex, connection: PodConnection) -> str:
     """Explain the verdict for a connection, for egress and for ingress."""
     verdict = evaluate(policies, connection)
     head = (
@@ -99,7 +99,7 @@ def trace_text(policies: PolicyIndex, connection: PodConnection) -> str:
         lines += [
             f"  it opens other requests: {text}" for text in _allowed_request_lines(policies, connection, decision)
         ]
-    if connection.destination.domain and not verdict.is_allowed:
+    if connection.destination.domain_name and not verdict.is_allowed:
         lines += ["", "Rules by address are not considered for a name. To include them, trace to an address."]
     return "\n".join(lines)
 
@@ -111,7 +111,7 @@ def _describe_other_cluster(policies: PolicyIndex, endpoint: ConnectionEndpoint)
     return next(
         (
             f"the cluster {joined.cluster}"
-            for joined in policies.snapshot.joined_endpoints
+            for joined in policies.snapshot.joined_cluster_endpoints
             if endpoint.address in joined.addresses
         ),
         "another cluster",
@@ -130,10 +130,10 @@ def _allowed_request_lines(
         and decided.verdict is StageVerdict.ACCEPT
         and decided.rule_index is not None
     ):
-        rule = (rules_of(policies.snapshot.policies[_parse_policy_key(decided.policies[0])], denied.direction) or ())[
-            decided.rule_index
-        ]
-        yield ", or ".join(map(describe_request, rule.allowed_requests or ()))
+        rule = (
+            rules_of(policies.snapshot.policies[_parse_policy_key(decided.policy_names[0])], denied.direction) or ()
+        )[decided.rule_index]
+        yield ", or ".join(map(describe_l7_pattern, rule.allowed_requests or ()))
 
 
 def explain_denial(policies: PolicyIndex, connection: PodConnection) -> str:
@@ -149,7 +149,7 @@ def explain_denial(policies: PolicyIndex, connection: PodConnection) -> str:
 def summarise_allowed_connection(policies: PolicyIndex, connection: PodConnection) -> str:
     """Describe an allowed connection in one line, with the policies that allow it."""
     verdict = evaluate(policies, connection)
-    names = [name for decision in (verdict.egress, verdict.ingress) for name in decision.stage_results[-1].policies]
+    names = [name for decision in (verdict.egress, verdict.ingress) for name in decision.stage_results[-1].policy_names]
     return (
         f"{_describe_endpoint(connection.source)} → {_describe_endpoint(connection.destination)} "
         f"{_format_port(connection)} "
@@ -159,7 +159,7 @@ def summarise_allowed_connection(policies: PolicyIndex, connection: PodConnectio
 
 def _describe_endpoint(endpoint: ConnectionEndpoint) -> str:
     if endpoint.pod is None:
-        return endpoint.domain or str(endpoint.address)
+        return endpoint.domain_name or str(endpoint.address)
     name = f"{endpoint.pod.namespace}/{endpoint.pod.name}"
     return f"{name} ({endpoint.address})" if endpoint.address is not None else f"{name} (no address yet)"
 
@@ -188,30 +188,30 @@ def _stage_result_lines(policies: PolicyIndex, direction: Direction, finding: St
             yield f"{reason}"
         case StageResult(stage=EvaluationStage.DEFAULT):
             yield "no policy decides: everything is allowed"
-        case StageResult(stage=stage, policies=(name,), rule_index=int(number)) if stage in CLUSTER_STAGES:
+        case StageResult(stage=stage, policy_names=(name,), rule_index=int(number)) if stage in CLUSTER_STAGES:
             verb = {StageVerdict.ACCEPT: "accepts", StageVerdict.DENY: "denies", StageVerdict.NEXT: "passes"}[
                 finding.verdict
             ]
             title = f" {finding.rule_name!r}" if finding.rule_name else ""
             rule = tier_rules_of(policies.snapshot.cluster_policies[name], direction)[number]
-            place = rule.rule_path or f"{direction.value}[{number}]"
-            yield f"{stage.value}: {cluster_policy_name(name)} {verb} it, {place}{title}"
+            place = rule.field_path or f"{direction.value}[{number}]"
+            yield f"{stage.value}: {cluster_policy_display_name(name)} {verb} it, {place}{title}"
             yield f"  {_describe_rule(rule, direction)}"
         case StageResult(stage=stage) if stage in CLUSTER_STAGES:
             yield f"{stage.value}: no rule matches"
-        case StageResult(verdict=StageVerdict.ACCEPT, policies=(name,), rule_index=int(number)):
+        case StageResult(verdict=StageVerdict.ACCEPT, policy_names=(name,), rule_index=int(number)):
             rules = rules_of(policies.snapshot.policies[_parse_policy_key(name)], direction)
             assert rules is not None
-            yield f"NetworkPolicy {name} opens it, {rules[number].rule_path or f'{direction.value}[{number}]'}"
+            yield f"NetworkPolicy {name} opens it, {rules[number].field_path or f'{direction.value}[{number}]'}"
             yield f"  {_describe_rule(rules[number], direction)}"
-        case StageResult(verdict=StageVerdict.DENY, policies=names):
+        case StageResult(verdict=StageVerdict.DENY, policy_names=names):
             whose = "it" if len(names) == 1 else "them"
             yield f"isolated by NetworkPolicy {', '.join(names)}; no rule of {whose} opens it"
         case StageResult(stage=EvaluationStage.POLICY):
             yield "NetworkPolicy: none selects this pod"
 
 
-def cluster_policy_name(name: str) -> str:
+def cluster_policy_display_name(name: str) -> str:
     """Return the name of a cluster-wide policy, prefixed with its kind, such as `ClusterNetworkPolicy`."""
     return name.replace("/", " ", 1) if "/" in name else f"ClusterNetworkPolicy {name}"
 
@@ -225,7 +225,7 @@ def _describe_rule(rule: PolicyRule | TierRule, direction: Direction) -> str:
     peers = "everybody" if rule.peers is None else ", or ".join(map(describe_peer, rule.peers))
     ports = "every port" if rule.ports is None else ", ".join(map(_describe_port, rule.ports))
     requests = rule.allowed_requests if isinstance(rule, PolicyRule) else None
-    only = "" if requests is None else f"; only {', or '.join(map(describe_request, requests))}"
+    only = "" if requests is None else f"; only {', or '.join(map(describe_l7_pattern, requests))}"
     return f"{PREPOSITIONS[direction]} {peers}; {ports}{only}"
 
 
@@ -241,7 +241,7 @@ def describe_peer(peer: Peer) -> str:
                 if namespaces.requirements
                 else (f"{which} of all namespaces")
             )
-        case ClusterPeer(clusters, local):
+        case MultiClusterPeer(clusters, local):
             return f"{describe_peer(local)} in " + (
                 f"clusters {format_selector(clusters)}" if clusters.requirements else "all clusters"
             )
@@ -279,7 +279,7 @@ def _describe_port(port: Port | InvalidRuleEntry) -> str:
 def _policy_errors(policies: PolicyIndex, decision: DirectionDecision) -> Iterator[tuple[str, str]]:
     """Yield the errors of the policies that took part in a decision."""
     for finding in decision.stage_results:
-        for name in finding.policies:
+        for name in finding.policy_names:
             policy = (
                 policies.snapshot.cluster_policies[name]
                 if finding.stage in CLUSTER_STAGES
@@ -298,10 +298,13 @@ def explain_verdicts_json(policies: PolicyIndex, connections: Sequence[PodConnec
     The top-level object describes one connection, a denied one if there is any. The key `also` lists the others.
     """
     first, *others = sorted(connections, key=lambda connection: evaluate(policies, connection).is_allowed)
-    return {**trace_json(policies, first), "also": [trace_json(policies, other) for other in others]}
+    return {
+        **connection_verdict_json(policies, first),
+        "also": [connection_verdict_json(policies, other) for other in others],
+    }
 
 
-def trace_json(policies: PolicyIndex, connection: PodConnection) -> dict[str, object]:
+def connection_verdict_json(policies: PolicyIndex, connection: PodConnection) -> dict[str, object]:
     """Explain the verdict for a connection as JSON."""
     verdict = evaluate(policies, connection)
     return {
@@ -317,7 +320,7 @@ def trace_json(policies: PolicyIndex, connection: PodConnection) -> dict[str, ob
 
 
 def _endpoint_json(endpoint: ConnectionEndpoint) -> object:
-    domain = {"domain": endpoint.domain} if endpoint.domain else {}
+    domain = {"domain": endpoint.domain_name} if endpoint.domain_name else {}
     return {
         **domain,
         "pod": None if endpoint.pod is None else f"{endpoint.pod.namespace}/{endpoint.pod.name}",
@@ -332,7 +335,7 @@ def _decision_json(policies: PolicyIndex, decision: DirectionDecision) -> object
             {
                 "stage": finding.stage.value,
                 "verdict": finding.verdict.value,
-                "policies": list(finding.policies),
+                "policies": list(finding.policy_names),
                 "rule": finding.rule_index,
                 "rule_name": finding.rule_name,
                 "reason": finding.reason,

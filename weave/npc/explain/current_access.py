@@ -25,7 +25,7 @@ class CurrentPolicyChecker:
     def __init__(self, policies: PolicyIndex) -> None:
         self._policies = policies
         self._verdict_cache: dict[object, bool] = {}
-        self._endpoints: dict[tuple[Workload, int], Collection[ConnectionEndpoint]] = {}
+        self._endpoints_by_workload: dict[tuple[Workload, int], Collection[ConnectionEndpoint]] = {}
 
     def is_allowed(
         self, subject: Workload, direction: Direction, peer: Workload | IPAddress, protocol: Protocol, port: int
@@ -34,7 +34,7 @@ class CurrentPolicyChecker:
         return all(
             self._is_connection_allowed(own, direction, other, protocol, port)
             for family in (FAMILIES if isinstance(peer, Workload) else (peer.version,))
-            for own in self._pods_selected_by_policy(subject, direction, family)
+            for own in self._policy_selected_endpoints(subject, direction, family)
             for other in (
                 self._endpoints_of(peer, family) if isinstance(peer, Workload) else [ConnectionEndpoint(peer)]
             )
@@ -43,9 +43,9 @@ class CurrentPolicyChecker:
     def allows_dns_to_all_destinations(self, subject: Workload) -> bool:
         """Return whether a workload may send DNS queries to every destination."""
         return all(
-            self._is_connection_allowed(own, Direction.EGRESS, group.endpoint, protocol, DNS_PORT)
+            self._is_connection_allowed(own, Direction.EGRESS, group.representative, protocol, DNS_PORT)
             for family in FAMILIES
-            for own in self._pods_selected_by_policy(subject, Direction.EGRESS, family)
+            for own in self._policy_selected_endpoints(subject, Direction.EGRESS, family)
             for group in self._groups_by_family[family]
             for protocol in (Protocol.UDP, Protocol.TCP)
         )
@@ -57,7 +57,7 @@ class CurrentPolicyChecker:
             family: [
                 group
                 for group in group_endpoints(cluster, collect_references([cluster]), family)
-                if group.endpoint.address
+                if group.representative.address
             ]
             for family in FAMILIES
         }
@@ -65,21 +65,21 @@ class CurrentPolicyChecker:
     @cached_property
     def _representative_endpoints(self) -> Mapping[tuple[str, int], ConnectionEndpoint]:
         return {
-            (member, family): group.endpoint
+            (member, family): group.representative
             for family in FAMILIES
             for group in self._groups_by_family[family]
-            for member in group.members
+            for member in group.member_names
         }
 
     def _endpoints_of(self, workload: Workload, family: int) -> Collection[ConnectionEndpoint]:
-        if (workload, family) not in self._endpoints:
+        if (workload, family) not in self._endpoints_by_workload:
             candidates = (self._representative_endpoints.get((str(key), family)) for key in workload.pods)
-            self._endpoints[workload, family] = {
+            self._endpoints_by_workload[workload, family] = {
                 id(endpoint): endpoint for endpoint in candidates if endpoint is not None
             }.values()
-        return self._endpoints[workload, family]
+        return self._endpoints_by_workload[workload, family]
 
-    def _pods_selected_by_policy(
+    def _policy_selected_endpoints(
         self, workload: Workload, direction: Direction, family: int
     ) -> Iterator[ConnectionEndpoint]:
         """Yield the workload's pods that a NetworkPolicy or a Baseline policy selects in this direction."""

@@ -10,7 +10,13 @@ from weave.addresses import parse_address
 from weave.defaults import MAX_PORT
 from weave.errors import LocalError
 from weave.npc.policy.domains import is_domain
-from weave.npc.policy.matching import ConnectionEndpoint, PodConnection, PolicyIndex, endpoint_of, resolve_named_port
+from weave.npc.policy.matching import (
+    ConnectionEndpoint,
+    PodConnection,
+    PolicyIndex,
+    pod_to_endpoint,
+    resolve_named_port,
+)
 from weave.npc.policy.model import NamedPort, NamespacedName, Pod, PolicyService, PolicyServicePort, Protocol
 from weave.npc.policy.objects import DEFAULT_NAMESPACE
 
@@ -34,7 +40,7 @@ def parse_port(text: str) -> tuple[Protocol | None, int]:
     return Protocol(name.upper()), int(number)
 
 
-def find_connections(
+def resolve_connection_query(
     policies: PolicyIndex, source: str, destination: str, port: PortQuery = None, namespace: str = DEFAULT_NAMESPACE
 ) -> Sequence[PodConnection]:
     """Return the connections from `source` to `destination`, IPv4 first; raise `LocalError` if there are none.
@@ -108,7 +114,7 @@ def _external_endpoint(policies: PolicyIndex, query: str, namespace: str) -> Con
     except LocalError as exc:
         name = query.lower().removesuffix(".")
         if is_domain(name):
-            return ConnectionEndpoint(None, domain=name)
+            return ConnectionEndpoint(None, domain_name=name)
         raise UnknownEndpointError(
             f"{query} is not a pod in namespace {namespace}, an address or a domain name; write a pod as NAMESPACE/POD"
         ) from exc
@@ -122,7 +128,7 @@ def _pair_by_ip_family(
     shared = families[0] & families[1] if all(families) else families[0] | families[1] or {4}
     for family in sorted(shared):
         first, other = (
-            endpoint if endpoint.pod is None or endpoint.address is not None else endpoint_of(endpoint.pod, family)
+            endpoint if endpoint.pod is None or endpoint.address is not None else pod_to_endpoint(endpoint.pod, family)
             for endpoint in (source, destination)
         )
         yield first, other

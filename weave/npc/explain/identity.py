@@ -79,19 +79,19 @@ class WorkloadIndex:
         for key, pod in pods.items():
             own = frozenset(self._stable_labels(pod).items())
             self._pods_by_labels.setdefault(pod.namespace, {}).setdefault(own, []).append(key)
-        self._cache: dict[tuple[str, frozenset[tuple[str, str]]], Workload] = {}
+        self._workload_cache: dict[tuple[str, frozenset[tuple[str, str]]], Workload] = {}
 
     def workload_of(self, pod: Pod) -> Workload:
         """Return the workload of a pod that does not use the host network."""
         labels = self._stable_labels(pod)
         own = frozenset(labels.items())
-        if (pod.namespace, own) not in self._cache:
+        if (pod.namespace, own) not in self._workload_cache:
             alike = self._pods_by_labels[pod.namespace]
             others = [dict(label_set) for label_set in alike if label_set != own]
-            self._cache[pod.namespace, own] = Workload(
+            self._workload_cache[pod.namespace, own] = Workload(
                 pod.namespace, _minimal_selector(labels, others), tuple(sorted(alike[own], key=str))
             )
-        return self._cache[pod.namespace, own]
+        return self._workload_cache[pod.namespace, own]
 
     def _stable_labels(self, pod: Pod) -> Labels:
         """Return the labels that identify a pod for as long as its workload exists."""

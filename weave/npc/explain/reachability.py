@@ -14,10 +14,10 @@ from weave.npc.policy.groups import (
     PortEquivalenceClass,
     collect_references,
     group_endpoints,
-    group_ports,
+    port_equivalence_classes,
 )
 from weave.npc.policy.matching import PolicyIndex
-from weave.npc.policy.matrix import Bits, ReachabilityMatrix, bit_indexes, replace_policies, reported_destinations
+from weave.npc.policy.matrix import Bits, ReachabilityMatrix, bit_indexes, destination_groups_to_show, replace_policies
 from weave.npc.policy.model import ECHO_REQUEST, ClusterSnapshot, Protocol
 
 ALLOWED = "+"
@@ -58,11 +58,16 @@ def reachability_table(cluster: ClusterSnapshot, family: int) -> list[Reachabili
     """Return the reachability table: the open ports between all endpoint groups, ordered by source group."""
     mentions = collect_references([cluster])
     matrix = ReachabilityMatrix(
-        PolicyIndex(cluster), group_endpoints(cluster, mentions, family), group_ports(cluster, mentions, family)
+        PolicyIndex(cluster),
+        group_endpoints(cluster, mentions, family),
+        port_equivalence_classes(cluster, mentions, family),
     )
     return [
         ReachabilityRow(
-            source, tuple(matrix.groups[column] for column in bit_indexes(bits)), ports, len(ports) == len(matrix.ports)
+            source,
+            tuple(matrix.groups[column] for column in bit_indexes(bits)),
+            ports,
+            len(ports) == len(matrix.port_classes),
         )
         for row, source in enumerate(matrix.groups)
         for ports, bits in _group_destinations_by_ports(matrix, row)
@@ -73,8 +78,8 @@ def _group_destinations_by_ports(
     matrix: ReachabilityMatrix, row: int
 ) -> list[tuple[tuple[PortEquivalenceClass, ...], Bits]]:
     """Group a source's destinations by their allowed ports, the most permissive group first."""
-    parts: list[tuple[tuple[PortEquivalenceClass, ...], Bits]] = [((), reported_destinations(matrix.groups, row))]
-    for ports, reachable in zip(matrix.ports, matrix.reachable_groups, strict=True):
+    parts: list[tuple[tuple[PortEquivalenceClass, ...], Bits]] = [((), destination_groups_to_show(matrix.groups, row))]
+    for ports, reachable in zip(matrix.port_classes, matrix.reachable_groups, strict=True):
         both = ((((*has, ports), bits & reachable[row]), (has, bits & ~reachable[row])) for has, bits in parts)
         parts = [part for pair in both for part in pair if part[1]]
     return parts
@@ -93,7 +98,7 @@ def reachability_table_text(rows: Sequence[ReachabilityRow]) -> str:
     return "\n".join(lines)
 
 
-def port_grid_text(rows: Sequence[ReachabilityRow], protocol: Protocol | None, port: int) -> str:
+def reachability_grid_text(rows: Sequence[ReachabilityRow], protocol: Protocol | None, port: int) -> str:
     """Format the reachability on one port as a grid: rows are sources, and columns are destinations."""
     sources = list(dict.fromkeys(reach.source for reach in rows))
     destinations = list(dict.fromkeys([*sources, *(group for reach in rows for group in reach.destinations)]))
@@ -145,10 +150,10 @@ def diff_reachability(before: ClusterSnapshot, after: ClusterSnapshot, family: i
     after = replace_policies(before, after)
     mentions = collect_references([before, after])
     endpoints = group_endpoints(before, mentions, family)
-    ports = group_ports(before, mentions, family)
+    ports = port_equivalence_classes(before, mentions, family)
     old = ReachabilityMatrix(PolicyIndex(before), endpoints, ports)
     new = ReachabilityMatrix(PolicyIndex(after), endpoints, ports)
-    reported = [reported_destinations(endpoints, row) for row in range(len(endpoints))]
+    reported = [destination_groups_to_show(endpoints, row) for row in range(len(endpoints))]
     changed: dict[tuple[int, int], tuple[list[PortEquivalenceClass], list[PortEquivalenceClass]]] = {}
     for index, port_group in enumerate(ports):
         for row in range(len(endpoints)):
@@ -199,7 +204,7 @@ def reachability_diff_json(changes: Sequence[ReachabilityChange], family: int) -
 
 def _groups_json(groups: Iterator[EndpointGroup]) -> list[object]:
     return [
-        {"name": str(group), "kind": group.kind.value, "members": list(group.members)}
+        {"name": str(group), "kind": group.kind.value, "members": list(group.member_names)}
         for group in dict.fromkeys(groups)
     ]
 

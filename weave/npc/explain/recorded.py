@@ -13,7 +13,7 @@ from weave.addresses import IPAddress, parse_address
 from weave.api.flows import FlowEndpointReport, FlowReport
 from weave.labels import workload_name_of
 from weave.npc.endpoints import HOST
-from weave.npc.policy.matching import ConnectionEndpoint, PodConnection, PolicyIndex, endpoint_of
+from weave.npc.policy.matching import ConnectionEndpoint, PodConnection, PolicyIndex, pod_to_endpoint
 from weave.npc.policy.model import Pod, Protocol
 
 Owners = Mapping[IPAddress, str]
@@ -42,10 +42,10 @@ def resolve_flows(policies: PolicyIndex, flows: Sequence[FlowReport], owners: Ow
     connections = []
     unresolved = []
     for flow in flows:
-        if _is_from_own_host(flow):
+        if _is_host_to_local_endpoint(flow):
             continue
-        source = endpoints.find(flow["From"])
-        destination = endpoints.find(flow["To"])
+        source = endpoints.resolve(flow["From"])
+        destination = endpoints.resolve(flow["To"])
         if source is None or destination is None:
             unresolved.append(flow)
             continue
@@ -54,7 +54,7 @@ def resolve_flows(policies: PolicyIndex, flows: Sequence[FlowReport], owners: Ow
     return ResolvedFlows(connections, unresolved)
 
 
-def _is_from_own_host(flow: FlowReport) -> bool:
+def _is_host_to_local_endpoint(flow: FlowReport) -> bool:
     return flow["From"]["ContainerID"] == HOST and flow["From"]["NickName"] == flow["To"]["NickName"]
 
 
@@ -64,24 +64,24 @@ class _EndpointResolver:
     def __init__(self, policies: PolicyIndex, flows: Sequence[FlowReport], owners: Owners) -> None:
         self._policies = policies
         self._flows = flows
-        self._owners = owners
+        self._container_ids_by_ip = owners
         self._cache: dict[tuple[str, str], ConnectionEndpoint | None] = {}
 
-    def find(self, endpoint: FlowEndpointReport) -> ConnectionEndpoint | None:
+    def resolve(self, endpoint: FlowEndpointReport) -> ConnectionEndpoint | None:
         """Return the current equivalent of a recorded endpoint; None if it was deleted without a replacement."""
         key = endpoint["Address"], endpoint["ContainerID"]
         if key not in self._cache:
-            self._cache[key] = self._find_existing(endpoint) or self._find_replacement_pod(endpoint)
+            self._cache[key] = self._resolve_if_same_ip_owner(endpoint) or self._find_replacement_pod(endpoint)
         return self._cache[key]
 
-    def _find_existing(self, endpoint: FlowEndpointReport) -> ConnectionEndpoint | None:
+    def _resolve_if_same_ip_owner(self, endpoint: FlowEndpointReport) -> ConnectionEndpoint | None:
         address = parse_address(endpoint["Address"])
-        is_present = endpoint["ContainerID"] in ("", HOST, self._owners.get(address))
+        is_present = endpoint["ContainerID"] in ("", HOST, self._container_ids_by_ip.get(address))
         return self._policies.endpoint_at(address) if is_present else None
 
     def _find_replacement_pod(self, endpoint: FlowEndpointReport) -> ConnectionEndpoint | None:
         pod = self._pods_by_name.get(endpoint["Name"]) or self._pods_by_name.get(workload_name_of(endpoint["Name"]))
-        return None if pod is None else endpoint_of(pod, parse_address(endpoint["Address"]).version)
+        return None if pod is None else pod_to_endpoint(pod, parse_address(endpoint["Address"]).version)
 
     @cached_property
     def _pods_by_name(self) -> Mapping[str, Pod]:
@@ -93,7 +93,7 @@ class _EndpointResolver:
             for endpoint in (flow["From"], flow["To"])
         }
         for endpoint in recorded.values():
-            present = self._find_existing(endpoint) if endpoint["ContainerID"] else None
+            present = self._resolve_if_same_ip_owner(endpoint) if endpoint["ContainerID"] else None
             if present is not None and present.pod is not None:
                 named.append((endpoint["Name"], present.pod))
         named.sort(key=lambda entry: entry[0], reverse=True)  # the first of a workload's pods stands for it

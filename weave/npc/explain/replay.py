@@ -14,9 +14,9 @@ from functools import cache, partial
 from weave.api.flows import FlowReport, PairKey, flow_group_key
 from weave.api.text.formatting import align_columns, format_age, format_port
 from weave.errors import LocalError
-from weave.npc.explain.connection import CLUSTER_STAGES, cluster_policy_name
+from weave.npc.explain.connection import CLUSTER_STAGES, cluster_policy_display_name
 from weave.npc.explain.recorded import Owners, resolve_flows
-from weave.npc.policy.cilium import cilium_object_name, remove_translated_policies
+from weave.npc.policy.cilium import original_cilium_policy_name, remove_translated_policies
 from weave.npc.policy.evaluator import DirectionDecision, EvaluationStage, evaluate_direction
 from weave.npc.policy.groups import collect_references
 from weave.npc.policy.matching import PodConnection, PolicyIndex
@@ -39,9 +39,9 @@ class ReplayedFlow:
     """0 if the connections are older than an hour, and so no longer counted."""
     seconds_since_last_connection: float
     """The time since the last connection."""
-    direction: str = ""
+    denied_direction: str = ""
     """The direction in which policies deny the flow: egress or ingress."""
-    policies: tuple[str, ...] = ()
+    denying_policies: tuple[str, ...] = ()
     """The policies that deny the flow."""
 
 
@@ -75,15 +75,15 @@ def replay_flows(
     cuts = []
     opens = []
     limits = []
-    deciding = cache(partial(_policies_to_report, before, after))
+    deciding = cache(partial(_denying_policy_names, before, after))
     changed = _pods_with_changed_policies(old, new)
 
     def denied(flow: FlowReport, decision: DirectionDecision) -> ReplayedFlow:
         finding = decision.stage_results[-1]
-        return _to_replayed_flow(flow, decision.direction.value, deciding(finding.stage, finding.policies))
+        return _to_replayed_flow(flow, decision.direction.value, deciding(finding.stage, finding.policy_names))
 
     for recorded_connection in recorded.connections:
-        if changed.isdisjoint(_policy_subjects(recorded_connection.connection)):
+        if changed.isdisjoint(_pod_direction_pairs(recorded_connection.connection)):
             continue
         was_allowed = recorded_connection.flow["Verdict"] != DENIED
         denial = _find_denying_decision(new, recorded_connection.connection)
@@ -127,7 +127,7 @@ def _pods_with_changed_policies(old: PolicyIndex, new: PolicyIndex) -> Set[_Gove
     }
 
 
-def _policy_subjects(connection: PodConnection) -> Iterator[_Governed]:
+def _pod_direction_pairs(connection: PodConnection) -> Iterator[_Governed]:
     for pod, direction in ((connection.source.pod, Direction.EGRESS), (connection.destination.pod, Direction.INGRESS)):
         if pod is not None:
             yield NamespacedName(pod.namespace, pod.name), direction
@@ -179,7 +179,7 @@ def _to_replayed_flow(flow: FlowReport, direction: str = "", policies: tuple[str
     )
 
 
-def _policies_to_report(
+def _denying_policy_names(
     before: ClusterSnapshot, after: ClusterSnapshot, stage: EvaluationStage, policies: tuple[str, ...]
 ) -> tuple[str, ...]:
     """Return the policy names to report for a connection that `policies` deny.
@@ -187,7 +187,7 @@ def _policies_to_report(
     If any of `policies` are NetworkPolicies that differ between `before` and `after`, return only the changed ones.
     """
     if stage in CLUSTER_STAGES:
-        return tuple(map(cluster_policy_name, policies))
+        return tuple(map(cluster_policy_display_name, policies))
     keys = {name: NamespacedName(*name.split("/", 1)) for name in policies}
     changed = tuple(name for name, key in keys.items() if before.policies.get(key) != after.policies.get(key))
     return changed or policies
@@ -197,7 +197,7 @@ def _merge_flows(flows: Iterable[ReplayedFlow]) -> list[ReplayedFlow]:
     """Merge flows that differ only in the IPs of their client or server; return all flows, most recent first."""
     groups: dict[object, list[ReplayedFlow]] = {}
     for flow in flows:
-        key = flow.source, flow.destination, flow.protocol, flow.port, flow.direction, flow.policies
+        key = flow.source, flow.destination, flow.protocol, flow.port, flow.denied_direction, flow.denying_policies
         groups.setdefault(key, []).append(flow)
     merged = [
         ReplayedFlow(
@@ -207,8 +207,8 @@ def _merge_flows(flows: Iterable[ReplayedFlow]) -> list[ReplayedFlow]:
             flow.port,
             sum(flow.connection_count for flow in alike),
             min(flow.seconds_since_last_connection for flow in alike),
-            flow.direction,
-            flow.policies,
+            flow.denied_direction,
+            flow.denying_policies,
         )
         for alike in groups.values()
         for flow in alike[:1]
@@ -229,13 +229,13 @@ def remove_policies(cluster: ClusterSnapshot, names: Sequence[str], namespace: s
         key = NamespacedName(place or namespace, own)
         if key not in cluster.policies and name not in cluster.cluster_policies:
             raise LocalError(f"there is no policy {name}; write a NetworkPolicy as NAMESPACE/NAME")
-        origins.add(cilium_object_name(str(key) if key in cluster.policies else name))
+        origins.add(original_cilium_policy_name(str(key) if key in cluster.policies else name))
     return remove_translated_policies(cluster, origins)
 
 
 def unresolved_domains(before: ClusterSnapshot, after: ClusterSnapshot) -> list[str]:
     """Return the domain names that the policies in `after` use, but for which `before` has no learned addresses."""
-    return sorted(collect_references([after]).domains - before.domains.keys())
+    return sorted(collect_references([after]).domains - before.addresses_by_domain.keys())
 
 
 # Output
@@ -279,7 +279,7 @@ def replay_text(result: ReplayResult, *, for_terminal: bool = False) -> str:
 
 
 def _format_table(title: str, flows: Sequence[ReplayedFlow]) -> str:
-    has_policies = any(flow.policies for flow in flows)
+    has_policies = any(flow.denying_policies for flow in flows)
     rows = [("FROM", "TO", "PORT", "CONNECTIONS", "LAST", "DENIED BY" if has_policies else "")]
     rows += [
         (
@@ -288,7 +288,7 @@ def _format_table(title: str, flows: Sequence[ReplayedFlow]) -> str:
             format_port(flow.protocol, flow.port),
             str(flow.connection_count or "-"),
             format_age(flow.seconds_since_last_connection),
-            f"{', '.join(flow.policies)} ({flow.direction})" if has_policies else "",
+            f"{', '.join(flow.denying_policies)} ({flow.denied_direction})" if has_policies else "",
         )
         for flow in flows
     ]
@@ -315,8 +315,8 @@ def _flows_json(flows: Sequence[ReplayedFlow]) -> list[object]:
             "port": flow.port,
             "connections": flow.connection_count,
             "seconds_ago": flow.seconds_since_last_connection,
-            "direction": flow.direction,
-            "policies": list(flow.policies),
+            "direction": flow.denied_direction,
+            "policies": list(flow.denying_policies),
         }
         for flow in flows
     ]

@@ -15,7 +15,7 @@ from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, collap
 from itertools import count
 
 from weave.addresses import IPAddress
-from weave.api.flows import FlowQuery, FlowReport, matches_either_endpoint
+from weave.api.flows import FlowQuery, FlowReport, matches_client_or_server
 from weave.labels import parse_labels
 from weave.npc.explain.current_access import CurrentPolicyChecker
 from weave.npc.explain.identity import Workload, WorkloadIndex
@@ -46,13 +46,13 @@ Ports = tuple[tuple[Protocol, int], ...]
 class SuggestedRule:
     """A rule that allows one workload, or some addresses, on some ports."""
 
-    workload: Workload | None
+    peer_workload: Workload | None
     cidr_blocks: tuple[str, ...]
     ports: Ports
     peer_names: tuple[str, ...]
     """The display names of the peers."""
     connection_count: int
-    seconds_ago: float
+    seconds_since_last_connection: float
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,7 +72,7 @@ class PolicySuggestions:
 
     policies: Sequence[SuggestedPolicy]
     unresolved_flows: Sequence[FlowReport]
-    skipped_restricted_flows: Sequence[FlowReport] = ()
+    flows_that_would_widen_access: Sequence[FlowReport] = ()
     """The flows that got no rule, because the rule would allow more than the current policies do."""
 
 
@@ -110,8 +110,8 @@ def select_flows_to_allow(
     return [
         flow
         for flow in flows
-        if (flow["Verdict"] == "allowed" or matches_either_endpoint(flow, allow))
-        and not matches_either_endpoint(flow, deny)
+        if (flow["Verdict"] == "allowed" or matches_client_or_server(flow, allow))
+        and not matches_client_or_server(flow, deny)
     ]
 
 
@@ -147,8 +147,10 @@ def suggest_policies(
         subjects &= {workloads.workload_of(pod) for pod in named}
     else:
         subjects = {workload for workload in subjects if workload.namespace != SYSTEM_NAMESPACE}
-    taken = {key: policy.pods for key, policy in cluster.policies.items()}
-    domains = {address: name for name, addresses in sorted(cluster.domains.items()) for address in addresses}
+    taken = {key: policy.pod_selector for key, policy in cluster.policies.items()}
+    domains = {
+        address: name for name, addresses in sorted(cluster.addresses_by_domain.items()) for address in addresses
+    }
     access = CurrentPolicyChecker(policies)
     suggested = []
     restricted: list[FlowReport] = []

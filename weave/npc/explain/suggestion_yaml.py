@@ -36,7 +36,7 @@ def _policy_manifest(policy: SuggestedPolicy) -> Manifest:
         "spec": {
             **_policy_spec(policy),
             **{
-                direction.value: [manifest for _, manifest in _commented_rules(policy, direction)]
+                direction.value: [manifest for _, manifest in _rules_with_comments(policy, direction)]
                 for direction in PEERS
             },
         },
@@ -55,13 +55,13 @@ def _policy_spec(policy: SuggestedPolicy) -> Manifest:
     return {"podSelector": _selector_manifest(policy.workload.selector), "policyTypes": ["Ingress", "Egress"]}
 
 
-def _commented_rules(policy: SuggestedPolicy, direction: Direction) -> Iterator[tuple[str, Manifest]]:
+def _rules_with_comments(policy: SuggestedPolicy, direction: Direction) -> Iterator[tuple[str, Manifest]]:
     """Yield (YAML comment, rule manifest) for each ingress rule or each egress rule of a suggested policy."""
     for rule in policy.ingress if direction is Direction.INGRESS else policy.egress:
         peers = (
             [{"ipBlock": {"cidr": block}} for block in rule.cidr_blocks]
-            if rule.workload is None
-            else [_peer_manifest(rule.workload, policy.workload.namespace)]
+            if rule.peer_workload is None
+            else [_peer_manifest(rule.peer_workload, policy.workload.namespace)]
         )
         ports = [{"port": port, "protocol": protocol.value} for protocol, port in rule.ports]
         yield _rule_comment(rule, PEERS[direction]), {PEERS[direction]: peers, "ports": ports}
@@ -97,7 +97,7 @@ def _rule_comment(rule: SuggestedRule, preposition: str) -> str:
         if rule.connection_count
         else ""
     )
-    return f"{names}{times}last {format_age(rule.seconds_ago)} ago"
+    return f"{names}{times}last {format_age(rule.seconds_since_last_connection)} ago"
 
 
 def _abbreviate_names(names: Sequence[str]) -> str:
@@ -121,7 +121,7 @@ def _yaml_document(policy: SuggestedPolicy, since: str) -> Iterator[str]:
     yield "spec:"
     yield from (f"  {line}" for line in _yaml_lines(_policy_spec(policy)))
     for direction in PEERS:
-        rules = list(_commented_rules(policy, direction))
+        rules = list(_rules_with_comments(policy, direction))
         yield f"  {direction.value}:{'' if rules else ' []'}"
         for comment, manifest in rules:
             yield f"    # {comment}"

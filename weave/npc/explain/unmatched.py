@@ -12,12 +12,12 @@ from weave.npc.policy.matching import PolicyIndex, rules_of, tier_rules_of
 from weave.npc.policy.model import (
     DNS_PORT,
     CidrPeer,
-    ClusterPeer,
     ClusterPolicy,
     ClusterSnapshot,
     Direction,
     ExternalPeer,
     Labels,
+    MultiClusterPeer,
     NetworkPolicy,
     NodePeer,
     Operator,
@@ -36,7 +36,7 @@ from weave.npc.policy.selectors import EVERYTHING, format_selector, selector_mat
 class UnmatchedSelector:
     """A selector that matches no pod or node."""
 
-    policy: str
+    policy_name: str
     """The name of the policy, with its namespace if it has one."""
     selector: str
     """A description of the selector and its place in the policy."""
@@ -53,22 +53,24 @@ def find_unmatched_selectors(
     for key, policy in sorted(cluster.policies.items(), key=lambda entry: str(entry[0])):
         if namespaces is not None and policy.namespace not in namespaces:
             continue
-        if policy.pods != EVERYTHING and not pods.any_pod_matches(policy.pods, None, policy.namespace):
-            yield UnmatchedSelector(str(key), f"podSelector {format_selector(policy.pods)}")
+        if policy.pod_selector != EVERYTHING and not pods.any_pod_matches(policy.pod_selector, None, policy.namespace):
+            yield UnmatchedSelector(str(key), f"podSelector {format_selector(policy.pod_selector)}")
         for direction in Direction:
             peers = chain.from_iterable(rule.peers or () for rule in rules_of(policy, direction) or ())
             yield from _unmatched_peers(str(key), direction, peers, pods, policy.namespace)
     for name, subject in sorted(cluster.cluster_policies.items()):
-        if (subject.namespaces, subject.pods) != (EVERYTHING, EVERYTHING) and not pods.any_pod_matches(
-            subject.pods, subject.namespaces, ""
+        if (subject.namespace_selector, subject.pod_selector) != (EVERYTHING, EVERYTHING) and not pods.any_pod_matches(
+            subject.pod_selector, subject.namespace_selector, ""
         ):
-            yield UnmatchedSelector(name, f"subject {describe_peer(PodPeer(subject.namespaces, subject.pods))}")
+            yield UnmatchedSelector(
+                name, f"subject {describe_peer(PodPeer(subject.namespace_selector, subject.pod_selector))}"
+            )
         for direction in Direction:
             peers = chain.from_iterable(rule.peers for rule in tier_rules_of(subject, direction))
             yield from _unmatched_peers(name, direction, peers, pods, "")
 
 
-def find_ineffective_rule_peers(cluster: ClusterSnapshot) -> Iterator[tuple[str, str]]:
+def find_unmatchable_rule_peers(cluster: ClusterSnapshot) -> Iterator[tuple[str, str]]:
     """Yield a policy name and a warning for each node, service, CIDR or cluster peer that cannot match as written."""
     policies = PolicyIndex(cluster)
     named: list[tuple[object, NetworkPolicy | ClusterPolicy]] = [
@@ -78,14 +80,14 @@ def find_ineffective_rule_peers(cluster: ClusterSnapshot) -> Iterator[tuple[str,
     for name, policy in named:
         rules: Sequence[PolicyRule | TierRule] = (*(policy.ingress or ()), *(policy.egress or ()))
         for peer in dict.fromkeys(peer for rule in rules for peer in rule.peers or ()):
-            if reason := _ineffective_reason(policies, peer, rules):
+            if reason := _why_peer_cannot_match(policies, peer, rules):
                 yield str(name), f"{reason}, so the rule for {describe_peer(peer)} matches nothing."
-            elif isinstance(peer, ClusterPeer) and (reason := unresolved_cluster_selector_reason(peer, cluster)):
+            elif isinstance(peer, MultiClusterPeer) and (reason := unresolved_cluster_selector_reason(peer, cluster)):
                 effect = "also denies" if peer.is_in_deny_rule else "does not allow"
                 yield str(name), f"{reason}, so the rule for {describe_peer(peer)} {effect} peers that it cannot check."
 
 
-def _ineffective_reason(policies: PolicyIndex, peer: Peer, rules: Sequence[PolicyRule | TierRule]) -> str:
+def _why_peer_cannot_match(policies: PolicyIndex, peer: Peer, rules: Sequence[PolicyRule | TierRule]) -> str:
     match peer:
         case NodePeer(nodes) if nodes.requirements:
             if any(selector_matches(nodes, node.labels) for node in policies.snapshot.nodes.values()):
@@ -103,7 +105,7 @@ def _ineffective_reason(policies: PolicyIndex, peer: Peer, rules: Sequence[Polic
                 if backends.pod_selectors or backends.addresses
                 else "no service with backends is known by that reference"
             )
-        case ExternalPeer(CidrPeer(block)) if block.num_addresses == 1 and not peer.matches_mesh_addresses:
+        case ExternalPeer(CidrPeer(block)) if block.num_addresses == 1 and not peer.matches_router_reported_ips:
             nodes_there = policies.nodes_with_address(block.network_address)
             is_dns_only = all(
                 rule.ports
@@ -126,19 +128,19 @@ def _unmatched_peers(
         is_unmatched = False
         if isinstance(peer, PodPeer):
             is_unmatched = not _has_only_negative_conditions(peer) and not pods.any_pod_matches(
-                peer.pods, peer.namespaces, own_namespace
+                peer.pod_selector, peer.namespace_selector, own_namespace
             )
         elif isinstance(peer, NodePeer):
-            is_unmatched = peer.nodes != EVERYTHING and not pods.any_node_matches(peer.nodes)
+            is_unmatched = peer.node_selector != EVERYTHING and not pods.any_node_matches(peer.node_selector)
         if is_unmatched:
             yield UnmatchedSelector(policy, f"{direction.value} {PREPOSITIONS[direction]} {describe_peer(peer)}")
 
 
 def _has_only_negative_conditions(peer: PodPeer) -> bool:
     """Return whether a peer's selector has only negative conditions. Such a selector may legitimately match nothing."""
-    return peer.namespaces is not None and all(
+    return peer.namespace_selector is not None and all(
         requirement.operator in (Operator.NOT_IN, Operator.DOES_NOT_EXIST)
-        for requirement in (*peer.namespaces.requirements, *peer.pods.requirements)
+        for requirement in (*peer.namespace_selector.requirements, *peer.pod_selector.requirements)
     )
 
 
@@ -149,16 +151,18 @@ class _PodLabelIndex:
         by_namespace: dict[str, dict[tuple[tuple[str, str], ...], Labels]] = defaultdict(dict)
         for pod in cluster.pods.values():
             by_namespace[pod.namespace].setdefault(tuple(sorted(pod.labels.items())), pod.labels)
-        self._labels: Mapping[str, Collection[Labels]] = {name: rows.values() for name, rows in by_namespace.items()}
-        self._namespaces = {
+        self._pod_labels_by_namespace: Mapping[str, Collection[Labels]] = {
+            name: rows.values() for name, rows in by_namespace.items()
+        }
+        self._namespace_labels = {
             name: (row.labels if (row := cluster.namespaces.get(name)) else {}) for name in by_namespace
         }
-        self._nodes = [node.labels for node in cluster.nodes.values()]
+        self._node_labels = [node.labels for node in cluster.nodes.values()]
         self._match_cache: dict[tuple[Selector, Selector | str], bool] = {}
 
     def any_node_matches(self, nodes: Selector) -> bool:
         """Return whether the selector matches any node."""
-        return any(selector_matches(nodes, labels) for labels in self._nodes)
+        return any(selector_matches(nodes, labels) for labels in self._node_labels)
 
     def any_pod_matches(self, pods: Selector, namespaces: Selector | None, own_namespace: str) -> bool:
         """Return whether any pod matches both selectors. If `namespaces` is None, search only `own_namespace`."""
@@ -167,9 +171,11 @@ class _PodLabelIndex:
             places = (
                 [own_namespace]
                 if namespaces is None
-                else [name for name, labels in self._namespaces.items() if selector_matches(namespaces, labels)]
+                else [name for name, labels in self._namespace_labels.items() if selector_matches(namespaces, labels)]
             )
             self._match_cache[key] = any(
-                selector_matches(pods, labels) for name in places for labels in self._labels.get(name, ())
+                selector_matches(pods, labels)
+                for name in places
+                for labels in self._pod_labels_by_namespace.get(name, ())
             )
         return self._match_cache[key]

@@ -27,7 +27,7 @@ HAPROXY_FAULTS = {
 """The differences between a port with and without HTTP rules, by the haproxy version that removes them."""
 
 
-class Listener(NamedTuple):
+class HaproxyListener(NamedTuple):
     """One of haproxy's listeners: whether the server's port allows TLS, and whether the client was masqueraded."""
 
     is_tls: bool
@@ -35,10 +35,10 @@ class Listener(NamedTuple):
 
 
 PORTS = {
-    Listener(is_tls=False, is_masqueraded=False): 15001,
-    Listener(is_tls=False, is_masqueraded=True): 15002,
-    Listener(is_tls=True, is_masqueraded=False): 15003,
-    Listener(is_tls=True, is_masqueraded=True): 15004,
+    HaproxyListener(is_tls=False, is_masqueraded=False): 15001,
+    HaproxyListener(is_tls=False, is_masqueraded=True): 15002,
+    HaproxyListener(is_tls=True, is_masqueraded=False): 15003,
+    HaproxyListener(is_tls=True, is_masqueraded=True): 15004,
 }
 """The port of each listener.
 
@@ -306,7 +306,7 @@ _NORMALISED_PATH = (
 """The equivalent of `normalise_path`."""
 
 
-def thread_count(processors: int) -> int:
+def haproxy_thread_count(processors: int) -> int:
     """Return the number of haproxy threads for a host with this many CPUs."""
     return max(1, min(MAX_THREADS, processors // PROCESSORS_PER_THREAD))
 
@@ -328,8 +328,8 @@ def render_configuration(processors: int, *, has_ipv6: bool) -> str:
                 tls_frontend if is_tls else http_frontend,
                 {
                     "MODE": "tcp" if is_tls else "http",
-                    "PORT": PORTS[Listener(is_tls, is_masqueraded=False)],
-                    "MASQUERADED_PORT": PORTS[Listener(is_tls, is_masqueraded=True)],
+                    "PORT": PORTS[HaproxyListener(is_tls, is_masqueraded=False)],
+                    "MASQUERADED_PORT": PORTS[HaproxyListener(is_tls, is_masqueraded=True)],
                 },
             )
             for is_tls in (False, True)
@@ -356,7 +356,7 @@ def render_configuration(processors: int, *, has_ipv6: bool) -> str:
             "ALLOWED": ALLOWED,
             "COUNTS": COUNTS,
             "HOST_IPS": HOST_IPS,
-            "THREADS": thread_count(processors),
+            "THREADS": haproxy_thread_count(processors),
             "MAX_HEADERS": MAX_HEADERS_BYTES,
             "MAX_CONNECTIONS": MAX_CONNECTIONS,
             "MAX_PER_CLIENT": MAX_CONNECTIONS_PER_CLIENT,

@@ -8,7 +8,7 @@ import trio
 
 from weave.errors import EnvironmentFailure
 from weave.npc.http.config import CONTROL, COUNTS, FILES
-from weave.npc.http.maps import MAPS, HaproxyMaps, parse_request_counts, parse_rows
+from weave.npc.http.maps import MAPS, HaproxyMaps, parse_map_rows, parse_request_counts
 
 RESPONSE_DEADLINE_S = 10.0
 COMMAND_BYTES = 12_000
@@ -38,7 +38,7 @@ class HaproxyRuntimeClient:
 
     async def read_maps(self) -> HaproxyMaps:
         """Return the contents of haproxy's maps."""
-        return HaproxyMaps(**{name: parse_rows(await self.send(f"show map {FILES}/{name}.map")) for name in MAPS})
+        return HaproxyMaps(**{name: parse_map_rows(await self.send(f"show map {FILES}/{name}.map")) for name in MAPS})
 
     async def read_request_counts(self) -> Mapping[tuple[str, str], int]:
         """Return the request counts since haproxy started, by policy and verdict."""
@@ -60,12 +60,12 @@ class HaproxyRuntimeClient:
             block.append(line)
         if block:
             await self._add_map_rows(version, path, block)
-        await self._execute(f"commit map @{version} {path}")
+        await self._send_update_command(f"commit map @{version} {path}")
 
     async def _add_map_rows(self, version: str, path: str, block: Sequence[str]) -> None:
-        await self._execute(f"add map @{version} {path} <<\n{''.join(block)}")
+        await self._send_update_command(f"add map @{version} {path} <<\n{''.join(block)}")
 
-    async def _execute(self, command: str) -> None:
+    async def _send_update_command(self, command: str) -> None:
         response = (await self.send(command)).strip()
         if response:
             raise EnvironmentFailure(f"the HTTP proxy rejected a rule update: {response[:200]}")

@@ -33,7 +33,7 @@ class DeniedRequest:
 
 
 @dataclass(frozen=True, slots=True)
-class RefusedClient:
+class UpstreamConnectFailure:
     """A client's HTTP/2 connection for which the proxy could not open another connection to the server."""
 
     source: IPAddress
@@ -42,7 +42,7 @@ class RefusedClient:
     port: int
 
 
-def parse_log_line(line: bytes) -> DeniedRequest | RefusedClient | None:
+def parse_log_line(line: bytes) -> DeniedRequest | UpstreamConnectFailure | None:
     """Parse one line of the log; None if it describes neither event."""
     fields = line.decode(errors="replace").split(" ", 8)
     try:
@@ -52,14 +52,16 @@ def parse_log_line(line: bytes) -> DeniedRequest | RefusedClient | None:
         return None
     if verdict == ALLOWED:
         is_refused = (state in _ENDED_WHILE_CONNECTING and retries != "0") or _CONNECT_ERROR_EVENT in events
-        return RefusedClient(*connection) if is_refused else None
+        return UpstreamConnectFailure(*connection) if is_refused else None
     return DeniedRequest(
         *connection, verdict == "Egress", "".join(filter(str.isprintable, "".join(request))).strip("- ")
     )
 
 
 async def read_log(
-    pipe: Path, on_denial: Callable[[DeniedRequest], None], refused_clients: trio.MemorySendChannel[RefusedClient]
+    pipe: Path,
+    on_denial: Callable[[DeniedRequest], None],
+    refused_clients: trio.MemorySendChannel[UpstreamConnectFailure],
 ) -> None:
     """Report each event in the log; never returns."""
     pending = b""

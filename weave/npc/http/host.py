@@ -28,7 +28,7 @@ MIN_NFT_VERSION = (1, 0, 1)
 CAP_SYS_ADMIN = 1 << 21
 
 
-async def require_programs() -> None:
+async def require_proxy_executables() -> None:
     """Raise `EnvironmentFailure` if a program that the proxy needs is missing or too old."""
     for executable, package in EXECUTABLES.items():
         if shutil.which(executable) is None:

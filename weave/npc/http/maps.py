@@ -71,7 +71,7 @@ def compile_haproxy_maps(plan: HttpRuleset, generation: int, former_servers: Seq
         identity = (server.policy_names, tuple(server.requests_by_peer_group.items()))
         if identity not in numbers:
             numbers[identity] = f"{len(numbers)}g{generation}"
-            rules += _compile_server_rules(numbers[identity], server, generation)
+            rules += _compile_server_regexes(numbers[identity], server, generation)
         has_headers = any(
             isinstance(pattern, RequestPattern) and pattern.headers
             for opened in server.requests_by_peer_group.values()
@@ -87,25 +87,25 @@ def compile_haproxy_maps(plan: HttpRuleset, generation: int, former_servers: Seq
     servers += [(name, f"{_OPEN}||") for name in former_servers if name not in known]
     clients, outside = (
         tuple((str(network), f",{group}g{generation},") for network, group in peers.items())
-        for peers in (plan.client_groups, plan.server_groups)
+        for peers in (plan.client_group_by_cidr, plan.server_group_by_cidr)
     )
     return HaproxyMaps(tuple(servers), clients, outside, tuple((rule, "allowed") for rule in rules))
 
 
-def _compile_server_rules(number: str, server: PortHttpRules, generation: int) -> Iterator[str]:
+def _compile_server_regexes(number: str, server: PortHttpRules, generation: int) -> Iterator[str]:
     """Merge one server's HTTP rules into a few regular expressions, because haproxy evaluates them sequentially."""
     clients: dict[ContentPattern | None, list[int]] = {}
     for client, opened in server.requests_by_peer_group.items():
         for pattern in {None: None} if opened is None else dict.fromkeys(pattern for _, pattern in opened):
             clients.setdefault(pattern, []).append(client)
     rules = sorted(
-        _pattern_to_rule(f"{number} [^ ]*,(?:{'|'.join(map(str, allowed))})g{generation},[^ ]* ", pattern)
+        _pattern_to_regex_parts(f"{number} [^ ]*,(?:{'|'.join(map(str, allowed))})g{generation},[^ ]* ", pattern)
         for pattern, allowed in clients.items()
     )
     return (_escape_map_key(f"^{_rules_to_regex(batch)}") for batch in _batch_rules(rules))
 
 
-def _pattern_to_rule(endpoint_ids: str, pattern: ContentPattern | None) -> Rule:
+def _pattern_to_regex_parts(endpoint_ids: str, pattern: ContentPattern | None) -> Rule:
     """Return the parts of the haproxy regex that allows a request pattern; a pattern of None allows all requests."""
     if pattern is None:
         return (f"{_ANY_KIND}{endpoint_ids}",)
@@ -214,12 +214,12 @@ def _lookup_peer_group(peers: Mapping[str, str], network: str) -> str:
     return peers.get(network) or peers.get("::/0" if ":" in network else "0.0.0.0/0", "")
 
 
-def rows_to_text(rows: Rows) -> str:
+def format_map_rows(rows: Rows) -> str:
     """Return a map as haproxy reads it from a file."""
     return "".join(f"{key} {value}\n" for key, value in rows)
 
 
-def parse_rows(output: str) -> Rows:
+def parse_map_rows(output: str) -> Rows:
     """Parse the output of `show map`, which has an internal id, the key and the value on each line."""
     rows = (line.split(" ", 2) for line in output.splitlines())
     return tuple((row[1], row[2]) for row in rows if len(row) == 3)
@@ -236,7 +236,7 @@ def parse_request_counts(output: str) -> Mapping[tuple[str, str], int]:
     }
 
 
-def find_latest_generation(maps: HaproxyMaps) -> int:
+def latest_map_generation(maps: HaproxyMaps) -> int:
     """Return the highest generation number in the server and client ids of haproxy's maps; 0 if there are none."""
     return max(
         (
@@ -249,6 +249,6 @@ def find_latest_generation(maps: HaproxyMaps) -> int:
     )
 
 
-def maps_to_dict(maps: HaproxyMaps) -> Mapping[str, Rows]:
+def rows_by_map_name(maps: HaproxyMaps) -> Mapping[str, Rows]:
     """Return the rows of each haproxy map, keyed by map name."""
     return {name: maps.rows(name) for name in MAPS}

@@ -26,7 +26,7 @@ from weave.netlink.conntrack import NETLINK_SOCK_DIAG
 from weave.netlink.constants import AF_INET, AF_INET6
 from weave.netlink.sock_diag import TcpSocket, TcpState
 from weave.npc.http.config import HTTP1_MARK, HTTP2_MARK
-from weave.npc.http.denial_log import RefusedClient
+from weave.npc.http.denial_log import UpstreamConnectFailure
 from weave.system.netns import run_on_new_thread, setns_and_run
 
 POLL_INTERVAL_S = 0.5
@@ -64,7 +64,9 @@ def _is_server_reachable(upstreams: Sequence[TcpSocket]) -> bool:
     return bool(upstreams) and not any(upstream.retransmissions for upstream in upstreams)
 
 
-def find_refused_connections(sockets: Sequence[TcpSocket], clients: Iterable[RefusedClient]) -> list[TcpSocket]:
+def find_refused_connections(
+    sockets: Sequence[TcpSocket], clients: Iterable[UpstreamConnectFailure]
+) -> list[TcpSocket]:
     """Return the HTTP/2 connections of the refused clients."""
     refused = {(client.source.packed, client.source_port, client.destination.packed, client.port) for client in clients}
     return [
@@ -78,7 +80,7 @@ def find_refused_connections(sockets: Sequence[TcpSocket], clients: Iterable[Ref
 async def reset_orphaned_connections(
     pid: int,
     get_host_ips: Callable[[], Mapping[str, str] | None],
-    refused_clients: trio.MemoryReceiveChannel[RefusedClient],
+    refused_clients: trio.MemoryReceiveChannel[UpstreamConnectFailure],
 ) -> None:
     """Keep resetting the orphaned connections in the network namespace of a process; never returns.
 
@@ -100,7 +102,9 @@ async def reset_orphaned_connections(
                 await _reset_refused_connections(netlink, refused_clients)
 
 
-async def _reset_refused_connections(netlink: Netlink, clients: trio.MemoryReceiveChannel[RefusedClient]) -> None:
+async def _reset_refused_connections(
+    netlink: Netlink, clients: trio.MemoryReceiveChannel[UpstreamConnectFailure]
+) -> None:
     """Reset each refused client's connection at once, so that its next call already reconnects; never returns."""
     while True:
         batch = [await clients.receive()]

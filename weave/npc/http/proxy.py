@@ -28,22 +28,22 @@ from weave.nft.hooks import HTTP_PROXY
 from weave.npc.endpoints import RouterEndpoint
 from weave.npc.http.config import CHROOT, CONFIGURATION, CONTROL, HOST_IPS, MAX_CONNECTIONS, render_configuration
 from weave.npc.http.control import HaproxyRuntimeClient
-from weave.npc.http.denial_log import DeniedRequest, RefusedClient, read_log
+from weave.npc.http.denial_log import DeniedRequest, UpstreamConnectFailure, read_log
 from weave.npc.http.host import (
     delete_proxy_bridge_port,
     describe_haproxy_known_bugs,
     has_cap_sys_admin,
     list_links,
-    require_programs,
+    require_proxy_executables,
     require_redirect_support,
 )
 from weave.npc.http.maps import (
     HaproxyMaps,
     compile_haproxy_maps,
-    find_latest_generation,
-    maps_to_dict,
+    format_map_rows,
+    latest_map_generation,
     plan_map_updates,
-    rows_to_text,
+    rows_by_map_name,
 )
 from weave.npc.http.namespace import DENIAL_LOG, FILES_DIRECTORY, PID, WATCHDOG_PID, start_proxy, wait_for_exit
 from weave.npc.http.orphans import reset_orphaned_connections
@@ -84,12 +84,12 @@ def compute_static_routes(
     )
 
 
-def compute_host_ips(endpoints: Sequence[RouterEndpoint]) -> dict[str, str]:
+def map_container_ips_to_host_ips(endpoints: Sequence[RouterEndpoint]) -> dict[str, str]:
     """Map each local container IP to this host's IP in the same subnet."""
     subnets = {
         subnet: str(address)
         for endpoint in endpoints
-        if endpoint.is_local and endpoint.is_host
+        if endpoint.is_local and endpoint.is_host_interface
         for subnet in map(ip_network, endpoint.subnets)
         for address in reversed(endpoint.addresses)
         if address in subnet
@@ -129,7 +129,7 @@ def _list_local_ips(endpoints: Sequence[RouterEndpoint]) -> list[IPAddress]:
     return [
         address
         for endpoint in endpoints
-        if endpoint.is_local and not endpoint.is_host
+        if endpoint.is_local and not endpoint.is_host_interface
         for address in endpoint.addresses
     ]
 
@@ -140,24 +140,24 @@ class HttpProxy:
 
     directory: Path
     bridge: str
-    on_change: Callable[[], None]
+    on_state_changed: Callable[[], None]
     on_denial: Callable[[DeniedRequest], None]
     mode: str = "own"
     """`own`: the proxy is a child process. `apart`: the proxy runs in a `sidecar` container. `off`: no proxy runs."""
-    _control: HaproxyRuntimeClient = field(init=False)
+    _runtime_client: HaproxyRuntimeClient = field(init=False)
     error: str = ""
     """The reason why ports with HTTP rules are blocked; empty if the proxy works or is not needed."""
-    limitations: list[str] = field(default_factory=list)
+    limitation_warnings: list[str] = field(default_factory=list)
     """How the running proxy changes allowed traffic, because haproxy is old or the kernel lacks a feature."""
     _http_ruleset: HttpRuleset = field(default_factory=HttpRuleset)
-    _is_unused: bool = False
+    _has_no_http_rules: bool = False
     """Whether this host has no HTTP rules. False until the controller has compiled its first ruleset."""
     _is_stopped_as_unused: bool = False
     """Whether the controller has stopped the proxy because the proxy was unused."""
-    _is_needed: trio.Event = field(default_factory=trio.Event)
+    _start_requested: trio.Event = field(default_factory=trio.Event)
     _first_start_finished: trio.Event = field(default_factory=trio.Event)
     """Set when the first attempt to start the proxy has succeeded or failed."""
-    _mac: str = ""
+    _proxy_mac: str = ""
     _is_ready: bool = False
     """The proxy is filtering requests."""
     _bridge_mac: str = ""
@@ -166,30 +166,30 @@ class HttpProxy:
     """The proxy's pid and process group id; 0 if it is not running."""
     _child_process: trio.Process | None = None
     """The proxy, if this controller started it."""
-    _port_ifindexes: Mapping[str, int] = field(default_factory=dict)
+    _bridge_port_ifindexes: Mapping[str, int] = field(default_factory=dict)
     _map_generation: int = 0
     _loaded_rules: tuple[HttpRuleset | None, HaproxyMaps] | None = None
     """The plan and maps that the proxy has loaded. The plan is None for an adopted proxy."""
     _routes: frozenset[str] = frozenset()
     """The routes and neighbours in the namespace of the proxy, as `ip` writes them."""
-    _host_ips: Mapping[str, str] | None = None
+    _host_ip_by_container_ip: Mapping[str, str] | None = None
     """The contents of the map `HOST_IPS`; None if unknown."""
     _previously_proxied_servers: dict[str, None] = field(default_factory=dict)
     """The servers that have had HTTP rules since the proxy started, the most recent last."""
     _task_scope: trio.CancelScope = field(default_factory=trio.CancelScope)
-    _was_ready: bool = False
+    _last_start_succeeded: bool = False
     """The last proxy process became ready before it exited."""
     _kill_reason: str = ""
     """The reason why the controller killed the proxy; empty if the proxy exited by itself."""
 
     def __post_init__(self) -> None:
-        self._control = HaproxyRuntimeClient(self.directory / FILES_DIRECTORY)
+        self._runtime_client = HaproxyRuntimeClient(self.directory / FILES_DIRECTORY)
 
     async def run(self) -> None:
         """Start the proxy once an HTTP rule exists, and restart the proxy when it exits; never returns."""
         backoff_s = RETRY_S
         while True:
-            await self._is_needed.wait()
+            await self._start_requested.wait()
             try:
                 await self._run_until_unused()
                 continue
@@ -200,9 +200,9 @@ class HttpProxy:
                         extra=fields(reason=exc),
                     )
                 self.error = str(exc)
-            backoff_s = RETRY_S if self._was_ready else min(2 * backoff_s, MAX_RETRY_S)
+            backoff_s = RETRY_S if self._last_start_succeeded else min(2 * backoff_s, MAX_RETRY_S)
             self._first_start_finished.set()
-            self.on_change()
+            self.on_state_changed()
             await trio.sleep(backoff_s * random.uniform(0.5, 1))  # noqa: S311 - jitter
 
     async def load_rules(
@@ -214,22 +214,22 @@ class HttpProxy:
         block the rule's port until haproxy is running.
         """
         self._http_ruleset = plan
-        self._is_unused = not plan
+        self._has_no_http_rules = not plan
         if plan:
-            self._is_needed.set()
+            self._start_requested.set()
             with trio.move_on_after(START_DEADLINE_S):
                 await self._first_start_finished.wait()
         if not self._is_ready:
             return None
-        sources = compute_host_ips(endpoints)
+        sources = map_container_ips_to_host_ips(endpoints)
         try:
             await self._update_maps()
-            if sources != self._host_ips:
-                await self._control.replace_map(HOST_IPS, tuple(sources.items()))
-                self._host_ips = sources
+            if sources != self._host_ip_by_container_ip:
+                await self._runtime_client.replace_map(HOST_IPS, tuple(sources.items()))
+                self._host_ip_by_container_ip = sources
             await self._set_routes(compute_static_routes(endpoints, joined))
             links = await self._list_non_proxy_bridge_ports()
-            self._port_ifindexes = _links_to_ifindexes(links)
+            self._bridge_port_ifindexes = _links_to_ifindexes(links)
         except (EnvironmentFailure, OSError) as exc:  # the plan may be half loaded; a new proxy loads all of it
             log.error("restarting the HTTP proxy", extra=fields(reason=exc))  # noqa: TRY400
             self._is_ready = False
@@ -241,11 +241,12 @@ class HttpProxy:
             for (address, port), requests in plan.ingress_rules.items()
         }
         clients = {
-            f"{address} . {port}": requests.proxied_ranges for (address, port), requests in plan.egress_rules.items()
+            f"{address} . {port}": requests.proxied_server_ranges
+            for (address, port), requests in plan.egress_rules.items()
         }
         return ProxyRedirects(
-            self._mac,
-            self._port_ifindexes,
+            self._proxy_mac,
+            self._bridge_port_ifindexes,
             servers,
             self.bridge,
             clients,
@@ -269,7 +270,7 @@ class HttpProxy:
         if not self._is_ready:
             return {}
         try:
-            return await self._control.read_request_counts()
+            return await self._runtime_client.read_request_counts()
         except EnvironmentFailure:  # metrics must not fail
             return {}
 
@@ -277,16 +278,16 @@ class HttpProxy:
 
     async def _run_until_unused(self) -> None:
         """Run the proxy until it is unused; raise `EnvironmentFailure` if it exits earlier."""
-        self._was_ready = False
+        self._last_start_succeeded = False
         self._is_stopped_as_unused = False
         if not self._pid:
             await self._start()
         async with trio.open_nursery() as nursery:
             self._task_scope = nursery.cancel_scope
             self._kill_reason = ""
-            send_refused, receive_refused = trio.open_memory_channel[RefusedClient](MAX_CONNECTIONS)
+            send_refused, receive_refused = trio.open_memory_channel[UpstreamConnectFailure](MAX_CONNECTIONS)
             for task in (
-                partial(self._run_orphaned_connection_reset, receive_refused),
+                partial(self._reset_orphaned_connections, receive_refused),
                 partial(read_log, self.directory / DENIAL_LOG, self.on_denial, send_refused),
                 self._watch_bridge_ports,
                 self._stop_when_unused,
@@ -306,29 +307,31 @@ class HttpProxy:
         """Adopt the previous controller process's proxy. Kill that proxy if its configuration is outdated."""
         try:
             pid = int((self.directory / PID).read_text())
-            if await self._control.read_pid() != pid:  # haproxy is not trusted to name the process that gets killed
+            if (
+                await self._runtime_client.read_pid() != pid
+            ):  # haproxy is not trusted to name the process that gets killed
                 return
             self._pid = pid
-            self._mac, self._bridge_mac = (self.directory / MACS).read_text().split()
-            if (self._control.directory / CONFIGURATION).read_text() != self._render_configuration():
+            self._proxy_mac, self._bridge_mac = (self.directory / MACS).read_text().split()
+            if (self._runtime_client.directory / CONFIGURATION).read_text() != self._render_configuration():
                 await self._kill()
                 return
-            self._port_ifindexes = _links_to_ifindexes(await self._list_non_proxy_bridge_ports())
-            maps = await self._control.read_maps()
+            self._bridge_port_ifindexes = _links_to_ifindexes(await self._list_non_proxy_bridge_ports())
+            maps = await self._runtime_client.read_maps()
         except (EnvironmentFailure, OSError, ValueError):  # normally no proxy is running
             await self._kill()
             return
         self._loaded_rules = (None, maps)
-        self._map_generation = find_latest_generation(maps)
-        self._is_ready = self._was_ready = True
-        self._is_needed.set()
+        self._map_generation = latest_map_generation(maps)
+        self._is_ready = self._last_start_succeeded = True
+        self._start_requested.set()
         self._first_start_finished.set()
         log.info("adopted the running HTTP proxy")
 
     async def _kill(self) -> None:
         """Kill the proxy if it is running."""
         self._is_ready = False
-        self.limitations = []
+        self.limitation_warnings = []
         if self._pid:
             with suppress(ProcessLookupError, PermissionError):  # a new proxy also ends the old one, by its port
                 os.killpg(self._pid, signal.SIGKILL)
@@ -345,14 +348,14 @@ class HttpProxy:
                 "the HTTP proxy is disabled (--http-proxy=off), so ports with HTTP rules stay "
                 "closed; in the Helm chart, set httpRules.enabled=true"
             )
-        await require_programs()
+        await require_proxy_executables()
         bridge = (await list_links("dev", self.bridge))[0]
         await require_redirect_support(self.bridge)
-        self._mac = f"02:{os.urandom(5).hex(':')}"
+        self._proxy_mac = f"02:{os.urandom(5).hex(':')}"
         self._bridge_mac = bridge["address"]
         self._write_files()
-        (self.directory / MACS).write_text(f"{self._mac} {self._bridge_mac}")
-        arguments = self.bridge, self._mac, int(bridge["mtu"]), self._bridge_mac, self.directory
+        (self.directory / MACS).write_text(f"{self._proxy_mac} {self._bridge_mac}")
+        arguments = self.bridge, self._proxy_mac, int(bridge["mtu"]), self._bridge_mac, self.directory
         if self.mode == "apart":
             self._pid = await request_proxy_start(*arguments)
             return
@@ -381,11 +384,13 @@ class HttpProxy:
         self._map_generation += 1
         self._previously_proxied_servers.clear()
         maps = compile_haproxy_maps(self._http_ruleset, self._map_generation)
-        files = self._control.directory
+        files = self._runtime_client.directory
         for directory, mode in ((self.directory, 0o700), (files, 0o777), (files / CHROOT, 0o555)):
             directory.mkdir(mode=mode, parents=True, exist_ok=True)
             directory.chmod(mode)
-        texts = {f"{name}.map": rows_to_text(rows) for name, rows in {**maps_to_dict(maps), HOST_IPS: ()}.items()}
+        texts = {
+            f"{name}.map": format_map_rows(rows) for name, rows in {**rows_by_map_name(maps), HOST_IPS: ()}.items()
+        }
         for name, text in {**texts, CONFIGURATION: self._render_configuration()}.items():
             (files / name).unlink(missing_ok=True)
             (files / name).write_text(text, encoding="ascii")
@@ -395,20 +400,24 @@ class HttpProxy:
         os.mkfifo(self.directory / DENIAL_LOG, 0o600)
         self._loaded_rules = (self._http_ruleset, maps)
         self._routes = frozenset()
-        self._host_ips = {}
+        self._host_ip_by_container_ip = {}
 
     def _render_configuration(self) -> str:
         return render_configuration(os.cpu_count() or 1, has_ipv6=Path("/proc/net/if_inet6").exists())
 
-    async def _run_orphaned_connection_reset(self, refused_clients: trio.MemoryReceiveChannel[RefusedClient]) -> None:
+    async def _reset_orphaned_connections(
+        self, refused_clients: trio.MemoryReceiveChannel[UpstreamConnectFailure]
+    ) -> None:
         """Wait until haproxy is ready, then pass the closes of servers on to their clients."""
         await self._wait_until_ready()
         try:
-            await reset_orphaned_connections(self._read_watchdog_pid(), lambda: self._host_ips, refused_clients)
+            await reset_orphaned_connections(
+                self._read_watchdog_pid(), lambda: self._host_ip_by_container_ip, refused_clients
+            )
         except (EnvironmentFailure, OSError) as exc:  # a restart would close all connections, and repair nothing
             limitation = "clients do not notice when a server closes an idle connection"
             log.warning(limitation, extra=fields(reason=exc))
-            self.limitations.append(f"{limitation}: {exc}")
+            self.limitation_warnings.append(f"{limitation}: {exc}")
 
     def _read_watchdog_pid(self) -> int:
         return int((self.directory / WATCHDOG_PID).read_text())
@@ -418,14 +427,16 @@ class HttpProxy:
         with trio.move_on_after(START_DEADLINE_S):
             while True:
                 try:
-                    self.limitations = describe_haproxy_known_bugs(await self._control.send("show version"))
+                    self.limitation_warnings = describe_haproxy_known_bugs(
+                        await self._runtime_client.send("show version")
+                    )
                     break
                 except EnvironmentFailure:
                     await trio.sleep(0.02)
-            self._control.directory.chmod(0o700)  # haproxy still has a file descriptor for the directory
+            self._runtime_client.directory.chmod(0o700)  # haproxy still has a file descriptor for the directory
             self.error = ""
             self._is_ready = True
-            self._was_ready = True
+            self._last_start_succeeded = True
             self._first_start_finished.set()
             log.info("the HTTP proxy is running")
             if has_cap_sys_admin(self._pid):
@@ -433,7 +444,7 @@ class HttpProxy:
                     "haproxy runs as root, because its container or service lacks the capabilities SETUID, "
                     "SETGID and SYS_CHROOT; apply the current manifests, and recreate the http-proxy pods"
                 )
-            self.on_change()
+            self.on_state_changed()
             return
         raise EnvironmentFailure(f"the HTTP proxy does not respond: {self._read_last_log_line()}; restarting it")
 
@@ -446,24 +457,24 @@ class HttpProxy:
             await trio.sleep(POLL_INTERVAL_S)
             if (
                 self._is_ready
-                and _links_to_ifindexes(await self._list_non_proxy_bridge_ports()) != self._port_ifindexes
+                and _links_to_ifindexes(await self._list_non_proxy_bridge_ports()) != self._bridge_port_ifindexes
             ):
-                self.on_change()
+                self.on_state_changed()
 
     async def _stop_when_unused(self) -> None:
         """Stop the proxy once the last HTTP rule is gone, and the last connection through the proxy has closed."""
         while True:
             await trio.sleep(POLL_INTERVAL_S)
-            is_idle = self._is_ready and self._is_unused and not await self._control.count_connections()
-            if is_idle and self._is_unused:  # a rule may have appeared during the query
+            is_idle = self._is_ready and self._has_no_http_rules and not await self._runtime_client.count_connections()
+            if is_idle and self._has_no_http_rules:  # a rule may have appeared during the query
                 break
         log.info("stopping the HTTP proxy, because this host has no HTTP rules")
         self._is_ready = False
         self._is_stopped_as_unused = True
-        self._is_needed = trio.Event()
+        self._start_requested = trio.Event()
         self._first_start_finished = trio.Event()
         self._task_scope.cancel()
-        self.on_change()
+        self.on_state_changed()
 
     async def _list_non_proxy_bridge_ports(self) -> list[Mapping[str, Any]]:
         """Return the links of all bridge ports except the proxy's."""
@@ -487,7 +498,7 @@ class HttpProxy:
             )
             latest = self._http_ruleset
             for name, rows in plan_map_updates(maps, desired):
-                await self._control.replace_map(name, rows)
+                await self._runtime_client.replace_map(name, rows)
             self._loaded_rules = latest, desired
 
     async def _set_routes(self, desired: frozenset[str]) -> None:

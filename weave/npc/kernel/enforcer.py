@@ -17,7 +17,7 @@ from weave.addresses import IPAddress
 from weave.errors import EnvironmentFailure
 from weave.logs import fields
 from weave.nft.hooks import OWN, POLICY, STEERING, UNSTEERED
-from weave.nft.runner import remove, table_schema
+from weave.nft.runner import list_table_terse_json, remove
 from weave.npc.kernel import nft
 from weave.npc.kernel.netlink import NftChangeWatcher, PolicyNetlink, States
 from weave.npc.ruleset.blocks import format_address
@@ -43,7 +43,7 @@ class EnforcerOptions:
     """The ruleset's fixed settings: the bridge name, the prefix of its port names, and whether multicast is allowed."""
 
     bridge: str = "weave"
-    port_prefix: str = "vethwe"
+    bridge_port_prefix: str = "vethwe"
     """The name prefix of the containers' bridge ports."""
     allows_multicast: bool = True
 
@@ -55,8 +55,8 @@ class RulesetUpdateCounters:
     full_loads: int = 0
     structural_changes: int = 0
     element_changes: int = 0
-    repairs: int = 0
-    errors: int = 0
+    drift_repairs: int = 0
+    failed_updates: int = 0
 
 
 @dataclass(slots=True)
@@ -64,7 +64,7 @@ class Enforcer:
     """Manages the tables `weave-npc` of this network namespace."""
 
     options: EnforcerOptions
-    kernel: PolicyNetlink
+    netlink: PolicyNetlink
     update_counters: RulesetUpdateCounters = field(default_factory=RulesetUpdateCounters)
     loaded_ruleset: PolicyRuleset | None = None
     """The ruleset in the kernel; None if unknown."""
@@ -72,17 +72,17 @@ class Enforcer:
     """This process is reading the DNS replies that the rules divert to it."""
     drift_reconciler: Reconciler = field(init=False)
     """Reloads the tables after another process has changed them."""
-    _has_foreign_change: bool = False
+    _has_external_change: bool = False
     _lock: trio.Lock = field(default_factory=trio.Lock)
     _desired_ruleset: PolicyRuleset | None = None
     _table_fingerprints: States | None = None
     _own_netlink_ports: list[int] = field(default_factory=list)
 
     def __post_init__(self) -> None:
-        self._own_netlink_ports.append(self.kernel.port_id)
+        self._own_netlink_ports.append(self.netlink.port_id)
         self.drift_reconciler = Reconciler(
             "policy-tables",
-            self._restore,
+            self._repair_drift,
             impact="cannot restore the policy tables",
             resync_s=POLL_INTERVAL_S,
             max_backoff_s=POLL_INTERVAL_S,
@@ -94,7 +94,7 @@ class Enforcer:
         async with self._lock:
             await self._reconcile(ruleset)
 
-    async def add_addresses(self, resolved: Iterable[tuple[str, IPAddress]]) -> None:
+    async def add_domain_addresses(self, resolved: Iterable[tuple[str, IPAddress]]) -> None:
         """Add newly resolved addresses of domain names to the nftables sets; return once the kernel has them.
 
         This method first waits for any ruleset update in progress, because that update may replace the sets.
@@ -105,14 +105,14 @@ class Enforcer:
             elements = tuple(
                 SetElement(POLICY, name, ADDRESS[address.version], format_address(address))
                 for domain, address in resolved
-                for name in self.loaded_ruleset.domain_sets.get((domain, address.version), ())
+                for name in self.loaded_ruleset.set_names_by_domain.get((domain, address.version), ())
             )
             if elements:
-                self.kernel.change_elements(RulesetChange({}, {}, (), elements, (), ()))
+                self.netlink.update_set_elements(RulesetChange({}, {}, (), elements, (), ()))
 
     def are_tables_intact(self) -> bool:
         """Return whether the controller's nftables tables are still as the controller last loaded them."""
-        return self.loaded_ruleset is not None and self.kernel.table_fingerprints() == self._table_fingerprints
+        return self.loaded_ruleset is not None and self.netlink.table_fingerprints() == self._table_fingerprints
 
     async def run(self) -> None:
         """Restore the tables whenever another process changes them; never returns."""
@@ -128,20 +128,20 @@ class Enforcer:
     async def _watch(self) -> None:
         with NftChangeWatcher() as watch:
             while True:
-                await watch.wait_for_foreign_change(self._own_netlink_ports)
-                self._has_foreign_change = True
+                await watch.wait_for_external_change(self._own_netlink_ports)
+                self._has_external_change = True
                 self.drift_reconciler.trigger()
                 await trio.sleep(MIN_RESTORE_INTERVAL_S)
 
-    async def _restore(self) -> None:
+    async def _repair_drift(self) -> None:
         async with self._lock:
             enable_bridge_netfilter()
-            is_modified = self._has_foreign_change
-            self._has_foreign_change = False
+            is_modified = self._has_external_change
+            self._has_external_change = False
             if self._desired_ruleset is None or (not is_modified and self.are_tables_intact()):
                 return
             log.warning("another process changed the policy tables in nftables; reloading them")
-            self.update_counters.repairs += 1
+            self.update_counters.drift_repairs += 1
             self.loaded_ruleset = None
             await self._reconcile(self._desired_ruleset)
 
@@ -156,16 +156,16 @@ class Enforcer:
                 or not is_like
                 or not await self._update_incrementally(self.loaded_ruleset, ruleset)
             ):
-                await self._load(
+                await self._load_nft_script(
                     render_ruleset(
                         ruleset,
                         bridge=self.options.bridge,
-                        port_prefix=self.options.port_prefix,
+                        port_prefix=self.options.bridge_port_prefix,
                         multicast=self.options.allows_multicast,
                         is_reading_dns_replies=self.is_reading_dns_replies,
                     )
                     + _render_proxy_redirects(
-                        None, ruleset, await table_schema(STEERING) if ruleset.proxy_redirects else None
+                        None, ruleset, await list_table_terse_json(STEERING) if ruleset.proxy_redirects else None
                     )
                 )
                 if ruleset.proxy_redirects is None:  # a previous controller process may have left its HTTP tables
@@ -174,13 +174,13 @@ class Enforcer:
                 if (
                     ruleset.diverts_dns_replies and self.is_reading_dns_replies
                 ):  # learning may have started after the text was written
-                    self.kernel.renew_dns_diversion()
+                    self.netlink.renew_dns_diversion()
         except BaseException:  # after a cancellation, too, the change may or may not have been applied
             self.loaded_ruleset = None
-            self.update_counters.errors += 1
+            self.update_counters.failed_updates += 1
             raise
         self.loaded_ruleset = ruleset
-        self._table_fingerprints = self.kernel.table_fingerprints()
+        self._table_fingerprints = self.netlink.table_fingerprints()
 
     async def _update_incrementally(self, old: PolicyRuleset, new: PolicyRuleset) -> bool:
         """Update the kernel's ruleset incrementally; return False if the kernel's state was not as expected."""
@@ -190,10 +190,10 @@ class Enforcer:
             return True
         try:
             if change.is_structural or steering:
-                await self._load(render_change(change) + steering)
+                await self._load_nft_script(render_change(change) + steering)
                 self.update_counters.structural_changes += 1
             else:
-                self.kernel.change_elements(change)
+                self.netlink.update_set_elements(change)
                 self.update_counters.element_changes += 1
         except EnvironmentFailure as exc:
             log.warning(
@@ -202,7 +202,7 @@ class Enforcer:
             return False
         return True
 
-    async def _load(self, text: str) -> None:
+    async def _load_nft_script(self, text: str) -> None:
         await nft.load(text, self._record_nft_pid)
 
     def _record_nft_pid(self, pid: int) -> None:

@@ -15,7 +15,7 @@ import trio
 from weave.addresses import IPAddress, ip_address
 from weave.errors import EnvironmentFailure
 from weave.netlink import nftables
-from weave.netlink.codec import Message, attribute, nested, read_attributes, read_list, string_attribute
+from weave.netlink.codec import Message, attribute, nested, read_attribute_list, read_attributes, string_attribute
 from weave.netlink.connection import Netlink, NetlinkFailure
 from weave.netlink.constants import NETLINK_NETFILTER, NFNLGRP_NFTABLES, NLM_F_CREATE
 from weave.netlink.listener import listen, receive_notifications
@@ -46,7 +46,7 @@ class PolicyNetlink:
     def __exit__(self, *exc_info: object) -> None:
         self._netlink.close()
 
-    def change_elements(self, change: RulesetChange) -> None:
+    def update_set_elements(self, change: RulesetChange) -> None:
         """Change elements atomically; raise `NetlinkFailure` if the kernel rejects the change."""
         self._netlink.transact(encode_transaction(change), "update set elements in the policy tables")
 
@@ -78,7 +78,7 @@ class PolicyNetlink:
     def table_fingerprint(self, table: TableName) -> TableFingerprint | None:
         """Return the handle and the object count of an nftables table; None if the table does not exist."""
         try:
-            return nftables.read_table(
+            return nftables.read_table_fingerprint(
                 self._netlink.query(
                     nftables.get_table(FAMILIES[table.family], table.name), f"read the nftables table {table}"
                 )
@@ -108,7 +108,7 @@ class NftChangeWatcher:
     def __exit__(self, *exc_info: object) -> None:
         self._socket.close()
 
-    async def wait_for_foreign_change(self, own_ports: Collection[int]) -> None:
+    async def wait_for_external_change(self, own_ports: Collection[int]) -> None:
         """Wait until another process has changed the policy tables, or until notifications were lost.
 
         Changes from the netlink port IDs in `own_ports` are the controller's own, and are ignored. The caller may add
@@ -121,7 +121,7 @@ class NftChangeWatcher:
             except OSError as exc:
                 raise EnvironmentFailure(f"cannot receive nftables notifications: {exc.strerror}") from exc
             if received is None or any(
-                notification.port_id not in own_ports and nftables.changed_table(notification) == POLICY.name
+                notification.port_id not in own_ports and nftables.changed_table_name(notification) == POLICY.name
                 for notification in received
             ):
                 return
@@ -129,7 +129,9 @@ class NftChangeWatcher:
 
 def encode_transaction(change: RulesetChange) -> list[Message]:
     """Encode a change of set elements as an nfnetlink transaction."""
-    return nftables.transaction(_encode_elements(change.removed_elements), _encode_elements(change.added_elements))
+    return nftables.element_transaction(
+        _encode_elements(change.removed_elements), _encode_elements(change.added_elements)
+    )
 
 
 def _encode_elements(elements: Sequence[SetElement]) -> list[nftables.Element]:
@@ -137,9 +139,9 @@ def _encode_elements(elements: Sequence[SetElement]) -> list[nftables.Element]:
         nftables.Element(
             FAMILIES[element.table.family],
             element.table.name,
-            element.name,
+            element.set_name,
             encode_element_key(element.kind, element.key),
-            element.chain,
+            element.target_chain,
         )
         for element in elements
     ]
@@ -182,7 +184,7 @@ def _dns_diversion_element(protocol: int) -> bytes:
 def _replace_diversion_elements(removed: Sequence[bytes], added: Sequence[bytes]) -> list[Message]:
     """Return the transaction that deletes and adds elements of `delaying`, the set that enables DNS interception."""
     head = _encode_set_header(POLICY, DELAYING)
-    first, last = nftables.transaction([], [])
+    first, last = nftables.element_transaction([], [])
     middle = [
         Message(
             nftables.NFNL_SUBSYS_NFTABLES << 8 | kind,
@@ -205,6 +207,6 @@ def _read_addresses(body: bytes) -> list[IPAddress]:
         read_attributes(read_attributes(element).get(nftables.NFTA_SET_ELEM_KEY, b"")).get(
             nftables.NFTA_DATA_VALUE, b""
         )
-        for element in read_list(listed)
+        for element in read_attribute_list(listed)
     ]
     return [ip_address(key) for key in keys if len(key) in (4, 16)]

@@ -114,7 +114,7 @@ async def receive_denied_packets(nflog_socket: socket.socket) -> list[DeniedPack
 def parse_denied_packets(data: bytes) -> list[DeniedPacket]:
     """Parse the denied packets in one NFLOG datagram; raise `MalformedNetlink` if it is invalid."""
     reports = (
-        _read_packet(tag.partition(b"\0")[0].decode(errors="replace").strip(), packet)
+        _parse_denied_packet(tag.partition(b"\0")[0].decode(errors="replace").strip(), packet)
         for tag, packet in parse_nflog_packets(data)
     )
     return [report for report in reports if report is not None]
@@ -128,7 +128,7 @@ def parse_nflog_packets(data: bytes) -> Iterator[tuple[bytes, bytes]]:
             yield parts.get(PREFIX, b""), parts.get(PAYLOAD, b"")
 
 
-def _read_packet(tag: str, packet: bytes) -> DeniedPacket | None:
+def _parse_denied_packet(tag: str, packet: bytes) -> DeniedPacket | None:
     """Parse the headers of an IP packet; None if they are invalid. IPv6 extension headers are not supported."""
     version = packet[0] >> 4 if packet else 0
     if version == 4 and len(packet) >= 20:

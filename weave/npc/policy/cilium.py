@@ -19,16 +19,16 @@ from dataclasses import dataclass, field, replace
 from weave.npc.policy.cilium_peers import (
     ALL_PEERS,
     NAMESPACE_NAME,
-    CiliumEndpointError,
+    ReservedSelectorError,
     parse_endpoint_selector,
     parse_endpoint_selector_leniently,
 )
 from weave.npc.policy.cilium_rules import DIRECTIONS, parse_deny_rules, parse_requires_as_deny_rules, parse_rules
 from weave.npc.policy.fields import Fields, ManifestError, check_nested_value_limit, expect_object, quote
 from weave.npc.policy.model import (
-    ClusterPeer,
     ClusterPolicy,
     ClusterSnapshot,
+    MultiClusterPeer,
     NetworkPolicy,
     Operator,
     Peer,
@@ -55,7 +55,7 @@ _TEXTS = ("description", "labels", "log")
 _ISOLATING = (TierRule("", TierAction.DENY, ALL_PEERS, None, "no rule opens it"),)
 
 
-def cilium_object_name(name: str) -> str:
+def original_cilium_policy_name(name: str) -> str:
     """Return the name of the Cilium object that a policy was translated from, or else the policy's name."""
     namespace, _, own = name.partition("/")
     if own.startswith(_PREFIX):
@@ -68,10 +68,14 @@ def remove_translated_policies(cluster: ClusterSnapshot, origins: Collection[str
     return replace(
         cluster,
         policies={
-            key: policy for key, policy in cluster.policies.items() if cilium_object_name(str(key)) not in origins
+            key: policy
+            for key, policy in cluster.policies.items()
+            if original_cilium_policy_name(str(key)) not in origins
         },
         cluster_policies={
-            name: policy for name, policy in cluster.cluster_policies.items() if cilium_object_name(name) not in origins
+            name: policy
+            for name, policy in cluster.cluster_policies.items()
+            if original_cilium_policy_name(name) not in origins
         },
     )
 
@@ -85,18 +89,18 @@ class _PolicyParser:
     name: str
     field_path: str
     """The field being parsed: `spec`, or an entry of `specs`."""
-    namespaces: Selector = EVERYTHING
-    pods: Selector = EVERYTHING
+    namespace_selector: Selector = EVERYTHING
+    pod_selector: Selector = EVERYTHING
     problems: list[str] = field(default_factory=list)
 
     @property
-    def default_namespaces(self) -> Selector:
+    def default_namespace_selector(self) -> Selector:
         """Return the namespace selector for a rule that has none: the policy's namespace, or all if cluster-wide."""
         if self.namespace is None:
             return EVERYTHING
         return make_selector([Requirement(NAMESPACE_NAME, Operator.IN, frozenset([self.namespace]))])
 
-    def to_tier_policy(
+    def to_cluster_policy(
         self, tier: Tier, priority: int, suffix: str, rules: Mapping[str, Sequence[TierRule]]
     ) -> ClusterPolicy:
         """Return a cluster policy in the given tier that selects the same pods as this Cilium policy."""
@@ -108,26 +112,28 @@ class _PolicyParser:
         ingress, egress = (
             tuple(self._fill_rule_namespaces(rule) for rule in rules.get(direction, ())) for direction in DIRECTIONS
         )
-        return ClusterPolicy(f"{title}{suffix}", tier, priority, self.namespaces, self.pods, ingress, egress)
+        return ClusterPolicy(
+            f"{title}{suffix}", tier, priority, self.namespace_selector, self.pod_selector, ingress, egress
+        )
 
     def _fill_rule_namespaces(self, rule: TierRule) -> TierRule:
         return replace(
             rule,
             peers=tuple(
-                PodPeer(self.default_namespaces, peer.pods)
-                if isinstance(peer, PodPeer) and peer.namespaces is None
+                PodPeer(self.default_namespace_selector, peer.pod_selector)
+                if isinstance(peer, PodPeer) and peer.namespace_selector is None
                 else peer
                 for peer in map(self._apply_default_namespaces, rule.peers)
             ),
         )
 
     def _apply_default_namespaces(self, peer: Peer) -> Peer:
-        if isinstance(peer, ClusterPeer) and peer.pods.namespaces is None:
-            return replace(peer, pods=PodPeer(self.default_namespaces, peer.pods.pods))
+        if isinstance(peer, MultiClusterPeer) and peer.pod_peer.namespace_selector is None:
+            return replace(peer, pod_peer=PodPeer(self.default_namespace_selector, peer.pod_peer.pod_selector))
         return peer
 
     def restrict_to_policy_namespace(self, rules: Sequence[PolicyRule]) -> tuple[PolicyRule, ...]:
-        """Return the rules, limiting each `ClusterPeer` without a namespace selector to the policy's namespace."""
+        """Return the rules, limiting each `MultiClusterPeer` without a namespace selector to the policy's namespace."""
         return tuple(
             replace(rule, peers=rule.peers and tuple(map(self._apply_default_namespaces, rule.peers))) for rule in rules
         )
@@ -139,7 +145,7 @@ class _PolicyParser:
                 f"{self.field_path}.{direction} has rules.http or serverNames {reason}; these entries open nothing."
             )
         return [
-            TierRule("", TierAction.ACCEPT, rule.peers or ALL_PEERS, rule.ports, rule.rule_path)
+            TierRule("", TierAction.ACCEPT, rule.peers or ALL_PEERS, rule.ports, rule.field_path)
             for rule in rules
             if rule.allowed_requests is None
         ]
@@ -171,13 +177,17 @@ def parse_cilium_policy(
             )
             return _translate_policy(policy, nothing, {}, dict.fromkeys(DIRECTIONS, False))
         _parse_policy_endpoint_selector(policy, read)
-    except CiliumEndpointError as exc:
+    except ReservedSelectorError as exc:
         policy.problems.append(f"{exc}; the policy has no effect.")
         return _translate_policy(policy, nothing, {}, dict.fromkeys(DIRECTIONS, False))
     except ManifestError as exc:
-        policy.pods, namespaces = parse_endpoint_selector_leniently(read.get("endpointSelector"))
-        policy.namespaces = namespaces if namespace is None else policy.default_namespaces
-        which = f"the {all_pods} with {format_selector(policy.pods)}" if policy.pods.requirements else f"all {all_pods}"
+        policy.pod_selector, namespaces = parse_endpoint_selector_leniently(read.get("endpointSelector"))
+        policy.namespace_selector = namespaces if namespace is None else policy.default_namespace_selector
+        which = (
+            f"the {all_pods} with {format_selector(policy.pod_selector)}"
+            if policy.pod_selector.requirements
+            else f"all {all_pods}"
+        )
         scope = f" in namespaces {format_selector(namespaces)}" if namespace is None and namespaces.requirements else ""
         policy.problems.append(f"{exc}; the policy isolates {which}{scope} and opens nothing.")
         is_clear = False
@@ -189,7 +199,7 @@ def parse_cilium_policy(
         direction: (
             *parse_deny_rules(read, direction, f"{field_path}.{direction}Deny", policy.problems),
             *parse_requires_as_deny_rules(
-                read, direction, f"{field_path}.{direction}", policy.default_namespaces, policy.problems
+                read, direction, f"{field_path}.{direction}", policy.default_namespace_selector, policy.problems
             ),
         )
         for direction in DIRECTIONS
@@ -223,7 +233,7 @@ def parse_cilium_policy(
 
 def _parse_policy_endpoint_selector(policy: _PolicyParser, section: Fields) -> None:
     """Parse the `endpointSelector` of a Cilium policy into `policy`; raise `ManifestError` if it is invalid."""
-    policy.namespaces = policy.default_namespaces
+    policy.namespace_selector = policy.default_namespace_selector
     field_path = f"{policy.field_path}.endpointSelector"
     if "endpointSelector" not in section:
         raise ManifestError(f"{field_path} is missing")
@@ -233,8 +243,10 @@ def _parse_policy_endpoint_selector(policy: _PolicyParser, section: Fields) -> N
         for requirement in (namespaces or EVERYTHING).requirements
     ):
         raise ManifestError(f"{field_path} can match pods outside the policy's namespace, which is not allowed")
-    policy.pods = pods
-    policy.namespaces = policy.default_namespaces if policy.namespace is not None else namespaces or EVERYTHING
+    policy.pod_selector = pods
+    policy.namespace_selector = (
+        policy.default_namespace_selector if policy.namespace is not None else namespaces or EVERYTHING
+    )
 
 
 def _default_deny_directions(policy: _PolicyParser, section: Fields) -> Mapping[str, bool]:
@@ -266,10 +278,10 @@ def _translate_policy(
     if policy.namespace is None:
         reason = f"in a {CLUSTERWIDE_KIND}; write them as {CILIUM_KIND}"
         accepted = {direction: policy.to_accept_rules(direction, rules, reason) for direction, rules in opened.items()}
-        parts.append(policy.to_tier_policy(Tier.ADMIN, LAST, "", accepted))
+        parts.append(policy.to_cluster_policy(Tier.ADMIN, LAST, "", accepted))
         if any(isolated.values()):
             parts.append(
-                policy.to_tier_policy(
+                policy.to_cluster_policy(
                     Tier.BASELINE,
                     FIRST,
                     _ISOLATES,
@@ -281,15 +293,15 @@ def _translate_policy(
             policy.restrict_to_policy_namespace(opened[direction]) if isolated[direction] else None
             for direction in DIRECTIONS
         )
-        parts.append(NetworkPolicy(policy.namespace, f"{_PREFIX}{policy.name}", policy.pods, ingress, egress))
+        parts.append(NetworkPolicy(policy.namespace, f"{_PREFIX}{policy.name}", policy.pod_selector, ingress, egress))
         accepted = {
             direction: policy.to_accept_rules(direction, rules, "beside enableDefaultDeny: false")
             for direction, rules in opened.items()
             if not isolated[direction]
         }
         if any(accepted.values()):
-            parts.append(policy.to_tier_policy(Tier.ADMIN, LAST, "", accepted))
+            parts.append(policy.to_cluster_policy(Tier.ADMIN, LAST, "", accepted))
     if any(denied.values()):
-        parts.append(policy.to_tier_policy(Tier.ADMIN, FIRST, _DENIES, denied))
+        parts.append(policy.to_cluster_policy(Tier.ADMIN, FIRST, _DENIES, denied))
     parts[0] = replace(parts[0], problems=tuple(policy.problems))
     return parts[0] if len(parts) == 1 else TranslatedCiliumPolicy(tuple(parts))

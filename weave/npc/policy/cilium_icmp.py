@@ -50,7 +50,7 @@ _REQUESTS = {"IPv4": (8, 13, 15, 17), "IPv6": (128, 139)}
 MAX_TYPE = 255
 
 
-def parse_icmps(value: object, field_path: str) -> tuple[list[IcmpType], list[int]]:
+def parse_icmp_rule(value: object, field_path: str) -> tuple[list[IcmpType], list[int]]:
     """Parse one `icmps` entry into two lists: the ICMP types that are requests (such as echo), and the other types."""
     listed = expect_list(expect_object(value, field_path, ("fields",)).get("fields"), f"{field_path}.fields")
     if not listed:

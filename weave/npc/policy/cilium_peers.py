@@ -9,11 +9,11 @@ from contextlib import suppress
 from dataclasses import replace
 
 from weave.addresses import ip_network
-from weave.npc.policy.domains import parse_domain, parse_name_pattern
+from weave.npc.policy.domains import parse_domain, parse_fqdn_match_pattern
 from weave.npc.policy.fields import (
     Fields,
     ManifestError,
-    exactly_one_field,
+    expect_exactly_one_field,
     expect_list,
     expect_object,
     expect_text,
@@ -24,11 +24,11 @@ from weave.npc.policy.model import (
     CLUSTER_LABEL,
     SERVICE_ACCOUNT_LABEL,
     CidrPeer,
-    ClusterPeer,
     DomainPeer,
     ExternalPeer,
     HostPeer,
     InvalidRuleEntry,
+    MultiClusterPeer,
     NodePeer,
     Operator,
     Peer,
@@ -73,7 +73,7 @@ _CILIUM_ONLY = ("health", "ingress", "init", "unmanaged")
 """The entities that exist only in Cilium. In weave they match no endpoint."""
 
 
-class CiliumEndpointError(ManifestError):
+class ReservedSelectorError(ManifestError):
     """Raised for a selector that matches only Cilium-internal endpoints, such as health check endpoints."""
 
 
@@ -127,7 +127,7 @@ def _to_ingress_peers(peers: Sequence[Peer]) -> tuple[Peer, ...]:
 
 def _to_ingress_peer(peer: Peer) -> Peer:
     if isinstance(peer, ExternalPeer):
-        return replace(peer, matches_mesh_addresses=True)
+        return replace(peer, matches_router_reported_ips=True)
     if isinstance(peer, HostPeer):
         return _ALL_NODES
     return peer
@@ -150,8 +150,10 @@ def _parse_entity(value: object, field_path: str) -> tuple[Peer, ...]:
 
 
 def _parse_fqdn_peer(value: object, field_path: str) -> DomainPeer:
-    kind, name = exactly_one_field(value, field_path, ("matchName", "matchPattern"))
-    return DomainPeer(((parse_domain if kind == "matchName" else parse_name_pattern)(name, f"{field_path}.{kind}"),))
+    kind, name = expect_exactly_one_field(value, field_path, ("matchName", "matchPattern"))
+    return DomainPeer(
+        ((parse_domain if kind == "matchName" else parse_fqdn_match_pattern)(name, f"{field_path}.{kind}"),)
+    )
 
 
 def _parse_node_peer(value: object, field_path: str) -> NodePeer:
@@ -162,7 +164,7 @@ def _parse_node_peer(value: object, field_path: str) -> NodePeer:
 
 def _parse_service_peer(value: object, field_path: str) -> ServicePeer:
     """Parse a service reference. As in Cilium, a reference without a namespace matches in all namespaces."""
-    kind, inner = exactly_one_field(value, field_path, ("k8sService", "k8sServiceSelector"))
+    kind, inner = expect_exactly_one_field(value, field_path, ("k8sService", "k8sServiceSelector"))
     field_path = f"{field_path}.{kind}"
     key = "serviceName" if kind == "k8sService" else "selector"
     read = expect_object(inner, field_path, (key, "namespace"))
@@ -189,8 +191,8 @@ def _parse_endpoint_peers(value: object, field_path: str) -> tuple[Peer, ...]:
     if all(
         requirement.operator is Operator.EXISTS for requirement in clusters
     ):  # this also holds without --cluster-name
-        return local, ClusterPeer(EVERYTHING, local)
-    return (ClusterPeer(make_selector(clusters), local),)
+        return local, MultiClusterPeer(EVERYTHING, local)
+    return (MultiClusterPeer(make_selector(clusters), local),)
 
 
 def parse_endpoint_selector(
@@ -210,7 +212,7 @@ def parse_endpoint_selector(
     if labels is not None and not isinstance(labels, Mapping):
         raise ManifestError(f"{field_path}.matchLabels should be an object")
     for key, label in (labels or {}).items():
-        entry_path, name = _selector_for_key(key, field_path, pods, namespaces, allows_clusters=allows_clusters)
+        entry_path, name = _classify_label_key(key, field_path, pods, namespaces, allows_clusters=allows_clusters)
         known = entry_path.setdefault("matchLabels", {})
         assert isinstance(known, dict)
         if name in known:
@@ -220,7 +222,7 @@ def parse_endpoint_selector(
         expression = expect_object(entry, f"{field_path}.matchExpressions[{index}]")
         if (expression in _ALWAYS and not allows_clusters) or (is_subject and _negates_reserved_label(expression)):
             continue
-        entry_path, name = _selector_for_key(
+        entry_path, name = _classify_label_key(
             expression.get("key"), field_path, pods, namespaces, allows_clusters=allows_clusters
         )
         expressions = entry_path.setdefault("matchExpressions", [])
@@ -258,13 +260,13 @@ def _negates_reserved_label(expression: Fields) -> bool:
     )
 
 
-def _selector_for_key(
+def _classify_label_key(
     key: object, field_path: str, pods: dict[str, object], namespaces: dict[str, object], *, allows_clusters: bool
 ) -> tuple[dict[str, object], str]:
     """Return the selector (`pods` or `namespaces`) that a label key belongs in, and the key without prefixes."""
     name = expect_text(key, f"a key of {field_path}")
     if name.startswith(_RESERVED):
-        raise CiliumEndpointError(f"{field_path} has the label {quote(name)}, which is reserved and matches no pod")
+        raise ReservedSelectorError(f"{field_path} has the label {quote(name)}, which is reserved and matches no pod")
     for source in _SOURCES:
         name = name.removeprefix(source)
     if name == _OWN_NAMESPACE:

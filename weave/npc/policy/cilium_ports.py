@@ -28,7 +28,7 @@ def parse_ports(
 ) -> tuple[tuple[Port, ...], tuple[ContentPattern, ...] | None]:
     """Parse one entry of `toPorts` into its ports and its L7 rules."""
     read = expect_object(value, field_path, ("ports", "rules", "serverNames"))
-    ports = parse_plain_ports(read, field_path)
+    ports = parse_l4_ports(read, field_path)
     rules = expect_object(read.get("rules"), f"{field_path}.rules", ("http", "dns"))
     if any(entry != {"matchPattern": "*"} for entry in expect_list(rules.get("dns"), f"{field_path}.rules.dns")):
         raise ManifestError(
@@ -55,7 +55,7 @@ def parse_ports(
     return ports, tuple(_parse_http_rule(entry, f"{l7_field}[{index}]") for index, entry in enumerate(patterns))
 
 
-def parse_plain_ports(section: Fields, field_path: str) -> tuple[PortRange | NamedPort | AnyPort, ...]:
+def parse_l4_ports(section: Fields, field_path: str) -> tuple[PortRange | NamedPort | AnyPort, ...]:
     """Parse the `ports` list of a Cilium rule; raise `ManifestError` if it is empty."""
     listed = expect_list(section.get("ports"), f"{field_path}.ports")
     if not listed:

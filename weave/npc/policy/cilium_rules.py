@@ -7,17 +7,17 @@ deny rule, unsupported peers stand for all peers, and unsupported ports stand fo
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 
-from weave.npc.policy.cilium_icmp import parse_icmps
+from weave.npc.policy.cilium_icmp import parse_icmp_rule
 from weave.npc.policy.cilium_peers import ALL_PEERS, PEER_FIELDS, parse_endpoint_selector, parse_peers
-from weave.npc.policy.cilium_ports import lint_request_patterns, parse_plain_ports, parse_ports
+from weave.npc.policy.cilium_ports import lint_request_patterns, parse_l4_ports, parse_ports
 from weave.npc.policy.fields import Fields, ManifestError, expect_list, expect_object, quote
 from weave.npc.policy.model import (
     DNS_PORT,
     AnyPort,
     CidrPeer,
-    ClusterPeer,
     ExternalPeer,
     InvalidRuleEntry,
+    MultiClusterPeer,
     Operator,
     Peer,
     PodPeer,
@@ -52,7 +52,7 @@ def parse_rules(section: Fields, field: str, field_path: str, problems: list[str
     if not listed:
         return None
     return tuple(
-        replace(rule, rule_path=rule_path)
+        replace(rule, field_path=rule_path)
         for rule_path, entry in _enumerate_field_paths(listed, field_path)
         for rule in _parse_allow_rule(entry, rule_path, field, problems)
     )
@@ -72,7 +72,7 @@ def parse_deny_rules(section: Fields, direction: str, field_path: str, problems:
         except ManifestError as exc:
             problems.append(f"{exc}; this rule denies everything.")
             rules = [_make_deny_rule((InvalidRuleEntry(str(exc)),), None)]
-        denials += (replace(rule, rule_path=rule_path) for rule in rules)
+        denials += (replace(rule, field_path=rule_path) for rule in rules)
     return tuple(denials)
 
 
@@ -126,7 +126,7 @@ def _to_deny_rule_peer(peer: Peer) -> Peer:
     `world` and CIDR peers then also match the IPs of other clusters, so that joining a cluster does not allow traffic
     that was denied before.
     """
-    if isinstance(peer, ClusterPeer):
+    if isinstance(peer, MultiClusterPeer):
         return replace(peer, is_in_deny_rule=True)
     if isinstance(peer, ExternalPeer):
         return replace(_widen_to_host_ips(peer) or peer, matches_other_clusters=True)
@@ -139,10 +139,10 @@ def _parse_denied_ports(section: Fields, field_path: str, problems: list[str]) -
     ports: list[Port] = [
         port
         for rule_path, entry in _enumerate_field_paths(listed, f"{field_path}.toPorts")
-        for port in parse_plain_ports(expect_object(entry, rule_path, ("ports",)), rule_path)
+        for port in parse_l4_ports(expect_object(entry, rule_path, ("ports",)), rule_path)
     ]
     for rule_path, entry in _enumerate_field_paths(icmps, f"{field_path}.icmps"):
-        types, always_allowed = parse_icmps(entry, rule_path)
+        types, always_allowed = parse_icmp_rule(entry, rule_path)
         ports += types
         problems += (
             f"{rule_path} has ICMP type {number}, which is allowed or denied with the connection that it belongs "
@@ -154,8 +154,12 @@ def _parse_denied_ports(section: Fields, field_path: str, problems: list[str]) -
 
 def _widen_to_host_ips(peer: Peer) -> ExternalPeer | None:
     """Return a copy of a CIDR peer that is widened to match host IPs; None if the peer is a /0 block or not a CIDR."""
-    if isinstance(peer, ExternalPeer) and isinstance(peer.addresses, CidrPeer) and peer.addresses.cidr.prefixlen:
-        return replace(peer, matches_mesh_addresses=True)
+    if (
+        isinstance(peer, ExternalPeer)
+        and isinstance(peer.cidr_or_domain, CidrPeer)
+        and peer.cidr_or_domain.cidr.prefixlen
+    ):
+        return replace(peer, matches_router_reported_ips=True)
     return None
 
 
@@ -177,20 +181,20 @@ def parse_requires_as_deny_rules(
             ):
                 pods, namespaces = parse_endpoint_selector(value, f"{entry_path}[{count}]")
                 lacking = (
-                    *(PodPeer(EVERYTHING, selector) for selector in _complement(pods)),
-                    *(PodPeer(selector, EVERYTHING) for selector in _complement(namespaces or default_namespaces)),
+                    *(PodPeer(EVERYTHING, selector) for selector in _negate_selector(pods)),
+                    *(PodPeer(selector, EVERYTHING) for selector in _negate_selector(namespaces or default_namespaces)),
                 )
-                joined = tuple(ClusterPeer(EVERYTHING, peer, is_in_deny_rule=True) for peer in lacking)
+                joined = tuple(MultiClusterPeer(EVERYTHING, peer, is_in_deny_rule=True) for peer in lacking)
                 rules += [
-                    replace(_make_deny_rule(peers, None), rule_path=entry_path) for peers in (lacking, joined) if peers
+                    replace(_make_deny_rule(peers, None), field_path=entry_path) for peers in (lacking, joined) if peers
                 ]
         except ManifestError as exc:
             problems.append(f"{exc}; this rule denies everything.")
-            rules.append(replace(_make_deny_rule((InvalidRuleEntry(str(exc)),), None), rule_path=entry_path))
+            rules.append(replace(_make_deny_rule((InvalidRuleEntry(str(exc)),), None), field_path=entry_path))
     return tuple(rules)
 
 
-def _complement(selector: Selector) -> Iterator[Selector]:
+def _negate_selector(selector: Selector) -> Iterator[Selector]:
     """Yield selectors whose union is the complement of a selector."""
     for requirement in selector.requirements:
         yield Selector((Requirement(requirement.key, _OPPOSITES[requirement.operator], requirement.values),))
@@ -238,16 +242,16 @@ def _parse_allow_rule(value: object, field_path: str, direction: str, problems: 
             problems += (f"{rule_path}.rules.http: {warning}." for warning in lint_request_patterns(requests))
     for rule_path, entry in _enumerate_field_paths(icmps, f"{field_path}.icmps"):
         try:
-            plain += parse_icmps(entry, rule_path)[0]
+            plain += parse_icmp_rule(entry, rule_path)[0]
         except ManifestError as exc:
             problems.append(f"{exc}; this entry opens nothing.")
     if (listed or icmps) and not plain:
         return rules
-    dns = _host_dns_rules(peers, plain) if direction == "egress" else []
+    dns = _node_local_dns_rules(peers, plain) if direction == "egress" else []
     return [PolicyRule(peers, tuple(plain) or None), *dns, *rules]
 
 
-def _host_dns_rules(peers: Sequence[Peer] | None, ports: Sequence[Port]) -> list[PolicyRule]:
+def _node_local_dns_rules(peers: Sequence[Peer] | None, ports: Sequence[Port]) -> list[PolicyRule]:
     """Return a rule that lets `toCIDR` peers match host IPs on port 53, for weave DNS and node-local DNS caches.
 
     Return no rule unless `ports` includes port 53 and `peers` has a CIDR other than /0.

@@ -18,7 +18,7 @@ from weave.npc.policy.fields import (
     Fields,
     ManifestError,
     check_nested_value_limit,
-    exactly_one_field,
+    expect_exactly_one_field,
     expect_int,
     expect_list,
     expect_object,
@@ -55,9 +55,9 @@ class ClusterPolicySchema:
     """The field names and actions of one kind of cluster policy."""
 
     actions: Mapping[str, TierAction]
-    ports_field: str
+    ports_field_name: str
     """The name of the field that contains a rule's ports."""
-    read_port: Callable[[object, str], Port]
+    parse_port: Callable[[object, str], Port]
     tier: Tier | None = None
     """None if the object specifies its tier."""
     has_priority: bool = True
@@ -115,8 +115,10 @@ def parse_cluster_policy(name: str, spec: object, dialect: ClusterPolicySchema |
             _fail_closed_rules(egress, str(exc)),
             tuple(problems),
         )
-    assert subject.namespaces is not None
-    return ClusterPolicy(name, tier, priority, subject.namespaces, subject.pods, ingress, egress, tuple(problems))
+    assert subject.namespace_selector is not None
+    return ClusterPolicy(
+        name, tier, priority, subject.namespace_selector, subject.pod_selector, ingress, egress, tuple(problems)
+    )
 
 
 def _deny_all_rule(reason: str, name: str = "") -> TierRule:
@@ -167,7 +169,7 @@ def _parse_rule(
         read = expect_object(value, field_path)
         name = _rule_name(read.get("name"))
         action = _parse_action(read.get("action"), f"{field_path}.action", dialect)
-        expect_object(value, field_path, ("name", "action", peers, dialect.ports_field))
+        expect_object(value, field_path, ("name", "action", peers, dialect.ports_field_name))
         parsed_peers = _parse_peers(read.get(peers), f"{field_path}.{peers}", kinds)
         if action is not TierAction.ACCEPT and any(isinstance(peer, DomainPeer) for peer in parsed_peers):
             raise ManifestError(  # noqa: TRY301 - see below
@@ -214,7 +216,7 @@ def _parse_peers(value: object, field_path: str, kinds: Sequence[str]) -> tuple[
 
 
 def _parse_peer(value: object, field_path: str, kinds: Sequence[str]) -> Sequence[Peer]:
-    kind, inner = exactly_one_field(value, field_path, kinds)
+    kind, inner = expect_exactly_one_field(value, field_path, kinds)
     match kind:
         case "nodes":
             return [NodePeer(parse_selector(inner, f"{field_path}.nodes"))]
@@ -242,7 +244,7 @@ def _require_non_empty_list(value: object, field_path: str) -> Sequence[object]:
 
 def _parse_pod_peer(value: object, field_path: str) -> PodPeer:
     """Parse a `namespaces` or `pods` selector, in a peer or in the subject."""
-    kind, inner = exactly_one_field(value, field_path, ("namespaces", "pods"))
+    kind, inner = expect_exactly_one_field(value, field_path, ("namespaces", "pods"))
     if kind == "namespaces":
         return PodPeer(parse_selector(inner, f"{field_path}.namespaces"), EVERYTHING)
     pods = expect_object(inner, f"{field_path}.pods", ("namespaceSelector", "podSelector"))
@@ -258,30 +260,30 @@ def _parse_pod_peer(value: object, field_path: str) -> PodPeer:
 
 
 def _parse_ports(section: Fields, peers: str, field_path: str, dialect: ClusterPolicySchema) -> tuple[Port, ...] | None:
-    if dialect.ports_field not in section:
+    if dialect.ports_field_name not in section:
         return None
-    field_path = f"{field_path}.{dialect.ports_field}"
-    listed = expect_list(section[dialect.ports_field], field_path)
+    field_path = f"{field_path}.{dialect.ports_field_name}"
+    listed = expect_list(section[dialect.ports_field_name], field_path)
     if not listed:
         raise ManifestError(f"{field_path} should have at least one entry, or be absent")
-    ports = tuple(dialect.read_port(entry, f"{field_path}[{index}]") for index, entry in enumerate(listed))
-    if any(isinstance(port, NamedPort) for port in ports) and not _are_pod_peers(section[peers]):
+    ports = tuple(dialect.parse_port(entry, f"{field_path}[{index}]") for index, entry in enumerate(listed))
+    if any(isinstance(port, NamedPort) for port in ports) and not _are_all_peers_pods(section[peers]):
         raise ManifestError(f"{field_path} has a named port, which is allowed only if all peers of the rule are pods")
     return ports
 
 
-def _are_pod_peers(peers: object) -> bool:
+def _are_all_peers_pods(peers: object) -> bool:
     assert isinstance(peers, Sequence)
     return all(peer.keys() <= {"namespaces", "pods"} for peer in peers)
 
 
 def _parse_port(value: object, field_path: str) -> Port:
     """Parse a port of a ClusterNetworkPolicy."""
-    kind, inner = exactly_one_field(value, field_path, ("tcp", "udp", "sctp", "destinationNamedPort"))
+    kind, inner = expect_exactly_one_field(value, field_path, ("tcp", "udp", "sctp", "destinationNamedPort"))
     if kind == "destinationNamedPort":
         return NamedPort(None, parse_port_name(inner, f"{field_path}.destinationNamedPort"))
-    _, port = exactly_one_field(inner, f"{field_path}.{kind}", ("destinationPort",))
-    which, limits = exactly_one_field(port, f"{field_path}.{kind}.destinationPort", ("number", "range"))
+    _, port = expect_exactly_one_field(inner, f"{field_path}.{kind}", ("destinationPort",))
+    which, limits = expect_exactly_one_field(port, f"{field_path}.{kind}.destinationPort", ("number", "range"))
     field_path = f"{field_path}.{kind}.destinationPort.{which}"
     protocol = Protocol(kind.upper())
     if which == "number":
@@ -290,9 +292,9 @@ def _parse_port(value: object, field_path: str) -> Port:
     return _parse_port_range(protocol, expect_object(limits, field_path, ("start", "end")), field_path)
 
 
-def _parse_admin_port(value: object, field_path: str) -> Port:
+def _parse_admin_policy_port(value: object, field_path: str) -> Port:
     """Parse a port of an AdminNetworkPolicy."""
-    kind, inner = exactly_one_field(value, field_path, ("portNumber", "portRange", "namedPort"))
+    kind, inner = expect_exactly_one_field(value, field_path, ("portNumber", "portRange", "namedPort"))
     if kind == "namedPort":
         return NamedPort(None, parse_port_name(inner, f"{field_path}.namedPort"))
     field_path = f"{field_path}.{kind}"
@@ -314,8 +316,8 @@ def _parse_port_range(protocol: Protocol, section: Fields, field_path: str) -> P
 _ALLOWING = {"Allow": TierAction.ACCEPT, "Deny": TierAction.DENY}
 CLUSTER_NETWORK_POLICY = ClusterPolicySchema({action.value: action for action in TierAction}, "protocols", _parse_port)
 ADMIN_NETWORK_POLICY = ClusterPolicySchema(
-    {**_ALLOWING, "Pass": TierAction.PASS}, "ports", _parse_admin_port, Tier.ADMIN
+    {**_ALLOWING, "Pass": TierAction.PASS}, "ports", _parse_admin_policy_port, Tier.ADMIN
 )
 BASELINE_ADMIN_NETWORK_POLICY = ClusterPolicySchema(
-    _ALLOWING, "ports", _parse_admin_port, Tier.BASELINE, has_priority=False
+    _ALLOWING, "ports", _parse_admin_policy_port, Tier.BASELINE, has_priority=False
 )

@@ -49,7 +49,7 @@ def parse_cilium_domain(value: object, field_path: str) -> str:
     raise AssertionError(written)
 
 
-def parse_name_pattern(value: object, field_path: str) -> str:
+def parse_fqdn_match_pattern(value: object, field_path: str) -> str:
     """Parse a `matchPattern` of `toFQDNs`; raise `ManifestError` if the pattern is invalid."""
     written = expect_text(value, field_path)
     name = written.lower().removesuffix(".")

@@ -51,7 +51,7 @@ class StageResult:
 
     stage: EvaluationStage
     verdict: StageVerdict
-    policies: tuple[str, ...] = ()
+    policy_names: tuple[str, ...] = ()
     """The deciding policy; for a default deny, all NetworkPolicies that isolate the pod."""
     rule_index: int | None = None
     """The index of the rule that decided or passed."""
@@ -119,7 +119,7 @@ def _evaluate_exemptions(policies: PolicyIndex, connection: PodConnection, direc
         reason = "it is not a pod"
     elif subject.pod.host_network:
         reason = "the pod has its host's network, which policy does not concern"
-    elif peer.pod is not None and _is_same_endpoint(subject.pod, peer.pod):
+    elif peer.pod is not None and _is_same_pod(subject.pod, peer.pod):
         reason = "a pod may always talk to itself"
     elif direction is Direction.INGRESS and _is_node_of(policies, peer, subject.pod):
         reason = "a node may always talk to its own pods"
@@ -229,7 +229,7 @@ def _subject_and_peer(connection: PodConnection, direction: Direction) -> tuple[
     return connection.source, connection.destination
 
 
-def _is_same_endpoint(first: Pod, second: Pod) -> bool:
+def _is_same_pod(first: Pod, second: Pod) -> bool:
     return (first.namespace, first.name) == (second.namespace, second.name)
 
 

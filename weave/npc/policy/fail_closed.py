@@ -12,12 +12,12 @@ from weave.addresses import IPNetwork
 from weave.npc.policy.cilium_peers import ALL_EXTERNAL, ALL_PEERS
 from weave.npc.policy.model import (
     CidrPeer,
-    ClusterPeer,
     ClusterPolicy,
     ClusterSnapshot,
     ExternalPeer,
     HostPeer,
     InvalidRuleEntry,
+    MultiClusterPeer,
     NetworkPolicy,
     NodePeer,
     Peer,
@@ -34,7 +34,7 @@ Substitute = Callable[[Peer, bool], Sequence[Peer]]
 """Returns the peers that replace a peer. The second argument is true in an allow rule."""
 
 
-def _substitute_for_unknown_hosts(peer: Peer, allows: bool) -> Sequence[Peer]:
+def _fail_closed_on_unknown_hosts(peer: Peer, allows: bool) -> Sequence[Peer]:
     """Return the fail-closed replacement for a rule's peer while the IPs of hosts are unknown.
 
     Any IP outside the pod network may then belong to a host. So an allow rule loses each CIDR or domain peer that
@@ -42,21 +42,21 @@ def _substitute_for_unknown_hosts(peer: Peer, allows: bool) -> Sequence[Peer]:
     pod network.
     """
     if allows:
-        return () if isinstance(peer, ExternalPeer) and not peer.matches_mesh_addresses else (peer,)
+        return () if isinstance(peer, ExternalPeer) and not peer.matches_router_reported_ips else (peer,)
     return (peer, *ALL_EXTERNAL) if isinstance(peer, NodePeer | HostPeer) else (peer,)
 
 
-def _substitute_for_unknown_services(peer: Peer, allows: bool) -> Sequence[Peer]:
+def _fail_closed_on_unknown_services(peer: Peer, allows: bool) -> Sequence[Peer]:
     """While services are unknown, expand a deny rule's service peer to all peers, so that the rule fails closed."""
     return ALL_PEERS if isinstance(peer, ServicePeer) and not allows else (peer,)
 
 
-def _widen_to_unknown_containers(subnets: Sequence[IPNetwork], peer: Peer, allows: bool) -> Sequence[Peer]:
+def _fail_closed_on_unknown_ips(subnets: Sequence[IPNetwork], peer: Peer, allows: bool) -> Sequence[Peer]:
     """Let a deny rule's selector also match each IP of the container subnets that no known container or host has.
 
     After a restart, the kernel still forwards the packets of remote containers that the router has not learned again.
     """
-    if allows or not isinstance(peer, PodPeer | ClusterPeer):
+    if allows or not isinstance(peer, PodPeer | MultiClusterPeer):
         return (peer,)
     return (peer, *(ExternalPeer(CidrPeer(subnet)) for subnet in subnets))
 
@@ -65,8 +65,8 @@ def _widen_to_unknown_containers(subnets: Sequence[IPNetwork], peer: Peer, allow
 class FailClosedRewriter:
     """Rewrites policies to fail closed. The result is cached, because the compiler compares policies by identity."""
 
-    _inputs: tuple[object, ...] = ()
-    _result: ClusterSnapshot = field(default_factory=ClusterSnapshot)
+    _cache_key: tuple[object, ...] = ()
+    _cached_snapshot: ClusterSnapshot = field(default_factory=ClusterSnapshot)
 
     def apply(
         self, cluster: ClusterSnapshot, *, knows_hosts: bool, can_list_services: bool, subnets: Sequence[IPNetwork] = ()
@@ -77,18 +77,20 @@ class FailClosedRewriter:
         """
         substitutes: list[Substitute] = []
         if not knows_hosts:
-            substitutes.append(_substitute_for_unknown_hosts)
+            substitutes.append(_fail_closed_on_unknown_hosts)
         if not can_list_services:
-            substitutes.append(_substitute_for_unknown_services)
+            substitutes.append(_fail_closed_on_unknown_services)
         if subnets:
-            substitutes.append(partial(_widen_to_unknown_containers, subnets))
+            substitutes.append(partial(_fail_closed_on_unknown_ips, subnets))
         if not substitutes:
             return cluster
         inputs = (knows_hosts, can_list_services, subnets, cluster.policies, cluster.cluster_policies)
-        if inputs != self._inputs:
-            self._inputs = inputs
-            self._result = reduce(_rewrite_policies, substitutes, cluster)
-        return replace(cluster, policies=self._result.policies, cluster_policies=self._result.cluster_policies)
+        if inputs != self._cache_key:
+            self._cache_key = inputs
+            self._cached_snapshot = reduce(_rewrite_policies, substitutes, cluster)
+        return replace(
+            cluster, policies=self._cached_snapshot.policies, cluster_policies=self._cached_snapshot.cluster_policies
+        )
 
 
 def _rewrite_policies(cluster: ClusterSnapshot, substitute: Substitute) -> ClusterSnapshot:

@@ -164,7 +164,7 @@ def check_nested_value_limit(value: object, field_path: str) -> None:
             waiting.extend(inner)
 
 
-def exactly_one_field(value: object, field_path: str, known_fields: Sequence[str]) -> tuple[str, object]:
+def expect_exactly_one_field(value: object, field_path: str, known_fields: Sequence[str]) -> tuple[str, object]:
     """Return the name and value of the one field that is set; exactly one of `known_fields` must be set."""
     read = expect_object(value, field_path, known_fields)
     if len(read) != 1:

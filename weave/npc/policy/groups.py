@@ -14,11 +14,10 @@ from itertools import pairwise
 from weave.addresses import EVERYWHERE, IPAddress, IPNetwork, int_to_address, ip_network
 from weave.defaults import MAX_PORT
 from weave.npc.policy.joined import joined_cluster_addresses
-from weave.npc.policy.matching import ConnectionEndpoint, endpoint_of, resolve_named_port
+from weave.npc.policy.matching import ConnectionEndpoint, pod_to_endpoint, resolve_named_port
 from weave.npc.policy.model import (
     ICMP_TYPES,
     CidrPeer,
-    ClusterPeer,
     ClusterSnapshot,
     DomainPeer,
     ExternalPeer,
@@ -26,6 +25,7 @@ from weave.npc.policy.model import (
     IcmpType,
     InvalidRuleEntry,
     Labels,
+    MultiClusterPeer,
     NamedPort,
     NamespacedName,
     Node,
@@ -42,7 +42,7 @@ from weave.npc.policy.model import (
 from weave.npc.policy.services import backends_of
 
 
-class GroupKind(Enum):
+class EndpointGroupKind(Enum):
     """The type of an endpoint group's members. The values appear in JSON."""
 
     PODS = "pods"
@@ -53,16 +53,16 @@ class GroupKind(Enum):
 
 @dataclass(frozen=True, slots=True)
 class EndpointGroup:
-    """An equivalence class of endpoints under all policies; `endpoint` is a representative member."""
+    """An equivalence class of endpoints under all policies; `representative` is a representative member."""
 
-    kind: GroupKind
-    members: tuple[str, ...]
+    kind: EndpointGroupKind
+    member_names: tuple[str, ...]
     """The members: `namespace/name` of pods, node names, a CIDR block or a domain name."""
-    endpoint: ConnectionEndpoint = field(compare=False)
+    representative: ConnectionEndpoint = field(compare=False)
 
     def __str__(self) -> str:
-        more = f" and {len(self.members) - 1} more" if len(self.members) > 1 else ""
-        return f"{self.members[0]}{more}"
+        more = f" and {len(self.member_names) - 1} more" if len(self.member_names) > 1 else ""
+        return f"{self.member_names[0]}{more}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,7 +89,7 @@ class PolicyReferences:
     pod_label_keys: set[str] = field(default_factory=set)
     namespace_label_keys: set[str] = field(default_factory=set)
     node_label_keys: set[str] = field(default_factory=set)
-    namespaces: set[str] = field(default_factory=set)
+    namespaces_with_policies: set[str] = field(default_factory=set)
     """The namespaces that contain policies."""
     cidrs: set[IPNetwork] = field(default_factory=set)
     port_ranges: set[PortRange] = field(default_factory=set)
@@ -101,7 +101,7 @@ class PolicyReferences:
     """A rule distinguishes the node of the selected pod from the other nodes."""
     domains: set[str] = field(default_factory=set)
     services: set[ServicePeer] = field(default_factory=set)
-    cluster_peers: set[ClusterPeer] = field(default_factory=set)
+    multi_cluster_peers: set[MultiClusterPeer] = field(default_factory=set)
     icmp_types: set[int] = field(default_factory=set)
 
 
@@ -110,22 +110,24 @@ def collect_references(clusters: Iterable[ClusterSnapshot]) -> PolicyReferences:
     mentions = PolicyReferences()
     for cluster in clusters:
         for policy in cluster.policies.values():
-            mentions.namespaces.add(policy.namespace)
-            mentions.pod_label_keys |= _selector_keys(policy.pods)
+            mentions.namespaces_with_policies.add(policy.namespace)
+            mentions.pod_label_keys |= _selector_keys(policy.pod_selector)
             for rule in (*(policy.ingress or ()), *(policy.egress or ())):
                 _record_peers_and_ports(mentions, rule.peers or (), rule.ports or ())
         for tiered in cluster.cluster_policies.values():
-            mentions.pod_label_keys |= _selector_keys(tiered.pods)
-            mentions.namespace_label_keys |= _selector_keys(tiered.namespaces)
+            mentions.pod_label_keys |= _selector_keys(tiered.pod_selector)
+            mentions.namespace_label_keys |= _selector_keys(tiered.namespace_selector)
             for tier_rule in (*tiered.ingress, *tiered.egress):
                 _record_peers_and_ports(mentions, tier_rule.peers, tier_rule.ports or ())
         if mentions.mentions_other_clusters:
-            mentions.cidrs.update(cluster.cluster_identity.ranges, cluster.cluster_identity.network_ranges)
-        for peer in mentions.cluster_peers:
+            mentions.cidrs.update(
+                cluster.cluster_identity.local_cluster_ranges, cluster.cluster_identity.clusterset_ranges
+            )
+        for peer in mentions.multi_cluster_peers:
             mentions.cidrs.update(map(ip_network, joined_cluster_addresses(peer, cluster)))
         for backends in (backends_of(peer, cluster) for peer in mentions.services):
             mentions.cidrs.update(map(ip_network, backends.addresses))
-            mentions.namespaces.update(namespace for namespace, _ in backends.pod_selectors)
+            mentions.namespaces_with_policies.update(namespace for namespace, _ in backends.pod_selectors)
             mentions.pod_label_keys.update(key for _, pods in backends.pod_selectors for key in _selector_keys(pods))
     return mentions
 
@@ -138,10 +140,10 @@ def _record_peers_and_ports(
             case PodPeer(namespaces, pods):
                 mentions.pod_label_keys |= _selector_keys(pods)
                 mentions.namespace_label_keys |= set() if namespaces is None else _selector_keys(namespaces)
-            case ClusterPeer():
+            case MultiClusterPeer():
                 mentions.mentions_other_clusters = True
-                mentions.cluster_peers.add(peer)
-                _record_peers_and_ports(mentions, [peer.pods], ())
+                mentions.multi_cluster_peers.add(peer)
+                _record_peers_and_ports(mentions, [peer.pod_peer], ())
             case CidrPeer(block, excepts):
                 mentions.cidrs |= {block, *excepts}
             case NodePeer(nodes):
@@ -179,7 +181,7 @@ def group_endpoints(cluster: ClusterSnapshot, mentions: PolicyReferences, family
         *_group_nodes(cluster, mentions, family, blocks),
         *blocks.endpoint_groups(),
         *(
-            EndpointGroup(GroupKind.DOMAINS, (name,), ConnectionEndpoint(None, domain=name))
+            EndpointGroup(EndpointGroupKind.DOMAINS, (name,), ConnectionEndpoint(None, domain_name=name))
             for name in sorted(mentions.domains)
         ),
     ]
@@ -190,7 +192,7 @@ def group_learned_addresses(cluster: ClusterSnapshot, mentions: PolicyReferences
     blocks = _CidrIndex(mentions.cidrs, family)
     names: dict[IPAddress, list[str]] = {}
     for name in sorted(mentions.domains):
-        for address in cluster.domains.get(name, ()):
+        for address in cluster.addresses_by_domain.get(name, ()):
             if address.version == family:
                 names.setdefault(address, []).append(name)
     groups: dict[object, list[IPAddress]] = {}
@@ -198,7 +200,7 @@ def group_learned_addresses(cluster: ClusterSnapshot, mentions: PolicyReferences
         groups.setdefault((tuple(names[address]), blocks.blocks_containing(address)), []).append(address)
     return [
         EndpointGroup(
-            GroupKind.ADDRESSES,
+            EndpointGroupKind.ADDRESSES,
             tuple(str(ip_network(address)) for address in addresses),
             ConnectionEndpoint(addresses[0]),
         )
@@ -217,11 +219,11 @@ def _group_pods(
     }
     groups: dict[object, list[Pod]] = {}
     for pod in cluster.pods.values():
-        endpoint = endpoint_of(pod, family)
+        endpoint = pod_to_endpoint(pod, family)
         key = (
             pod.host_network,
             pod.node if mentions.has_local_node_peer else None,
-            pod.namespace if pod.namespace in mentions.namespaces else None,
+            pod.namespace if pod.namespace in mentions.namespaces_with_policies else None,
             namespaces.get(pod.namespace, _label_values(nothing, namespace_label_keys)),
             _label_values(pod.labels, pod_label_keys),
             frozenset((name, *port) for name in mentions.named_ports for port in resolve_named_port(name, pod))
@@ -231,11 +233,11 @@ def _group_pods(
         )
         groups.setdefault(key, []).append(pod)
     made = [
-        (sorted(str(NamespacedName(pod.namespace, pod.name)) for pod in pods), endpoint_of(pods[0], family))
+        (sorted(str(NamespacedName(pod.namespace, pod.name)) for pod in pods), pod_to_endpoint(pods[0], family))
         for pods in groups.values()
     ]
     for members, endpoint in sorted(made, key=lambda group: group[0]):
-        yield EndpointGroup(GroupKind.PODS, tuple(members), endpoint)
+        yield EndpointGroup(EndpointGroupKind.PODS, tuple(members), endpoint)
 
 
 def _label_values(labels: Labels, keys: Sequence[str]) -> tuple[str | None, ...]:
@@ -246,7 +248,7 @@ def group_node_addresses(cluster: ClusterSnapshot, mentions: PolicyReferences, f
     """Return the nodes' IP addresses in groups that all policies treat alike."""
     return [
         EndpointGroup(
-            GroupKind.ADDRESSES,
+            EndpointGroupKind.ADDRESSES,
             tuple(str(ip_network(address)) for _, address in members),
             ConnectionEndpoint(members[0][1]),
         )
@@ -264,7 +266,7 @@ def _group_nodes(
                 for node, address in members
             )
         )
-        yield EndpointGroup(GroupKind.NODES, names, ConnectionEndpoint(members[0][1]))
+        yield EndpointGroup(EndpointGroupKind.NODES, names, ConnectionEndpoint(members[0][1]))
 
 
 def _group_equivalent_nodes(
@@ -312,18 +314,22 @@ class _CidrIndex:
                 free = max(free, int(inner.broadcast_address) + 1)
             if free <= int(block.broadcast_address):
                 name = str(block) if block.prefixlen else "other addresses"
-                yield EndpointGroup(GroupKind.ADDRESSES, (name,), ConnectionEndpoint(int_to_address(self.family, free)))
+                yield EndpointGroup(
+                    EndpointGroupKind.ADDRESSES, (name,), ConnectionEndpoint(int_to_address(self.family, free))
+                )
 
 
 # Ports
 
 
-def group_ports(cluster: ClusterSnapshot, mentions: PolicyReferences, family: int = 4) -> list[PortEquivalenceClass]:
+def port_equivalence_classes(
+    cluster: ClusterSnapshot, mentions: PolicyReferences, family: int = 4
+) -> list[PortEquivalenceClass]:
     """Return the port groups of all protocols, and the groups of the ICMP types of an IP family."""
     named = {
         port for name in mentions.named_ports for pod in cluster.pods.values() for port in resolve_named_port(name, pod)
     }
-    groups = [group for protocol in Protocol for group in _group_protocol_ports(protocol, mentions, named)]
+    groups = [group for protocol in Protocol for group in _port_classes_of_protocol(protocol, mentions, named)]
     first, last = ICMP_TYPES[family]
     types = sorted(number for number in mentions.icmp_types if first <= number <= last)
     gaps = ((low + 1, high - 1) for low, high in pairwise([first - 1, *types, last + 1]) if high - low > 1)
@@ -334,7 +340,7 @@ def group_ports(cluster: ClusterSnapshot, mentions: PolicyReferences, family: in
     ]
 
 
-def _group_protocol_ports(
+def _port_classes_of_protocol(
     protocol: Protocol, mentions: PolicyReferences, named: set[tuple[Protocol, int]]
 ) -> Iterator[PortEquivalenceClass]:
     """Yield the port groups of one protocol.

@@ -10,14 +10,14 @@ a deny rule. A deny rule also matches every address of other clusters for which 
 from collections.abc import Iterator
 
 from weave.addresses import IPAddress
-from weave.labels import LABELS_UNKNOWN, MAX_LABELS, Labels, PodLabels, namespace_and_pod_name, pod_of
+from weave.labels import LABELS_UNKNOWN, MAX_LABELS, Labels, PodLabels, namespace_and_pod_name, pod_key_of
 from weave.npc.policy.cilium_peers import ALL_PEERS, NAMESPACE_NAME
 from weave.npc.policy.model import (
     CLUSTER_LABEL,
     SERVICE_ACCOUNT_LABEL,
     ClusterIdentity,
-    ClusterPeer,
     ClusterSnapshot,
+    MultiClusterPeer,
     Operator,
     Peer,
     RemoteClusterEndpoint,
@@ -26,48 +26,48 @@ from weave.npc.policy.model import (
 from weave.npc.policy.selectors import matches_requirement, selector_matches
 
 
-def to_local_cluster_peers(peer: ClusterPeer, identity: ClusterIdentity) -> tuple[Peer, ...]:
-    """Convert a `ClusterPeer` to ordinary policy peers that match the pods it selects in the local cluster.
+def to_local_cluster_peers(peer: MultiClusterPeer, identity: ClusterIdentity) -> tuple[Peer, ...]:
+    """Convert a `MultiClusterPeer` to ordinary policy peers that match the pods it selects in the local cluster.
 
     Without `--cluster-name`, a condition on the cluster name fails closed: it matches nothing in an allow rule, and
     everything in a deny rule.
     """
     if not identity.name:
-        return ALL_PEERS if peer.is_in_deny_rule and peer.clusters.requirements else ()
-    return (peer.pods,) if _selects_cluster(peer, identity.name) else ()
+        return ALL_PEERS if peer.is_in_deny_rule and peer.cluster_selector.requirements else ()
+    return (peer.pod_peer,) if _selects_cluster(peer, identity.name) else ()
 
 
-def may_select_other_clusters(peer: ClusterPeer, identity: ClusterIdentity) -> bool:
+def may_select_other_clusters(peer: MultiClusterPeer, identity: ClusterIdentity) -> bool:
     """Return whether a rule's multi-cluster selector can match an IP address of another cluster."""
     return bool(identity.name) and not any(
         requirement.operator is Operator.DOES_NOT_EXIST
         or (requirement.operator is Operator.IN and requirement.values == {identity.name})
-        for requirement in peer.clusters.requirements
+        for requirement in peer.cluster_selector.requirements
     )
 
 
-def joined_cluster_addresses(peer: ClusterPeer, cluster: ClusterSnapshot) -> frozenset[IPAddress]:
+def joined_cluster_addresses(peer: MultiClusterPeer, cluster: ClusterSnapshot) -> frozenset[IPAddress]:
     """Return the IPs of other clusters that an allow rule matches, or that are exempt from a deny rule.
 
     A deny rule matches every IP of other clusters except the returned IPs, so it also denies unknown endpoints.
     """
     matched: set[IPAddress] = set()
     others: set[IPAddress] = set()
-    for endpoint in cluster.joined_endpoints:
+    for endpoint in cluster.joined_cluster_endpoints:
         (matched if _matches_joined_endpoint(peer, endpoint) else others).update(endpoint.addresses)
     return frozenset(others - matched if peer.is_in_deny_rule else matched - others)
 
 
-def unresolved_cluster_selector_reason(peer: ClusterPeer, cluster: ClusterSnapshot) -> str:
+def unresolved_cluster_selector_reason(peer: MultiClusterPeer, cluster: ClusterSnapshot) -> str:
     """Return why a rule's multi-cluster selector cannot be evaluated, such as unknown labels; empty if it can."""
     if not cluster.cluster_identity.name:
-        return "the router has no --cluster-name" if peer.clusters.requirements else ""
+        return "the router has no --cluster-name" if peer.cluster_selector.requirements else ""
     if not may_select_other_clusters(peer, cluster.cluster_identity):
         return ""
-    if any(requirement.key == SERVICE_ACCOUNT_LABEL for requirement in peer.pods.pods.requirements):
+    if any(requirement.key == SERVICE_ACCOUNT_LABEL for requirement in peer.pod_peer.pod_selector.requirements):
         return "the service accounts of other clusters are unknown (select pods by their labels)"
-    selected = [endpoint for endpoint in cluster.joined_endpoints if _selects_cluster(peer, endpoint.cluster)]
-    undecided = next((endpoint for endpoint in selected if _evaluate_selector(peer, endpoint) is None), None)
+    selected = [endpoint for endpoint in cluster.joined_cluster_endpoints if _selects_cluster(peer, endpoint.cluster)]
+    undecided = next((endpoint for endpoint in selected if _match_remote_endpoint_labels(peer, endpoint) is None), None)
     if undecided is not None:
         return _unknown_labels_reason(undecided)
     return (
@@ -80,31 +80,31 @@ def unresolved_cluster_selector_reason(peer: ClusterPeer, cluster: ClusterSnapsh
 def _unknown_labels_reason(endpoint: RemoteClusterEndpoint) -> str:
     if LABELS_UNKNOWN in endpoint.labels:
         return f"a router of the cluster {endpoint.cluster} has lost the labels of a container (see its `weave status`)"
-    pod = pod_of(endpoint.labels)
+    pod = pod_key_of(endpoint.labels)
     if pod is None:
         return (
             f"containers outside Kubernetes in the cluster {endpoint.cluster} have no namespace labels (select "
             "the namespace by name)"
         )
-    kind, name = ("pod", "/".join(pod)) if endpoint.kubernetes_labels.pod is None else ("namespace", pod[0])
+    kind, name = ("pod", "/".join(pod)) if endpoint.kubernetes_labels.pod_labels is None else ("namespace", pod[0])
     return (
         f"the cluster {endpoint.cluster} has not shared the labels of the {kind} {name} (check that its weave-net "
         f"pods are up to date and ready, and that the {kind} has at most {MAX_LABELS} labels)"
     )
 
 
-def _selects_cluster(peer: ClusterPeer, name: str) -> bool:
-    return selector_matches(peer.clusters, {CLUSTER_LABEL: name})
+def _selects_cluster(peer: MultiClusterPeer, name: str) -> bool:
+    return selector_matches(peer.cluster_selector, {CLUSTER_LABEL: name})
 
 
-def _matches_joined_endpoint(peer: ClusterPeer, endpoint: RemoteClusterEndpoint) -> bool:
-    result = _evaluate_selector(peer, endpoint)
+def _matches_joined_endpoint(peer: MultiClusterPeer, endpoint: RemoteClusterEndpoint) -> bool:
+    result = _match_remote_endpoint_labels(peer, endpoint)
     return peer.is_in_deny_rule if result is None else result
 
 
-def _evaluate_selector(peer: ClusterPeer, endpoint: RemoteClusterEndpoint) -> bool | None:
+def _match_remote_endpoint_labels(peer: MultiClusterPeer, endpoint: RemoteClusterEndpoint) -> bool | None:
     """Return whether a rule's selector matches another cluster's endpoint; None if that depends on unknown labels."""
-    if endpoint.is_host or not _selects_cluster(peer, endpoint.cluster):
+    if endpoint.is_host_interface or not _selects_cluster(peer, endpoint.cluster):
         return False
     if LABELS_UNKNOWN in endpoint.labels:
         return None
@@ -118,19 +118,19 @@ def _evaluate_selector(peer: ClusterPeer, endpoint: RemoteClusterEndpoint) -> bo
 
 
 def _requirements_with_labels(
-    peer: ClusterPeer, endpoint: RemoteClusterEndpoint
+    peer: MultiClusterPeer, endpoint: RemoteClusterEndpoint
 ) -> Iterator[tuple[Requirement, Labels | None]]:
     """Yield (requirement, labels to test) for each requirement of the peer's namespace and pod selectors.
 
     The labels are those of `endpoint` or of its namespace, or None if they are unknown.
     """
-    assert peer.pods.namespaces is not None, "the parser sets the policy's namespace"
-    known = PodLabels(endpoint.labels) if pod_of(endpoint.labels) is None else endpoint.kubernetes_labels
+    assert peer.pod_peer.namespace_selector is not None, "the parser sets the policy's namespace"
+    known = PodLabels(endpoint.labels) if pod_key_of(endpoint.labels) is None else endpoint.kubernetes_labels
     name = {NAMESPACE_NAME: namespace_and_pod_name(endpoint.labels, "")[0]}
-    for requirement in peer.pods.namespaces.requirements:
-        yield requirement, name if requirement.key == NAMESPACE_NAME else known.namespace
-    for requirement in peer.pods.pods.requirements:
+    for requirement in peer.pod_peer.namespace_selector.requirements:
+        yield requirement, name if requirement.key == NAMESPACE_NAME else known.namespace_labels
+    for requirement in peer.pod_peer.pod_selector.requirements:
         yield (
             requirement,
-            None if requirement.key == SERVICE_ACCOUNT_LABEL else known.pod,
+            None if requirement.key == SERVICE_ACCOUNT_LABEL else known.pod_labels,
         )  # a pod can set this label on itself

@@ -67,14 +67,14 @@ def parse_manifest(manifest: object) -> Manifest:
 # Policies
 
 
-def _read_network_policy(manifest: object) -> NetworkPolicy:
+def _parse_network_policy_manifest(manifest: object) -> NetworkPolicy:
     metadata, name, no_name = _parse_policy_metadata(manifest)
     assert isinstance(manifest, Mapping)
     policy = parse_network_policy(namespace_of(metadata), name, manifest.get("spec"))
     return replace(policy, problems=(*no_name, *policy.problems))
 
 
-def _cluster_policy_reader(dialect: ClusterPolicySchema, prefix: str = "") -> Reader:
+def _make_cluster_policy_parser(dialect: ClusterPolicySchema, prefix: str = "") -> Reader:
     def read(manifest: object) -> ClusterPolicy:
         _, name, no_name = _parse_policy_metadata(manifest)
         assert isinstance(manifest, Mapping)
@@ -84,7 +84,7 @@ def _cluster_policy_reader(dialect: ClusterPolicySchema, prefix: str = "") -> Re
     return read
 
 
-def _read_cilium_policy(manifest: object) -> NetworkPolicy | ClusterPolicy | TranslatedCiliumPolicy:
+def _parse_cilium_manifest(manifest: object) -> NetworkPolicy | ClusterPolicy | TranslatedCiliumPolicy:
     """Parse a policy that has `spec`, `specs` or both."""
     read = expect_object(manifest, "the policy")
     beside = ("specs", "description")
@@ -121,17 +121,17 @@ def _parse_policy_metadata(manifest: object) -> tuple[Fields, str, Sequence[str]
 
 
 POLICIES: Mapping[tuple[str, str], Reader] = {
-    ("networking.k8s.io/v1", "NetworkPolicy"): _read_network_policy,
-    ("policy.networking.k8s.io/v1alpha2", "ClusterNetworkPolicy"): _cluster_policy_reader(CLUSTER_NETWORK_POLICY),
-    ("policy.networking.k8s.io/v1beta1", "ClusterNetworkPolicy"): _cluster_policy_reader(CLUSTER_NETWORK_POLICY),
-    ("policy.networking.k8s.io/v1alpha1", "AdminNetworkPolicy"): _cluster_policy_reader(
+    ("networking.k8s.io/v1", "NetworkPolicy"): _parse_network_policy_manifest,
+    ("policy.networking.k8s.io/v1alpha2", "ClusterNetworkPolicy"): _make_cluster_policy_parser(CLUSTER_NETWORK_POLICY),
+    ("policy.networking.k8s.io/v1beta1", "ClusterNetworkPolicy"): _make_cluster_policy_parser(CLUSTER_NETWORK_POLICY),
+    ("policy.networking.k8s.io/v1alpha1", "AdminNetworkPolicy"): _make_cluster_policy_parser(
         ADMIN_NETWORK_POLICY, "AdminNetworkPolicy/"
     ),
-    ("policy.networking.k8s.io/v1alpha1", "BaselineAdminNetworkPolicy"): _cluster_policy_reader(
+    ("policy.networking.k8s.io/v1alpha1", "BaselineAdminNetworkPolicy"): _make_cluster_policy_parser(
         BASELINE_ADMIN_NETWORK_POLICY, "BaselineAdminNetworkPolicy/"
     ),
-    ("cilium.io/v2", CILIUM_KIND): _read_cilium_policy,
-    ("cilium.io/v2", CLUSTERWIDE_KIND): _read_cilium_policy,
+    ("cilium.io/v2", CILIUM_KIND): _parse_cilium_manifest,
+    ("cilium.io/v2", CLUSTERWIDE_KIND): _parse_cilium_manifest,
 }
 READERS: Mapping[tuple[str, str], Reader] = {
     ("v1", "Pod"): parse_pod,
@@ -171,7 +171,7 @@ def find_manifest_parser(manifest: Fields) -> Reader | None:
     if isinstance(version, str) and isinstance(kind, str) and (version, kind) in READERS:
         return READERS[version, kind]
     if could_be_policy(manifest) or _is_misspelled_type(version, kind, manifest):
-        raise ManifestError(_unsupported_message(version, kind))
+        raise ManifestError(_unsupported_kind_message(version, kind))
     return None
 
 
@@ -201,7 +201,7 @@ def _is_misspelled_type(version: object, kind: object, manifest: Fields) -> bool
     )
 
 
-def _unsupported_message(version: object, kind: object) -> str:
+def _unsupported_kind_message(version: object, kind: object) -> str:
     """Return the error message for an unsupported kind, with the fix."""
     product = _PRODUCTS.get(str(version).partition("/")[0])
     if product and kind:
@@ -266,7 +266,7 @@ def build_snapshot(manifests: Sequence[Manifest]) -> ClusterSnapshot:
     )
 
 
-def add_implied_namespaces(cluster: ClusterSnapshot) -> ClusterSnapshot:
+def add_undeclared_namespaces(cluster: ClusterSnapshot) -> ClusterSnapshot:
     """Return the cluster with a Namespace added for each undeclared namespace of a pod, service or policy."""
     implied = {key.namespace for part in (cluster.pods, cluster.policies, cluster.services) for key in part}
     missing = sorted(implied - cluster.namespaces.keys())

@@ -11,7 +11,6 @@ from weave.npc.policy.model import (
     ECHO_REQUEST,
     AnyPort,
     CidrPeer,
-    ClusterPeer,
     ClusterPolicy,
     ClusterSnapshot,
     Direction,
@@ -21,6 +20,7 @@ from weave.npc.policy.model import (
     IcmpType,
     InvalidRuleEntry,
     Labels,
+    MultiClusterPeer,
     NamedPort,
     Namespace,
     NetworkPolicy,
@@ -49,7 +49,7 @@ class ConnectionEndpoint:
     address: IPAddress | None
     """None for a pod that has no address of this family yet; such a pod matches no CIDR block."""
     pod: Pod | None = None
-    domain: str = ""
+    domain_name: str = ""
     """The domain name that the source connects to, in lower case; empty for an address."""
 
 
@@ -81,10 +81,12 @@ class PolicyIndex:
         default_factory=dict, init=False
     )
     """The tier policies of each pod, keyed by namespace, pod name, direction and tier."""
-    _tiers_by_namespace: dict[tuple[str, bool], Sequence[ClusterPolicy]] = field(default_factory=dict, init=False)
+    _tier_policies_by_namespace: dict[tuple[str, bool], Sequence[ClusterPolicy]] = field(
+        default_factory=dict, init=False
+    )
     """The tier policies by (namespace, is Admin). Cilium policies can produce many tier policies per namespace."""
-    _backends: dict[ServicePeer, ServiceBackends] = field(default_factory=dict, init=False)
-    _joined_addresses: dict[ClusterPeer, frozenset[IPAddress]] = field(default_factory=dict, init=False)
+    _backends_by_service: dict[ServicePeer, ServiceBackends] = field(default_factory=dict, init=False)
+    _joined_cluster_ips_cache: dict[MultiClusterPeer, frozenset[IPAddress]] = field(default_factory=dict, init=False)
 
     @cached_property
     def _policies_by_namespace(self) -> Mapping[str, Sequence[NetworkPolicy]]:
@@ -121,18 +123,18 @@ class PolicyIndex:
 
     def backends(self, peer: ServicePeer) -> ServiceBackends:
         """Return the backends of the services that a `toServices` entry selects. The result is cached."""
-        if peer not in self._backends:
-            self._backends[peer] = backends_of(peer, self.snapshot)
-        return self._backends[peer]
+        if peer not in self._backends_by_service:
+            self._backends_by_service[peer] = backends_of(peer, self.snapshot)
+        return self._backends_by_service[peer]
 
-    def joined_cluster_ips(self, peer: ClusterPeer) -> frozenset[IPAddress]:
+    def joined_cluster_ips(self, peer: MultiClusterPeer) -> frozenset[IPAddress]:
         """Return the cached result of `joined_cluster_addresses` for a rule's peer.
 
         The result is the IPs of other clusters that an allow rule matches, or that are exempt from a deny rule.
         """
-        if peer not in self._joined_addresses:
-            self._joined_addresses[peer] = joined_cluster_addresses(peer, self.snapshot)
-        return self._joined_addresses[peer]
+        if peer not in self._joined_cluster_ips_cache:
+            self._joined_cluster_ips_cache[peer] = joined_cluster_addresses(peer, self.snapshot)
+        return self._joined_cluster_ips_cache[peer]
 
     def endpoint_at(self, address: IPAddress) -> ConnectionEndpoint:
         """Return the connection endpoint for an IP address, with the pod that owns the address, if any."""
@@ -150,7 +152,7 @@ class PolicyIndex:
             self._policies_by_pod[key] = [
                 policy
                 for policy in self._policies_by_namespace.get(pod.namespace, ())
-                if rules_of(policy, direction) is not None and selector_matches(policy.pods, pod.labels)
+                if rules_of(policy, direction) is not None and selector_matches(policy.pod_selector, pod.labels)
             ]
         return self._policies_by_pod[key]
 
@@ -161,15 +163,17 @@ class PolicyIndex:
         key = pod.namespace, pod.name, direction is Direction.INGRESS, tier is Tier.ADMIN
         if key not in self._tier_policies_by_pod:
             rule_path = pod.namespace, tier is Tier.ADMIN
-            if rule_path not in self._tiers_by_namespace:
+            if rule_path not in self._tier_policies_by_namespace:
                 labels = self.namespace_labels(pod)
-                self._tiers_by_namespace[rule_path] = [
-                    policy for policy in self._policies_by_tier[tier] if selector_matches(policy.namespaces, labels)
+                self._tier_policies_by_namespace[rule_path] = [
+                    policy
+                    for policy in self._policies_by_tier[tier]
+                    if selector_matches(policy.namespace_selector, labels)
                 ]
             self._tier_policies_by_pod[key] = [
                 policy
-                for policy in self._tiers_by_namespace[rule_path]
-                if tier_rules_of(policy, direction) and selector_matches(policy.pods, pod.labels)
+                for policy in self._tier_policies_by_namespace[rule_path]
+                if tier_rules_of(policy, direction) and selector_matches(policy.pod_selector, pod.labels)
             ]
         return self._tier_policies_by_pod[key]
 
@@ -199,15 +203,16 @@ def matches_peer(
     match peer:
         case PodPeer():
             return endpoint.pod is not None and _matches_pod_peer(policies, peer, endpoint.pod, own_namespace)
-        case ClusterPeer():
+        case MultiClusterPeer():
             return _matches_cluster_peer(policies, peer, endpoint)
         case CidrPeer():
-            if endpoint.domain:
+            if endpoint.domain_name:
                 return peer.cidr.prefixlen == 0 and not peer.excepts  # matches the name regardless of its addresses
             return endpoint.address is not None and is_in_cidr_block(peer, endpoint.address)
         case NodePeer():
             return any(
-                selector_matches(peer.nodes, node.labels) for node in policies.nodes_with_address(endpoint.address)
+                selector_matches(peer.node_selector, node.labels)
+                for node in policies.nodes_with_address(endpoint.address)
             )
         case HostPeer(is_local):
             nodes = policies.nodes_with_address(endpoint.address)
@@ -215,12 +220,12 @@ def matches_peer(
         case ServicePeer():
             return _is_backend(policies, policies.backends(peer), endpoint)
         case DomainPeer(names):
-            if endpoint.domain:
-                return any(matches_domain(name, endpoint.domain) for name in names)
-            return any(endpoint.address in policies.snapshot.domains.get(name, ()) for name in names)
+            if endpoint.domain_name:
+                return any(matches_domain(name, endpoint.domain_name) for name in names)
+            return any(endpoint.address in policies.snapshot.addresses_by_domain.get(name, ()) for name in names)
         case ExternalPeer(addresses):
             is_node = any(
-                not peer.matches_mesh_addresses or endpoint.address in node.addresses
+                not peer.matches_router_reported_ips or endpoint.address in node.addresses
                 for node in policies.nodes_with_address(endpoint.address)
             )
             is_excluded = is_node or (not peer.matches_other_clusters and is_in_other_cluster(policies, endpoint))
@@ -233,7 +238,7 @@ def matches_peer(
             return False
 
 
-def _matches_cluster_peer(policies: PolicyIndex, peer: ClusterPeer, endpoint: ConnectionEndpoint) -> bool:
+def _matches_cluster_peer(policies: PolicyIndex, peer: MultiClusterPeer, endpoint: ConnectionEndpoint) -> bool:
     identity = policies.snapshot.cluster_identity
     if any(
         matches_peer(policies, local_peer, endpoint, own_namespace=None)
@@ -265,11 +270,11 @@ def _is_backend(policies: PolicyIndex, backends: ServiceBackends, endpoint: Conn
 
 
 def _matches_pod_peer(policies: PolicyIndex, peer: PodPeer, pod: Pod, own_namespace: str | None) -> bool:
-    if pod.host_network or not selector_matches(peer.pods, pod.labels):
+    if pod.host_network or not selector_matches(peer.pod_selector, pod.labels):
         return False
-    if peer.namespaces is None:
+    if peer.namespace_selector is None:
         return pod.namespace == own_namespace
-    return selector_matches(peer.namespaces, policies.namespace_labels(pod))
+    return selector_matches(peer.namespace_selector, policies.namespace_labels(pod))
 
 
 def is_in_cidr_block(peer: CidrPeer, address: IPAddress) -> bool:
@@ -341,6 +346,6 @@ def ports_with_http_rules(policies: Iterable[NetworkPolicy], pod: Pod, direction
 # Pods as connection endpoints
 
 
-def endpoint_of(pod: Pod, family: int) -> ConnectionEndpoint:
+def pod_to_endpoint(pod: Pod, family: int) -> ConnectionEndpoint:
     """Return a pod as a connection endpoint, with the pod's address in the given IP family."""
     return ConnectionEndpoint(next((address for address in pod.addresses if address.version == family), None), pod)

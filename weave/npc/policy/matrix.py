@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field, replace
 from functools import cached_property
 
-from weave.npc.policy.groups import EndpointGroup, GroupKind, PortEquivalenceClass, collect_references
+from weave.npc.policy.groups import EndpointGroup, EndpointGroupKind, PortEquivalenceClass, collect_references
 from weave.npc.policy.matching import (
     ConnectionEndpoint,
     PolicyIndex,
@@ -57,7 +57,7 @@ class ReachabilityMatrix:
 
     policies: PolicyIndex
     groups: Sequence[EndpointGroup]
-    ports: Sequence[PortEquivalenceClass]
+    port_classes: Sequence[PortEquivalenceClass]
     _peer_match_cache: dict[object, Bits] = field(default_factory=dict, init=False)
     """A cache of the groups that match each peer and selector requirement."""
     _allowed_peers_cache: dict[object, Bits] = field(default_factory=dict, init=False)
@@ -65,7 +65,7 @@ class ReachabilityMatrix:
     @cached_property
     def reachable_groups(self) -> Sequence[Sequence[Bits]]:
         """Return a table in which `[port group][source group]` is the bit set of the reachable destination groups."""
-        return [self._reachable_on_ports(ports) for ports in self.ports]
+        return [self._reachable_groups_on_ports(ports) for ports in self.port_classes]
 
     def http_rules_on_port(
         self, index: int, port: int, direction: Direction
@@ -75,7 +75,7 @@ class ReachabilityMatrix:
         The groups are a bit set. Each rule is (policy name, request pattern, peer groups to which the pattern applies).
         Call this only if a NetworkPolicy selects the pod group in this direction.
         """
-        pod = self.groups[index].endpoint.pod
+        pod = self.groups[index].representative.pod
         ports = PortEquivalenceClass(Protocol.TCP, ((port, port),))
         assert pod is not None
         admin = [
@@ -83,7 +83,7 @@ class ReachabilityMatrix:
             for policy in self.policies.tier_policies(pod, direction, Tier.ADMIN)
             for rule in tier_rules_of(policy, direction)
         ]
-        _, candidates = self._evaluate_tier(index, ports, direction, admin, self._all_groups)
+        _, candidates = self._evaluate_tier(index, ports, direction, admin, self._all_groups_mask)
         filters = []
         for policy in self.policies.selecting_policies(pod, direction):
             for rule in rules_of(policy, direction) or ():
@@ -99,14 +99,14 @@ class ReachabilityMatrix:
         return candidates, [(name, pattern, matched & candidates) for name, pattern, matched in filters]
 
     @cached_property
-    def _all_groups(self) -> Bits:
+    def _all_groups_mask(self) -> Bits:
         return (1 << len(self.groups)) - 1
 
     @cached_property
     def _has_local_node_peer(self) -> bool:
         return collect_references([self.policies.snapshot]).has_local_node_peer
 
-    def _reachable_on_ports(self, ports: PortEquivalenceClass) -> Sequence[Bits]:
+    def _reachable_groups_on_ports(self, ports: PortEquivalenceClass) -> Sequence[Bits]:
         admitting: dict[Bits, Bits] = {}
         for index in range(len(self.groups)):
             sources = self._allowed_peers(index, ports, Direction.INGRESS)
@@ -121,9 +121,9 @@ class ReachabilityMatrix:
 
     def _allowed_peers(self, index: int, ports: PortEquivalenceClass, direction: Direction) -> Bits:
         """Return the peer groups that an endpoint group's policies allow in one direction."""
-        pod = self.groups[index].endpoint.pod
+        pod = self.groups[index].representative.pod
         if pod is None or pod.host_network:
-            return self._all_groups
+            return self._all_groups_mask
         admin = self.policies.tier_policies(pod, direction, Tier.ADMIN)
         own = self.policies.selecting_policies(pod, direction)
         base = () if own else self.policies.tier_policies(pod, direction, Tier.BASELINE)
@@ -147,7 +147,7 @@ class ReachabilityMatrix:
         network_policies: Sequence[NetworkPolicy],
         base: Iterable[TierRule],
     ) -> Bits:
-        accepted, remaining = self._evaluate_tier(index, ports, direction, admin, self._all_groups)
+        accepted, remaining = self._evaluate_tier(index, ports, direction, admin, self._all_groups_mask)
         if network_policies:
             return accepted | remaining & self._allowed_by_network_policies(index, ports, direction, network_policies)
         also, left = self._evaluate_tier(index, ports, direction, base, remaining)
@@ -189,10 +189,10 @@ class ReachabilityMatrix:
 
     def _groups_matching_rule(self, rule: PolicyRule | TierRule, index: int) -> Bits:
         """Return the bit set of the endpoint groups that a rule's peers match, when applied to pod group `index`."""
-        pod = self.groups[index].endpoint.pod
+        pod = self.groups[index].representative.pod
         assert pod is not None
         if rule.peers is None:
-            return self._all_groups
+            return self._all_groups_mask
         matched = 0
         for peer in rule.peers:
             matched |= self._groups_matching_peer(peer, pod)
@@ -202,10 +202,10 @@ class ReachabilityMatrix:
         if isinstance(peer, PodPeer):
             spaces = (
                 self._groups_in_namespace(subject.namespace)
-                if peer.namespaces is None
-                else self._groups_matching_selector(peer.namespaces, of_namespaces=True)
+                if peer.namespace_selector is None
+                else self._groups_matching_selector(peer.namespace_selector, of_namespaces=True)
             )
-            return spaces & self._groups_matching_selector(peer.pods, of_namespaces=False)
+            return spaces & self._groups_matching_selector(peer.pod_selector, of_namespaces=False)
         node = subject.node if isinstance(peer, HostPeer) else None
         if (peer, node) not in self._peer_match_cache:
             self._peer_match_cache[peer, node] = self._groups_where(
@@ -215,7 +215,7 @@ class ReachabilityMatrix:
 
     def _groups_matching_selector(self, selector: Selector, *, of_namespaces: bool) -> Bits:
         """Return the pod groups that match a selector, by pod labels or by namespace labels."""
-        selected = self._pod_groups
+        selected = self._pod_groups_mask
         for requirement in selector.requirements:
             selected &= self._groups_matching_requirement(requirement, of_namespaces=of_namespaces)
         return selected
@@ -243,12 +243,12 @@ class ReachabilityMatrix:
         return self._peer_match_cache[key]
 
     @cached_property
-    def _pod_groups(self) -> Bits:
+    def _pod_groups_mask(self) -> Bits:
         """Return the bit set of all pod groups except host-network pods, which pod selectors never match."""
         return self._groups_where(lambda endpoint: endpoint.pod is not None and not endpoint.pod.host_network)
 
     def _groups_where(self, predicate: Callable[[ConnectionEndpoint], bool]) -> Bits:
-        return sum(1 << index for index, group in enumerate(self.groups) if predicate(group.endpoint))
+        return sum(1 << index for index, group in enumerate(self.groups) if predicate(group.representative))
 
     def _groups_matching_ports(
         self,
@@ -263,20 +263,22 @@ class ReachabilityMatrix:
         name may resolve to a different number in each destination pod.
         """
         if selected is None:
-            return self._all_groups
+            return self._all_groups_mask
         matched = 0
         for port in selected:
             match port:
                 case AnyPort(protocol):
-                    matched |= self._all_groups if ports.protocol is protocol else 0
+                    matched |= self._all_groups_mask if ports.protocol is protocol else 0
                 case PortRange(protocol, first, last):
                     matched |= (
-                        self._all_groups if ports.protocol is protocol and first <= ports.ranges[0][0] <= last else 0
+                        self._all_groups_mask
+                        if ports.protocol is protocol and first <= ports.ranges[0][0] <= last
+                        else 0
                     )
                 case IcmpType(number):
-                    matched |= self._all_groups if ports == PortEquivalenceClass(None, ((number, number),)) else 0
+                    matched |= self._all_groups_mask if ports == PortEquivalenceClass(None, ((number, number),)) else 0
                 case NamedPort() if direction is Direction.INGRESS:
-                    matched |= self._all_groups if 1 << index & self._groups_with_named_port(port, ports) else 0
+                    matched |= self._all_groups_mask if 1 << index & self._groups_with_named_port(port, ports) else 0
                 case NamedPort():
                     matched |= self._groups_with_named_port(port, ports)
         return matched
@@ -300,18 +302,18 @@ def bit_indexes(bits: Bits) -> Iterable[int]:
         bits ^= lowest
 
 
-def reported_destinations(groups: Sequence[EndpointGroup], index: int) -> Bits:
+def destination_groups_to_show(groups: Sequence[EndpointGroup], index: int) -> Bits:
     """Return the bit set of the destination groups that the reachability table shows for the source group `index`.
 
     The table omits traffic from a pod to itself, from nodes or domain names, and between two groups without pods.
     """
     source = groups[index]
-    if source.kind is GroupKind.PODS:
+    if source.kind is EndpointGroupKind.PODS:
         all_pods = (1 << len(groups)) - 1
-        return all_pods if len(source.members) > 1 else all_pods & ~(1 << index)
-    if source.kind in (GroupKind.NODES, GroupKind.DOMAINS):
+        return all_pods if len(source.member_names) > 1 else all_pods & ~(1 << index)
+    if source.kind in (EndpointGroupKind.NODES, EndpointGroupKind.DOMAINS):
         return 0
-    return sum(1 << column for column, group in enumerate(groups) if group.kind is GroupKind.PODS)
+    return sum(1 << column for column, group in enumerate(groups) if group.kind is EndpointGroupKind.PODS)
 
 
 def replace_policies(cluster: ClusterSnapshot, policies: ClusterSnapshot) -> ClusterSnapshot:

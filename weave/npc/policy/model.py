@@ -112,13 +112,13 @@ class Node:
     labels: Labels
     addresses: tuple[IPAddress, ...]
     """The addresses in the Node object; empty for a host that has no Node object."""
-    mesh_addresses: tuple[IPAddress, ...] = ()
+    router_reported_ips: tuple[IPAddress, ...] = ()
     """The further addresses that the host's router reports, such as the address of the bridge."""
 
     @property
     def all_addresses(self) -> tuple[IPAddress, ...]:
         """Return the node's addresses from the Node object and from the mesh."""
-        return self.addresses + self.mesh_addresses
+        return self.addresses + self.router_reported_ips
 
 
 @dataclass(frozen=True, slots=True)
@@ -196,18 +196,18 @@ Port = PortRange | NamedPort | AnyPort | IcmpType
 class PodPeer:
     """The pods that match a pod selector and a namespace selector."""
 
-    namespaces: Selector | None
+    namespace_selector: Selector | None
     """None selects the policy's own namespace (NetworkPolicy only)."""
-    pods: Selector
+    pod_selector: Selector
 
 
 @dataclass(frozen=True, slots=True)
-class ClusterPeer:
+class MultiClusterPeer:
     """The pods that match a `PodPeer` in the selected clusters, which may include the local cluster."""
 
-    clusters: Selector
+    cluster_selector: Selector
     """The conditions on `CLUSTER_LABEL`."""
-    pods: PodPeer
+    pod_peer: PodPeer
     is_in_deny_rule: bool = False
     """The peer is in a deny rule, so it also matches where the labels of another cluster are unknown."""
 
@@ -224,7 +224,7 @@ class CidrPeer:
 class NodePeer:
     """All addresses of the nodes that match a selector."""
 
-    nodes: Selector
+    node_selector: Selector
 
 
 @dataclass(frozen=True, slots=True)
@@ -242,7 +242,7 @@ class ServicePeer:
     """None matches services in all namespaces."""
     name: str | None
     """None matches services of any name."""
-    services: Selector = Selector()
+    service_selector: Selector = Selector()
 
 
 @dataclass(frozen=True, slots=True)
@@ -257,9 +257,9 @@ class DomainPeer:
 class ExternalPeer:
     """A CIDR or domain peer that excludes pods, nodes and the ranges of other clusters (CiliumNetworkPolicy)."""
 
-    addresses: CidrPeer | DomainPeer
-    matches_mesh_addresses: bool = False
-    """The peer excludes only the addresses in Node objects, and not `Node.mesh_addresses`."""
+    cidr_or_domain: CidrPeer | DomainPeer
+    matches_router_reported_ips: bool = False
+    """The peer excludes only the addresses in Node objects, and not `Node.router_reported_ips`."""
     matches_other_clusters: bool = False
     """The peer does not exclude the ranges of other clusters."""
 
@@ -276,7 +276,15 @@ class InvalidRuleEntry:
 
 
 Peer = (
-    PodPeer | ClusterPeer | CidrPeer | NodePeer | HostPeer | ServicePeer | DomainPeer | ExternalPeer | InvalidRuleEntry
+    PodPeer
+    | MultiClusterPeer
+    | CidrPeer
+    | NodePeer
+    | HostPeer
+    | ServicePeer
+    | DomainPeer
+    | ExternalPeer
+    | InvalidRuleEntry
 )
 
 
@@ -318,7 +326,7 @@ class PolicyRule:
     """None matches all ports and protocols, including ICMP. The tuple is never empty."""
     allowed_requests: tuple[ContentPattern, ...] | None = None
     """The only HTTP requests and TLS connections allowed; None allows any content. The tuple is never empty."""
-    rule_path: str = ""
+    field_path: str = ""
     """The rule's path in the manifest, for display; empty if it follows from the rule's index."""
 
 
@@ -328,7 +336,7 @@ class NetworkPolicy:
 
     namespace: str
     name: str
-    pods: Selector
+    pod_selector: Selector
     ingress: tuple[PolicyRule, ...] | None
     """None if the policy does not apply to ingress; an empty tuple allows nothing."""
     egress: tuple[PolicyRule, ...] | None
@@ -365,7 +373,7 @@ class TierRule:
     """The peers that the rule matches; never empty."""
     ports: tuple[Port | InvalidRuleEntry, ...] | None
     """None matches all ports and protocols, including ICMP. The tuple is never empty."""
-    rule_path: str = ""
+    field_path: str = ""
     """The rule's path in the manifest, for display; empty if it follows from the rule's index."""
 
 
@@ -378,8 +386,8 @@ class ClusterPolicy:
     tier: Tier
     priority: int
     """Lower priorities are evaluated first, and the name breaks ties. A ClusterNetworkPolicy has 0 to 1000."""
-    namespaces: Selector
-    pods: Selector
+    namespace_selector: Selector
+    pod_selector: Selector
     """The subject: these pods in these namespaces."""
     ingress: tuple[TierRule, ...]
     egress: tuple[TierRule, ...]
@@ -414,14 +422,14 @@ class ClusterIdentity:
     """The local cluster's name and IP ranges, for joining clusters. All fields are empty without `--cluster-name`."""
 
     name: str = ""
-    ranges: tuple[IPNetwork, ...] = ()
-    network_ranges: tuple[IPNetwork, ...] = ()
+    local_cluster_ranges: tuple[IPNetwork, ...] = ()
+    clusterset_ranges: tuple[IPNetwork, ...] = ()
     """The router's `--network-range`: at most one range per IP family."""
 
     @property
     def other_cluster_ranges(self) -> tuple[CidrPeer, ...]:
         """Return the IP ranges reserved for other clusters: `--network-range` minus the local cluster's ranges."""
-        return tuple(CidrPeer(network, self.ranges) for network in self.network_ranges)
+        return tuple(CidrPeer(network, self.local_cluster_ranges) for network in self.clusterset_ranges)
 
 
 @dataclass(frozen=True, slots=True)
@@ -432,7 +440,7 @@ class RemoteClusterEndpoint:
     addresses: tuple[IPAddress, ...]
     labels: Labels
     """The labels that the endpoint's router announces. For a Kubernetes pod, these only identify the pod."""
-    is_host: bool = False
+    is_host_interface: bool = False
     kubernetes_labels: PodLabels = UNKNOWN_LABELS
     mac: str = ""
     """Only the HTTP proxy needs the MAC, so `GET /policy/state` omits it."""
@@ -449,8 +457,8 @@ class ClusterSnapshot:
     policies: Mapping[NamespacedName, NetworkPolicy] = field(default_factory=dict)
     cluster_policies: Mapping[str, ClusterPolicy] = field(default_factory=dict)
     services: Mapping[NamespacedName, PolicyService] = field(default_factory=dict)
-    domains: Mapping[str, frozenset[IPAddress]] = field(default_factory=dict)
+    addresses_by_domain: Mapping[str, frozenset[IPAddress]] = field(default_factory=dict)
     """The learned addresses for each domain name or wildcard in the policies."""
     endpoint_slices: Mapping[NamespacedName, EndpointSlice] = field(default_factory=dict)
     cluster_identity: ClusterIdentity = ClusterIdentity()
-    joined_endpoints: tuple[RemoteClusterEndpoint, ...] = ()
+    joined_cluster_endpoints: tuple[RemoteClusterEndpoint, ...] = ()

@@ -155,8 +155,10 @@ def _parse_peer(value: object, field_path: str) -> Peer:
         raise ManifestError(f"{field_path} should have podSelector, namespaceSelector or ipBlock")
     namespaces = read.get("namespaceSelector")
     return PodPeer(
-        namespaces=None if namespaces is None else parse_selector(namespaces, f"{field_path}.namespaceSelector"),
-        pods=parse_selector(read.get("podSelector"), f"{field_path}.podSelector"),
+        namespace_selector=None
+        if namespaces is None
+        else parse_selector(namespaces, f"{field_path}.namespaceSelector"),
+        pod_selector=parse_selector(read.get("podSelector"), f"{field_path}.podSelector"),
     )
 
 

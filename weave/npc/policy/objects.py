@@ -27,7 +27,7 @@ DEFAULT_NAMESPACE = "default"
 _FINISHED = ("Succeeded", "Failed")
 _NODE_ADDRESSES = ("InternalIP", "ExternalIP")
 MESH_ADDRESS = "weave.local/MeshIP"
-"""The address type under which weave-npc passes `Node.mesh_addresses` to the CLI."""
+"""The address type under which weave-npc passes `Node.router_reported_ips` to the CLI."""
 
 
 def parse_pod(manifest: object) -> Pod:
@@ -40,7 +40,7 @@ def parse_pod(manifest: object) -> Pod:
     return Pod(
         namespace=namespace,
         name=name,
-        labels=_set_service_account_label(pod_labels, spec),
+        labels=_with_service_account_label(pod_labels, spec),
         addresses=() if is_finished else _pod_addresses(status),
         ports=_parse_named_ports(spec),
         node=parse_object_name(spec["nodeName"], "spec.nodeName") if spec.get("nodeName") else None,
@@ -48,7 +48,7 @@ def parse_pod(manifest: object) -> Pod:
     )
 
 
-def _set_service_account_label(pod_labels: Mapping[str, str], spec: Fields) -> Mapping[str, str]:
+def _with_service_account_label(pod_labels: Mapping[str, str], spec: Fields) -> Mapping[str, str]:
     """Set the service account label from the pod's spec, so that a pod cannot spoof that label."""
     merged = {key: value for key, value in pod_labels.items() if key != SERVICE_ACCOUNT_LABEL}
     account = spec.get("serviceAccountName") or spec.get("serviceAccount")

@@ -166,7 +166,7 @@ def can_match_via_query_string(pattern: str) -> bool:
         if is_in_query or lexeme[0] not in ".[" or quantifier[0] not in "*+{" or not re.fullmatch(lexeme, "?"):
             continue
         remainder = _remaining_tokens_in_branch(lexemes[index + 2 :])
-        if remainder[:1] != [r"\?"] and not _can_match_empty(remainder):
+        if remainder[:1] != [r"\?"] and not _regex_matches_empty_string(remainder):
             return True
     return False
 
@@ -188,7 +188,7 @@ def _remaining_tokens_in_branch(lexemes: Sequence[str]) -> list[str]:
     return remainder
 
 
-def _can_match_empty(lexemes: Sequence[str]) -> bool:
+def _regex_matches_empty_string(lexemes: Sequence[str]) -> bool:
     """Return whether a regex matches the empty string. `re` would need exponential time for `(|)(|)...x`."""
     groups = [[True]]  # for each open group, whether each of its branches can be empty so far
     for lexeme, next_lexeme in pairwise([*lexemes, ""]):
@@ -245,7 +245,7 @@ def _compile_regex(pattern: str) -> re.Pattern[str]:
     return re.compile(exclude_chars_from_regex(pattern, "\n"), re.ASCII)
 
 
-def describe_request(pattern: ContentPattern) -> str:
+def describe_l7_pattern(pattern: ContentPattern) -> str:
     """Describe a policy's HTTP request pattern or TLS server name for display."""
     if isinstance(pattern, ServerNamePattern):
         return f"TLS to {pattern.name}"

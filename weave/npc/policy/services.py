@@ -27,7 +27,7 @@ def backends_of(peer: ServicePeer, cluster: ClusterSnapshot) -> ServiceBackends:
         for key, service in cluster.services.items()
         if peer.name in (None, key.name)
         and peer.namespace in (None, key.namespace)
-        and selector_matches(peer.services, service.labels)
+        and selector_matches(peer.service_selector, service.labels)
     }
     pods = tuple(
         (

@@ -16,9 +16,9 @@ from weave.npc.policy.cilium import FIRST
 from weave.npc.policy.cilium_peers import ALL_PEERS
 from weave.npc.policy.manifests import NAME_LABEL
 from weave.npc.policy.model import (
-    ClusterPeer,
     ClusterPolicy,
     ClusterSnapshot,
+    MultiClusterPeer,
     Operator,
     Peer,
     PodPeer,
@@ -40,11 +40,11 @@ _Rules = Iterable[PolicyRule | TierRule] | None
 
 
 @dataclass(slots=True)
-class UnknownLabelDenyRules:
+class UnknownLabelRewriter:
     """Adds the deny rules to a cluster. The result is cached, because the compiler compares policies by identity."""
 
     _cache_key: tuple[object, ...] = ()
-    _policies: dict[str, ClusterPolicy] = field(default_factory=dict)
+    _cached_policies: dict[str, ClusterPolicy] = field(default_factory=dict)
 
     def add_deny_rules(self, cluster: ClusterSnapshot) -> ClusterSnapshot:
         """Return the cluster with the deny rules; unchanged if the labels of all pods are known."""
@@ -53,16 +53,17 @@ class UnknownLabelDenyRules:
         if (cluster.policies, cluster.cluster_policies) != self._cache_key:
             self._cache_key = (cluster.policies, cluster.cluster_policies)
             added = {
-                policy.name: policy for policy in (_isolate_unknown_containers(cluster), *_deny_unknown_peers(cluster))
+                policy.name: policy
+                for policy in (_unknown_label_isolation_policy(cluster), *_unknown_label_deny_policies(cluster))
             }
-            self._policies = {
+            self._cached_policies = {
                 **cluster.cluster_policies,
                 **{name: policy for name, policy in added.items() if policy.ingress or policy.egress},
             }
-        return replace(cluster, cluster_policies=self._policies)
+        return replace(cluster, cluster_policies=self._cached_policies)
 
 
-def _isolate_unknown_containers(cluster: ClusterSnapshot) -> ClusterPolicy:
+def _unknown_label_isolation_policy(cluster: ClusterSnapshot) -> ClusterPolicy:
     """Return the policy that closes each direction of the unknown containers that some policy restricts."""
     namespaced = cluster.policies.values()
     tiered = cluster.cluster_policies.values()
@@ -70,11 +71,17 @@ def _isolate_unknown_containers(cluster: ClusterSnapshot) -> ClusterPolicy:
     has_egress = any(policy.egress is not None for policy in namespaced) or any(policy.egress for policy in tiered)
     deny = (TierRule("", TierAction.DENY, ALL_PEERS, None),)
     return ClusterPolicy(
-        NAME, Tier.ADMIN, FIRST - 1, EVERYTHING, _UNKNOWN.pods, deny if has_ingress else (), deny if has_egress else ()
+        NAME,
+        Tier.ADMIN,
+        FIRST - 1,
+        EVERYTHING,
+        _UNKNOWN.pod_selector,
+        deny if has_ingress else (),
+        deny if has_egress else (),
     )
 
 
-def _deny_unknown_peers(cluster: ClusterSnapshot) -> Iterator[ClusterPolicy]:
+def _unknown_label_deny_policies(cluster: ClusterSnapshot) -> Iterator[ClusterPolicy]:
     """Yield for each policy a policy with the same subjects that denies the unknown containers as peers."""
     for key, policy in cluster.policies.items():
         namespace = Selector((Requirement(NAME_LABEL, Operator.IN, frozenset({policy.namespace})),))
@@ -83,7 +90,7 @@ def _deny_unknown_peers(cluster: ClusterSnapshot) -> Iterator[ClusterPolicy]:
             Tier.ADMIN,
             FIRST - 1,
             namespace,
-            policy.pods,
+            policy.pod_selector,
             _make_deny_rules(policy.ingress),
             _make_deny_rules(policy.egress),
         )
@@ -92,8 +99,8 @@ def _deny_unknown_peers(cluster: ClusterSnapshot) -> Iterator[ClusterPolicy]:
             f"{NAME}::{name}",
             Tier.ADMIN,
             FIRST - 1,
-            tiered.namespaces,
-            tiered.pods,
+            tiered.namespace_selector,
+            tiered.pod_selector,
             _make_deny_rules(tiered.ingress),
             _make_deny_rules(tiered.egress),
         )
@@ -106,5 +113,5 @@ def _make_deny_rules(rules: _Rules) -> tuple[TierRule, ...]:
 
 
 def _depends_on_labels(peer: Peer) -> bool:
-    pods = peer.pods if isinstance(peer, ClusterPeer) else peer
+    pods = peer.pod_peer if isinstance(peer, MultiClusterPeer) else peer
     return isinstance(pods, PodPeer | ServicePeer) and pods != _ALL_PODS

@@ -13,7 +13,7 @@ def format_address(address: IPAddress) -> str:
 
 
 @lru_cache(maxsize=1024)  # many policies name the same block
-def block_to_ranges(peer: CidrPeer) -> tuple[str, ...]:
+def cidr_block_to_ranges(peer: CidrPeer) -> tuple[str, ...]:
     """Return the sorted IP ranges that remain after subtracting a CIDR block's exceptions; possibly empty."""
     at = int(peer.cidr.network_address)
     end = int(peer.cidr.broadcast_address)

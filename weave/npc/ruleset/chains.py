@@ -16,7 +16,6 @@ from weave.npc.policy.model import (
     AnyPort,
     CidrPeer,
     ClusterIdentity,
-    ClusterPeer,
     ClusterPolicy,
     Direction,
     DomainPeer,
@@ -24,6 +23,7 @@ from weave.npc.policy.model import (
     HostPeer,
     IcmpType,
     InvalidRuleEntry,
+    MultiClusterPeer,
     NamedPort,
     NetworkPolicy,
     NodePeer,
@@ -37,7 +37,7 @@ from weave.npc.policy.model import (
     TierAction,
 )
 from weave.npc.policy.selectors import EVERYTHING
-from weave.npc.ruleset.blocks import block_to_ranges, format_nft_range
+from weave.npc.ruleset.blocks import cidr_block_to_ranges, format_nft_range
 from weave.npc.ruleset.membership import (
     DomainAddressesSpec,
     NamedPortAddressesSpec,
@@ -126,7 +126,7 @@ def compile_tier(
                 action = TierAction.DENY
                 peers = None
                 ports = None
-            writer.write_rules(peers, ports, None, writer.verdict(action, policy_names), policy_names)
+            writer.write_rules(peers, ports, None, writer.build_verdict(action, policy_names), policy_names)
     return writer.build_chain("tier")
 
 
@@ -135,7 +135,9 @@ def deny_chain_name(tag: str) -> str:
     return f"refuse-{tag}"
 
 
-def deny_rules(direction: Direction, family: int, policy_names: str) -> tuple[str, tuple[NftRule, ...], DenialReason]:
+def build_deny_rules(
+    direction: Direction, family: int, policy_names: str
+) -> tuple[str, tuple[NftRule, ...], DenialReason]:
     """Return the log tag, the nftables rules and the `DenialReason` for denying packets."""
     tag = short_hash((direction.value, family, policy_names))
     rules = (
@@ -150,7 +152,7 @@ class _ChainWriter:
     """Writes the rules of one chain."""
 
     def __init__(self, direction: Direction, family: int, identity: ClusterIdentity) -> None:
-        self._identity = identity
+        self._cluster_identity = identity
         self._direction = direction
         self._family = family
         self._rules: list[NftRule] = []
@@ -163,12 +165,12 @@ class _ChainWriter:
         name = f"{prefix}-{short_hash((self._direction.value, chain))}"
         return CompiledChain(name, chain, self._dynamic_sets, self._constant_sets, self._deny_chains)
 
-    def verdict(self, action: TierAction, policy_names: str) -> RuleAction:
+    def build_verdict(self, action: TierAction, policy_names: str) -> RuleAction:
         if action is TierAction.ACCEPT:
             return Accept()
         if action is TierAction.PASS:
             return Return()
-        tag, rules, reason = deny_rules(self._direction, self._family, policy_names)
+        tag, rules, reason = build_deny_rules(self._direction, self._family, policy_names)
         self._deny_chains[tag] = (PolicyChain(self._family, rules), reason)
         return Goto(deny_chain_name(tag))
 
@@ -200,16 +202,16 @@ class _ChainWriter:
     def _peer_matches(self, peer: Peer, namespace: str | None) -> Iterator[tuple[Match, ...]]:
         """Yield the nftables matches for a rule's peer; nothing if no address of the chain's IP family can match."""
         if isinstance(peer, ExternalPeer):
-            nodes = NODE_OBJECTS if peer.matches_mesh_addresses else ALL_NODES
+            nodes = NODE_OBJECTS if peer.matches_router_reported_ips else ALL_NODES
             inside = [
                 NotInSet(peer_side(self._direction), self._declare_dynamic_set(prefix, ADDRESS[self._family], contents))
                 for prefix, contents in (("pods", ALL_PODS), ("nodes", nodes))
             ]
             if not peer.matches_other_clusters:
-                inside += [NotInSet(peer_side(self._direction), name) for name in self._other_cluster_sets()]
-            yield from ((*matches, *inside) for matches in self._peer_matches(peer.addresses, None))
+                inside += [NotInSet(peer_side(self._direction), name) for name in self._other_cluster_set_names()]
+            yield from ((*matches, *inside) for matches in self._peer_matches(peer.cidr_or_domain, None))
             return
-        if isinstance(peer, ClusterPeer):
+        if isinstance(peer, MultiClusterPeer):
             yield from self._cluster_peer_matches(peer)
             return
         if isinstance(peer, HostPeer):
@@ -228,12 +230,12 @@ class _ChainWriter:
             yield from ((AddressInSetMatch(peer_side(self._direction), name),) for name in self._cidr_set_names(peer))
             return
         if isinstance(peer, PodPeer):
-            home = namespace if peer.namespaces is None else None
+            home = namespace if peer.namespace_selector is None else None
             name = self._declare_dynamic_set(
-                "pods", ADDRESS[self._family], PodAddressesSpec(home, peer.namespaces, peer.pods)
+                "pods", ADDRESS[self._family], PodAddressesSpec(home, peer.namespace_selector, peer.pod_selector)
             )
         elif isinstance(peer, NodePeer):
-            name = self._declare_dynamic_set("nodes", ADDRESS[self._family], NodeAddressesSpec(peer.nodes))
+            name = self._declare_dynamic_set("nodes", ADDRESS[self._family], NodeAddressesSpec(peer.node_selector))
         elif isinstance(peer, ServicePeer):
             name = self._declare_dynamic_set("backends", ADDRESS[self._family], peer)
         elif isinstance(peer, DomainPeer):
@@ -242,12 +244,14 @@ class _ChainWriter:
             return
         yield (AddressInSetMatch(peer_side(self._direction), name),)
 
-    def _cluster_peer_matches(self, peer: ClusterPeer) -> Iterator[tuple[Match, ...]]:
+    def _cluster_peer_matches(self, peer: MultiClusterPeer) -> Iterator[tuple[Match, ...]]:
         """Yield the nftables matches for the selected pods of the local cluster, and then of other clusters."""
-        for local in to_local_cluster_peers(peer, self._identity):
+        for local in to_local_cluster_peers(peer, self._cluster_identity):
             yield from self._peer_matches(local, None)
         side = peer_side(self._direction)
-        for ranges in self._other_cluster_sets() if may_select_other_clusters(peer, self._identity) else ():
+        for ranges in (
+            self._other_cluster_set_names() if may_select_other_clusters(peer, self._cluster_identity) else ()
+        ):
             listed = self._declare_dynamic_set("joined", ADDRESS[self._family], peer)
             yield (
                 AddressInSetMatch(side, ranges),
@@ -256,14 +260,14 @@ class _ChainWriter:
 
     def _cidr_set_names(self, peer: CidrPeer) -> Iterator[str]:
         """Yield the name of a CIDR block's set; nothing if the block has no address of the chain's IP family."""
-        if peer.cidr.version == self._family and (ranges := block_to_ranges(peer)):
+        if peer.cidr.version == self._family and (ranges := cidr_block_to_ranges(peer)):
             name = f"block{self._family}-{short_hash(ranges)}"
             self._constant_sets[name] = PolicySet(ADDRESS[self._family], frozenset(ranges), is_interval=True)
             yield name
 
-    def _other_cluster_sets(self) -> list[str]:
+    def _other_cluster_set_names(self) -> list[str]:
         """Return the names of the nftables sets that contain the IP ranges of other clusters; possibly none."""
-        return [name for block in self._identity.other_cluster_ranges for name in self._cidr_set_names(block)]
+        return [name for block in self._cluster_identity.other_cluster_ranges for name in self._cidr_set_names(block)]
 
     def _port_matches(self, ports: Sequence[Port | InvalidRuleEntry]) -> Iterator[tuple[Match, ...]]:
         for protocol in Protocol:
@@ -275,7 +279,7 @@ class _ChainWriter:
             if any(isinstance(port, AnyPort) and port.protocol is protocol for port in ports):
                 yield (PortRangeMatch(protocol, None),)
             elif ranges:
-                yield (self._port_ranges(protocol, _merge_port_ranges(ranges)),)
+                yield (self._port_ranges_match(protocol, _merge_port_ranges(ranges)),)
         first, last = ICMP_TYPES[self._family]
         yield from (
             (IcmpTypeMatch(port.number),)
@@ -291,7 +295,7 @@ class _ChainWriter:
                 )
                 yield (NamedPortMatch(protocol, name),)
 
-    def _port_ranges(self, protocol: Protocol, ranges: tuple[tuple[int, int], ...]) -> Match:
+    def _port_ranges_match(self, protocol: Protocol, ranges: tuple[tuple[int, int], ...]) -> Match:
         if len(ranges) == 1:
             return PortRangeMatch(protocol, ranges[0])
         texts = [format_nft_range(str(first), str(last)) for first, last in ranges]
@@ -323,12 +327,12 @@ def _canonical_set_contents(spec: SetContents) -> object:
     if isinstance(spec, NodeAddressesSpec):
         return _sorted_requirements(spec.nodes), spec.is_local, spec.has_mesh_addresses
     if isinstance(spec, ServicePeer):
-        return spec.namespace, spec.name, _sorted_requirements(spec.services)
-    if isinstance(spec, ClusterPeer):
+        return spec.namespace, spec.name, _sorted_requirements(spec.service_selector)
+    if isinstance(spec, MultiClusterPeer):
         return (
-            _sorted_requirements(spec.clusters),
-            _sorted_requirements(spec.pods.namespaces or EVERYTHING),
-            _sorted_requirements(spec.pods.pods),
+            _sorted_requirements(spec.cluster_selector),
+            _sorted_requirements(spec.pod_peer.namespace_selector or EVERYTHING),
+            _sorted_requirements(spec.pod_peer.pod_selector),
             spec.is_in_deny_rule,
         )
     if isinstance(spec, DomainAddressesSpec):

@@ -18,9 +18,9 @@ from weave.npc.ruleset.model import (
     PolicyRuleset,
     PolicySet,
     SetType,
-    admitted_set_name,
+    admitted_ips_set_name,
     dispatch_map_name,
-    domain_rule_set_name,
+    domain_rule_pods_set_name,
     hairpin_set_name,
 )
 
@@ -32,10 +32,10 @@ class SetElement:
     """One element of a set, or of a map if it has a target chain."""
 
     table: TableName
-    name: str
+    set_name: str
     kind: SetType
     key: str
-    chain: str | None = None
+    target_chain: str | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,7 +74,7 @@ def diff_rulesets(old: PolicyRuleset, new: PolicyRuleset) -> RulesetChange:
         if known is not None and known is not nft_set:
             _diff_set(POLICY, name, nft_set.kind, known.elements, nft_set.elements, removed, added)
     for family in FAMILIES:
-        before, after = _set_difference(
+        before, after = _removed_and_added(
             old.policy_selected_addresses.get(family, frozenset()),
             new.policy_selected_addresses.get(family, frozenset()),
         )
@@ -89,7 +89,7 @@ def diff_rulesets(old: PolicyRuleset, new: PolicyRuleset) -> RulesetChange:
         )
         _diff_set(
             ADMISSION,
-            admitted_set_name(family),
+            admitted_ips_set_name(family),
             ADDRESS[family],
             old.admitted_addresses.get(family, frozenset()),
             new.admitted_addresses.get(family, frozenset()),
@@ -99,10 +99,10 @@ def diff_rulesets(old: PolicyRuleset, new: PolicyRuleset) -> RulesetChange:
         if new.diverts_dns_replies:
             _diff_set(
                 POLICY,
-                domain_rule_set_name(family),
+                domain_rule_pods_set_name(family),
                 ADDRESS[family],
-                old.domain_rule_addresses.get(family, frozenset()),
-                new.domain_rule_addresses.get(family, frozenset()),
+                old.pod_ips_with_domain_rules.get(family, frozenset()),
+                new.pod_ips_with_domain_rules.get(family, frozenset()),
                 removed,
                 added,
             )
@@ -133,10 +133,10 @@ def hairpin_elements(addresses: frozenset[str]) -> frozenset[str]:
     return frozenset(f"{address} . {address}" for address in addresses)
 
 
-def _set_difference(old: frozenset[str], new: frozenset[str]) -> tuple[frozenset[str], frozenset[str]]:
+def _removed_and_added(old: frozenset[str], new: frozenset[str]) -> tuple[frozenset[str], frozenset[str]]:
     """Return the removed and the added elements. One pass suffices if elements are only added or only removed."""
     if len(old) > len(new):
-        added, removed = _set_difference(new, old)
+        added, removed = _removed_and_added(new, old)
         return removed, added
     added = new - old
     return frozenset() if len(old) + len(added) == len(new) else old - new, added
@@ -153,7 +153,7 @@ def _diff_set(
 ) -> None:
     if old is new:
         return
-    only_old, only_new = _set_difference(old, new)
+    only_old, only_new = _removed_and_added(old, new)
     removed += [SetElement(table, name, kind, key) for key in sorted(only_old)]
     added += [SetElement(table, name, kind, key) for key in sorted(only_new)]
 

@@ -30,8 +30,14 @@ from weave.npc.policy.model import (
 )
 from weave.npc.policy.selectors import selector_matches
 from weave.npc.ruleset.blocks import format_address
-from weave.npc.ruleset.chains import CompiledChain, compile_policy, compile_tier, deny_chain_name, deny_rules
-from weave.npc.ruleset.membership import NO_LABELS, DomainAddressesSpec, PodAddressesSpec, SetContents, SetMembership
+from weave.npc.ruleset.chains import CompiledChain, build_deny_rules, compile_policy, compile_tier, deny_chain_name
+from weave.npc.ruleset.membership import (
+    NO_LABELS,
+    DomainAddressesSpec,
+    PodAddressesSpec,
+    SetContents,
+    SetElementTracker,
+)
 from weave.npc.ruleset.model import (
     ADDRESS,
     FAMILIES,
@@ -59,39 +65,43 @@ CLUSTER_NAME_SERVERS = PodAddressesSpec(
 class LocalPods:
     """The IP addresses on this host's weave bridge: those of each pod, and those that belong to no pod."""
 
-    pods: Mapping[NamespacedName, tuple[IPAddress, ...]] = field(default_factory=dict)
+    addresses_by_pod: Mapping[NamespacedName, tuple[IPAddress, ...]] = field(default_factory=dict)
     """The local pods that the source has reported, with their actual addresses."""
     non_pod_addresses: frozenset[IPAddress] = frozenset()
     """The addresses of endpoints that are not pods; no policy applies to them."""
-    node: str = ""
+    node_name: str = ""
     """The name of this host in `ClusterSnapshot.nodes`."""
 
 
 @dataclass(frozen=True, slots=True)
-class _SelectingPolicies:
+class _PolicyProfile:
     """The set of policies that select a pod in one direction. Pods with the same set share an nftables chain."""
 
     admin_policies: tuple[ClusterPolicy, ...] = ()
-    policies: tuple[NetworkPolicy, ...] = ()
-    baseline: tuple[ClusterPolicy, ...] = ()
+    network_policies: tuple[NetworkPolicy, ...] = ()
+    baseline_policies: tuple[ClusterPolicy, ...] = ()
 
     @property
-    def has_domains(self) -> bool:
+    def has_domain_rules(self) -> bool:
         """Return whether any of these policies has an egress rule with domain names."""
         peers = (
             *(
                 peer
-                for tiered in (*self.admin_policies, *self.baseline)
+                for tiered in (*self.admin_policies, *self.baseline_policies)
                 for rule in tiered.egress
                 for peer in rule.peers
             ),
-            *(peer for policy in self.policies for rule in policy.egress or () for peer in rule.peers or ()),
+            *(peer for policy in self.network_policies for rule in policy.egress or () for peer in rule.peers or ()),
         )
-        return any(isinstance(peer.addresses if isinstance(peer, ExternalPeer) else peer, DomainPeer) for peer in peers)
+        return any(
+            isinstance(peer.cidr_or_domain if isinstance(peer, ExternalPeer) else peer, DomainPeer) for peer in peers
+        )
 
     @property
     def cache_key(self) -> tuple[tuple[int, ...], ...]:
-        return tuple(tuple(map(id, part)) for part in (self.admin_policies, self.policies, self.baseline))
+        return tuple(
+            tuple(map(id, part)) for part in (self.admin_policies, self.network_policies, self.baseline_policies)
+        )
 
 
 _PodClass = tuple[str, frozenset[tuple[str, str]]]
@@ -111,7 +121,7 @@ class _LocalPod:
     addresses: tuple[IPAddress, ...]
     nft_addresses: tuple[tuple[int, str], ...]
     """The family and the nft syntax of each address."""
-    profiles_by_address: tuple[tuple[str, str, _Identity, _SelectingPolicies], ...]
+    dispatch_map_entries: tuple[tuple[str, str, _Identity, _PolicyProfile], ...]
     """For each address and each direction that has policies: the address, the name of the map, and the profile."""
 
 
@@ -119,7 +129,7 @@ class _LocalPod:
 class _ChainsAndSets:
     """The chains and set definitions of a ruleset: the part that stays the same when pod addresses change."""
 
-    profiles: Mapping[_Identity, _SelectingPolicies] = field(default_factory=dict)
+    profiles: Mapping[_Identity, _PolicyProfile] = field(default_factory=dict)
     """The compiled profiles. They are kept alive so that their identities stay unique."""
     chain_names: dict[_Identity, str] = field(default_factory=dict)
     chains: dict[str, PolicyChain] = field(default_factory=dict)
@@ -128,20 +138,20 @@ class _ChainsAndSets:
     dynamic_sets: dict[str, tuple[SetType, int, SetContents]] = field(default_factory=dict)
     compiled_chains: dict[object, tuple[object, CompiledChain]] = field(default_factory=dict)
     """The compiled chains of policies and tiers, each with its source object."""
-    domain_rule_profiles: frozenset[_Identity] = frozenset()
+    profiles_with_domain_rules: frozenset[_Identity] = frozenset()
     """The profiles that have domain name rules."""
-    domain_sets: Mapping[tuple[str, int], tuple[str, ...]] = field(default_factory=dict)
+    set_names_by_domain: Mapping[tuple[str, int], tuple[str, ...]] = field(default_factory=dict)
 
 
-class Compiler:
+class RulesetCompiler:
     """Compiles cluster state to rulesets, and reuses the results of the previous compilation where possible."""
 
     def __init__(self) -> None:
-        self._membership = SetMembership()
+        self._set_element_tracker = SetElementTracker()
         self._chains_and_sets = _ChainsAndSets()
-        self._identity = ClusterIdentity()
+        self._cluster_identity = ClusterIdentity()
         self._sets: Mapping[str, PolicySet] = {}
-        self._indexed_policies: tuple[object, ...] = ()
+        self._policy_index_cache_key: tuple[object, ...] = ()
         self._policies_by_namespace: dict[str, list[NetworkPolicy]] = {}
         self._policies_by_tier: dict[Tier, list[ClusterPolicy]] = {}
         self._cached_local_pods: dict[NamespacedName, _LocalPod] = {}
@@ -149,25 +159,27 @@ class Compiler:
 
     def compile(self, cluster: ClusterSnapshot, local: LocalPods) -> PolicyRuleset:
         """Return the ruleset for this host."""
-        self._membership.update(cluster, local.node)
-        if cluster.cluster_identity != self._identity:  # the compiled chains depend on it
-            self._identity = cluster.cluster_identity
+        self._set_element_tracker.update(cluster, local.node_name)
+        if cluster.cluster_identity != self._cluster_identity:  # the compiled chains depend on it
+            self._cluster_identity = cluster.cluster_identity
             self._chains_and_sets = _ChainsAndSets()
         self._reindex_policies(cluster)
-        self._cached_local_pods = dict(self._local_pods(cluster, local))
-        governed = [entry for pod in self._cached_local_pods.values() for entry in pod.profiles_by_address]
+        self._cached_local_pods = dict(self._compile_local_pods(cluster, local))
+        governed = [entry for pod in self._cached_local_pods.values() for entry in pod.dispatch_map_entries]
         profiles = {identity: profile for _, _, identity, profile in governed}
         if profiles.keys() != self._chains_and_sets.profiles.keys():
             self._chains_and_sets = self._build_chains_and_sets(profiles)
-            self._membership.retain_sets(spec for _, _, spec in self._chains_and_sets.dynamic_sets.values())
+            self._set_element_tracker.retain_sets(spec for _, _, spec in self._chains_and_sets.dynamic_sets.values())
         dispatch: dict[str, dict[str, str]] = {
             dispatch_map_name(direction, family): {} for direction in Direction for family in FAMILIES
         }
         policed: dict[int, set[str]] = {family: set() for family in FAMILIES}
-        resolving: dict[int, set[str]] = {family: set() for _, family, _ in self._chains_and_sets.domain_rule_profiles}
+        resolving: dict[int, set[str]] = {
+            family: set() for _, family, _ in self._chains_and_sets.profiles_with_domain_rules
+        }
         for address, name, identity, _ in governed:
             _, family, _ = identity
-            if identity in self._chains_and_sets.domain_rule_profiles:
+            if identity in self._chains_and_sets.profiles_with_domain_rules:
                 resolving[family].add(address)
             dispatch[name][address] = self._chains_and_sets.chain_names[identity]
             policed[family].add(address)
@@ -180,13 +192,17 @@ class Compiler:
             _admitted_ips_by_family(self._cached_local_pods.values(), local.non_pod_addresses),
             self._chains_and_sets.denial_reasons,
             {family: frozenset(addresses) for family, addresses in resolving.items()},
-            self._chains_and_sets.domain_sets,
+            self._chains_and_sets.set_names_by_domain,
         )
 
-    def _local_pods(self, cluster: ClusterSnapshot, local: LocalPods) -> Iterator[tuple[NamespacedName, _LocalPod]]:
+    def _compile_local_pods(
+        self, cluster: ClusterSnapshot, local: LocalPods
+    ) -> Iterator[tuple[NamespacedName, _LocalPod]]:
         """Yield the local pods in sorted order. Only new and changed pods are compiled."""
-        classes: dict[_PodClass, dict[Direction, _SelectingPolicies]] = {}
-        for key, addresses in sorted(local.pods.items(), key=lambda entry: (entry[0].namespace, entry[0].name)):
+        classes: dict[_PodClass, dict[Direction, _PolicyProfile]] = {}
+        for key, addresses in sorted(
+            local.addresses_by_pod.items(), key=lambda entry: (entry[0].namespace, entry[0].name)
+        ):
             pod = cluster.pods.get(key)
             known = self._cached_local_pods.get(key)
             if known is not None and known.pod is pod and known.addresses == addresses:
@@ -203,7 +219,7 @@ class Compiler:
         """Return the nftables sets with their current elements. Unchanged sets keep their object identity."""
         filled = dict(self._chains_and_sets.constant_sets)
         for name, (kind, family, spec) in self._chains_and_sets.dynamic_sets.items():
-            elements = self._membership.elements(spec, family)
+            elements = self._set_element_tracker.elements(spec, family)
             known = self._sets.get(name)
             filled[name] = known if known is not None and known.elements is elements else PolicySet(kind, elements)
         return filled
@@ -211,9 +227,11 @@ class Compiler:
     def _reindex_policies(self, cluster: ClusterSnapshot) -> None:
         """Reindex the policies and clear the per-pod cache, if policies or namespaces have changed."""
         state = (cluster.policies, cluster.cluster_policies, cluster.namespaces)
-        if self._indexed_policies and all(old is new for old, new in zip(self._indexed_policies, state, strict=True)):
+        if self._policy_index_cache_key and all(
+            old is new for old, new in zip(self._policy_index_cache_key, state, strict=True)
+        ):
             return
-        self._indexed_policies = state
+        self._policy_index_cache_key = state
         self._cached_local_pods = {}
         self._policies_by_namespace = {}
         for key in sorted(cluster.policies, key=lambda key: (key.namespace, key.name)):
@@ -221,47 +239,48 @@ class Compiler:
         ordered = sorted(cluster.cluster_policies.values(), key=lambda policy: (policy.priority, policy.name))
         self._policies_by_tier = {tier: [policy for policy in ordered if policy.tier is tier] for tier in Tier}
 
-    def _profiles_of(self, pod: Pod, cluster: ClusterSnapshot) -> dict[Direction, _SelectingPolicies]:
-        """Return the policies that select a pod, as one `_SelectingPolicies` for each direction that has policies."""
+    def _profiles_of(self, pod: Pod, cluster: ClusterSnapshot) -> dict[Direction, _PolicyProfile]:
+        """Return the policies that select a pod, as one `_PolicyProfile` for each direction that has policies."""
         home = cluster.namespaces.get(pod.namespace)
         labels = NO_LABELS if home is None else home.labels
         policies = [
             policy
             for policy in self._policies_by_namespace.get(pod.namespace, ())
-            if selector_matches(policy.pods, pod.labels)
+            if selector_matches(policy.pod_selector, pod.labels)
         ]
         tiers = {
             tier: [
                 policy
                 for policy in policies
-                if selector_matches(policy.namespaces, labels) and selector_matches(policy.pods, pod.labels)
+                if selector_matches(policy.namespace_selector, labels)
+                and selector_matches(policy.pod_selector, pod.labels)
             ]
             for tier, policies in self._policies_by_tier.items()
         }
         profiles = {
-            Direction.EGRESS: _SelectingPolicies(
+            Direction.EGRESS: _PolicyProfile(
                 tuple(policy for policy in tiers[Tier.ADMIN] if policy.egress),
                 tuple(policy for policy in policies if policy.egress is not None),
                 tuple(policy for policy in tiers[Tier.BASELINE] if policy.egress),
             ),
-            Direction.INGRESS: _SelectingPolicies(
+            Direction.INGRESS: _PolicyProfile(
                 tuple(policy for policy in tiers[Tier.ADMIN] if policy.ingress),
                 tuple(policy for policy in policies if policy.ingress is not None),
                 tuple(policy for policy in tiers[Tier.BASELINE] if policy.ingress),
             ),
         }
-        return {direction: profile for direction, profile in profiles.items() if profile != _SelectingPolicies()}
+        return {direction: profile for direction, profile in profiles.items() if profile != _PolicyProfile()}
 
-    def _build_chains_and_sets(self, profiles: Mapping[_Identity, _SelectingPolicies]) -> _ChainsAndSets:
+    def _build_chains_and_sets(self, profiles: Mapping[_Identity, _PolicyProfile]) -> _ChainsAndSets:
         made = _ChainsAndSets(profiles)
         users = Counter(
             (direction, family, id(policy))
             for (direction, family, _), profile in profiles.items()
-            for policy in profile.policies
+            for policy in profile.network_policies
         )
         for identity, profile in profiles.items():
             direction, family, _ = identity
-            shared = {policy for policy in map(id, profile.policies) if users[direction, family, policy] > 1}
+            shared = {policy for policy in map(id, profile.network_policies) if users[direction, family, policy] > 1}
             made.chain_names[identity] = self._compile_profile(made, profile, direction, family, shared)
         _add_dns_interception(made)
         return made
@@ -269,7 +288,7 @@ class Compiler:
     def _compile_profile(
         self,
         structure: _ChainsAndSets,
-        profile: _SelectingPolicies,
+        profile: _PolicyProfile,
         direction: Direction,
         family: int,
         shared: Container[int],
@@ -285,17 +304,17 @@ class Compiler:
             if profile.admin_policies
             else []
         )
-        for policy in profile.policies:
+        for policy in profile.network_policies:
             compiled = self._compile_policy(structure, policy, direction, family)
             if id(policy) in shared:
                 structure.chains[compiled.name] = compiled.chain
                 rules.append(NftRule((), Jump(compiled.name), f"{policy.namespace}/{policy.name}"))
             else:
                 rules += compiled.chain.rules
-        if profile.policies:
-            rules += _default_deny_rules(structure, profile.policies, direction, family)
-        elif profile.baseline:
-            rules.append(NftRule((), Jump(self._compile_tier(structure, profile.baseline, direction, family))))
+        if profile.network_policies:
+            rules += _default_deny_rules(structure, profile.network_policies, direction, family)
+        elif profile.baseline_policies:
+            rules.append(NftRule((), Jump(self._compile_tier(structure, profile.baseline_policies, direction, family))))
         chain = PolicyChain(family, tuple(rules))
         name = f"{direction.value}-{short_hash(chain)}"
         structure.chains[name] = chain
@@ -306,7 +325,7 @@ class Compiler:
     ) -> CompiledChain:
         at = (direction, family, id(policy))
         known = structure.compiled_chains.get(at) or self._chains_and_sets.compiled_chains.get(at)
-        compiled = known[1] if known else compile_policy(policy, direction, family, self._identity)
+        compiled = known[1] if known else compile_policy(policy, direction, family, self._cluster_identity)
         return _add_chain(structure, at, policy, compiled)
 
     def _compile_tier(
@@ -314,7 +333,7 @@ class Compiler:
     ) -> str:
         at = (direction, family, *map(id, policies))
         known = structure.compiled_chains.get(at) or self._chains_and_sets.compiled_chains.get(at)
-        compiled = known[1] if known else compile_tier(policies, direction, family, self._identity)
+        compiled = known[1] if known else compile_tier(policies, direction, family, self._cluster_identity)
         tier = _add_chain(structure, at, policies, compiled)
         structure.chains[tier.name] = tier.chain
         return tier.name
@@ -337,12 +356,12 @@ def _add_dns_interception(structure: _ChainsAndSets) -> None:
 
     Add the nftables sets of the cluster's DNS servers, and record which sets receive the IPs of each domain name.
     """
-    structure.domain_rule_profiles = frozenset(
+    structure.profiles_with_domain_rules = frozenset(
         identity
         for identity, profile in structure.profiles.items()
-        if identity[0] is Direction.EGRESS and profile.has_domains
+        if identity[0] is Direction.EGRESS and profile.has_domain_rules
     )
-    if not structure.domain_rule_profiles:
+    if not structure.profiles_with_domain_rules:
         return
     for family in FAMILIES:
         structure.dynamic_sets[dns_server_set_name(family)] = (ADDRESS[family], family, CLUSTER_NAME_SERVERS)
@@ -350,7 +369,7 @@ def _add_dns_interception(structure: _ChainsAndSets) -> None:
     for name, (_, family, contents) in structure.dynamic_sets.items():
         for domain in contents.names if isinstance(contents, DomainAddressesSpec) else ():
             by_set.setdefault((domain, family), []).append(name)
-    structure.domain_sets = {key: tuple(names) for key, names in by_set.items()}
+    structure.set_names_by_domain = {key: tuple(names) for key, names in by_set.items()}
 
 
 def _default_deny_rules(
@@ -362,13 +381,13 @@ def _default_deny_rules(
     `_compile_profile`).
     """
     policy_names = ", ".join(f"{policy.namespace}/{policy.name}" for policy in policies)
-    tag, rules, reason = deny_rules(direction, family, policy_names)
+    tag, rules, reason = build_deny_rules(direction, family, policy_names)
     structure.denial_reasons[tag] = reason
     return rules
 
 
 def _build_local_pod(
-    pod: Pod | None, addresses: tuple[IPAddress, ...], profiles: Mapping[Direction, _SelectingPolicies]
+    pod: Pod | None, addresses: tuple[IPAddress, ...], profiles: Mapping[Direction, _PolicyProfile]
 ) -> _LocalPod:
     texts = tuple((address.version, format_address(address)) for address in addresses)
     return _LocalPod(

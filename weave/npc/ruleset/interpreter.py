@@ -48,7 +48,7 @@ class NewConnectionPacket:
 
 
 @dataclass(frozen=True, slots=True)
-class DirectionOutcome:
+class SimulatedVerdict:
     """The result of simulating the ingress or the egress nftables rules for a packet."""
 
     is_allowed: bool
@@ -56,21 +56,21 @@ class DirectionOutcome:
     """The chain for the address; None if no policy applies to it."""
     deciding_rule_comment: str = ""
     """The comment of the deciding rule; empty if there is none."""
-    denial_tags: tuple[str, ...] = ()
+    denial_nflog_tags: tuple[str, ...] = ()
     """The tags of the reasons for a denial."""
 
 
-def simulate_packet(rules: PolicyRuleset, packet: NewConnectionPacket, direction: Direction) -> DirectionOutcome:
+def simulate_packet(rules: PolicyRuleset, packet: NewConnectionPacket, direction: Direction) -> SimulatedVerdict:
     """Simulate the nftables rules of one direction (ingress or egress) for a packet, and return the verdict."""
     address = packet.source if direction is Direction.EGRESS else packet.destination
     profile = rules.dispatch_maps.get(dispatch_map_name(direction, address.version), {}).get(str(address))
     if profile is None:
-        return DirectionOutcome(is_allowed=True)
+        return SimulatedVerdict(is_allowed=True)
     decided = _run_chain(rules, rules.chains[profile], packet, ())
     if decided is None:
-        return DirectionOutcome(is_allowed=True, profile_chain=profile)
+        return SimulatedVerdict(is_allowed=True, profile_chain=profile)
     rule, tags = decided
-    return DirectionOutcome(not isinstance(rule.verdict, CountAndDrop), profile, rule.comment, tags)
+    return SimulatedVerdict(not isinstance(rule.verdict, CountAndDrop), profile, rule.comment, tags)
 
 
 _Decided = tuple[NftRule, tuple[str, ...]]

@@ -14,9 +14,9 @@ from typing import TypeVar
 from weave.npc.policy.joined import joined_cluster_addresses
 from weave.npc.policy.model import (
     SERVICE_ACCOUNT_LABEL,
-    ClusterPeer,
     ClusterSnapshot,
     Labels,
+    MultiClusterPeer,
     NamespacedName,
     Node,
     Operator,
@@ -72,7 +72,7 @@ class DomainAddressesSpec:
 
 
 Counted = PodAddressesSpec | NodeAddressesSpec | NamedPortAddressesSpec
-SetContents = Counted | DomainAddressesSpec | ServicePeer | ClusterPeer
+SetContents = Counted | DomainAddressesSpec | ServicePeer | MultiClusterPeer
 
 
 @dataclass(eq=False, slots=True)
@@ -83,7 +83,7 @@ class _RefCountedSet:
     refcounts: dict[int, Counter[str]] = field(default_factory=lambda: {family: Counter() for family in FAMILIES})
     cached_elements: dict[int, frozenset[str]] = field(default_factory=dict)
 
-    def add(self, family: int, element: str, delta: int) -> None:
+    def adjust_refcount(self, family: int, element: str, delta: int) -> None:
         count = self.refcounts[family]
         count[element] += delta
         if count[element] == 0:
@@ -97,20 +97,20 @@ class _RefCountedSet:
         return elements
 
 
-class SetMembership:
+class SetElementTracker:
     """Maintains the elements of the nftables sets that the current ruleset uses."""
 
     def __init__(self) -> None:
         self._cluster = ClusterSnapshot()
         self._address_sets: dict[Counted, _RefCountedSet] = {}
-        self._sets_by_index_key: dict[tuple[str | None, Pair | None], dict[_RefCountedSet, None]] = {}
+        self._sets_by_namespace_and_label: dict[tuple[str | None, Pair | None], dict[_RefCountedSet, None]] = {}
         self._named_port_sets: dict[str, dict[Protocol, _RefCountedSet]] = {}
-        self._pods: dict[str, dict[Pair | None, dict[NamespacedName, None]]] = {}
+        self._pods_by_namespace_and_label: dict[str, dict[Pair | None, dict[NamespacedName, None]]] = {}
         """The pods by namespace and label. The label None lists all pods of the namespace."""
         self._element_cache: dict[tuple[SetContents, int], tuple[list[object], frozenset[str]]] = {}
         """For each set of domain names, services or other clusters: its inputs, and the elements built from them."""
-        self._backends: dict[ServicePeer, ServiceBackends] = {}
-        self._node = ""
+        self._backends_by_service: dict[ServicePeer, ServiceBackends] = {}
+        self._local_node_name = ""
 
     def update(self, cluster: ClusterSnapshot, node: str) -> None:
         """Update the set elements for the objects that changed since the last call. `node` is the local node's name."""
@@ -122,19 +122,23 @@ class SetMembership:
             if _namespace_labels(old, name) != _namespace_labels(cluster, name)
         }
         touched = dict.fromkeys(_changed_keys(old.pods, cluster.pods))
-        touched.update((key, None) for name in sorted(moved) for key in self._pods.get(name, {}).get(None, ()))
+        touched.update(
+            (key, None)
+            for name in sorted(moved)
+            for key in self._pods_by_namespace_and_label.get(name, {}).get(None, ())
+        )
         for key in touched:
             if key in old.pods:
                 self._update_pod_in_sets(old.pods[key], _namespace_labels(old, key.namespace), -1)
             if key in cluster.pods:
                 self._update_pod_in_sets(cluster.pods[key], _namespace_labels(cluster, key.namespace), +1)
-        if node != self._node:
-            self._node = node
+        if node != self._local_node_name:
+            self._local_node_name = node
             self._address_sets = {
                 spec: group for spec, group in self._address_sets.items() if not isinstance(spec, NodeAddressesSpec)
             }
         if old.services is not cluster.services or old.endpoint_slices is not cluster.endpoint_slices:
-            self._backends = {}
+            self._backends_by_service = {}
         if old.nodes is not cluster.nodes:
             self._update_nodes(old.nodes, cluster.nodes)
 
@@ -144,7 +148,7 @@ class SetMembership:
             return self._domain_elements(spec, family)
         if isinstance(spec, ServicePeer):
             return self._service_elements(spec, family)
-        if isinstance(spec, ClusterPeer):
+        if isinstance(spec, MultiClusterPeer):
             return self._remote_cluster_elements(spec, family)
         group = self._address_sets.get(spec)
         if group is None:
@@ -152,7 +156,7 @@ class SetMembership:
         return group.elements(family)
 
     def _domain_elements(self, spec: DomainAddressesSpec, family: int) -> frozenset[str]:
-        parts = [self._cluster.domains.get(name, frozenset()) for name in spec.names]
+        parts = [self._cluster.addresses_by_domain.get(name, frozenset()) for name in spec.names]
         known = self._element_cache.get((spec, family))
         if known is None or not all(map(is_, known[0], parts)):
             elements = frozenset(
@@ -161,8 +165,8 @@ class SetMembership:
             known = self._element_cache[spec, family] = (list(parts), elements)
         return known[1]
 
-    def _remote_cluster_elements(self, spec: ClusterPeer, family: int) -> frozenset[str]:
-        endpoints = self._cluster.joined_endpoints
+    def _remote_cluster_elements(self, spec: MultiClusterPeer, family: int) -> frozenset[str]:
+        endpoints = self._cluster.joined_cluster_endpoints
         known = self._element_cache.get((spec, family))
         if known is None or known[0][0] is not endpoints:
             elements = frozenset(
@@ -174,9 +178,9 @@ class SetMembership:
         return known[1]
 
     def _service_elements(self, spec: ServicePeer, family: int) -> frozenset[str]:
-        if spec not in self._backends:
-            self._backends[spec] = backends_of(spec, self._cluster)
-        backends = self._backends[spec]
+        if spec not in self._backends_by_service:
+            self._backends_by_service[spec] = backends_of(spec, self._cluster)
+        backends = self._backends_by_service[spec]
         pods = [
             self.elements(PodAddressesSpec(namespace, None, selector), family)
             for namespace, selector in backends.pod_selectors
@@ -192,10 +196,12 @@ class SetMembership:
     def retain_sets(self, used: Iterable[SetContents]) -> None:
         """Remove all sets that are no longer in use."""
         kept = set(used)
-        self._backends = {spec: backends for spec, backends in self._backends.items() if spec in kept}
+        self._backends_by_service = {
+            spec: backends for spec, backends in self._backends_by_service.items() if spec in kept
+        }
         kept.update(
             PodAddressesSpec(namespace, None, selector)
-            for backends in self._backends.values()
+            for backends in self._backends_by_service.values()
             for namespace, selector in backends.pod_selectors
         )
         self._element_cache = {key: cached for key, cached in self._element_cache.items() if key[0] in kept}
@@ -203,7 +209,7 @@ class SetMembership:
             group = self._address_sets.pop(spec)
             if isinstance(spec, PodAddressesSpec):
                 for hint in _selector_index_keys(spec.pods):
-                    _remove_from_index(self._sets_by_index_key, (spec.namespace, hint), group)
+                    _remove_from_index(self._sets_by_namespace_and_label, (spec.namespace, hint), group)
             elif isinstance(spec, NamedPortAddressesSpec):
                 _remove_from_index(self._named_port_sets, spec.name, spec.protocol)
 
@@ -211,7 +217,7 @@ class SetMembership:
         group = self._address_sets[spec] = _RefCountedSet(spec)
         if isinstance(spec, NodeAddressesSpec):
             for node in self._cluster.nodes.values():
-                _update_node_refcounts(group, node, self._node, +1)
+                _update_node_refcounts(group, node, self._local_node_name, +1)
             return group
         if isinstance(spec, NamedPortAddressesSpec):
             self._named_port_sets.setdefault(spec.name, {})[spec.protocol] = group
@@ -219,7 +225,7 @@ class SetMembership:
                 _update_named_port_refcounts(group, spec, pod, +1)
             return group
         for hint in _selector_index_keys(spec.pods):
-            self._sets_by_index_key.setdefault((spec.namespace, hint), {})[group] = None
+            self._sets_by_namespace_and_label.setdefault((spec.namespace, hint), {})[group] = None
         for key in self._candidate_pods(spec):
             _update_pod_refcounts(
                 group, spec, self._cluster.pods[key], _namespace_labels(self._cluster, key.namespace), +1
@@ -229,17 +235,17 @@ class SetMembership:
     def _candidate_pods(self, spec: PodAddressesSpec) -> Iterator[NamespacedName]:
         """Yield each pod that may match the selectors in `spec`, once."""
         hints = _selector_index_keys(spec.pods)
-        for name in self._pods if spec.namespace is None else (spec.namespace,):
+        for name in self._pods_by_namespace_and_label if spec.namespace is None else (spec.namespace,):
             if spec.namespaces is None or selector_matches(spec.namespaces, _namespace_labels(self._cluster, name)):
                 for hint in hints:
-                    yield from self._pods.get(name, {}).get(hint, ())
+                    yield from self._pods_by_namespace_and_label.get(name, {}).get(hint, ())
 
     def _update_pod_in_sets(self, pod: Pod, namespace: Labels, delta: int) -> None:
         self._index_pod(pod, delta)
         groups: dict[_RefCountedSet, None] = {}
         for home in (pod.namespace, None):
             for pair in (None, *pod.labels.items()):
-                groups.update(self._sets_by_index_key.get((home, pair), {}))
+                groups.update(self._sets_by_namespace_and_label.get((home, pair), {}))
         for group in groups:
             assert isinstance(group.spec, PodAddressesSpec)
             _update_pod_refcounts(group, group.spec, pod, namespace, delta)
@@ -250,14 +256,14 @@ class SetMembership:
 
     def _index_pod(self, pod: Pod, delta: int) -> None:
         key = NamespacedName(pod.namespace, pod.name)
-        index = self._pods.setdefault(pod.namespace, {})
+        index = self._pods_by_namespace_and_label.setdefault(pod.namespace, {})
         for place in (None, *pod.labels.items()):
             if delta > 0:
                 index.setdefault(place, {})[key] = None
                 continue
             _remove_from_index(index, place, key)
         if not index:
-            del self._pods[pod.namespace]
+            del self._pods_by_namespace_and_label[pod.namespace]
 
     def _update_nodes(self, old: Mapping[str, Node], new: Mapping[str, Node]) -> None:
         for group in self._address_sets.values():
@@ -265,9 +271,9 @@ class SetMembership:
                 continue
             for name in _changed_keys(old, new):
                 if name in old:
-                    _update_node_refcounts(group, old[name], self._node, -1)
+                    _update_node_refcounts(group, old[name], self._local_node_name, -1)
                 if name in new:
-                    _update_node_refcounts(group, new[name], self._node, +1)
+                    _update_node_refcounts(group, new[name], self._local_node_name, +1)
 
 
 def _changed_keys(old: Mapping[Name, Value], new: Mapping[Name, Value]) -> Iterator[Name]:
@@ -314,7 +320,7 @@ def _update_pod_refcounts(
     if spec.namespaces is not None and not selector_matches(spec.namespaces, namespace):
         return
     for address in pod.addresses:
-        group.add(address.version, format_address(address), delta)
+        group.adjust_refcount(address.version, format_address(address), delta)
 
 
 def _update_named_port_refcounts(group: _RefCountedSet, spec: NamedPortAddressesSpec, pod: Pod, delta: int) -> None:
@@ -323,7 +329,7 @@ def _update_named_port_refcounts(group: _RefCountedSet, spec: NamedPortAddresses
     for port in pod.ports:
         if port.name == spec.name and port.protocol is spec.protocol:
             for address in pod.addresses:
-                group.add(address.version, f"{format_address(address)} . {port.port}", delta)
+                group.adjust_refcount(address.version, f"{format_address(address)} . {port.port}", delta)
 
 
 def _update_node_refcounts(group: _RefCountedSet, node: Node, local: str, delta: int) -> None:
@@ -331,4 +337,4 @@ def _update_node_refcounts(group: _RefCountedSet, node: Node, local: str, delta:
     if not selector_matches(group.spec.nodes, node.labels) or (group.spec.is_local and node.name != local):
         return
     for address in node.all_addresses if group.spec.has_mesh_addresses else node.addresses:
-        group.add(address.version, format_address(address), delta)
+        group.adjust_refcount(address.version, format_address(address), delta)

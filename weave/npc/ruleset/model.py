@@ -211,7 +211,7 @@ class ProxyRedirects:
 
     proxy_mac: str
     """The proxy's MAC, which changes at each start."""
-    bridge_ports: Mapping[str, int]
+    bridge_port_ifindexes: Mapping[str, int]
     """The ifindex of each bridge port except the proxy's, by name. A recreated port needs new rules."""
     bypass_ranges_by_server: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
     """For each local server (`address . port`), the client ranges that bypass the proxy."""
@@ -222,7 +222,7 @@ class ProxyRedirects:
     """The MAC of the bridge, to which containers send packets for external destinations."""
     local_addresses: tuple[str, ...] = ()
     """The addresses of the local containers."""
-    host_ips: Mapping[str, str] = field(default_factory=dict)
+    host_ip_by_container_ip: Mapping[str, str] = field(default_factory=dict)
     """For each local container address, the host's address in the same subnet: the source of masqueraded clients."""
     tls_ports: tuple[int, ...] = ()
     """The server ports on which a rule allows TLS by server name."""
@@ -230,9 +230,9 @@ class ProxyRedirects:
     """The bridge port of each local server (`address . port`), where it is known."""
 
     @property
-    def container_ports(self) -> list[str]:
+    def container_bridge_ports(self) -> list[str]:
         """Return the names of the containers' bridge ports, sorted."""
-        return sorted(name for name in self.bridge_ports if name.startswith("vethwe"))
+        return sorted(name for name in self.bridge_port_ifindexes if name.startswith("vethwe"))
 
 
 @dataclass(frozen=True, slots=True)
@@ -250,9 +250,9 @@ class PolicyRuleset:
     """For each family, the addresses of this host that are admitted."""
     denial_reasons: Mapping[str, DenialReason] = field(default_factory=dict)
     """The reasons for denials, by tag."""
-    domain_rule_addresses: Mapping[int, frozenset[str]] = field(default_factory=dict)
+    pod_ips_with_domain_rules: Mapping[int, frozenset[str]] = field(default_factory=dict)
     """For each family, the addresses with rules by domain name. DNS replies to them are delayed."""
-    domain_sets: Mapping[tuple[str, int], tuple[str, ...]] = field(default_factory=dict)
+    set_names_by_domain: Mapping[tuple[str, int], tuple[str, ...]] = field(default_factory=dict)
     """The sets with the addresses of each name or wildcard, by family."""
 
     proxy_redirects: ProxyRedirects | None = None
@@ -261,7 +261,7 @@ class PolicyRuleset:
     @property
     def diverts_dns_replies(self) -> bool:
         """Return whether DNS replies are diverted to the controller, which domain name rules require."""
-        return any(self.domain_rule_addresses.values())
+        return any(self.pod_ips_with_domain_rules.values())
 
 
 FAMILIES = (4, 6)
@@ -285,7 +285,7 @@ def hairpin_set_name(family: int) -> str:
     return f"itself{family}"
 
 
-def domain_rule_set_name(family: int) -> str:
+def domain_rule_pods_set_name(family: int) -> str:
     """Return the name of the nftables set of pod addresses that have domain name rules."""
     return f"resolving{family}"
 
@@ -295,7 +295,7 @@ def dns_server_set_name(family: int) -> str:
     return f"nameservers{family}"
 
 
-def admitted_set_name(family: int) -> str:
+def admitted_ips_set_name(family: int) -> str:
     """Return the name of the nftables set of local IPs that may send and receive on the containers' bridge ports."""
     return f"admitted{family}"
 

@@ -56,10 +56,10 @@ from weave.npc.ruleset.model import (
     PortSetMatch,
     Return,
     RuleAction,
-    admitted_set_name,
+    admitted_ips_set_name,
     dispatch_map_name,
     dns_server_set_name,
-    domain_rule_set_name,
+    domain_rule_pods_set_name,
     hairpin_set_name,
 )
 
@@ -106,7 +106,7 @@ def render_ruleset(
             )
     if ruleset.diverts_dns_replies:
         lines += _dns_diversion_lines(ruleset, is_reading_dns_replies=is_reading_dns_replies)
-    lines += _admission_rule_lines(ruleset, port_prefix, multicast=multicast)
+    lines += _bridge_port_filter_lines(ruleset, port_prefix, multicast=multicast)
     return "\n".join(lines) + "\n"
 
 
@@ -176,10 +176,10 @@ def _render_policy_base_chains(ruleset: PolicyRuleset, bridge: str, *, multicast
         yield _render_base_chain(POLICY, f"stage-{name}")
         yield f"add rule {at} stage-{name} icmpv6 type {_NEIGHBOURS} accept"
         if direction is Direction.EGRESS:
-            yield from _multicast_lines(f"{at} stage-{name}", bridge, multicast=multicast)
+            yield from _multicast_rule_lines(f"{at} stage-{name}", bridge, multicast=multicast)
             yield f"add rule {at} stage-{name} ct state invalid,untracked jump strays"
         yield f"add rule {at} stage-{name} ct state related meta l4proto {{ icmp, icmpv6 }} accept"
-        side = _conntrack_address(
+        side = _conntrack_address_template(
             ConnectionSide.SOURCE if direction is Direction.EGRESS else ConnectionSide.DESTINATION
         )
         for family in FAMILIES:
@@ -214,10 +214,10 @@ def _dns_diversion_lines(ruleset: PolicyRuleset, *, is_reading_dns_replies: bool
     yield f"add rule {ADMISSION} drop_diverted meta mark {DIVERTED} drop"
     yield f"add chain {at} replies"
     for family in FAMILIES:
-        name = domain_rule_set_name(family)
+        name = domain_rule_pods_set_name(family)
         protocol = _PROTOCOL[family]
         yield f"add set {at} {name} {{ type {ADDRESS[family].value}; }}"
-        yield from _render_elements("add", POLICY, name, ruleset.domain_rule_addresses.get(family, frozenset()))
+        yield from _render_elements("add", POLICY, name, ruleset.pod_ips_with_domain_rules.get(family, frozenset()))
         rule = f"add rule {at} replies ct original {protocol} saddr @{name}"
         yield f"{rule} fib saddr type local goto delay"
         yield f"{rule} ct reply {protocol} saddr @{dns_server_set_name(family)} goto delay"
@@ -229,7 +229,7 @@ def _dns_diversion_lines(ruleset: PolicyRuleset, *, is_reading_dns_replies: bool
         )
 
 
-def _multicast_lines(chain: str, bridge: str, *, multicast: bool) -> Iterator[str]:
+def _multicast_rule_lines(chain: str, bridge: str, *, multicast: bool) -> Iterator[str]:
     """Yield rules that accept or drop all multicast, because policies cannot select multicast receivers.
 
     Each rule tests the destination IP before the interface name, because comparing a name is slower.
@@ -240,7 +240,7 @@ def _multicast_lines(chain: str, bridge: str, *, multicast: bool) -> Iterator[st
         )
 
 
-def _admission_rule_lines(ruleset: PolicyRuleset, port_prefix: str, *, multicast: bool) -> Iterator[str]:
+def _bridge_port_filter_lines(ruleset: PolicyRuleset, port_prefix: str, *, multicast: bool) -> Iterator[str]:
     """Yield the rules that limit container ports to ARP and to the IP traffic of the addresses in `admitted_addresses`.
 
     All other protocols are dropped, because policies cannot filter them.
@@ -249,16 +249,17 @@ def _admission_rule_lines(ruleset: PolicyRuleset, port_prefix: str, *, multicast
     port = f'{_quote(port_prefix)[:-1]}*"'
     yield f"add counter {at} strays"
     for family in FAMILIES:
-        yield f"add set {at} {admitted_set_name(family)} {{ type {ADDRESS[family].value}; }}"
+        yield f"add set {at} {admitted_ips_set_name(family)} {{ type {ADDRESS[family].value}; }}"
         yield from _render_elements(
-            "add", ADMISSION, admitted_set_name(family), ruleset.admitted_addresses.get(family, frozenset())
+            "add", ADMISSION, admitted_ips_set_name(family), ruleset.admitted_addresses.get(family, frozenset())
         )
     for name, device, end in (("sending", "iifname", "saddr"), ("receiving", "oifname", "daddr")):
         yield f"add chain {at} {name}-port"
         rule = f"add rule {at} {name}-port"
         yield f"{rule} ether type arp accept"
         for family in FAMILIES:
-            yield f"{rule} ether type {_PROTOCOL[family]} {_PROTOCOL[family]} {end} @{admitted_set_name(family)} accept"
+            protocol = _PROTOCOL[family]
+            yield f"{rule} ether type {protocol} {protocol} {end} @{admitted_ips_set_name(family)} accept"
         yield f"{rule} ether type ip6 icmpv6 type {_NEIGHBOURS} accept"
         if multicast:
             source = "ip6 saddr fe80::/10 " if end == "saddr" else ""
@@ -294,10 +295,10 @@ def render_rule(rule: NftRule, family: int) -> str:
 
 
 def _render_match(match: Match, family: int) -> str:
-    reached = _conntrack_address(ConnectionSide.DESTINATION).format(_PROTOCOL[family])
+    reached = _conntrack_address_template(ConnectionSide.DESTINATION).format(_PROTOCOL[family])
     match match:
         case AddressInSetMatch(end, name):
-            return f"{_conntrack_address(end).format(_PROTOCOL[family])} @{name}"
+            return f"{_conntrack_address_template(end).format(_PROTOCOL[family])} @{name}"
         case HttpProxyMarkMatch():  # unless the host has applied DNAT after the proxy
             return f"meta mark & {FROM_PROXY} == {FROM_PROXY} ct status & dnat != dnat"
         case NotMasqueradedMatch(
@@ -305,7 +306,7 @@ def _render_match(match: Match, family: int) -> str:
         ):  # not `ct status snat`, which is also set when NAT changes only a clashing source port
             return f"meta mark & {FROM_PROXY} == 0 ct reply {_PROTOCOL[family]} daddr @{pods}"
         case NotInSet(end, name):
-            return f"{_conntrack_address(end).format(_PROTOCOL[family])} != @{name}"
+            return f"{_conntrack_address_template(end).format(_PROTOCOL[family])} != @{name}"
         case PortRangeMatch(protocol, None):
             return f"meta l4proto {protocol.value.lower()}"
         case PortRangeMatch(protocol, ports):
@@ -318,7 +319,7 @@ def _render_match(match: Match, family: int) -> str:
         case IcmpTypeMatch(number):  # conntrack stores the request's type and code in place of the destination port
             return f"meta l4proto {_ICMP[family]} ct original proto-dst {number << 8}-{number << 8 | 0xFF}"
         case HairpinMatch():
-            source = _conntrack_address(ConnectionSide.SOURCE).format(_PROTOCOL[family])
+            source = _conntrack_address_template(ConnectionSide.SOURCE).format(_PROTOCOL[family])
             return f"{source} . {reached} @{hairpin_set_name(family)}"
         case never:
             assert_never(never)
@@ -345,7 +346,7 @@ def _render_verdict(verdict: RuleAction) -> str:
             assert_never(never)
 
 
-def _conntrack_address(side: ConnectionSide) -> str:
+def _conntrack_address_template(side: ConnectionSide) -> str:
     """Return the conntrack expression for a connection's source or destination; `{}` stands for the family."""
     return "ct original {} saddr" if side is ConnectionSide.SOURCE else "ct reply {} saddr"
 
@@ -353,8 +354,8 @@ def _conntrack_address(side: ConnectionSide) -> str:
 def _render_grouped_elements(verb: str, elements: Iterable[SetElement]) -> Iterator[str]:
     groups: dict[tuple[TableName, str], list[str]] = {}
     for element in elements:
-        suffix = "" if element.chain is None else f" : goto {element.chain}"
-        groups.setdefault((element.table, element.name), []).append(element.key + suffix)
+        suffix = "" if element.target_chain is None else f" : goto {element.target_chain}"
+        groups.setdefault((element.table, element.set_name), []).append(element.key + suffix)
     for (table, name), keys in groups.items():
         yield from _render_elements(verb, table, name, keys)
 

@@ -12,7 +12,7 @@ from itertools import pairwise
 from weave.addresses import EVERYWHERE, IPAddress, IPNetwork, int_to_address, ip_network
 from weave.npc.policy.groups import (
     EndpointGroup,
-    GroupKind,
+    EndpointGroupKind,
     collect_references,
     group_endpoints,
     group_learned_addresses,
@@ -51,9 +51,9 @@ class PortHttpRules:
     """The allowed requests for each peer group that has any access; None allows everything."""
     unfiltered_client_ranges: tuple[str, ...] = ()
     """For ingress, the client ranges that may send any request."""
-    proxied_ranges: tuple[str, ...] = ()
+    proxied_server_ranges: tuple[str, ...] = ()
     """For egress, the server ranges to which only certain requests are allowed."""
-    allows_tls: bool = False
+    has_sni_rules: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,17 +62,17 @@ class HttpRuleset:
 
     ingress_rules: Mapping[tuple[IPAddress, int], PortHttpRules] = field(default_factory=dict)
     """The ingress rules, by pod address and TCP port."""
-    client_groups: Mapping[IPNetwork, int] = field(default_factory=dict)
+    client_group_by_cidr: Mapping[IPNetwork, int] = field(default_factory=dict)
     """The group of each client, by longest prefix match."""
     egress_rules: Mapping[tuple[IPAddress, int], PortHttpRules] = field(default_factory=dict)
     """The egress rules, by pod address and the servers' TCP port."""
-    server_groups: Mapping[IPNetwork, int] = field(default_factory=dict)
+    server_group_by_cidr: Mapping[IPNetwork, int] = field(default_factory=dict)
     """The group of each server of an egress rule, by longest prefix match."""
-    domains: frozenset[str] = frozenset()
+    egress_domains: frozenset[str] = frozenset()
     """The domain names in the egress HTTP rules."""
 
     def __bool__(self) -> bool:
-        return bool(self.ingress_rules or self.egress_rules or self.domains)
+        return bool(self.ingress_rules or self.egress_rules or self.egress_domains)
 
     @property
     def tls_ports(self) -> tuple[int, ...]:
@@ -83,7 +83,7 @@ class HttpRuleset:
                     port
                     for ports in (self.ingress_rules, self.egress_rules)
                     for (_, port), requests in ports.items()
-                    if requests.allows_tls
+                    if requests.has_sni_rules
                 }
             )
         )
@@ -127,7 +127,7 @@ def _compile_http_rules(
     cluster = everything.snapshot
     pod_ports: list[tuple[IPAddress, int, Pod]] = []
     relevant: dict[NamespacedName, NetworkPolicy] = {}
-    for key in sorted(local.pods, key=str):
+    for key in sorted(local.addresses_by_pod, key=str):
         pod = cluster.pods.get(key)
         governing = [] if pod is None or pod.host_network else everything.selecting_policies(pod, direction)
         if pod is None or not any(has_http_rules(policy, direction) for policy in governing):
@@ -135,7 +135,7 @@ def _compile_http_rules(
         relevant |= {NamespacedName(policy.namespace, policy.name): policy for policy in governing}
         pod_ports += [
             (address, port, pod)
-            for address in local.pods[key]
+            for address in local.addresses_by_pod[key]
             for port in sorted(ports_with_http_rules(governing, pod, direction))
         ]
     has_node_peers = direction is Direction.EGRESS or any(
@@ -160,8 +160,8 @@ def _compile_http_rules(
         for rule in rules_of(policy, direction) or ()
         if rule.allowed_requests
         for peer in rule.peers or ()
-        if isinstance(peer, ExternalPeer) and isinstance(peer.addresses, DomainPeer)
-        for name in peer.addresses.names
+        if isinstance(peer, ExternalPeer) and isinstance(peer.cidr_or_domain, DomainPeer)
+        for name in peer.cidr_or_domain.names
     }
     return ports, peers, frozenset(domains)
 
@@ -171,37 +171,37 @@ class _HttpRuleCompiler:
 
     def __init__(self, filtering: PolicyIndex, family: int, direction: Direction, hosts: Sequence[IPAddress]) -> None:
         mentions = collect_references([filtering.snapshot])
-        self._groups = [
+        self._endpoint_groups = [
             group
             for group in group_endpoints(filtering.snapshot, mentions, family)
-            if group.kind in (GroupKind.PODS, GroupKind.ADDRESSES)
-            and not (group.endpoint.pod and group.endpoint.pod.host_network)
+            if group.kind in (EndpointGroupKind.PODS, EndpointGroupKind.ADDRESSES)
+            and not (group.representative.pod and group.representative.pod.host_network)
         ]
         self._family = family
         self._direction = direction
         if direction is Direction.EGRESS:
-            self._groups += group_learned_addresses(filtering.snapshot, mentions, family)
-        self._groups += group_node_addresses(filtering.snapshot, mentions, family)
+            self._endpoint_groups += group_learned_addresses(filtering.snapshot, mentions, family)
+        self._endpoint_groups += group_node_addresses(filtering.snapshot, mentions, family)
         self._external, pods = (
             {
                 network: index
-                for index, group in enumerate(self._groups)
+                for index, group in enumerate(self._endpoint_groups)
                 if group.kind is kind
                 for network in _endpoint_group_cidrs(group, filtering.snapshot, family)
             }
-            for kind in (GroupKind.ADDRESSES, GroupKind.PODS)
+            for kind in (EndpointGroupKind.ADDRESSES, EndpointGroupKind.PODS)
         )
-        self._peers = self._external | pods
+        self._peer_group_by_cidr = self._external | pods
         if direction is Direction.INGRESS:
             # The steering rules restore the address of a masqueraded client, unless SNAT chose an unexpected host
             # address. So the host's addresses get no more access than any external address.
-            others = self._peers.get(EVERYWHERE[family], len(self._groups))
-            self._peers |= {ip_network(format_address(address)): others for address in hosts}
-        self._matrix = ReachabilityMatrix(filtering, self._groups, ())
+            others = self._peer_group_by_cidr.get(EVERYWHERE[family], len(self._endpoint_groups))
+            self._peer_group_by_cidr |= {ip_network(format_address(address)): others for address in hosts}
+        self._matrix = ReachabilityMatrix(filtering, self._endpoint_groups, ())
 
     def compile(self, pod_ports: Sequence[tuple[IPAddress, int, Pod]]) -> tuple[_Ports, _Peers]:
         """Return the HTTP rules for each (address, port, pod) in `pod_ports`, and the peer group of each CIDR block."""
-        places = {member: index for index, group in enumerate(self._groups) for member in group.members}
+        places = {member: index for index, group in enumerate(self._endpoint_groups) for member in group.member_names}
         alike: dict[tuple[int, int], PortHttpRules | None] = {}
         ports = {}
         for address, port, pod in pod_ports:
@@ -211,7 +211,7 @@ class _HttpRuleCompiler:
             requests = alike[key]
             if requests is not None:
                 ports[address, port] = requests
-        return _merge_peer_groups(ports, self._peers, self._family)
+        return _merge_peer_groups(ports, self._peer_group_by_cidr, self._family)
 
     def _compile_port(self, index: int, port: int) -> PortHttpRules | None:
         """Return the HTTP requests allowed on `port` between the pod group `index` and each peer group.
@@ -225,8 +225,8 @@ class _HttpRuleCompiler:
                 opened.setdefault(group, []).append((policy, pattern))
         if not (candidates if self._direction is Direction.INGRESS else opened):
             return None
-        free = {group for group in range(len(self._groups)) if not candidates >> group & 1}
-        pod = self._groups[index].endpoint.pod
+        free = {group for group in range(len(self._endpoint_groups)) if not candidates >> group & 1}
+        pod = self._endpoint_groups[index].representative.pod
         assert pod is not None
         governing = (
             policy
@@ -240,17 +240,21 @@ class _HttpRuleCompiler:
             return PortHttpRules(
                 names,
                 allowed,
-                unfiltered_client_ranges=_endpoint_group_ip_ranges(self._peers, free),
-                allows_tls=allows_tls,
+                unfiltered_client_ranges=_endpoint_group_ip_ranges(self._peer_group_by_cidr, free),
+                has_sni_rules=allows_tls,
             )
         # Without pods, the ranges do not change whenever a pod starts.
-        pods = {group for group in bit_indexes(candidates) if self._groups[group].kind is GroupKind.PODS}
+        pods = {
+            group for group in bit_indexes(candidates) if self._endpoint_groups[group].kind is EndpointGroupKind.PODS
+        }
         proxied = (
             _endpoint_group_ip_ranges(self._external, set(opened))
             if pods.isdisjoint(opened)
-            else _endpoint_group_ip_ranges(self._peers, pods | set(opened))
+            else _endpoint_group_ip_ranges(self._peer_group_by_cidr, pods | set(opened))
         )
-        return PortHttpRules(names, allowed, proxied_ranges=proxied, allows_tls=allows_tls) if proxied else None
+        return (
+            PortHttpRules(names, allowed, proxied_server_ranges=proxied, has_sni_rules=allows_tls) if proxied else None
+        )
 
 
 def _merge_peer_groups(ports: _Ports, peers: _Peers, family: int) -> tuple[_Ports, _Peers]:
@@ -282,9 +286,9 @@ def _merge_peer_groups(ports: _Ports, peers: _Peers, family: int) -> tuple[_Port
 
 
 def _endpoint_group_cidrs(group: EndpointGroup, cluster: ClusterSnapshot, family: int) -> list[IPNetwork]:
-    if group.kind is GroupKind.ADDRESSES:
-        return [ip_network(member) if "/" in member else EVERYWHERE[family] for member in group.members]
-    pods = (cluster.pods[NamespacedName(*member.split("/", 1))] for member in group.members)
+    if group.kind is EndpointGroupKind.ADDRESSES:
+        return [ip_network(member) if "/" in member else EVERYWHERE[family] for member in group.member_names]
+    pods = (cluster.pods[NamespacedName(*member.split("/", 1))] for member in group.member_names)
     return [
         ip_network(format_address(address)) for pod in pods for address in pod.addresses if address.version == family
     ]

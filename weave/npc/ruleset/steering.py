@@ -46,10 +46,10 @@ from weave.npc.ruleset.steering_support import (
     PROTOCOL,
     create_set_or_map_commands,
     family_of,
-    inet_table_lines,
-    mark_match,
-    mark_statement,
+    fwmark_match,
     proxy_bypass_guard_commands,
+    proxy_mark_table_commands,
+    set_fwmark_statement,
 )
 
 MAX_PORTS_PER_CHAIN = 255
@@ -97,7 +97,7 @@ def proxy_redirect_commands(
         yield from (f"delete table {table}" for table in (STEERING, UNSTEERED, OWN))
         return
     if old is not None and old.proxy_mac == new.proxy_mac:
-        yield from _deletion_lines(_rules_by_chain(old), _sets_and_maps(old))
+        yield from _deletion_lines(_rules_by_chain(old), _static_sets_and_maps(old))
     elif old is None and table_schema is not None and new.proxy_mac in str(table_schema):
         yield from _clear_except_connection_sets(table_schema)
     else:
@@ -112,11 +112,11 @@ def proxy_redirect_commands(
     chains = _rules_by_chain(new)
     hooks = _base_chain_hooks(new)
     yield from (f"add chain {STEERING} {name} {{ {hooks.get(name, '')} }}" for name in chains)
-    for name, (kind, elements) in _sets_and_maps(new).items():
+    for name, (kind, elements) in _static_sets_and_maps(new).items():
         yield from create_set_or_map_commands(STEERING, name, kind, elements)
     yield from (f"add rule {STEERING} {name} {rule}" for name, rules in chains.items() for rule in rules)
     yield from proxy_bypass_guard_commands(new)
-    yield from inet_table_lines(new)
+    yield from proxy_mark_table_commands(new)
 
 
 def _deletion_lines(chains: Mapping[str, object], collections: Mapping[str, object]) -> Iterator[str]:
@@ -138,13 +138,13 @@ def _clear_except_connection_sets(table_schema: Mapping[str, object]) -> Iterato
     return _deletion_lines(by_kind["chain"], by_kind["map"] | by_kind["set"])
 
 
-def _range_set_names(collections: Mapping[str, tuple[str, ...]]) -> dict[tuple[str, ...], str]:
+def _set_names_by_ip_ranges(collections: Mapping[str, tuple[str, ...]]) -> dict[tuple[str, ...], str]:
     return {ranges: short_hash(ranges) for ranges in sorted(set(collections.values()))}
 
 
 def _bridge_port_base_chains(new: ProxyRedirects) -> Iterator[tuple[str, str, list[str]]]:
     """Yield (kind, name, devices) for each base chain that is attached to container ports or tunnel ports."""
-    for kind, ports in (("entering", sorted(new.bridge_ports)), ("leaving", new.container_ports)):
+    for kind, ports in (("entering", sorted(new.bridge_port_ifindexes)), ("leaving", new.container_bridge_ports)):
         for number, start in enumerate(range(0, len(ports), MAX_PORTS_PER_CHAIN)):
             yield kind, f"{kind}{number}", ports[start : start + MAX_PORTS_PER_CHAIN]
 
@@ -157,7 +157,7 @@ def _base_chain_hooks(new: ProxyRedirects) -> dict[str, str]:
     }
 
 
-def _sets_and_maps(new: ProxyRedirects) -> dict[str, tuple[str, list[str]]]:
+def _static_sets_and_maps(new: ProxyRedirects) -> dict[str, tuple[str, list[str]]]:
     """Return the type and the elements of each nftables set and map that the controller fills.
 
     Dynamic sets, which the kernel fills from packets, are not included.
@@ -166,7 +166,7 @@ def _sets_and_maps(new: ProxyRedirects) -> dict[str, tuple[str, list[str]]]:
     for prefix, targets in (("direct", new.bypass_ranges_by_server), ("proxied", new.proxied_ranges_by_client)):
         collections |= {
             f"{prefix}-{name}": (f"{ADDRESS[family_of(ranges[0])].value}; flags interval", list(ranges))
-            for ranges, name in _range_set_names(targets).items()
+            for ranges, name in _set_names_by_ip_ranges(targets).items()
             if ranges
         }
     for family in FAMILIES:
@@ -177,7 +177,11 @@ def _sets_and_maps(new: ProxyRedirects) -> dict[str, tuple[str, list[str]]]:
         )
         collections[f"host_ips{family}"] = (
             f"{address} : {address}",
-            [f"{server} : {host}" for server, host in new.host_ips.items() if family_of(server) == family],
+            [
+                f"{server} : {host}"
+                for server, host in new.host_ip_by_container_ip.items()
+                if family_of(server) == family
+            ],
         )
         collections[f"server_ports{family}"] = (
             f"{ADDRESS_PORT[family].value} : iface_index",
@@ -191,7 +195,7 @@ def _sets_and_maps(new: ProxyRedirects) -> dict[str, tuple[str, list[str]]]:
             ("servers", "to", new.bypass_ranges_by_server),
             ("clients", "from", new.proxied_ranges_by_client),
         ):
-            names = _range_set_names(targets)
+            names = _set_names_by_ip_ranges(targets)
             collections[f"{name}{family}"] = (
                 f"{ADDRESS_PORT[family].value} : verdict",
                 [
@@ -203,7 +207,7 @@ def _sets_and_maps(new: ProxyRedirects) -> dict[str, tuple[str, list[str]]]:
     return collections
 
 
-def _expand_ip_families(*rules: str) -> list[str]:
+def _format_rules_per_family(*rules: str) -> list[str]:
     """Return each rule template twice: formatted for IPv4, and formatted for IPv6.
 
     `{ip}` becomes `ip` or `ip6`, and `{v}` becomes 4 or 6. `{request}` and `{reply}` become the family's entries in
@@ -219,12 +223,12 @@ def _expand_ip_families(*rules: str) -> list[str]:
 def _rules_by_chain(new: ProxyRedirects) -> dict[str, list[str]]:
     """Return the nftables rules that redirect connections to the HTTP proxy, keyed by chain name."""
     chains = {**_redirect_chains(new), **_syn_probe_chains(), **_proxy_port_chains(new)}
-    for free, name in _range_set_names(new.bypass_ranges_by_server).items():
+    for free, name in _set_names_by_ip_ranges(new.bypass_ranges_by_server).items():
         chains[f"to-{name}"] = [
             *(f"{PROTOCOL[family_of(first)]} saddr @direct-{name} return" for first in free[:1]),
             "goto steer",
         ]
-    for proxied, name in _range_set_names(new.proxied_ranges_by_client).items():
+    for proxied, name in _set_names_by_ip_ranges(new.proxied_ranges_by_client).items():
         chains[f"from-{name}"] = [
             f"{PROTOCOL[family_of(proxied[0])]} daddr != @proxied-{name} return",
             f"ether daddr {new.gateway_mac} goto out",
@@ -238,12 +242,12 @@ def _to_container_rules() -> list[str]:
     """Return the rules for frames that leave the bridge for a container or a tunnel."""
     return [
         "meta l4proto != tcp accept",
-        *_expand_ip_families(f"{mark_match(FROM_PROXY)} {{request}} @back{{v}} goto to_proxy"),
-        f"{mark_match(FROM_HOST)} accept",
-        f"{mark_match(SYN_PROBE)} goto deliver_probe",
-        *_expand_ip_families("{request} @towards{v} goto steer", "{ip} daddr . tcp dport vmap @servers{v}"),
-        *_expand_ip_families(f"meta mark & {FROM_PROXY} == 0 {{ip}} saddr . tcp dport vmap @clients{{v}}"),
-        f"{mark_match(MASQUERADED)} goto masquerade_again",
+        *_format_rules_per_family(f"{fwmark_match(FROM_PROXY)} {{request}} @back{{v}} goto to_proxy"),
+        f"{fwmark_match(FROM_HOST)} accept",
+        f"{fwmark_match(SYN_PROBE)} goto deliver_probe",
+        *_format_rules_per_family("{request} @towards{v} goto steer", "{ip} daddr . tcp dport vmap @servers{v}"),
+        *_format_rules_per_family(f"meta mark & {FROM_PROXY} == 0 {{ip}} saddr . tcp dport vmap @clients{{v}}"),
+        f"{fwmark_match(MASQUERADED)} goto masquerade_again",
     ]
 
 
@@ -251,15 +255,15 @@ def _from_container_rules(new: ProxyRedirects) -> list[str]:
     """Return the rules for frames that enter the bridge from a container."""
     return [
         f"ether saddr {new.proxy_mac} counter drop",  # a container that spoofs the proxy's MAC
-        *_expand_ip_families(
+        *_format_rules_per_family(
             # This precedes `back`: a masqueraded client may get the port of one of the proxy's recent connections.
             f"{_RST} tcp sequence 0 {{reply}} @probed{{v}} delete @towards{{v}} {{{{ {{reply}} }}}} accept",
-            f"{{request}} @back{{v}} {mark_statement(PROXY_TO_LOCAL)} ether daddr set {new.proxy_mac} accept",
+            f"{{request}} @back{{v}} {set_fwmark_statement(PROXY_TO_LOCAL)} ether daddr set {new.proxy_mac} accept",
             # The proxy has no socket for the SYN-ACK, so its kernel resets the server's half-open connection.
             f"{_SYN_ACK} {{reply}} @probed{{v}} goto to_proxy",
         ),
         f"ether daddr != {new.gateway_mac} accept",
-        *_expand_ip_families("{request} @outward{v} goto out", "{ip} saddr . tcp dport vmap @clients{v}"),
+        *_format_rules_per_family("{request} @outward{v} goto out", "{ip} saddr . tcp dport vmap @clients{v}"),
     ]
 
 
@@ -267,19 +271,19 @@ def _redirect_chains(new: ProxyRedirects) -> dict[str, list[str]]:
     return {
         "to_proxy": [f'ether daddr set {new.proxy_mac} fwd to "{HTTP_PROXY}"'],
         "steer": [
-            *_expand_ip_families(
+            *_format_rules_per_family(
                 "update @towards{v} {{ {request} }}",
                 f"{_SYN} delete @masqueraded{{v}} {{{{ {{request}} }}}}",
-                f"{mark_match(MASQUERADED)} update @masqueraded{{v}} {{{{ {{request}} }}}}",
+                f"{fwmark_match(MASQUERADED)} update @masqueraded{{v}} {{{{ {{request}} }}}}",
                 f"{_SYN} {{ip}} daddr @local{{v}} jump probe_if_empty",
             ),
             "goto to_proxy",
         ],
         "out": [
-            *_expand_ip_families("update @outward{v} {{ {request} }}"),
-            f"{mark_statement(FROM_PROXY)} ether daddr set {new.proxy_mac} accept",
+            *_format_rules_per_family("update @outward{v} {{ {request} }}"),
+            f"{set_fwmark_statement(FROM_PROXY)} ether daddr set {new.proxy_mac} accept",
         ],
-        "masquerade_again": _expand_ip_families("{ip} saddr set {ip} daddr map @host_ips{v}"),
+        "masquerade_again": _format_rules_per_family("{ip} saddr set {ip} daddr map @host_ips{v}"),
     }
 
 
@@ -291,10 +295,10 @@ def _syn_probe_chains() -> dict[str, list[str]]:
             for words in _TCP_HEADER_WORDS
             for ip, header in (("ip", 20), ("ip6", 0))
         ],
-        "probe": [f"{mark_statement(SYN_PROBE)} dup to meta oif"],
+        "probe": [f"{set_fwmark_statement(SYN_PROBE)} dup to meta oif"],
         "deliver_probe": [
-            f"{mark_match(MASQUERADED)} jump masquerade_again",
-            *_expand_ip_families("update @probed{v} {{ {request} }}"),
+            f"{fwmark_match(MASQUERADED)} jump masquerade_again",
+            *_format_rules_per_family("update @probed{v} {{ {request} }}"),
         ],
     }
 
@@ -303,29 +307,29 @@ def _proxy_port_chains(new: ProxyRedirects) -> dict[str, list[str]]:
     """Return the chains that forward frames from and to the HTTP proxy's bridge port."""
     return {
         "calling": [
-            *_expand_ip_families(
+            *_format_rules_per_family(
                 f"{{reply}} @masqueraded{{v}} {{ip}} daddr set {{ip}} saddr map @host_ips{{v}} "
                 f"ether daddr set {new.gateway_mac} accept",
                 "{reply} @towards{v} accept",
                 "{reply} @outward{v} accept",
             ),
             f"{_SYN_ACK} drop",  # the server has refused the probe
-            *_expand_ip_families(
+            *_format_rules_per_family(
                 "tcp flags & rst == 0 update @back{v} {{ {reply} }}",
-                f"{{ip}} daddr @local{{v}} {mark_statement(PROXY_TO_LOCAL)} tcp flags & syn == 0 "
+                f"{{ip}} daddr @local{{v}} {set_fwmark_statement(PROXY_TO_LOCAL)} tcp flags & syn == 0 "
                 "fwd to {ip} daddr . tcp dport map @server_ports{v}",
             ),
-            mark_statement(FROM_PROXY),
+            set_fwmark_statement(FROM_PROXY),
         ],
         "proxy_input": [
             # A server that rejects an upload sends its response, a FIN and an RST. After an RST, haproxy would discard
             # the unread response.
-            *_expand_ip_families(
+            *_format_rules_per_family(
                 "tcp flags & fin != 0 {request} @back{v} update @finished{v} {{ {request} }}",
                 f"{_RST} {{request}} @finished{{v}} drop",
             ),
             *(
-                f"{'tcp dport @tls_ports ' * is_tls}{(mark_match(MASQUERADED) + ' ') * is_masqueraded}"
+                f"{'tcp dport @tls_ports ' * is_tls}{(fwmark_match(MASQUERADED) + ' ') * is_masqueraded}"
                 f"ether saddr set {tag} accept"
                 for (is_tls, is_masqueraded), tag in LISTENER_TAGS.items()
             ),

@@ -26,12 +26,12 @@ from weave.npc.ruleset.model import ADDRESS, ADDRESS_PORT, PAIR, ProxyRedirects
 PROTOCOL = {4: "ip", 6: "ip6"}
 
 
-def mark_match(bits: int) -> str:
+def fwmark_match(bits: int) -> str:
     """Return the match for packets that have all of these mark bits."""
     return f"meta mark & {bits} == {bits}"
 
 
-def mark_statement(bits: int) -> str:
+def set_fwmark_statement(bits: int) -> str:
     """Return the statement that sets mark bits."""
     return f"meta mark set meta mark | {bits}"
 
@@ -53,20 +53,20 @@ def _recreate_table(table: TableName, *chains: str) -> Iterator[str]:
     yield from (f"add chain {table} {chain} {{ {hook_declaration(table, chain)} }}" for chain in chains)
 
 
-def inet_table_lines(new: ProxyRedirects) -> Iterator[str]:
+def proxy_mark_table_commands(new: ProxyRedirects) -> Iterator[str]:
     """Yield the nft commands that replace the `inet` table, which marks packets for the HTTP proxy's redirect rules."""
     yield from _recreate_table(OWN, "untracked", "proxied", "unmark", "own", "restore_source")
-    yield f"add rule {OWN} untracked {mark_match(PROXY_TO_LOCAL)} notrack"
-    yield f"add rule {OWN} proxied {mark_match(FROM_PROXY)} ct mark set ct mark | {FROM_PROXY}"
+    yield f"add rule {OWN} untracked {fwmark_match(PROXY_TO_LOCAL)} notrack"
+    yield f"add rule {OWN} proxied {fwmark_match(FROM_PROXY)} ct mark set ct mark | {FROM_PROXY}"
     for chain in ("proxied", "own"):
         yield (
             f"add rule {OWN} {chain} ct direction reply ct mark & {FROM_PROXY} == {FROM_PROXY} "
-            f"{mark_statement(FROM_PROXY)}"
+            f"{set_fwmark_statement(FROM_PROXY)}"
         )
     # DNAT has replaced the proxy's MAC with a backend's. Without the mark, the packet is redirected at that port.
-    yield f"add rule {OWN} unmark {mark_match(FROM_PROXY)} ct status dnat meta mark set meta mark ^ {FROM_PROXY}"
+    yield f"add rule {OWN} unmark {fwmark_match(FROM_PROXY)} ct status dnat meta mark set meta mark ^ {FROM_PROXY}"
     # A node always reaches its own pods. Its address does not identify it, because masqueraded clients have it too.
-    yield f'add rule {OWN} own oifname "{new.bridge}" meta l4proto tcp {mark_statement(FROM_HOST)}'
+    yield f'add rule {OWN} own oifname "{new.bridge}" meta l4proto tcp {set_fwmark_statement(FROM_HOST)}'
     yield f"add chain {OWN} after_snat"
     yield (
         f"add rule {OWN} restore_source ct status snat ct direction original meta l4proto tcp "
@@ -88,9 +88,11 @@ def inet_table_lines(new: ProxyRedirects) -> Iterator[str]:
         yield from (
             f"add rule {OWN} after_snat {rule}"
             for rule in (
-                f"ct original {ip} saddr . {ip} daddr @itself{family} {mark_statement(FROM_HOST)} accept",  # hairpin
+                # hairpin
+                f"ct original {ip} saddr . {ip} daddr @itself{family} {set_fwmark_statement(FROM_HOST)} accept",
                 f"{ip} saddr . {ip} daddr . tcp dport @masquerading{family} ct mark set ct mark | {MASQUERADED}",
-                f"ct mark & {MASQUERADED} != 0 {ip} saddr set ct original {ip} saddr {mark_statement(MASQUERADED)}",
+                f"ct mark & {MASQUERADED} != 0 {ip} saddr set ct original {ip} saddr "
+                f"{set_fwmark_statement(MASQUERADED)}",
             )
         )
 
@@ -98,7 +100,7 @@ def inet_table_lines(new: ProxyRedirects) -> Iterator[str]:
 def _masquerade_elements(new: ProxyRedirects, family: int) -> Iterator[str]:
     """Yield the set element `host IP . server IP . port` for each local server that has HTTP rules."""
     for server in sorted(new.bypass_ranges_by_server):
-        host = new.host_ips.get(server.partition(" ")[0])
+        host = new.host_ip_by_container_ip.get(server.partition(" ")[0])
         if host is not None and family_of(server) == family:
             yield f"{host} . {server}"
 
@@ -110,7 +112,7 @@ def proxy_bypass_guard_commands(new: ProxyRedirects) -> Iterator[str]:
     """
     yield from _recreate_table(UNSTEERED, "sending")
     yield from create_set_or_map_commands(
-        UNSTEERED, "ports", "iface_index", (f'"{port}"' for port in (*new.bridge_ports, HTTP_PROXY))
+        UNSTEERED, "ports", "iface_index", (f'"{port}"' for port in (*new.bridge_port_ifindexes, HTTP_PROXY))
     )
     yield f"add rule {UNSTEERED} sending oif @ports accept"
     for name, end, keys in (

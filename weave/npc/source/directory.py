@@ -31,7 +31,7 @@ from weave.npc.source.store import (
     ObjectKey,
     ObjectRemoved,
     SourceChange,
-    SourceState,
+    SourceHealth,
     SourceSynced,
 )
 from weave.system.text_files import read_file
@@ -63,7 +63,7 @@ class DirectorySource:
     directory: Path
     _files: dict[Path, _ParsedFile] = field(default_factory=dict)
     _reported_objects: dict[ObjectKey, ParsedManifest] = field(default_factory=dict)
-    _state: SourceState | None = None
+    _health: SourceHealth | None = None
     _is_synced: bool = False
 
     async def run(self, deliver: Deliver) -> None:
@@ -79,7 +79,7 @@ class DirectorySource:
         try:
             self._read_changed_files()
         except EnvironmentFailure as exc:
-            return self._report_state(SourceState(is_healthy=False, message=str(exc)))
+            return self._update_health(SourceHealth(is_healthy=False, message=str(exc)))
         merged = merge_file_contents(
             {self._display_name(path): file.contents for path, file in sorted(self._files.items())}
         )
@@ -95,8 +95,8 @@ class DirectorySource:
         )
         broken = [f"{identity.name}: {problem}" for identity, problem in refused]
         if broken and not self._is_synced:
-            return self._report_state(
-                SourceState(
+            return self._update_health(
+                SourceHealth(
                     is_healthy=False,
                     message=f"fix these files to start enforcing: {'; '.join(broken)}",
                     parse_errors=unread,
@@ -105,14 +105,14 @@ class DirectorySource:
         broken += [fault for identity, fault in merged.faults.items() if identity.kind in NEEDED_KINDS]
         changes = self._diff_objects(merged.objects)
         well = f"{len(merged.objects)} objects in {len(self._files)} files of {self.directory}"
-        return changes + self._report_state(
-            SourceState(is_healthy=not broken, message="; ".join(broken) or well, parse_errors=unread)
+        return changes + self._update_health(
+            SourceHealth(is_healthy=not broken, message="; ".join(broken) or well, parse_errors=unread)
         )
 
     def _diff_objects(self, objects: Mapping[ObjectKey, ParsedManifest]) -> list[SourceChange]:
         """Return the objects that were added, changed or removed since the last poll."""
         changes: list[SourceChange] = [
-            ObjectChanged(identity, file_object.original, file_object.value)
+            ObjectChanged(identity, file_object.raw_manifest, file_object.value)
             for identity, file_object in objects.items()
             if self._reported_objects.get(identity) != file_object
         ]
@@ -126,10 +126,10 @@ class DirectorySource:
     def _display_name(self, path: Path) -> str:
         return str(path.relative_to(self.directory))
 
-    def _report_state(self, state: SourceState) -> list[SourceChange]:
-        if state == self._state:
+    def _update_health(self, state: SourceHealth) -> list[SourceChange]:
+        if state == self._health:
             return []
-        self._state = state
+        self._health = state
         log.log(
             logging.INFO if state.is_healthy else logging.WARNING, "policy directory", extra=fields(state=state.message)
         )

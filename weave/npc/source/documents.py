@@ -19,7 +19,7 @@ _MERGE = "tag:yaml.org,2002:merge"
 _JSON_TOKEN = re.compile(r'"(?:[^"\\]|\\.)*"|[{}\[\]]', re.DOTALL)
 
 
-def decode(data: bytes) -> str:
+def decode_manifest_text(data: bytes) -> str:
     """Return the text of a file; raise `ManifestError` if it is not valid Unicode."""
     try:
         return decode_text(data)
@@ -37,7 +37,9 @@ def read_documents(text: str, *, is_json: bool) -> Iterator[object]:
     except yaml.MarkedYAMLError as exc:
         mark = exc.problem_mark or exc.context_mark
         where = f"line {mark.line + 1}: " if mark else ""
-        raise ManifestError(_shorten_to_one_line(f"{where}{exc.problem or exc.context}{_yaml_hint(text)}")) from exc
+        raise ManifestError(
+            _shorten_to_one_line(f"{where}{exc.problem or exc.context}{_yaml_syntax_hint(text)}")
+        ) from exc
     except yaml.reader.ReaderError as exc:
         character = exc.character if isinstance(exc.character, int) else ord(exc.character[:1] or "\0")
         raise ManifestError(f"YAML does not allow the character U+{character:04X}; remove it") from exc
@@ -49,7 +51,7 @@ def _shorten_to_one_line(text: str) -> str:
     return " ".join(text.split())[:SHOWN_CHARACTERS]
 
 
-def _yaml_hint(text: str) -> str:
+def _yaml_syntax_hint(text: str) -> str:
     if "{{" in text:
         return "; this is a template: render it first, for example with `helm template`"
     return "; indent with spaces, not with tabs" if "\n\t" in text else ""
@@ -80,11 +82,11 @@ def _skip_space(text: str, position: int) -> int:
 def _refuse_duplicate_keys(pairs: list[tuple[str, object]], text: str) -> dict[str, object]:
     mapping = dict(pairs)
     if len(mapping) < len(pairs):
-        raise ManifestError(_duplicate_key_error(*_find_duplicate_key(text)))
+        raise ManifestError(_duplicate_key_message(*_find_duplicate_key(text)))
     return mapping
 
 
-def _duplicate_key_error(key: object, line: int) -> str:
+def _duplicate_key_message(key: object, line: int) -> str:
     return f"line {line}: the key {quote(key)} appears twice; remove one of them"
 
 
@@ -126,7 +128,7 @@ class _StrictYamlLoader(getattr(yaml, "CSafeLoader", yaml.SafeLoader)):  # type:
         _require_unique_keys(own)
         known = {(key.tag, key.value) for key, _ in own if isinstance(key, yaml.ScalarNode)}
         for key, value in node.value:
-            for source in self._merge_key_mappings(value) if key.tag == _MERGE else ():
+            for source in self._mappings_to_merge(value) if key.tag == _MERGE else ():
                 own += [
                     (inner, what)
                     for inner, what in source.value
@@ -135,7 +137,7 @@ class _StrictYamlLoader(getattr(yaml, "CSafeLoader", yaml.SafeLoader)):  # type:
                 known |= {(inner.tag, inner.value) for inner, _ in source.value if isinstance(inner, yaml.ScalarNode)}
         node.value = own
 
-    def _merge_key_mappings(self, value: yaml.Node) -> Iterator[yaml.MappingNode]:
+    def _mappings_to_merge(self, value: yaml.Node) -> Iterator[yaml.MappingNode]:
         for source in value.value if isinstance(value, yaml.SequenceNode) else [value]:
             if not isinstance(source, yaml.MappingNode):
                 raise ManifestError(f"line {value.start_mark.line + 1}: a merge key (<<) should refer to a mapping")
@@ -151,7 +153,7 @@ def _require_unique_keys(pairs: list[tuple[yaml.Node, yaml.Node]]) -> None:
     for key, _ in pairs:
         if isinstance(key, yaml.ScalarNode):
             if (key.tag, key.value) in seen:
-                raise ManifestError(_duplicate_key_error(key.value, key.start_mark.line + 1))
+                raise ManifestError(_duplicate_key_message(key.value, key.start_mark.line + 1))
             seen.add((key.tag, key.value))
 
 

@@ -18,7 +18,7 @@ from weave.errors import LocalError
 from weave.npc.policy.fields import ManifestError, check_nested_value_limit, quote
 from weave.npc.policy.manifests import Manifest, could_be_policy, find_manifest_parser
 from weave.npc.policy.objects import DEFAULT_NAMESPACE
-from weave.npc.source.documents import decode, read_documents
+from weave.npc.source.documents import decode_manifest_text, read_documents
 from weave.npc.source.store import NAMESPACED, Object, ObjectKey, read_object_key
 
 IGNORED = "ignored file"
@@ -72,7 +72,7 @@ def choose_policy_file(files: Mapping[str, Set[ObjectKey]], name: str, objects: 
 class ParsedManifest:
     """One object, as its original manifest and as a parsed value."""
 
-    original: Object
+    raw_manifest: Object
     value: Manifest
 
 
@@ -92,7 +92,7 @@ def read_objects(data: bytes, *, is_json: bool, namespace: str = DEFAULT_NAMESPA
     `namespace` is the default for objects without `metadata.namespace`.
     """
     try:
-        documents = list(read_documents(decode(data), is_json=is_json))
+        documents = list(read_documents(decode_manifest_text(data), is_json=is_json))
     except ManifestError as exc:
         text = data.replace(b"\0", b"").decode("latin-1")
         if _POLICY_TEXT.search(text):
@@ -101,7 +101,7 @@ def read_objects(data: bytes, *, is_json: bool, namespace: str = DEFAULT_NAMESPA
     reader = _ObjectCollector(namespace)
     for document in documents:
         for value in _expand_list_objects(document):
-            reader.read(value)
+            reader.add_object(value)
     return FileContents(reader.objects, reader.faults, reader.warnings)
 
 
@@ -112,11 +112,11 @@ class _ObjectCollector:
         self.objects: dict[ObjectKey, ParsedManifest] = {}
         self.faults: dict[ObjectKey, str] = {}
         self.warnings: list[str] = []
-        self._namespace = namespace
+        self._default_namespace = namespace
 
-    def read(self, value: Mapping[str, object]) -> None:
+    def add_object(self, value: Mapping[str, object]) -> None:
         try:
-            self._read(value)
+            self._parse_and_add(value)
         except ManifestError as exc:
             name = _describe_object(value)
             reason = f"{name}: {exc}" if name else str(exc)
@@ -131,15 +131,15 @@ class _ObjectCollector:
                     "result, save the output of `kustomize build` and read that"
                 )
 
-    def _read(self, value: Mapping[str, object]) -> None:
+    def _parse_and_add(self, value: Mapping[str, object]) -> None:
         read = find_manifest_parser(value)
         if read is None:
             return
         value = self._apply_default_namespace(value)
         identity = read_object_key(value)
         check_nested_value_limit(value, str(identity))
-        _require_json(value)
-        if identity in self.objects and self.objects[identity].original != value:
+        _require_json_serialisable(value)
+        if identity in self.objects and self.objects[identity].raw_manifest != value:
             self.warnings.append(f"{identity} is defined twice; the last definition is used")
         self.objects[identity] = ParsedManifest(value, read(value))
 
@@ -147,13 +147,13 @@ class _ObjectCollector:
         """Return the object with the reader's default namespace, if the object is namespaced and sets no namespace."""
         metadata = value.get("metadata")
         if (
-            self._namespace == DEFAULT_NAMESPACE
+            self._default_namespace == DEFAULT_NAMESPACE
             or value.get("kind") not in NAMESPACED
             or not isinstance(metadata, Mapping)
             or metadata.get("namespace")
         ):
             return value
-        return {**value, "metadata": {**metadata, "namespace": self._namespace}}
+        return {**value, "metadata": {**metadata, "namespace": self._default_namespace}}
 
 
 def merge_file_contents(files: Mapping[str, FileContents]) -> FileContents:
@@ -170,7 +170,7 @@ def merge_file_contents(files: Mapping[str, FileContents]) -> FileContents:
         }
         for identity, file_object in contents.objects.items():
             known = objects.get(identity)
-            if known is not None and known.original != file_object.original:
+            if known is not None and known.raw_manifest != file_object.raw_manifest:
                 warnings.append(f"{identity} is in {places[identity]} and in {place}; the one in {place} is used")
             objects[identity] = file_object
             places[identity] = place
@@ -207,7 +207,7 @@ def _object_key_or_fallback(value: Mapping[str, object], name: str) -> ObjectKey
         return ObjectKey(str(value.get("kind") or "object"), "", name)
 
 
-def _require_json(value: object) -> None:
+def _require_json_serialisable(value: object) -> None:
     """Raise `ManifestError` for values that JSON cannot represent: binary data, sets, NaN, lone surrogates."""
     seen: set[int] = set()
     waiting = [value]

@@ -13,7 +13,7 @@ import trio
 from weave.kube import reflector, resource
 from weave.kube.client import KubeClient, open_client
 from weave.kube.config import ApiConfig
-from weave.kube.events import EventPoster, KubeEvent
+from weave.kube.events import EventRecorder, KubeEvent
 from weave.kube.resource import ApiResource
 from weave.kube.watch import list_and_watch
 from weave.npc.policy.model import ClusterPolicy, NetworkPolicy, TranslatedCiliumPolicy
@@ -23,7 +23,7 @@ from weave.npc.source.store import (
     ObjectKey,
     ObjectRemoved,
     SourceChange,
-    SourceState,
+    SourceHealth,
     SourceSynced,
     parse_changed_object,
 )
@@ -66,18 +66,18 @@ class WatchHealthTracker:
     unsynced_kinds: set[str]
     """The kinds that are not synced yet."""
     errors: dict[str, str] = field(default_factory=dict)
-    absent_kinds: dict[str, str] = field(default_factory=dict)
+    missing_kind_messages: dict[str, str] = field(default_factory=dict)
     """A status message for each kind that is not installed."""
     skipped_kinds: set[ApiResource] = field(default_factory=set)
     """The kinds that are forbidden or not installed."""
 
-    def translate(self, kind: ApiResource, changes: Sequence[reflector.Change]) -> list[SourceChange]:
+    def to_source_changes(self, kind: ApiResource, changes: Sequence[reflector.Change]) -> list[SourceChange]:
         """Convert the watch events of one resource kind to the `SourceChange` values that the policy store applies."""
-        return [translated for change in changes for translated in self._translate(kind, change)]
+        return [translated for change in changes for translated in self._translate_watch_event(kind, change)]
 
-    def _translate(self, kind: ApiResource, change: reflector.Change) -> list[SourceChange]:
+    def _translate_watch_event(self, kind: ApiResource, change: reflector.Change) -> list[SourceChange]:
         match change:
-            case reflector.Upsert(key, value):
+            case reflector.ObjectUpserted(key, value):
                 manifest = {"apiVersion": f"{kind.group}/{kind.version}".lstrip("/"), "kind": kind.kind, **value}
                 return [parse_changed_object(_to_object_key(kind, key), manifest)]
             case reflector.ObjectDeleted(key):
@@ -91,7 +91,10 @@ class WatchHealthTracker:
                     self.errors, kind, f"{kind.plural}: {change.message}", applies=not change.is_healthy
                 )
                 _set_or_clear_message(
-                    self.absent_kinds, kind, change.message, applies=change.is_kind_absent and kind not in OPTIONAL
+                    self.missing_kind_messages,
+                    kind,
+                    change.message,
+                    applies=change.is_kind_absent and kind not in OPTIONAL,
                 )
                 if change.is_forbidden or change.is_kind_absent:
                     self.skipped_kinds.add(kind)
@@ -99,22 +102,22 @@ class WatchHealthTracker:
                     self.skipped_kinds.discard(kind)
                 if change.is_forbidden and kind in OPTIONAL:
                     return self._skip_kind(kind)
-                return [self._source_state()]
+                return [self._source_health()]
 
     def _skip_kind(self, kind: ApiResource) -> list[SourceChange]:
         """Skip a resource kind that weave-npc cannot list, because an outdated RBAC role lacks the permission."""
         self.errors.pop(kind.plural, None)
-        self.absent_kinds[kind.plural] = (
+        self.missing_kind_messages[kind.plural] = (
             f"{kind.plural} may not be read; to grant access, apply this release's weave.yaml"
         )
-        return [self._source_state(), *self._translate(kind, reflector.InitialListDone())]
+        return [self._source_health(), *self._translate_watch_event(kind, reflector.InitialListDone())]
 
-    def _source_state(self) -> SourceState:
+    def _source_health(self) -> SourceHealth:
         messages = [self.errors[kind] for kind in sorted(self.errors)] or [
             "watching the API server",
-            *self.absent_kinds.values(),
+            *self.missing_kind_messages.values(),
         ]
-        return SourceState(
+        return SourceHealth(
             not self.errors, "; ".join(messages), can_list_services=self.skipped_kinds.isdisjoint(SERVICE_KINDS)
         )
 
@@ -138,28 +141,28 @@ class KubernetesPolicySource:
         """Watch every resource kind that policies depend on, and pass the changes to `deliver`; never returns."""
         progress = WatchHealthTracker({kind.plural for kind in KINDS})
         async with open_client(self.config, USER_AGENT) as client, trio.open_nursery() as nursery:
-            poster = EventPoster(client, USER_AGENT, self.node)
+            poster = EventRecorder(client, USER_AGENT, self.node)
             nursery.start_soon(poster.run)
 
             def forward(changes: Sequence[SourceChange]) -> None:
                 deliver(changes)
-                report_problems(changes, poster.report)
+                emit_policy_error_events(changes, poster.enqueue)
 
             for kind in KINDS:
                 nursery.start_soon(_watch_kind, client, kind, _make_change_forwarder(kind, progress, forward))
 
 
-def report_problems(changes: Sequence[SourceChange], report: Callable[[KubeEvent], object]) -> None:
+def emit_policy_error_events(changes: Sequence[SourceChange], report: Callable[[KubeEvent], object]) -> None:
     """Create an event for each new or changed policy that has errors."""
     for change in changes:
-        if isinstance(change, ObjectChanged) and change.identity.kind in POLICIES:
+        if isinstance(change, ObjectChanged) and change.key.kind in POLICIES:
             value = change.value
             problems = (
                 value.problems if isinstance(value, NetworkPolicy | ClusterPolicy | TranslatedCiliumPolicy) else ()
             )
             message = " ".join(problems) or change.error
             if message:
-                report(KubeEvent(change.original, REASON, message))
+                report(KubeEvent(change.raw_manifest, REASON, message))
 
 
 async def _watch_kind(
@@ -172,7 +175,7 @@ def _make_change_forwarder(
     kind: ApiResource, progress: WatchHealthTracker, deliver: Deliver
 ) -> Callable[[Sequence[reflector.Change]], Awaitable[None]]:
     async def forward(changes: Sequence[reflector.Change]) -> None:
-        translated = progress.translate(kind, changes)
+        translated = progress.to_source_changes(kind, changes)
         if translated:
             deliver(translated)
         await trio.lowlevel.checkpoint()  # parsing a page of pods is slow, so yield to other tasks

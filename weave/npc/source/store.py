@@ -37,8 +37,8 @@ class ObjectKey:
 class ObjectChanged:
     """An object was added or changed."""
 
-    identity: ObjectKey
-    original: Object
+    key: ObjectKey
+    raw_manifest: Object
     value: Manifest | None
     """None if the object is invalid."""
     error: str = ""
@@ -48,7 +48,7 @@ class ObjectChanged:
 class ObjectRemoved:
     """An object was removed."""
 
-    identity: ObjectKey
+    key: ObjectKey
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,7 +57,7 @@ class SourceSynced:
 
 
 @dataclass(frozen=True, slots=True)
-class SourceState:
+class SourceHealth:
     """The health of the policy source, which the source reports whenever the health changes."""
 
     is_healthy: bool
@@ -68,7 +68,7 @@ class SourceState:
     """False if the source cannot list services or their endpoints."""
 
 
-SourceChange: TypeAlias = ObjectChanged | ObjectRemoved | SourceSynced | SourceState
+SourceChange: TypeAlias = ObjectChanged | ObjectRemoved | SourceSynced | SourceHealth
 Deliver: TypeAlias = Callable[[Sequence[SourceChange]], None]
 
 
@@ -120,15 +120,15 @@ class PolicyStore:
     """The objects that a source has reported so far."""
 
     is_synced: bool = False
-    state: SourceState = SourceState(is_healthy=True, message="nothing was reported yet")
+    source_health: SourceHealth = SourceHealth(is_healthy=True, message="nothing was reported yet")
     objects: dict[ObjectKey, Manifest] = field(default_factory=dict)
-    original_manifests: dict[ObjectKey, Object] = field(default_factory=dict)
+    raw_manifests: dict[ObjectKey, Object] = field(default_factory=dict)
     """The original manifests of the policies. Those of pods are not kept, to save memory."""
     invalid_objects: dict[ObjectKey, str] = field(default_factory=dict)
     """The invalid objects, with their errors."""
-    _cluster: ClusterSnapshot = field(default_factory=ClusterSnapshot)
+    _snapshot: ClusterSnapshot = field(default_factory=ClusterSnapshot)
     _pending_changes: dict[ObjectKey, Manifest | None] = field(default_factory=dict)
-    """The objects that changed since `_cluster` was built, with their values in `_cluster`."""
+    """The objects that changed since `_snapshot` was built, with their values in `_snapshot`."""
 
     def apply(self, changes: Sequence[SourceChange]) -> bool:
         """Apply the source's changes to the stored objects; return whether the ruleset must be recompiled."""
@@ -143,24 +143,24 @@ class PolicyStore:
                 case SourceSynced():
                     matters = matters or not self.is_synced
                     self.is_synced = True
-                case SourceState():
-                    matters = matters or change.can_list_services != self.state.can_list_services
-                    self.state = change
+                case SourceHealth():
+                    matters = matters or change.can_list_services != self.source_health.can_list_services
+                    self.source_health = change
                 case never:
                     assert_never(never)
         return matters
 
     @property
-    def cluster(self) -> ClusterSnapshot:
+    def snapshot(self) -> ClusterSnapshot:
         """Return all objects as one `ClusterSnapshot`, reusing the Python objects of the unchanged parts."""
         if self._pending_changes:
-            self._cluster = self._apply_pending_changes()
+            self._snapshot = self._apply_pending_changes()
             self._pending_changes.clear()
-        return self._cluster
+        return self._snapshot
 
     def problems(self) -> Iterator[tuple[ObjectKey, str]]:
         """Yield the errors of all objects and files."""
-        yield from self.state.parse_errors
+        yield from self.source_health.parse_errors
         for identity, value in self.objects.items():
             if isinstance(value, _POLICY):
                 for problem in value.problems:
@@ -168,7 +168,7 @@ class PolicyStore:
         yield from self.invalid_objects.items()
 
     def _apply_change(self, change: ObjectChanged) -> bool:
-        identity = change.identity
+        identity = change.key
         value = change.value
         if value is None:
             self.invalid_objects[identity] = change.error
@@ -179,11 +179,11 @@ class PolicyStore:
         self._pending_changes.setdefault(identity, self.objects.get(identity))
         self.objects[identity] = value
         if isinstance(value, _POLICY):
-            self.original_manifests[identity] = change.original
+            self.raw_manifests[identity] = change.raw_manifest
         return True
 
     def _remove_object(self, identity: ObjectKey) -> bool:
-        self.original_manifests.pop(identity, None)
+        self.raw_manifests.pop(identity, None)
         value = self.objects.pop(identity, None)
         if value is None:
             return False
@@ -192,7 +192,7 @@ class PolicyStore:
 
     def _apply_pending_changes(self) -> ClusterSnapshot:
         """Return the previous cluster with the pending changes applied; unchanged parts keep their identity."""
-        old = self._cluster
+        old = self._snapshot
         parts: dict[str, Any] = {}
         for identity, former in self._pending_changes.items():
             desired = dict(_snapshot_entries(identity, self.objects.get(identity)))

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from weave.cli.containers.attach import add_hosts_entries, rewrite_hosts
+from weave.cli.containers.attach import add_hosts_entries, rewrite_hosts_file
 from weave.errors import LocalError
 
 BEFORE = "127.0.0.1\tlocalhost\n172.17.0.2\tweb\n"
@@ -30,10 +30,10 @@ def test_file_is_rewritten_in_place(tmp_path: Path) -> None:
     path = tmp_path / "hosts"
     path.write_text(BEFORE)
     inode = path.stat().st_ino
-    rewrite_hosts(str(path), ["10.32.0.5"], ["web.weave.local"], ["db:10.1.1.1"])
+    rewrite_hosts_file(str(path), ["10.32.0.5"], ["web.weave.local"], ["db:10.1.1.1"])
     assert (path.read_text(), path.stat().st_ino) == (AFTER, inode)
 
 
 def test_file_that_cannot_be_rewritten_is_reported(tmp_path: Path) -> None:
     with pytest.raises(LocalError, match="attached, but its hosts file"):
-        rewrite_hosts(str(tmp_path / "none"), [], [], [])
+        rewrite_hosts_file(str(tmp_path / "none"), [], [], [])

@@ -12,10 +12,10 @@ import pytest
 
 from weave.cli.containers import resolve, runtime_files
 from weave.cli.containers.resolve import (
-    find_running_container,
-    identify_container,
-    lacks_valid_dns_name,
+    is_netns_without_dns_name,
     list_container_and_netns_names,
+    resolve_container_or_raw_id,
+    resolve_running_container,
 )
 from weave.cli.containers.runtime_files import ResolvedContainer
 from weave.errors import LocalError
@@ -48,45 +48,46 @@ def machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 def test_names_a_namespace(machine: Path) -> None:
     path = f"{machine}/netns/blue"
     assert (
-        find_running_container("blue")
-        == find_running_container(path)
-        == find_running_container(f"{machine}/./netns/blue")
+        resolve_running_container("blue")
+        == resolve_running_container(path)
+        == resolve_running_container(f"{machine}/./netns/blue")
         == ResolvedContainer("blue", path, "blue")
     )
 
 
 def test_name_that_is_no_host_name_is_not_registered(machine: Path) -> None:
-    assert find_running_container("odd_name").fqdn == "odd_name", "the name service takes it"
-    assert find_running_container("odd.name").fqdn is None
+    assert resolve_running_container("odd_name").fqdn == "odd_name", "the name service takes it"
+    assert resolve_running_container("odd.name").fqdn is None
     assert [
-        lacks_valid_dns_name(find_running_container(word)) for word in ("blue", "odd_name", "odd.name", f"pid:{ME}")
+        is_netns_without_dns_name(resolve_running_container(word))
+        for word in ("blue", "odd_name", "odd.name", f"pid:{ME}")
     ] == [False, False, True, False]
 
 
 @pytest.mark.parametrize("form", ["{}", "pid:{}", "/proc/{}/ns/net"])
 def test_names_a_process(form: str) -> None:
-    assert find_running_container(form.format(ME)) == ResolvedContainer(f"pid:{ME}", f"/proc/{ME}/ns/net")
+    assert resolve_running_container(form.format(ME)) == ResolvedContainer(f"pid:{ME}", f"/proc/{ME}/ns/net")
 
 
 def test_other_path_becomes_one_word(tmp_path: Path) -> None:
     path = tmp_path / "somewhere"
     path.write_text("")
-    assert find_running_container(str(path)) == ResolvedContainer(str(path).strip("/").replace("/", "_"), str(path))
+    assert resolve_running_container(str(path)) == ResolvedContainer(str(path).strip("/").replace("/", "_"), str(path))
 
 
 @pytest.mark.parametrize("word", ["nothing", "pid:4194305", "/run/netns/gone", "4194305"])
 def test_error_explains_how_to_specify_a_container(word: str) -> None:
     with pytest.raises(LocalError, match=r"no container|not running"):
-        find_running_container(word)
+        resolve_running_container(word)
 
 
 @pytest.mark.parametrize(("word", "ident"), [("gone", "gone"), ("pid:4194305", "pid:4194305"), ("4194305", "4194305")])
 def test_identify_accepts_a_removed_container(word: str, ident: str) -> None:
-    assert identify_container(word).owner_id == ident
+    assert resolve_container_or_raw_id(word).owner_id == ident
 
 
 def test_identify_accepts_the_path_of_a_deleted_namespace(machine: Path) -> None:
-    assert identify_container(f"{machine}/netns/gone").owner_id == "gone"
+    assert resolve_container_or_raw_id(f"{machine}/netns/gone").owner_id == "gone"
 
 
 @contextmanager
@@ -134,7 +135,7 @@ def test_queries_the_runtime(
 ) -> None:
     document = {"Id": ID, "Name": "/shop", "Config": config, "State": {"Pid": ME}, "HostsPath": "/x/hosts"}
     with runtime(docker(tmp_path, monkeypatch), 200, document) as asked:
-        assert find_running_container("web") == ResolvedContainer(ID, f"/proc/{ME}/ns/net", fqdn, "/x/hosts")
+        assert resolve_running_container("web") == ResolvedContainer(ID, f"/proc/{ME}/ns/net", fqdn, "/x/hosts")
     assert asked[0].startswith(b"GET /v1.24/containers/web/json HTTP/1.1\r\n")
 
 
@@ -148,7 +149,7 @@ def test_queries_the_runtime(
 def test_uses_the_version_that_the_runtime_names(refusal: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     document = {"Id": ID, "Config": {}, "State": {"Pid": ME}}
     with runtime(docker(tmp_path, monkeypatch), 200, document, refusal) as asked:
-        assert find_running_container("web").owner_id == ID
+        assert resolve_running_container("web").owner_id == ID
     assert [request.split()[1] for request in asked] == [b"/v1.24/containers/web/json", b"/v1.44/containers/web/json"]
 
 
@@ -158,9 +159,9 @@ def test_a_socket_without_a_listener_does_not_end_the_search(machine: Path, monk
         listener.bind(os.fspath(stopped))
     monkeypatch.setattr(resolve, "RUNTIME_SOCKETS", {str(stopped): "Docker", str(running): "Podman"})
     with runtime(running, 200, {"Id": ID, "Config": {}, "State": {"Pid": ME}}):
-        assert find_running_container("web").owner_id == ID
+        assert resolve_running_container("web").owner_id == ID
     with pytest.raises(LocalError, match=r"there is no container 'web'.*are not running: Docker \(.*docker.sock"):
-        find_running_container("web")
+        resolve_running_container("web")
 
 
 def test_names_the_runtime_that_does_not_answer(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -169,7 +170,7 @@ def test_names_the_runtime_that_does_not_answer(tmp_path: Path, monkeypatch: pyt
         listener.bind(os.fspath(docker(tmp_path, monkeypatch)))
         listener.listen()
         with pytest.raises(LocalError, match=r"cannot query Docker at .*docker.sock for container web: "):
-            find_running_container("web")
+            resolve_running_container("web")
 
 
 @pytest.mark.parametrize(
@@ -186,13 +187,13 @@ def test_runtime_that_cannot_help(
     status: int, document: object, complaint: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with runtime(docker(tmp_path, monkeypatch), status, document), pytest.raises(LocalError, match=complaint):
-        find_running_container("web")
+        resolve_running_container("web")
 
 
 def test_identify_finds_a_stopped_container_by_its_id(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     document = {"Id": ID, "Config": {}, "State": {"Pid": 0}}
     with runtime(docker(tmp_path, monkeypatch), 200, document):
-        assert identify_container("web").owner_id == ID
+        assert resolve_container_or_raw_id("web").owner_id == ID
 
 
 @pytest.mark.parametrize(
@@ -207,9 +208,13 @@ def test_identify_finds_a_stopped_container_by_its_id(tmp_path: Path, monkeypatc
 def test_runtimes_without_a_socket_are_known_by_their_files(machine: Path, file: str, content: str) -> None:
     (machine / file).parent.mkdir(parents=True)
     (machine / file).write_text(content)
-    assert find_running_container(ID) == find_running_container(ID[:12]) == ResolvedContainer(ID, f"/proc/{ME}/ns/net")
+    assert (
+        resolve_running_container(ID)
+        == resolve_running_container(ID[:12])
+        == ResolvedContainer(ID, f"/proc/{ME}/ns/net")
+    )
     with pytest.raises(LocalError, match="there is no container"):
-        find_running_container(ID[:8])
+        resolve_running_container(ID[:8])
 
 
 def test_nerdctl_names_its_containers(machine: Path) -> None:
@@ -219,7 +224,7 @@ def test_nerdctl_names_its_containers(machine: Path) -> None:
     task = machine / "tasks" / "default" / ID
     task.mkdir(parents=True)
     (task / "init.pid").write_text(f"{ME}\n")
-    assert find_running_container("web") == ResolvedContainer(ID, f"/proc/{ME}/ns/net")
+    assert resolve_running_container("web") == ResolvedContainer(ID, f"/proc/{ME}/ns/net")
 
 
 def test_an_ambiguous_id_prefix_is_rejected(machine: Path) -> None:
@@ -228,7 +233,7 @@ def test_an_ambiguous_id_prefix_is_rejected(machine: Path) -> None:
         task.mkdir(parents=True)
         (task / "init.pid").write_text(str(ME))
     with pytest.raises(LocalError, match="use the full ID"):
-        find_running_container(ID[:20])
+        resolve_running_container(ID[:20])
 
 
 @pytest.mark.parametrize("content", ["", "{", "[]", "{}", '{"pid": "x"}', '{"pid": -1}'])
@@ -236,7 +241,7 @@ def test_corrupt_runtime_files_are_ignored(machine: Path, content: str) -> None:
     (machine / "crun" / ID).mkdir(parents=True)
     (machine / "crun" / ID / "status").write_text(content)
     with pytest.raises(LocalError, match="there is no container"):
-        find_running_container(ID)
+        resolve_running_container(ID)
 
 
 def test_podman_is_asked_by_its_command_where_it_has_no_socket(machine: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -246,9 +251,9 @@ def test_podman_is_asked_by_its_command_where_it_has_no_socket(machine: Path, mo
     podman.write_text(f"#!/bin/sh\n[ \"$3\" = web ] || exit 125\ncat <<'EOF'\n{json.dumps(described)}\nEOF\n")
     podman.chmod(0o755)
     monkeypatch.setenv("PATH", str(machine), prepend=":")
-    assert find_running_container("web") == ResolvedContainer(ID, f"/proc/{ME}/ns/net", "web", "/etc/hosts")
+    assert resolve_running_container("web") == ResolvedContainer(ID, f"/proc/{ME}/ns/net", "web", "/etc/hosts")
     with pytest.raises(LocalError, match="there is no container"):
-        find_running_container("other")
+        resolve_running_container("other")
 
 
 def test_names_of_running_containers_are_known(machine: Path, monkeypatch: pytest.MonkeyPatch) -> None:

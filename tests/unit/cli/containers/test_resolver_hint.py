@@ -5,7 +5,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from weave.cli.containers.resolver_hint import warn_without_weave_dns
+from weave.cli.containers.resolver_hint import warn_if_not_using_weave_dns
 from weave.cli.containers.runtime_files import ResolvedContainer
 
 REPORT = {"DNS": {"SharedAddresses": ["169.254.20.10"]}, "Bridge": {"Addresses": ["10.32.0.1/12"]}}
@@ -28,7 +28,7 @@ def test_only_a_container_without_weave_dns_gets_the_warning(
     (tmp_path / "root/etc").mkdir(parents=True)
     (tmp_path / "root/etc/resolv.conf").write_text(f"nameserver {server}\n")
     values = {"attachments": [{"container": "c", "runtime_network": network}], "report": REPORT}
-    warn_without_weave_dns(
+    warn_if_not_using_weave_dns(
         Mock(request_json=lambda _method, path: values[path]), ResolvedContainer("c", f"{tmp_path}/ns/net")
     )
     assert ("weave dns args" in capsys.readouterr().err) == is_warned

@@ -117,7 +117,7 @@ def test_options_are_rolled_back_if_the_router_does_not_start(
     monkeypatch.setenv("WEAVE_SOCKET", str(tmp_path / "weave.sock"))
     monkeypatch.setattr(files, "has_systemd", lambda _root: True)
     monkeypatch.setattr(files, "systemd_service_state", lambda: "active")
-    monkeypatch.setattr(files, "restart", restart)
+    monkeypatch.setattr(files, "restart_service", restart)
     assert "the previous options were restored" in configure("set mtu 1400").stderr
     assert started_with[1:] == [before]
 
@@ -140,8 +140,8 @@ def test_advice_unsets_the_cluster_options_together(monkeypatch: pytest.MonkeyPa
     command = "`weave config unset cluster-name network-range cluster-peer`"
     remedy = codes.CLUSTER_LEFT.finding(cluster="east").remedy
     assert command in remedy
-    assert not advice.config_hint(remedy, "")
-    assert command in advice.config_hint("give it another --cluster-name", "")
+    assert not advice.config_command_hint(remedy, "")
+    assert command in advice.config_command_hint("give it another --cluster-name", "")
 
 
 def test_uninstall_removes_what_install_wrote(tmp_path: Path, run: Run) -> None:

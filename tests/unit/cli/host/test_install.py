@@ -13,7 +13,7 @@ from tests.unit.api.fake import report as a_report
 from tests.unit.cli.conftest import Run
 from weave.api.client import Client
 from weave.cli.app import weave
-from weave.cli.host.install import _connect_running_router
+from weave.cli.host.install import _connect_router_to_peers
 from weave.errors import LocalError
 from weave.install import files, joining
 from weave.install.layout import Package
@@ -142,7 +142,7 @@ def test_uninstall_says_that_the_debian_package_stays(tmp_path: Path, monkeypatc
 def test_a_router_that_runs_connects_to_a_named_peer_at_once(
     router: FakeControl, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    _connect_running_router(["h9", "192.0.2.9"])
+    _connect_router_to_peers(["h9", "192.0.2.9"])
     assert router.targets == ["h9", "192.0.2.9"]
     assert capsys.readouterr().out == "the running router is connecting to h9, 192.0.2.9\n"
 
@@ -150,7 +150,7 @@ def test_a_router_that_runs_connects_to_a_named_peer_at_once(
 def test_without_a_router_a_named_peer_waits_for_the_next_start(
     socket_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    _connect_running_router(["h9"])
+    _connect_router_to_peers(["h9"])
     assert capsys.readouterr().out == ""
 
 

@@ -16,22 +16,22 @@ from weave.features.revocation.routes import _revoke
 def test_revoke_changes_nothing_without_confirmation(router: FakeControl, run: Run) -> None:
     assert "gets the new password" in run("revoke", "h2", "--dry-run").stdout
     result = run("revoke", "h2")
-    assert (result.exit_code, "add --yes" in result.stderr, router.revocations.calls) == (1, True, [])
+    assert (result.exit_code, "add --yes" in result.stderr, router.revocation_controller.calls) == (1, True, [])
 
 
 def test_revoke_sends_the_password_only_to_the_hosts_of_the_plan(router: FakeControl, run: Run) -> None:
     result = run("revoke", "h2", "--yes")
-    assert (result.exit_code, router.revocations.calls) == (0, [({YOU}, {ME})])
+    assert (result.exit_code, router.revocation_controller.calls) == (0, [({YOU}, {ME})])
 
 
 def test_revoke_fails_if_a_host_does_not_confirm(router: FakeControl, run: Run) -> None:
-    router.revocations.confirms = False
+    router.revocation_controller.confirms = False
     result = run("revoke", "h2", "--yes")
     assert (result.exit_code, "may still accept the old password: h1" in result.stderr) == (1, True)
 
 
 def test_password_prints_one_line(router: FakeControl, run: Run) -> None:
-    assert run("password").stdout == f"{router.revocations.passwords[0]}\n"
+    assert run("password").stdout == f"{router.revocation_controller.passwords[0]}\n"
 
 
 def test_invitations_are_listed_and_revoked(router: FakeControl, run: Run) -> None:
@@ -65,7 +65,11 @@ async def test_unreachable_clusters_are_listed_but_not_the_hosts_of_a_cluster_th
 
 def test_revoke_needs_a_peer_or_a_cluster(router: FakeControl, run: Run) -> None:
     result = run("revoke", "--yes")
-    assert (result.exit_code, "specify at least one peer" in result.stderr, router.revocations.calls) == (2, True, [])
+    assert (result.exit_code, "specify at least one peer" in result.stderr, router.revocation_controller.calls) == (
+        2,
+        True,
+        [],
+    )
 
 
 def test_revoke_and_password_print_json(router: FakeControl, run: Run) -> None:
@@ -80,4 +84,4 @@ def test_revoke_asks_for_confirmation_on_a_terminal(
     monkeypatch.setattr(revoke, "sys", SimpleNamespace(stdin=SimpleNamespace(isatty=lambda: True)))
     result = CliRunner().invoke(weave, ["revoke", "h2"], input=answer, catch_exceptions=False)
     assert "Do you recognise every host" in result.stderr
-    assert (result.exit_code, router.revocations.calls) == (exit_code, calls)
+    assert (result.exit_code, router.revocation_controller.calls) == (exit_code, calls)

@@ -12,7 +12,7 @@ from tests.unit.cli.controller import PODS, controller
 from weave.cli.app import weave
 from weave.cli.policy.destinations import (
     load_kubernetes_credentials,
-    map_policies_to_files,
+    plan_policy_dir_writes,
     serialise_kubernetes_policies,
 )
 from weave.cli.policy.manifests import parse_manifest_file
@@ -33,7 +33,7 @@ users: [{name: c, user: {token: secret}}]
 
 def places(directory: Path, text: str, file: Path = FILE, namespace: str = "default") -> dict[str, bytes]:
     data = {file: text.encode()}
-    return map_policies_to_files(directory, data, {file: parse_manifest_file(file, data[file], namespace)})
+    return plan_policy_dir_writes(directory, data, {file: parse_manifest_file(file, data[file], namespace)})
 
 
 @pytest.mark.parametrize(
@@ -154,7 +154,7 @@ def test_two_files_with_the_same_name_are_refused(directory: Path) -> None:
     data = {Path("a/new.yaml"): SHUT.encode(), Path("b/new.yaml"): OTHER.encode()}
     changes = {path: parse_manifest_file(path, content, "default") for path, content in data.items()}
     with pytest.raises(LocalError, match="several input files would overwrite"):
-        map_policies_to_files(directory, data, changes)
+        plan_policy_dir_writes(directory, data, changes)
 
 
 def test_the_token_file_of_a_kubeconfig_is_read_for_the_router(tmp_path: Path) -> None:

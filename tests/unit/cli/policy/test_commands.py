@@ -21,7 +21,7 @@ from weave.cli.app import weave
 from weave.cli.policy.commands import _resolve_connections
 from weave.cli.policy.manifests import load_snapshot_from_files
 from weave.errors import LocalError
-from weave.npc.explain.connection import trace_text
+from weave.npc.explain.connection import connection_verdict_text
 from weave.npc.policy.matching import PolicyIndex
 from weave.npc.policy.model import NamespacedName, RemoteClusterEndpoint
 
@@ -273,12 +273,12 @@ def test_trace_resolves_the_names_of_other_clusters_and_names_the_cluster_that_d
             load_snapshot_from_files([tmp_path], "default"),
             pods={NamespacedName("default", "b"): B},
             cluster_identity=WEST,
-            joined_endpoints=(east,),
+            joined_cluster_endpoints=(east,),
         )
     )
     with click.Context(weave):
         [connection] = _resolve_connections(policies, "web.east", "b", None, "default", may_query_router=True)
-    assert trace_text(policies, connection).startswith(
+    assert connection_verdict_text(policies, connection).startswith(
         "10.48.0.1 → default/b (10.0.0.2), tcp/80: allowed by this cluster\n\n"
         "egress of 10.48.0.1: decided by the cluster east\n"
     )

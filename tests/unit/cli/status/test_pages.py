@@ -99,12 +99,12 @@ def test_every_page_fits_80_columns(part: str | None) -> None:
 
 def test_colours_are_used_only_when_enabled() -> None:
     rows = [(Cell("down", "bad"), "x")]
-    assert Screen(80, is_coloured=True).table(("A", "B"), rows)[1] == "\x1b[31mdown\x1b[0m  x"
-    assert Screen(80).table(("A", "B"), rows)[1] == "down  x"
+    assert Screen(80, is_coloured=True).render_table(("A", "B"), rows)[1] == "\x1b[31mdown\x1b[0m  x"
+    assert Screen(80).render_table(("A", "B"), rows)[1] == "down  x"
 
 
 def test_a_column_without_values_is_left_out() -> None:
-    assert PLAIN.table(("A", "B", "C"), [("1", "", "3")]) == ["A  C", "1  3"]
+    assert PLAIN.render_table(("A", "B", "C"), [("1", "", "3")]) == ["A  C", "1  3"]
 
 
 def test_the_overview_explains_a_link_mode_only_if_the_link_is_degraded() -> None:

@@ -5,12 +5,12 @@ from ipaddress import ip_network
 import pytest
 
 from tests.unit.cni.test_request import call
-from weave.cni.plan import CniSettings
+from weave.cni.plan import RouterCniSettings
 from weave.controllers.cni.net import dns_names_to_register
 from weave.dns.labels import qualify_name
 from weave.errors import LocalError
 
-HOST = CniSettings("weave", (ip_network("10.32.0.0/12"),), (), "weave.local.")
+HOST = RouterCniSettings("weave", (ip_network("10.32.0.0/12"),), (), "weave.local.")
 LONG = "a-workflow-with-a-rather-long-name-that-goes-on-and-on-1234567890"
 
 
@@ -32,4 +32,4 @@ def test_name_that_was_asked_for_is_kept_and_refused_later() -> None:
     made = call({"podNames": True, "runtimeConfig": {"aliases": [LONG]}}, CNI_ARGS=f"K8S_POD_NAME={LONG}")
     [name] = dns_names_to_register(made, HOST)
     with pytest.raises(LocalError):
-        qualify_name(name, HOST.domain)
+        qualify_name(name, HOST.dns_domain)

@@ -8,7 +8,7 @@ import pytest
 import trio
 
 from tests.cni_requests import encode_request
-from weave.cni.plan import CniSettings
+from weave.cni.plan import RouterCniSettings
 from weave.cni.request import RawCniRequest
 from weave.controllers.cni.net import WeaveNetPlugin
 from weave.controllers.cni.readiness import CniAddPreconditions
@@ -35,7 +35,7 @@ def answer(verb: str, *, is_guarded: bool) -> tuple[int, Any]:
     unused: Any = None
     address_manager: Any = AddressManager()
     containers: Any = Containers()
-    host = CniSettings("weave", (RANGE,), (RANGE,), "weave.local.")
+    host = RouterCniSettings("weave", (RANGE,), (RANGE,), "weave.local.")
     plugin = WeaveNetPlugin(
         host=host,
         datapath=unused,

@@ -10,7 +10,7 @@ import trio
 import trio.testing
 from trio.testing import MockClock
 
-from weave.addresses import parse_interface
+from weave.addresses import parse_ip_interface
 from weave.controllers.containers.endpoint_publisher import DEBOUNCE_S, EndpointPublisher
 from weave.controllers.containers.endpoints import CHANNEL, decode_endpoint, mac_to_key
 from weave.errors import LocalError
@@ -51,14 +51,14 @@ async def announcing() -> AsyncIterator[tuple[EndpointPublisher, Mesh]]:
 
 def endpoint(mac: str, *addresses: str) -> Endpoint:
     return Endpoint(
-        mac=mac, addresses=tuple(map(parse_interface, addresses)), peer=ME, container="c1", interface="eth0"
+        mac=mac, addresses=tuple(map(parse_ip_interface, addresses)), peer=ME, container="c1", interface="eth0"
     )
 
 
 async def test_simultaneous_changes_are_debounced_into_one_announcement(autojump_clock: MockClock) -> None:
     async with announcing() as (endpoint_publisher, mesh):
         changes: list[int] = []
-        endpoint_publisher.on_changed.subscribe(lambda: changes.append(len(mesh.published)))
+        endpoint_publisher.on_local_endpoints_changed.subscribe(lambda: changes.append(len(mesh.published)))
         endpoint_publisher.announce(endpoint(MAC, "10.32.0.1/12"))
         endpoint_publisher.announce(endpoint(OTHER, "10.32.0.2/12"))
         assert not mesh.published
@@ -72,9 +72,9 @@ async def test_a_label_is_known_until_its_last_endpoint_loses_it(autojump_clock:
         for mac, value in ((MAC, "a"), (MAC, "b"), (OTHER, "a")):
             endpoint_publisher.announce(replace(endpoint(mac, "10.32.0.1/12"), labels={"app": value}))
         endpoint_publisher.withdraw(OTHER, "c1", "eth0")
-        assert endpoint_publisher.has_label("app")
+        assert endpoint_publisher.has_endpoint_with_label("app")
         endpoint_publisher.announce(endpoint(MAC, "10.32.0.1/12"))
-        assert not endpoint_publisher.has_label("app")
+        assert not endpoint_publisher.has_endpoint_with_label("app")
 
 
 async def test_the_latest_state_is_announced(autojump_clock: MockClock) -> None:
@@ -105,7 +105,7 @@ async def test_an_entry_that_peers_would_reject_is_refused_immediately(autojump_
     async with announcing() as (endpoint_publisher, mesh):
         mesh.refused = mac_to_key(MAC)
         with pytest.raises(LocalError, match="no room"):
-            endpoint_publisher.validate(endpoint(MAC, "10.32.0.1/12"))
+            endpoint_publisher.check_publishable(endpoint(MAC, "10.32.0.1/12"))
         assert endpoint_publisher.local_endpoints() == []
         await trio.sleep(2 * DEBOUNCE_S)
         assert not mesh.published

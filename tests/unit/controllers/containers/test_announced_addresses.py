@@ -1,6 +1,6 @@
 """Which peers announce which addresses: sent to the allocator incrementally, for any order of entries."""
 
-from weave.addresses import IPAddress, parse_address, parse_interface
+from weave.addresses import IPAddress, parse_address, parse_ip_interface
 from weave.controllers.containers.endpoints import encode_endpoint
 from weave.controllers.containers.remote_endpoints import Announced, GossipedAddressTracker
 from weave.mesh.gossip.entries import ChannelChange
@@ -13,7 +13,7 @@ ONE, TWO = PeerName("02:00:00:00:00:01"), PeerName("02:00:00:00:00:02")
 def change(owner: PeerName, mac: int, *addresses: str) -> ChannelChange:
     endpoint = Endpoint(
         mac=f"02:00:00:00:01:{mac:02x}",
-        addresses=tuple(map(parse_interface, addresses)),
+        addresses=tuple(map(parse_ip_interface, addresses)),
         container="c",
         interface="eth0",
         peer=owner,
@@ -29,11 +29,11 @@ def test_allocator_hears_who_has_an_address() -> None:
 
     announced = GossipedAddressTracker(publish)
     four, six = parse_address("10.32.0.1"), parse_address("fd00::1")
-    announced.entries_changed([change(ONE, 1, "10.32.0.1/12", "fd00::1/64"), change(TWO, 2, "10.32.0.1/12")])
+    announced.apply_endpoint_gossip([change(ONE, 1, "10.32.0.1/12", "fd00::1/64"), change(TWO, 2, "10.32.0.1/12")])
     assert known == {four: {ONE, TWO}, six: {ONE}}
-    announced.entries_changed([change(ONE, 3, "10.32.0.1/12"), ChannelChange(ONE, change(ONE, 1).key, None)])
+    announced.apply_endpoint_gossip([change(ONE, 3, "10.32.0.1/12"), ChannelChange(ONE, change(ONE, 1).key, None)])
     assert known == {four: {ONE, TWO}, six: set()}
-    announced.entries_changed([change(ONE, 3), ChannelChange(TWO, change(TWO, 2).key, b"no endpoint")])
+    announced.apply_endpoint_gossip([change(ONE, 3), ChannelChange(TWO, change(TWO, 2).key, b"no endpoint")])
     assert known == {four: set(), six: set()}
 
 
@@ -41,5 +41,5 @@ def test_repeated_entry_is_not_an_update() -> None:
     reported: list[Announced] = []
     announced = GossipedAddressTracker(reported.append)
     for _ in range(2):
-        announced.entries_changed([change(ONE, 1, "10.32.0.1/12")])
+        announced.apply_endpoint_gossip([change(ONE, 1, "10.32.0.1/12")])
     assert len(reported) == 1

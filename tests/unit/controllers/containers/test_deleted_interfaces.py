@@ -43,7 +43,7 @@ def test_a_container_of_a_runtime_is_reported(lost: DeletedInterfaceTracker) -> 
 
 def test_the_loss_is_reported_before_garbage_collection() -> None:
     [found] = DeletedInterfaceTracker().findings((), [replace(APP, network=None)])
-    assert found.command == "weave attach c0ffee"
+    assert found.fix_command == "weave attach c0ffee"
     assert found.container == ContainerRef("c0ffee", "app")
 
 
@@ -53,9 +53,9 @@ def test_only_an_interface_in_the_same_network_replaces_the_lost_interface(lost:
 
 
 def test_a_disconnected_container_is_forgotten(lost: DeletedInterfaceTracker) -> None:
-    lost.forget(network="docker:2")
+    lost.stop_reporting(network="docker:2")
     assert texts(lost)
-    lost.forget(network="docker:1")
+    lost.stop_reporting(network="docker:1")
     assert not texts(lost)
 
 

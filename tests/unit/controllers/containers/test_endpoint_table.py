@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from weave.addresses import parse_interface
+from weave.addresses import parse_ip_interface
 from weave.controllers.containers.endpoint_table import EndpointTable
 from weave.names import PeerName
 from weave.net import Endpoint
@@ -16,7 +16,7 @@ PEERS = [PeerName(f"02:00:00:00:00:0{number}") for number in range(1, 4)]
 
 def endpoint(peer, mac, *addresses):
     return Endpoint(
-        f"0a:00:00:00:00:{mac}", tuple(parse_interface(f"{address}/12") for address in addresses), "c", "ethwe", peer
+        f"0a:00:00:00:00:{mac}", tuple(parse_ip_interface(f"{address}/12") for address in addresses), "c", "ethwe", peer
     )
 
 
@@ -43,7 +43,7 @@ def test_a_reachable_peer_wins_an_address_over_an_unreachable_peer():
     gone, owner = endpoint(PEERS[0], "aa", "10.32.0.1", "10.32.0.2"), endpoint(PEERS[1], "bb", "10.32.0.1")
     table = table_of(gone, owner, reachable=[owner.peer])
     assert list(table.endpoints()) == [endpoint(PEERS[0], "aa", "10.32.0.2"), owner]
-    assert table.by_address(owner.addresses[0].ip) == [owner]
+    assert table.find_by_address(owner.addresses[0].ip) == [owner]
     table.set_reachable_peers(frozenset([gone.peer]))
     assert list(table.endpoints()) == [gone, endpoint(PEERS[1], "bb")]
     table.set_reachable_peers(frozenset())
@@ -53,7 +53,7 @@ def test_a_reachable_peer_wins_an_address_over_an_unreachable_peer():
 def test_of_two_claims_of_a_mac_that_of_a_reachable_peer_counts():
     gone, owner = endpoint(PEERS[0], "aa", "10.32.0.1"), endpoint(PEERS[1], "aa", "10.32.0.2")
     table = table_of(gone, owner, reachable=[owner.peer])
-    assert (list(table.endpoints()), table.by_mac(gone.mac), table.conflicts) == ([owner], owner, 1)
+    assert (list(table.endpoints()), table.find_by_mac(gone.mac), table.mac_conflict_count) == ([owner], owner, 1)
     table.put(owner.peer, owner.mac, None)
     assert list(table.endpoints()) == [gone]
 
@@ -98,7 +98,7 @@ def test_incremental_updates_match_a_full_recomputation(steps):
         expected = chosen_at_once([claim for claim in claims.values() if claim is not None], reachable)
         assert list(table.endpoints()) == expected
         for number in (1, 2, 3):
-            address = parse_interface(f"10.32.0.{number}/12")
-            assert sorted(table.by_address(address.ip), key=lambda item: item.mac) == [
+            address = parse_ip_interface(f"10.32.0.{number}/12")
+            assert sorted(table.find_by_address(address.ip), key=lambda item: item.mac) == [
                 item for item in expected if address in item.addresses
             ]

@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from weave.addresses import parse_interface
+from weave.addresses import parse_ip_interface
 from weave.controllers.containers.endpoints import decode_endpoint, encode_endpoint
 from weave.errors import RemoteError
 from weave.names import PeerName
@@ -14,7 +14,7 @@ from weave.wire import pack
 OWNER = PeerName("02:00:00:00:00:01")
 ENDPOINT = Endpoint(
     mac="02:00:00:00:00:0a",
-    addresses=(parse_interface("10.32.0.1/12"), parse_interface("fd00::1/64")),
+    addresses=(parse_ip_interface("10.32.0.1/12"), parse_ip_interface("fd00::1/64")),
     container="c0ffee",
     interface="ethwe",
     peer=OWNER,

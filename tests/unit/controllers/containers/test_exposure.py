@@ -8,14 +8,14 @@ import trio.testing
 from trio.testing import MockClock
 
 from tests.unit.controllers.host import FakeHost, cut_short, fake_host
-from weave.addresses import IPInterface, parse_interface
+from weave.addresses import IPInterface, parse_ip_interface
 from weave.api.address_request import DEFAULT_REQUEST, parse_address_requests
 from weave.api.errors import Conflict
 from weave.errors import EnvironmentFailure, LocalError
 from weave.names import PeerName
 from weave.net import Endpoint
 
-OWN = parse_interface("10.32.0.1/24")
+OWN = parse_ip_interface("10.32.0.1/24")
 """The bridge's own address."""
 NEW = parse_address_requests(["10.32.0.50/24", "10.32.1.60/24"])
 SOON_S = 1.0
@@ -44,7 +44,7 @@ async def test_what_the_kernel_refuses_is_undone_wholly(autojump_clock: MockCloc
     async with fake_host() as made:
         await expose(made, "10.32.0.50/24", masquerade=False)
         before = await made.state()
-        made.kernel.refuses = parse_interface("10.32.0.60/24")
+        made.kernel.refuses = parse_ip_interface("10.32.0.60/24")
         with pytest.raises(EnvironmentFailure, match="cannot have"):
             await expose(made, "net:default", "10.32.0.50/24", "10.32.1.7/24", "10.32.0.60/24", fqdn="h1")
         assert await made.state() == before
@@ -53,7 +53,7 @@ async def test_what_the_kernel_refuses_is_undone_wholly(autojump_clock: MockCloc
 async def test_exposing_that_is_cancelled_at_any_step_is_undone(autojump_clock: MockClock) -> None:
     async with fake_host() as made:
         received: list[list[IPInterface]] = []
-        made.exposure.on_addresses.subscribe(lambda addresses: received.append(sorted(addresses)))
+        made.exposure.on_bridge_addresses_published.subscribe(lambda addresses: received.append(sorted(addresses)))
         before = await made.state()
         for steps in count():
             began = trio.current_time()
@@ -70,11 +70,11 @@ async def test_an_address_that_containers_now_depend_on_is_kept(autojump_clock: 
     """The host waits for a second address; the first is made the bridge's own before the wait is given up."""
     async with fake_host(has_bridge=False) as made:
         for number in range(128, 255):
-            await made.service.claim("full", parse_interface(f"10.32.0.{number}/24"))
+            await made.service.claim("full", parse_ip_interface(f"10.32.0.{number}/24"))
         async with trio.open_nursery() as nursery:
             nursery.start_soon(expose, made, "net:default", "net:10.32.0.128/25")
             await trio.testing.wait_all_tasks_blocked()
-            assert await made.address_manager.bridge_address() == OWN
+            assert await made.address_manager.ensure_bridge_ip() == OWN
             nursery.cancel_scope.cancel()
         assert made.kernel.bridge == {OWN}
         assert made.service.lookup("weave:expose") == [OWN]
@@ -105,26 +105,26 @@ async def test_the_same_address_with_another_length_is_refused(autojump_clock: M
 
 async def test_after_a_lost_state_the_bridge_keeps_what_can_be_claimed_of_the_range(autojump_clock: MockClock) -> None:
     async with fake_host(has_bridge=False) as made:
-        await made.service.claim("blue", parse_interface("10.32.0.7/24"))
-        made.remote.append(Endpoint("02:00:00:00:00:99", (parse_interface("10.32.0.8/24"),), "far", "ethwe", THERE))
-        made.kernel.bridge = {OWN, *map(parse_interface, ("10.32.0.7/24", "10.32.0.8/24", "192.0.2.9/24"))}
+        await made.service.claim("blue", parse_ip_interface("10.32.0.7/24"))
+        made.remote.append(Endpoint("02:00:00:00:00:99", (parse_ip_interface("10.32.0.8/24"),), "far", "ethwe", THERE))
+        made.kernel.bridge = {OWN, *map(parse_ip_interface, ("10.32.0.7/24", "10.32.0.8/24", "192.0.2.9/24"))}
         made.kernel.own, made.kernel.lent = None, {OWN}
-        await made.exposure.recover()
+        await made.exposure.restore_addresses()
         await made.exposure.claim_orphaned_addresses()
-        assert made.kernel.bridge == {OWN, parse_interface("192.0.2.9/24")}
+        assert made.kernel.bridge == {OWN, parse_ip_interface("192.0.2.9/24")}
         assert made.kernel.masqueraded == set()
         assert [item.addresses for item in made.endpoint_publisher.local_endpoints()] == [(OWN,)]
         assert made.service.lookup("weave:expose") == [OWN]
-        assert await made.address_manager.bridge_address() == OWN
-        assert made.service.lookup("blue") == [parse_interface("10.32.0.7/24")]
+        assert await made.address_manager.ensure_bridge_ip() == OWN
+        assert made.service.lookup("blue") == [parse_ip_interface("10.32.0.7/24")]
 
 
 async def test_an_address_that_a_person_gave_the_bridge_is_left_alone(autojump_clock: MockClock) -> None:
     async with fake_host() as made:
-        by_hand = parse_interface("10.32.0.99/24")
+        by_hand = parse_ip_interface("10.32.0.99/24")
         made.kernel.bridge.add(by_hand)
         made.kernel.own = None
-        await made.exposure.recover()
+        await made.exposure.restore_addresses()
         await made.exposure.claim_orphaned_addresses()
         assert (made.kernel.bridge, made.kernel.own) == ({OWN, by_hand}, {OWN})
         assert [item.addresses for item in made.endpoint_publisher.local_endpoints()] == [(OWN,)]

@@ -8,12 +8,12 @@ import trio.testing
 from trio.testing import MockClock
 
 from store import MemoryStore
-from weave.addresses import IPAddress, IPInterface, parse_interface
-from weave.api.address_request import AddressRequest, AnyInSubnet
+from weave.addresses import IPAddress, IPInterface, parse_ip_interface
+from weave.api.address_request import AddressRequest, DynamicIpRequest
 from weave.api.errors import Conflict, NotFound
-from weave.controllers.containers.leases import GC_INTERVAL_S, GRACE_S, IpamLease, IpamLeases, read_netns_identity
+from weave.controllers.containers.leases import GC_INTERVAL_S, GRACE_S, IpamLease, IpamLeases, read_netns_inode
 
-ADDRESS = parse_interface("10.32.0.5/12")
+ADDRESS = parse_ip_interface("10.32.0.5/12")
 
 
 class FakeAddressing:
@@ -32,7 +32,7 @@ class FakeAddressing:
 
 
 def lease(netns: Path) -> IpamLease:
-    return IpamLease("c1", "eth0", "pods", str(netns), read_netns_identity(str(netns)))
+    return IpamLease("c1", "eth0", "pods", str(netns), read_netns_inode(str(netns)))
 
 
 async def test_a_lease_ends_some_time_after_its_namespace(tmp_path: Path, autojump_clock: MockClock) -> None:
@@ -40,7 +40,7 @@ async def test_a_lease_ends_some_time_after_its_namespace(tmp_path: Path, autoju
     netns.write_text("")
 
     leases = IpamLeases(MemoryStore(), address_manager)  # type: ignore[arg-type]
-    await leases.acquire(lease(netns), [AnyInSubnet()])
+    await leases.acquire(lease(netns), [DynamicIpRequest()])
     async with trio.open_nursery() as nursery:
         await nursery.start(leases.garbage_collector.run)
         await trio.sleep(GRACE_S * 3)
@@ -58,9 +58,9 @@ async def test_a_lease_outlives_a_restart(tmp_path: Path, autojump_clock: MockCl
     store, address_manager = MemoryStore(), FakeAddressing()
 
     made = lease(tmp_path)
-    await IpamLeases(store, address_manager).acquire(made, [AnyInSubnet()])  # type: ignore[arg-type]
+    await IpamLeases(store, address_manager).acquire(made, [DynamicIpRequest()])  # type: ignore[arg-type]
     again = IpamLeases(store, address_manager)  # type: ignore[arg-type]
-    await again.recover()
+    await again.load_stored_leases()
     assert again.list_by_network("pods") == [made]
     assert again.list_by_network("other") == []
     await again.release("c1", "eth0")
@@ -74,6 +74,6 @@ async def test_nothing_is_leased_where_no_address_is_had(tmp_path: Path, autojum
 
     leases = IpamLeases(store, address_manager)  # type: ignore[arg-type]
     with pytest.raises(Conflict):
-        await leases.acquire(lease(tmp_path), [AnyInSubnet()])
+        await leases.acquire(lease(tmp_path), [DynamicIpRequest()])
     assert not leases.has_lease("c1", "eth0")
     assert await store.read("router.leases") == {}

@@ -10,7 +10,7 @@ import trio
 from trio.testing import MockClock
 
 from tests.unit.controllers.host import ME, MTU, FakeHost, cut_short, fake_host, spec
-from weave.addresses import parse_interface
+from weave.addresses import parse_ip_interface
 from weave.api.address_request import parse_address_requests
 from weave.api.control import AttachSpec, DetachSpec
 from weave.api.errors import Conflict
@@ -80,7 +80,7 @@ async def test_what_waits_for_an_address_when_it_is_given_up_waits_no_longer(aut
     """Two address requests of one container, of which the second was never awaited."""
     async with fake_host() as made:
         for number in range(2, 255):
-            await made.service.claim("full", parse_interface(f"10.32.0.{number}/24"))
+            await made.service.claim("full", parse_ip_interface(f"10.32.0.{number}/24"))
         began = trio.current_time()
         with trio.move_on_after(SOON_S):
             await made.containers.attach(spec("blue", "net:10.32.0.0/25", "net:10.32.0.128/25"))
@@ -133,9 +133,9 @@ async def test_an_address_with_two_prefix_lengths_is_refused(
 async def test_an_address_kept_with_another_prefix_length_is_not_released(autojump_clock: MockClock) -> None:
     """An earlier version let a container have both."""
     async with fake_host() as made:
-        both = tuple(map(parse_interface, ("10.32.0.7/24", "10.32.0.7/16")))
+        both = tuple(map(parse_ip_interface, ("10.32.0.7/24", "10.32.0.7/16")))
         made.kernel.inside["blue", "ethwe"] = both
-        await made.containers.recovery.recover()
+        await made.containers.recovery.reconcile_after_restart()
         await made.containers.recovery.claim_orphaned_addresses()
         await made.containers.detach(DetachSpec("blue", "ethwe", parse_address_requests(["net:10.32.0.0/24"])))
         assert made.kernel.inside["blue", "ethwe"] == both[1:]
@@ -163,8 +163,8 @@ async def test_detach_removes_an_unrecorded_veth(autojump_clock: MockClock) -> N
     """Undoing an attachment may fail too."""
     async with fake_host() as made:
         before = await made.state()
-        made.kernel.inside["blue", "eth0"] = (parse_interface("10.32.0.7/24"),)
-        await made.service.claim("blue/eth0", parse_interface("10.32.0.7/24"))
+        made.kernel.inside["blue", "eth0"] = (parse_ip_interface("10.32.0.7/24"),)
+        await made.service.claim("blue/eth0", parse_ip_interface("10.32.0.7/24"))
         assert await made.containers.detach(DetachSpec("blue", "eth0")) == []
         assert await made.state() == before
 
@@ -175,7 +175,7 @@ async def test_a_container_that_ended_while_the_kernel_fails_is_forgotten_later(
         await made.containers.attach(spec(fqdns=["web.weave.local"]))
         made.kernel.inside.clear()
         made.kernel.is_broken = True
-        await made.containers.recovery.recover()
+        await made.containers.recovery.reconcile_after_restart()
         async with trio.open_nursery() as nursery:
             await nursery.start(made.containers.garbage_collector.run)
             await trio.sleep(GC_DEBOUNCE_S * 2)
@@ -239,14 +239,14 @@ async def test_of_two_that_come_with_one_mac_one_is_refused(autojump_clock: Mock
 async def test_an_address_in_use_on_another_host_is_refused(taken: str, autojump_clock: MockClock) -> None:
     async with fake_host() as made:
         await made.containers.attach(spec("first", taken))
-        made.remote.append(Endpoint("02:00:00:00:00:99", (parse_interface(taken),), "far", "ethwe", THERE))
+        made.remote.append(Endpoint("02:00:00:00:00:99", (parse_ip_interface(taken),), "far", "ethwe", THERE))
         await made.containers.attach(spec("first", taken))
         await made.containers.detach(DetachSpec("first"))
         before = await made.state()
         for job in (
             partial(made.containers.attach, spec("blue", taken)),
             partial(made.exposure.expose, parse_address_requests([taken]), None, masquerade=True),
-            partial(made.address_manager.claim, "blue", parse_interface(taken)),
+            partial(made.address_manager.claim, "blue", parse_ip_interface(taken)),
         ):
             with pytest.raises(Conflict, match=f"{taken[:-3]} is in use by far on {THERE}"):
                 await job()
@@ -257,15 +257,15 @@ async def test_an_address_in_use_on_another_host_is_refused(taken: str, autojump
 async def test_a_container_in_no_record_keeps_its_addresses_but_for_those_of_others(autojump_clock: MockClock) -> None:
     """The state file is older than it, or was lost; a container can give itself any address."""
     async with fake_host() as made:
-        await made.service.claim("victim", parse_interface("10.32.0.7/24"))
-        made.remote.append(Endpoint("02:00:00:00:00:99", (parse_interface("192.0.2.8/24"),), "far", "ethwe", THERE))
+        await made.service.claim("victim", parse_ip_interface("10.32.0.7/24"))
+        made.remote.append(Endpoint("02:00:00:00:00:99", (parse_ip_interface("192.0.2.8/24"),), "far", "ethwe", THERE))
         made.kernel.inside["blue", "ethwe"] = tuple(
-            map(parse_interface, ("10.32.0.5/24", "10.32.0.7/24", "192.0.2.8/24", "192.0.2.9/24"))
+            map(parse_ip_interface, ("10.32.0.5/24", "10.32.0.7/24", "192.0.2.8/24", "192.0.2.9/24"))
         )
-        await made.containers.recovery.recover()
+        await made.containers.recovery.reconcile_after_restart()
         assert "10.32.0.7" not in str(made.endpoint_publisher.local_endpoints())
         await made.containers.recovery.claim_orphaned_addresses()
-        kept = tuple(map(parse_interface, ("10.32.0.5/24", "192.0.2.9/24")))
+        kept = tuple(map(parse_ip_interface, ("10.32.0.5/24", "192.0.2.9/24")))
         assert made.kernel.inside["blue", "ethwe"] == kept
         assert [item.addresses for item in made.containers.attachments()] == [kept]
         assert [item.addresses for item in made.endpoint_publisher.local_endpoints() if item.container == "blue"] == [
@@ -296,10 +296,10 @@ async def test_names_survive_an_interface_that_ended_while_no_router_ran(autojum
             await made.containers.attach(spec(interface=interface, fqdns=[f"{interface}.weave.local"]))
         await made.name_registrar.add("blue", "db.weave.local", ip_address("192.0.2.9"))
         del made.kernel.inside["blue", "eth0"], made.kernel.inside["blue", "eth2"]
-        await made.containers.recovery.recover()
+        await made.containers.recovery.reconcile_after_restart()
         assert names(made, "blue") == ["db.weave.local.", "eth1.weave.local."]
         made.kernel.inside.clear()
-        await made.containers.recovery.recover()
+        await made.containers.recovery.reconcile_after_restart()
         assert names(made, "blue") == []
 
 
@@ -307,14 +307,14 @@ async def test_a_name_that_was_removed_does_not_come_back(autojump_clock: MockCl
     async with fake_host() as made:
         control = RouterControl(made, on_stop=None)
         await made.containers.attach(spec(fqdns=["web.weave.local", "www.weave.local"]))
-        await control.remove_name("blue", "WEB.weave.local.", None)
+        await control.remove_dns_name("blue", "WEB.weave.local.", None)
         await made.containers.attach(spec("blue", "10.32.0.99/24", default_fqdn="blue.weave.local"))
         assert names(made, "blue") == ["www.weave.local."] * 2
-        await control.remove_name("blue", None, ip_address("10.32.0.99"))
+        await control.remove_dns_name("blue", None, ip_address("10.32.0.99"))
         await made.containers.attach(spec(default_fqdn="blue.weave.local"))
         assert names(made, "blue") == ["www.weave.local."]
-        await control.remove_name(None, None, None)
-        await made.containers.recovery.recover()
+        await control.remove_dns_name(None, None, None)
+        await made.containers.recovery.reconcile_after_restart()
         await made.containers.attach(spec(default_fqdn="blue.weave.local"))
         assert names(made, "blue") == []
 

@@ -53,7 +53,7 @@ def test_a_proof_outlasts_restarts_while_the_peer_is_down(tmp_path, address: str
     alone = view("a", LAN + "2")
     for _ in range(2):
         restarted = VerifiedAddressStore(tmp_path / "weave.sock")
-        restarted.recover(trusted)
+        restarted.load_stored_addresses(trusted)
         restarted.update([alone], trusted)
     restarted.update([alone, view("b", address)], trusted)
     assert restarted.addresses == ({"b": ip_address(address)} if is_kept else {})
@@ -62,5 +62,5 @@ def test_a_proof_outlasts_restarts_while_the_peer_is_down(tmp_path, address: str
 def test_a_router_without_trusted_subnets_deletes_the_stored_proofs(tmp_path) -> None:
     VerifiedAddressStore(tmp_path / "weave.sock").update(VIEWS, [ip_network("192.168.1.0/24")])
     assert list(tmp_path.iterdir()) != []
-    VerifiedAddressStore(tmp_path / "weave.sock").recover([])
+    VerifiedAddressStore(tmp_path / "weave.sock").load_stored_addresses([])
     assert list(tmp_path.iterdir()) == []

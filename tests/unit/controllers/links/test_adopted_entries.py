@@ -32,29 +32,29 @@ def found() -> AdoptedFdbEntries:
 
 def test_all_entries_are_kept_while_no_peer_is_known() -> None:
     left = found()
-    left.reconcile([], now=1.0)
-    assert [remote.vtep for remote in left.remote_vteps([])] == [H2, H3]
-    assert [endpoint.mac for endpoint in left.endpoints([], matches_none)] == [C2.mac, C3.mac]
-    peers = {remote.peer for remote in left.remote_vteps([])}
-    assert {endpoint.peer for endpoint in left.endpoints([], matches_none)} == peers
+    left.expire_entries([], now=1.0)
+    assert [remote.vtep for remote in left.with_adopted_remotes([])] == [H2, H3]
+    assert [endpoint.mac for endpoint in left.unannounced_endpoints([], matches_none)] == [C2.mac, C3.mac]
+    peers = {remote.peer for remote in left.with_adopted_remotes([])}
+    assert {endpoint.peer for endpoint in left.unannounced_endpoints([], matches_none)} == peers
 
 
 def test_adopted_entries_of_a_known_peer_are_superseded_after_its_greeting() -> None:
     left, remotes = found(), [Remote(P2, H2)]
-    left.reconcile([LINK2], now=1.0)
-    assert left.deadline() == 1.0 + ANNOUNCE_S
-    assert [remote.vtep for remote in left.remote_vteps(remotes)] == [H2, H3]
-    assert left.endpoints(remotes, matches_none)[0] == replace(C2, peer=P2)
-    left.reconcile([LINK2], now=1.0 + ANNOUNCE_S)
-    assert [endpoint.mac for endpoint in left.endpoints(remotes, matches_none)] == [C3.mac]
+    left.expire_entries([LINK2], now=1.0)
+    assert left.next_expiry_time() == 1.0 + ANNOUNCE_S
+    assert [remote.vtep for remote in left.with_adopted_remotes(remotes)] == [H2, H3]
+    assert left.unannounced_endpoints(remotes, matches_none)[0] == replace(C2, peer=P2)
+    left.expire_entries([LINK2], now=1.0 + ANNOUNCE_S)
+    assert [endpoint.mac for endpoint in left.unannounced_endpoints(remotes, matches_none)] == [C3.mac]
 
 
 def test_peers_that_come_and_go_greet_once() -> None:
     left = found()
-    left.reconcile([LINK2], now=1.0)
-    left.reconcile([], now=3.0)
-    left.reconcile([LINK2], now=4.0)
-    assert left.deadline() == 1.0 + ANNOUNCE_S
+    left.expire_entries([LINK2], now=1.0)
+    left.expire_entries([], now=3.0)
+    left.expire_entries([LINK2], now=4.0)
+    assert left.next_expiry_time() == 1.0 + ANNOUNCE_S
 
 
 def test_who_announces_a_mac_or_an_address_is_believed() -> None:
@@ -62,36 +62,36 @@ def test_who_announces_a_mac_or_an_address_is_believed() -> None:
     renewed = Endpoint("0a:00:00:00:00:99", (ip_interface("10.32.0.2/12"),), "c", "ethwe", P2)
     for announced in (moved, renewed):
         left = found()
-        gone = {C2.mac, C3.mac} - {endpoint.mac for endpoint in left.endpoints([], announcing(announced))}
+        gone = {C2.mac, C3.mac} - {endpoint.mac for endpoint in left.unannounced_endpoints([], announcing(announced))}
         assert gone == {C3.mac if announced is moved else C2.mac}
-        assert len(left.endpoints([], matches_none)) == 1, "what was announced once came back"
+        assert len(left.unannounced_endpoints([], matches_none)) == 1, "what was announced once came back"
 
 
 def test_nothing_is_kept_for_ever_nor_where_plain_traffic_may_not_go() -> None:
     left = found()
-    left.remove_destinations([H2, None])
+    left.drop_entries_to([H2, None])
     assert left.vteps() == [H3]
-    left.reconcile([], now=EXPIRY_S)
+    left.expire_entries([], now=EXPIRY_S)
     assert not left
-    assert left.deadline() == float("inf")
-    assert (left.remote_vteps([]), left.endpoints([], matches_none)) == ([], [])
+    assert left.next_expiry_time() == float("inf")
+    assert (left.with_adopted_remotes([]), left.unannounced_endpoints([], matches_none)) == ([], [])
 
 
 def test_sleeve_entries_stay_with_their_peer_until_it_publishes() -> None:
     left = AdoptedFdbEntries({}, now=0.0, sleeve={P2: [C2], P3: [C3]})
     link = LinkDecision(P2, "h2", MODE_SLEEVE, H2, "")
-    left.reconcile([link], now=1.0)
+    left.expire_entries([link], now=1.0)
     named = [Remote(P2, None)]
-    assert left.remote_vteps(named) == [Remote(P2, None), Remote(P3, None)]
-    assert left.endpoints(named, matches_none) == [replace(C2, peer=P2), replace(C3, peer=P3)]
-    left.reconcile([link], now=1.0 + ANNOUNCE_S)
-    assert left.endpoints(named, matches_none) == [replace(C3, peer=P3)]
-    left.remove_destinations([P3])
-    assert left.remote_vteps(named) == named
+    assert left.with_adopted_remotes(named) == [Remote(P2, None), Remote(P3, None)]
+    assert left.unannounced_endpoints(named, matches_none) == [replace(C2, peer=P2), replace(C3, peer=P3)]
+    left.expire_entries([link], now=1.0 + ANNOUNCE_S)
+    assert left.unannounced_endpoints(named, matches_none) == [replace(C3, peer=P3)]
+    left.drop_entries_to([P3])
+    assert left.with_adopted_remotes(named) == named
 
 
 def test_only_hosts_with_an_ip_of_the_local_cluster_stay_after_it_has_left() -> None:
     joined = replace(C3, addresses=(ip_interface("10.48.0.3"),))
     adopted = AdoptedFdbEntries({H2: [C2], H3: [joined], H3 + 1: []}, now=0.0, sleeve={P2: [C2], P3: []})
-    adopted.drop_outside_ranges([ip_network("10.32.0.0/15")])
+    adopted.drop_entries_outside_ranges([ip_network("10.32.0.0/15")])
     assert (adopted.vteps(), adopted.sleeve_peers()) == ([H2], [P2])

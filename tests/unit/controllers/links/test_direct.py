@@ -11,7 +11,7 @@ from weave.controllers.links.direct import (
     DIRECT,
     DirectRoutingController,
     annotate_direct_routing,
-    encode_subnets,
+    encode_direct_capability,
     evaluate_direct_peer,
 )
 from weave.controllers.links.underlay import LinkDecision, degrade_to_sleeve
@@ -46,7 +46,7 @@ def peer(**features: object) -> PeerView:
 
 
 def test_hosts_that_both_allow_it_are_tried() -> None:
-    found = evaluate_direct_peer(peer(**{DIRECT: encode_subnets([LAN], [RANGE])}), PLAIN, [LAN], [RANGE])
+    found = evaluate_direct_peer(peer(**{DIRECT: encode_direct_capability([LAN], [RANGE])}), PLAIN, [LAN], [RANGE])
     assert found == DirectPeer(THERE, (LAN,), (LAN,), is_reachable=True)
 
 
@@ -55,9 +55,9 @@ def test_hosts_that_both_allow_it_are_tried() -> None:
     [
         ({}, PLAIN, "no --direct-subnets"),
         ({DIRECT: True}, PLAIN, "no --direct-subnets"),
-        ({DIRECT: encode_subnets([LAN], [RANGE])}, SEALED, "--trusted-subnets"),
-        ({DIRECT: encode_subnets([LAN], [RANGE])}, FAILED, "plain VXLAN"),
-        ({DIRECT: encode_subnets([LAN], [OTHER_RANGE])}, PLAIN, "--ipalloc-range"),
+        ({DIRECT: encode_direct_capability([LAN], [RANGE])}, SEALED, "--trusted-subnets"),
+        ({DIRECT: encode_direct_capability([LAN], [RANGE])}, FAILED, "plain VXLAN"),
+        ({DIRECT: encode_direct_capability([LAN], [OTHER_RANGE])}, PLAIN, "--ipalloc-range"),
         ({DIRECT: {"subnets": 5, "ranges": ["nonsense"]}}, PLAIN, "--ipalloc-range"),
     ],
 )
@@ -82,6 +82,6 @@ def test_inherited_endpoints_of_an_unknown_host_are_not_passed_on() -> None:
     known, links = Endpoint("02:00:00:00:01:01", (), "web", "ethwe", NAME), mock.Mock()
     inherited = AdoptedFdbEntries({THERE + 1: [Endpoint("02:00:00:00:01:02", (), "", "", None)]}, 0.0)
     DirectRoutingController([LAN], [RANGE], links).choose_direct_peers(
-        [peer()], [PLAIN], [known, *inherited.endpoints([], lambda _: False)], 1
+        [peer()], [PLAIN], [known, *inherited.unannounced_endpoints([], lambda _: False)], 1
     )
     assert links.want.call_args.args[1] == [known]

@@ -8,7 +8,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from weave.addresses import ip_address, mac_bytes, parse_interface
+from weave.addresses import ip_address, mac_bytes, parse_ip_interface
 from weave.api.report import MODE_NONE, MODE_SLEEVE, MODE_VXLAN
 from weave.config.settings import parse_settings
 from weave.controllers.containers.endpoints import encode_endpoint
@@ -31,7 +31,7 @@ ME = PeerName("02:00:00:00:00:01")
 IDENTITY = Identity.from_seed(bytes(32)).public
 H2 = IDENTITY.name
 H2_ADDRESS = ip_address("192.0.2.2")
-WEB = Endpoint("02:00:00:00:01:01", (parse_interface("10.32.0.2/12"),), "web", "ethwe", H2)
+WEB = Endpoint("02:00:00:00:01:01", (parse_ip_interface("10.32.0.2/12"),), "web", "ethwe", H2)
 ANNOUNCEMENT = ChannelChange(H2, *encode_endpoint(WEB))
 SETTLE_S = 0.5
 
@@ -46,7 +46,7 @@ def private_runtime_directory(tmp_path, monkeypatch):
 class FakeMesh:
     """A mesh service and its core."""
 
-    inter_cluster = None
+    inter_cluster_mesh = None
 
     def __init__(self) -> None:
         self.core = self
@@ -190,16 +190,16 @@ class Host:
 
     async def set_peers(self, *views: PeerView) -> None:
         self.mesh.views = list(views)
-        self.manager.peers_changed()
+        self.manager.schedule_reconcile()
         await trio.sleep(SETTLE_S)
 
     async def receive(self, *changes: ChannelChange) -> None:
-        self.manager.endpoints_changed(changes)
+        self.manager.apply_endpoint_gossip(changes)
         await trio.sleep(SETTLE_S)
 
     @property
     def modes(self) -> list[str]:
-        return [link.mode for link in self.manager.reported_links()]
+        return [link.mode for link in self.manager.links_for_status()]
 
 
 def h2(**features: object) -> PeerView:
@@ -220,7 +220,7 @@ async def test_a_burst_of_gossip_is_one_pass(autojump_clock: MockClock) -> None:
     async with Host().running() as host:
         before = host.datapath.passes
         for _ in range(10):
-            host.manager.endpoints_changed([ANNOUNCEMENT])
+            host.manager.apply_endpoint_gossip([ANNOUNCEMENT])
             await trio.sleep(0.001)
         await trio.sleep(SETTLE_S)
         assert host.datapath.passes == before + 1
@@ -230,7 +230,7 @@ async def test_malformed_gossip_is_refused_and_the_link_stays(autojump_clock: Mo
     async with Host().running() as host:
         await host.set_peers(replace(h2(pp="not a port"), addresses=("not an address", str(H2_ADDRESS))))
         await host.receive(ANNOUNCEMENT, replace(ANNOUNCEMENT, value=b"\xc1"))
-        assert host.manager.rejection_counts["bad endpoint"] == 1
+        assert host.manager.rejected_endpoint_counts["bad endpoint"] == 1
         assert (host.datapath.remotes, host.datapath.endpoints) == ([Remote(H2, H2_ADDRESS)], [WEB])
 
 
@@ -287,7 +287,7 @@ async def test_a_new_link_is_starting_for_a_few_seconds(autojump_clock: MockCloc
 
 async def test_a_relay_request_opens_a_standby_session(autojump_clock: MockClock) -> None:
     async with Host().running() as host:
-        host.manager.accept_standby_request(H2)
+        host.manager.accept_relay_request(H2)
         await host.set_peers(h2())
         assert [(peer.name, peer.standby) for peer in host.sleeve.peers] == [(H2, True)]
 
@@ -306,10 +306,10 @@ async def test_a_failed_pass_is_reported_and_retried(autojump_clock: MockClock) 
         host.datapath.error = "the kernel is short of memory"
         await host.set_peers(h2())
         await trio.sleep(60)
-        assert host.manager.failure == "the kernel is short of memory"
+        assert host.manager.datapath_error == "the kernel is short of memory"
         host.datapath.error = None
         await trio.sleep(MAX_BACKOFF_S + 1)
-        assert (host.manager.failure, host.datapath.remotes) == (None, [Remote(H2, H2_ADDRESS)])
+        assert (host.manager.datapath_error, host.datapath.remotes) == (None, [Remote(H2, H2_ADDRESS)])
 
 
 async def test_a_changed_underlay_address_is_advertised_after_the_resync(autojump_clock: MockClock) -> None:
@@ -349,5 +349,5 @@ async def test_remove_unknown_drops_inherited_entries_at_once(autojump_clock: Mo
     async with restarted().running() as host:
         await host.set_peers()
         assert host.datapath.remotes
-        await host.manager.remove_unknown_peers()
+        await host.manager.remove_links_to_unknown_peers()
         assert (host.datapath.remotes, host.datapath.endpoints) == ([], [])

@@ -5,7 +5,7 @@ from ipaddress import ip_address
 import pytest
 
 from weave.api.report import MODE_NONE, MODE_SLEEVE, MODE_VXLAN, SLEEVE_STARTS
-from weave.api.text.hosts import is_encrypted
+from weave.api.text.hosts import is_link_encrypted
 from weave.controllers.links.underlay import LinkDecision
 from weave.names import PeerName
 from weave.net import PeerStatus, SegmentMtu
@@ -70,4 +70,4 @@ def test_a_link_that_starts_is_not_called_silent() -> None:
 def test_a_connection_reports_whether_container_traffic_is_encrypted(
     mode: str, has_password: bool, sealed: bool | None
 ) -> None:
-    assert is_encrypted(mode, has_password=has_password) is sealed
+    assert is_link_encrypted(mode, has_password=has_password) is sealed

@@ -27,10 +27,10 @@ def groups(*reporting: PeerName, group: Mac = GROUP, member: PeerName = H2) -> G
 
 def test_a_group_goes_to_members_alone_once_it_is_known_for_a_while() -> None:
     made = groups()
-    assert made.deadline() == LATER
+    assert made.next_flood_expiry() == LATER
     assert made.receivers_by_group(PEERS, LATER - 1) == {}
     assert made.receivers_by_group(PEERS, LATER) == {GROUP: {H2}}
-    assert made.deadline() == inf
+    assert made.next_flood_expiry() == inf
 
 
 def test_a_late_member_is_served_as_soon_as_it_is_known() -> None:

@@ -11,7 +11,7 @@ from weave.controllers.links.underlay import (
     PeerUnderlay,
     choose_link_mode,
     is_behind_nat,
-    sleeve_addresses,
+    sleeve_candidate_addresses,
 )
 from weave.mesh.views import ConnectionView
 from weave.names import PeerName
@@ -151,9 +151,9 @@ GATEWAY = ip_address("203.0.113.1")
     ("case", "translated"),
     [
         (peer(), False),
-        (peer(observed_address=HERE), False),
+        (peer(local_reflexive_address=HERE), False),
         (peer(control_connection_address=GATEWAY), True),
-        (peer(observed_address=GATEWAY), True),
+        (peer(local_reflexive_address=GATEWAY), True),
         (peer(control_connection_address=None, advertised_addresses=()), False),
         (peer(control_connection_address=GATEWAY, advertised_addresses=()), False),
     ],
@@ -163,11 +163,11 @@ def test_translation_is_noticed_by_both_ends(case, translated):
 
 
 def test_a_host_with_no_known_local_address_reports_no_nat():
-    assert not is_behind_nat(peer(observed_address=HERE), ())
+    assert not is_behind_nat(peer(local_reflexive_address=HERE), ())
 
 
 @pytest.mark.parametrize(("outbound", "ports"), [(True, [7000, 6783]), (False, [6783])])
 def test_the_sleeve_tries_the_public_port_that_the_control_connection_has_dialled(outbound, ports):
     connection = ConnectionView(1, PeerName("h2"), "h2", f"{GATEWAY}:7000", outbound, True, 0.0, None, False, {})
     expected = (*((str(GATEWAY), port) for port in ports), (str(THERE), 6783))
-    assert sleeve_addresses(connection, [THERE], 6783) == expected
+    assert sleeve_candidate_addresses(connection, [THERE], 6783) == expected

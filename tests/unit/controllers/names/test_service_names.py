@@ -35,11 +35,11 @@ def test_services_are_answered_and_kept():
     async def play():
         store = MemoryStore()
         first = names(store)
-        await first.recover()
+        await first.load_stored_services()
         await first.update(message(WEB, DB, begins=True, ends=True))
         assert knows(first, "web")
         second = names(store)
-        await second.recover()
+        await second.load_stored_services()
         assert knows(second, "web")
         assert knows(second, "db")
 
@@ -88,7 +88,7 @@ def test_a_router_without_a_cluster_reports_that_and_stores_nothing():
         store = MemoryStore()
         await names(store).update(message(WEB))
         without = names(store, "")
-        await without.recover()
+        await without.load_stored_services()
         assert await store.read(TABLE) == {}
         with pytest.raises(FeatureDisabled):
             await without.update(message(WEB))

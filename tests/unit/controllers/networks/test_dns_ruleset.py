@@ -2,8 +2,8 @@
 
 from weave.controllers.networks.dns_ruleset import build_reply_packet, dns_intercept_transaction, extract_query
 from weave.netlink.codec import KernelReply, Message, encode_message
-from weave.netlink.nftables import NFT_MSG_NEWRULE, changed_table
-from weave.netlink.packet_queue import QueuedPacket, accept_packet, queued_packets
+from weave.netlink.nftables import NFT_MSG_NEWRULE, changed_table_name
+from weave.netlink.packet_queue import QueuedPacket, accept_packet, read_queued_packets
 from weave.system.checksum import checksum
 
 # Captured in a container: `nslookup web` asks 127.0.0.11.
@@ -34,11 +34,11 @@ def test_rules_are_made_in_one_transaction_as_nft_writes_them() -> None:
     assert NFT_QUEUE in messages[-2].body
     assert b"NFQUEUE" in dns_intercept_transaction(4, None, by_iptables=True)[-2].body
     rules = [message for message in messages if message.kind & 0xFF == NFT_MSG_NEWRULE]
-    assert {changed_table(KernelReply(rule.kind, 0, 0, rule.body)) for rule in rules} == {"weave_names"}
+    assert {changed_table_name(KernelReply(rule.kind, 0, 0, rule.body)) for rule in rules} == {"weave_names"}
 
 
 def test_packets_are_read_from_what_the_kernel_sends() -> None:
     body = bytes.fromhex("0200 1a7f 0b000100 0000002a 080003 00 0d000a00") + b"the packet\0\0\0"[:9] + bytes(3)
-    [packet] = queued_packets(encode_message(Message(3 << 8, 0, body), 0))
+    [packet] = read_queued_packets(encode_message(Message(3 << 8, 0, body), 0))
     assert packet == QueuedPacket(bytes.fromhex("0000002a"), b"the packe")
     assert bytes.fromhex("00000001 0000002a") in accept_packet(6783, packet).body

@@ -6,7 +6,7 @@ from ipaddress import ip_address, ip_network
 from weave.addresses import IPNetwork
 from weave.controllers.networks.isolation_ruleset import (
     HostIsolationConfig,
-    is_isolated,
+    is_blocked_by_isolation,
     isolation_tables,
     outermost_subnets,
 )
@@ -43,9 +43,9 @@ def test_an_isolated_subnet_is_closed_unless_that_subnet_is_exposed() -> None:
 
 def test_a_destination_is_isolated_from_a_container_outside_its_network() -> None:
     subnets, one, other = [ip_network("10.40.1.0/24"), ip_network("10.40.2.0/24")], "10.40.1.2", "10.40.2.2"
-    assert is_isolated(subnets, [ip_address(one)], ip_address(other))
-    assert not is_isolated(subnets, [ip_address(one), ip_address("10.40.2.3")], ip_address(other))
-    assert not is_isolated(subnets, [ip_address(one)], ip_address("192.0.2.1"))
+    assert is_blocked_by_isolation(subnets, [ip_address(one)], ip_address(other))
+    assert not is_blocked_by_isolation(subnets, [ip_address(one), ip_address("10.40.2.3")], ip_address(other))
+    assert not is_blocked_by_isolation(subnets, [ip_address(one)], ip_address("192.0.2.1"))
 
 
 def test_a_closed_range_drops_the_lan_except_in_exposed_subnets() -> None:

@@ -27,7 +27,7 @@ def entry(owner: PeerName, name: str, *subnets: object) -> ChannelChange:
 async def test_an_address_is_in_the_network_whose_subnet_has_it_on_any_host(autojump_clock: MockClock) -> None:
     networks = made(MemoryStore())
     await networks.put("a", NetworkEntry("front", (FRONT,)))
-    networks.entries_changed([entry(OTHERS[0], "back", BACK)])
+    networks.apply_network_gossip([entry(OTHERS[0], "back", BACK)])
     assert [networks.network_of(ip_address(text)) for text in ("10.40.1.9", "10.40.2.9", "10.32.0.9", "fd00::1")] == [
         "front",
         "back",
@@ -43,29 +43,29 @@ async def test_networks_survive_a_restart_and_are_forgotten_when_removed(autojum
     network = NetworkEntry("front", (FRONT,), (ip_address("10.40.1.7"),))
     await made(store).put("a", network)
     again = made(store)
-    await again.recover()
-    assert dict(again.docker_entries) == {"a": network}
+    await again.republish_stored_networks()
+    assert dict(again.local_docker_networks) == {"a": network}
     assert again.static_ips() == set(network.static_ips)
     await again.remove("a")
     await again.remove("a")
     once_more = made(store)
-    await once_more.recover()
-    assert not once_more.docker_entries
+    await once_more.republish_stored_networks()
+    assert not once_more.local_docker_networks
 
 
 async def test_the_subnet_of_most_hosts_counts_and_a_disagreement_is_known(autojump_clock: MockClock) -> None:
     networks = made(MemoryStore())
     await networks.put("a", NetworkEntry("shop", (FRONT,)))
-    networks.entries_changed([entry(owner, "shop", ELSEWHERE) for owner in OTHERS])
+    networks.apply_network_gossip([entry(owner, "shop", ELSEWHERE) for owner in OTHERS])
     assert networks.subnets("shop") == (ELSEWHERE, FRONT)
     [warning] = warning_texts(networks.component)
     assert f"its subnet is {FRONT} on this host, but {ELSEWHERE} on other hosts" in warning
     assert networks.network_of(ip_address("10.40.1.9")) == networks.network_of(ip_address("10.40.3.9")) == "shop"
-    networks.entries_changed([ChannelChange(owner, b"id", None) for owner in OTHERS])
-    assert not networks.subnet_conflicts()
+    networks.apply_network_gossip([ChannelChange(owner, b"id", None) for owner in OTHERS])
+    assert not networks.subnet_mismatch_findings()
     await networks.put("a", NetworkEntry("shop", (BACK, FRONT)))
-    networks.entries_changed([entry(OTHERS[0], "shop", FRONT)])
-    assert not networks.subnet_conflicts()
+    networks.apply_network_gossip([entry(OTHERS[0], "shop", FRONT)])
+    assert not networks.subnet_mismatch_findings()
 
 
 async def test_a_network_in_the_common_subnet_that_has_one_of_its_own_elsewhere_is_reported(
@@ -73,16 +73,18 @@ async def test_a_network_in_the_common_subnet_that_has_one_of_its_own_elsewhere_
 ) -> None:
     networks = made(MemoryStore())
     await networks.put("a", NetworkEntry("mesh", ()))
-    networks.entries_changed([entry(OTHERS[0], "mesh"), entry(OTHERS[1], "shop", BACK)])
-    assert not networks.subnet_conflicts()
+    networks.apply_network_gossip([entry(OTHERS[0], "mesh"), entry(OTHERS[1], "shop", BACK)])
+    assert not networks.subnet_mismatch_findings()
     await networks.put("b", NetworkEntry("shop", ()))
-    [warning] = (conflict.text for conflict in networks.subnet_conflicts())
+    [warning] = (conflict.text for conflict in networks.subnet_mismatch_findings())
     assert f"network shop cannot reach other hosts: its subnet is the common subnet on this host, but {BACK}" in warning
 
 
 def test_senseless_entries_of_others_are_counted() -> None:
     networks = made(MemoryStore())
-    networks.entries_changed([ChannelChange(OTHERS[0], b"\xff", b"\xc0"), ChannelChange(OTHERS[0], b"id", b"\xc0")])
+    networks.apply_network_gossip(
+        [ChannelChange(OTHERS[0], b"\xff", b"\xc0"), ChannelChange(OTHERS[0], b"id", b"\xc0")]
+    )
     assert networks.invalid_entry_count == 2
     assert not networks.isolated_subnets()
 
@@ -91,7 +93,7 @@ async def test_a_service_with_another_configuration_on_another_host_is_reported(
     networks = made(MemoryStore())
     await networks.put("a", NetworkEntry("app_default", (FRONT,), compose_service_digests=(("db", "1"), ("web", "2"))))
     remote = NetworkEntry("app_default", (FRONT,), compose_service_digests=(("cache", "3"), ("db", "4"), ("web", "2")))
-    networks.entries_changed([ChannelChange(OTHERS[0], b"id", encode_network(remote))])
+    networks.apply_network_gossip([ChannelChange(OTHERS[0], b"id", encode_network(remote))])
     [warning] = warning_texts(networks.component)
     assert f"app_default is shared with {OTHERS[0]}, which runs db with a different configuration" in warning
 
@@ -103,7 +105,7 @@ async def test_networks_are_listed_with_their_hosts(autojump_clock: MockClock) -
         "b", NetworkEntry(networks.cluster_wide_network_name("app", NetworkOptions(is_host_scoped=True)), (BACK,))
     )
     await networks.put("fixed", NetworkEntry("", ()))
-    networks.entries_changed([entry(OTHERS[0], "shop", FRONT)])
+    networks.apply_network_gossip([entry(OTHERS[0], "shop", FRONT)])
     assert networks.reports() == [
         {"Name": "app", "Subnets": [str(BACK)], "Scope": "host", "Hosts": ["h1"]},
         {"Name": "shop", "Subnets": [str(FRONT)], "Scope": "global", "Hosts": [OTHERS[0], "h1"]},

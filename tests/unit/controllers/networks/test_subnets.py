@@ -4,7 +4,7 @@ from ipaddress import ip_interface, ip_network
 
 import pytest
 
-from weave.controllers.networks.subnets import choose_subnet, subnet_prefix_length
+from weave.controllers.networks.subnets import choose_subnet, dedicated_subnet_prefix_length
 
 RANGE = ip_network("10.32.0.0/12")
 
@@ -24,7 +24,7 @@ RANGE = ip_network("10.32.0.0/12")
     ],
 )
 def test_the_size_follows_from_the_range(range_: str, length: int | None) -> None:
-    assert subnet_prefix_length(ip_network(range_)) == length
+    assert dedicated_subnet_prefix_length(ip_network(range_)) == length
 
 
 def test_a_name_has_the_same_subnet_on_every_host_and_avoids_what_is_used() -> None:

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from weave.dns.cluster.services import InvalidServiceJson, read_service
+from weave.dns.cluster.services import InvalidServiceJson, parse_service
 from weave.dns.cluster.zone import ClusterZone
 from weave.dns.finding import LookupOutcome
 from weave.dns.labels import labels_of
@@ -42,7 +42,7 @@ DOCUMENTS = (KUBERNETES, HEADLESS, ALIAS, STATEFUL)
 def small_zone() -> ClusterZone:
     zone = ClusterZone("cluster.local.", [ip_network("10.32.0.0/12"), ip_network("fd00:32::/64")])
     for document in DOCUMENTS:
-        zone.put(f"{document['namespace']}/{document['name']}", read_service(document))
+        zone.put(f"{document['namespace']}/{document['name']}", parse_service(document))
     return zone
 
 
@@ -115,13 +115,13 @@ def test_a_service_that_goes_leaves_nothing() -> None:
     for document in DOCUMENTS:
         zone.put(f"{document['namespace']}/{document['name']}", None)
     empty = ClusterZone("cluster.local", [])
-    assert (zone._rrsets, zone._subtree_counts) == (empty._rrsets, empty._subtree_counts)
+    assert (zone._rrsets, zone._subtree_record_counts) == (empty._rrsets, empty._subtree_record_counts)
     assert answer(zone, "headless.default.svc") == "NXDOMAIN"
 
 
 def test_a_service_that_changes_has_its_new_records_alone() -> None:
     zone = small_zone()
-    zone.put("default/kubernetes", read_service({**KUBERNETES, "addresses": ["10.3.0.9"]}))
+    zone.put("default/kubernetes", parse_service({**KUBERNETES, "addresses": ["10.3.0.9"]}))
     assert answer(zone, "kubernetes.default.svc") == ["A 10.3.0.9"]
     assert answer(zone, "1.0.3.10.in-addr.arpa", "PTR") == "FOREIGN"
 
@@ -135,7 +135,7 @@ JSON = st.recursive(VALUES, lambda inner: st.lists(inner, max_size=4) | st.dicti
 @given(JSON)
 def test_a_document_is_a_service_or_refused(document: object) -> None:
     try:
-        service = read_service(document)
+        service = parse_service(document)
     except InvalidServiceJson:
         return
     ClusterZone("cluster.local", []).put("x", service)
@@ -155,4 +155,4 @@ def test_a_document_is_a_service_or_refused(document: object) -> None:
 )
 def test_a_bad_field_is_named_with_its_service(change: dict[str, object]) -> None:
     with pytest.raises(InvalidServiceJson, match="the service default/"):
-        read_service({**KUBERNETES, **change})
+        parse_service({**KUBERNETES, **change})

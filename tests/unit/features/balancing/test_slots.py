@@ -7,7 +7,7 @@ import pytest
 
 from weave.addresses import parse_address
 from weave.features.balancing.pools import BackendAddress, Pool
-from weave.features.balancing.slots import ONLY, PINNED, SPREAD, STICKY, assign_slots, keep_unreported_backends
+from weave.features.balancing.slots import ONLY, PINNED, SPREAD, STICKY, assign_slots, keep_backends_pending_gossip
 
 WEBS = tuple(BackendAddress(parse_address("10.32.0.0") + number, 8080) for number in range(1, 1001))
 CLIENTS = [parse_address(f"10.33.0.{number}") for number in range(1, 60)]
@@ -58,5 +58,5 @@ def test_a_sticky_client_moves_only_when_its_backend_fails() -> None:
 
 
 def test_backends_of_hosts_that_have_not_reported_yet_are_kept() -> None:
-    kept = keep_unreported_backends(Pool(()), CLIENTS[0], assign_slots(Pool(WEBS[:3])), {WEBS[0].address.packed})
+    kept = keep_backends_pending_gossip(Pool(()), CLIENTS[0], assign_slots(Pool(WEBS[:3])), {WEBS[0].address.packed})
     assert kept == assign_slots(Pool(WEBS[1:3]))

@@ -83,13 +83,13 @@ async def start(
 
 async def until(speaker: BgpSpeaker, state: str) -> None:
     """Wait until the session is in a state."""
-    while speaker.reports()[0]["State"] != state:
+    while speaker.session_reports()[0]["State"] != state:
         await trio.lowlevel.checkpoint()
 
 
 async def until_routes(speaker: BgpSpeaker, routes: list[str]) -> None:
     """Wait until the session advertises exactly these routes."""
-    while speaker.reports()[0]["Routes"] != routes:
+    while speaker.session_reports()[0]["Routes"] != routes:
         await trio.lowlevel.checkpoint()
 
 
@@ -100,7 +100,7 @@ async def test_the_report_lists_advertised_and_omitted_routes(nursery: trio.Nurs
 
     speaker = await start(nursery, neighbour)
     await until(speaker, "established")
-    [report] = speaker.reports()
+    [report] = speaker.session_reports()
     assert (report["Routes"], report["Omitted"]) == (["10.32.0.0/13"], [*ROUTES.unadvertised_reasons])
 
 
@@ -126,7 +126,7 @@ async def test_a_protocol_violation_is_answered_with_a_notification(
 
     speaker = await start(nursery, neighbour)
     await until(speaker, "failed")
-    assert words in speaker.reports()[0]["Info"]
+    assert words in speaker.session_reports()[0]["Info"]
     while MessageType.NOTIFICATION not in dict(received):
         await trio.lowlevel.checkpoint()
     assert dict(received)[MessageType.NOTIFICATION] == notification
@@ -152,7 +152,7 @@ def warnings(speaker: BgpSpeaker) -> Sequence[str]:
 
 async def test_unexposed_host_reports_why_it_announces_nothing(nursery: trio.Nursery, mock_clock: MockClock) -> None:
     speaker = await start(nursery, trio.SocketStream.aclose, routes=lambda: None)
-    assert warnings(speaker) == speaker.reports()[0]["Omitted"] == [NOT_EXPOSED]
+    assert warnings(speaker) == speaker.session_reports()[0]["Omitted"] == [NOT_EXPOSED]
 
 
 async def test_the_speaker_reconnects_after_the_neighbour_closes_the_session(
@@ -187,7 +187,7 @@ async def test_all_routes_are_withdrawn_when_the_host_leaves_the_network(
     await until(speaker, "established")
     mock_clock.rate = 1.0
     await speaker.withdraw_all_routes()
-    assert speaker.reports()[0]["Routes"] == []
+    assert speaker.session_reports()[0]["Routes"] == []
     [withdrawal] = encode_withdrawal(ROUTES.networks, 4)
     while withdrawal not in received:
         await trio.lowlevel.checkpoint()
@@ -204,7 +204,7 @@ async def test_an_orderly_stop_withdraws_only_what_a_reachable_host_advertises_t
     shared, stale, own = (ip_address(f"203.0.113.{number}") for number in (1, 2, 3))
     speaker = await start(nursery, accept, lambda: prefixes_to_advertise(ROUTES.networks, [], [shared, stale, own]))
     await until(speaker, "established")
-    speaker.component.channel_handlers[ADVERTISED.channel](
+    speaker.component.gossip_handlers[ADVERTISED.channel](
         [
             ChannelChange(owner=peer, key=address.packed, value=ADVERTISED.encode(True))
             for peer, address in ((REACHABLE, shared), (UNREACHABLE, stale))
@@ -212,7 +212,7 @@ async def test_an_orderly_stop_withdraws_only_what_a_reachable_host_advertises_t
     )
     assert speaker.component.on_graceful_shutdown is not None
     await speaker.component.on_graceful_shutdown()
-    assert speaker.reports()[0]["Routes"] == ["10.32.0.0/13", f"{stale}/32", f"{own}/32"]
+    assert speaker.session_reports()[0]["Routes"] == ["10.32.0.0/13", f"{stale}/32", f"{own}/32"]
 
 
 async def sharing(nursery: trio.Nursery, exchange: ConntrackExchange = no_exchange) -> BgpSpeaker:
@@ -220,7 +220,7 @@ async def sharing(nursery: trio.Nursery, exchange: ConntrackExchange = no_exchan
     vip = ip_address("203.0.113.1")
     speaker = await start(nursery, accept, lambda: prefixes_to_advertise([], [], [vip]), exchange=exchange)
     await until(speaker, "established")
-    speaker.component.channel_handlers[ADVERTISED.channel](
+    speaker.component.gossip_handlers[ADVERTISED.channel](
         [ChannelChange(REACHABLE, vip.packed, ADVERTISED.encode(True))]
     )
     return speaker
@@ -230,7 +230,7 @@ async def test_a_restart_withdraws_nothing(nursery: trio.Nursery) -> None:
     speaker = await sharing(nursery)
     speaker.keep_routes_at_shutdown()
     await speaker.component.on_graceful_shutdown()
-    assert speaker.reports()[0]["Routes"] == ["203.0.113.1/32"]
+    assert speaker.session_reports()[0]["Routes"] == ["203.0.113.1/32"]
 
 
 async def test_connections_are_handed_over_before_and_after_a_withdrawal(
@@ -239,12 +239,12 @@ async def test_connections_are_handed_over_before_and_after_a_withdrawal(
     rounds = []
 
     async def exchange(_vips: object, senders: object, receivers: object, *, is_first: bool) -> None:
-        rounds.append((is_first, senders, receivers, speaker.reports()[0]["Routes"]))
+        rounds.append((is_first, senders, receivers, speaker.session_reports()[0]["Routes"]))
 
     speaker = await sharing(nursery, exchange)
     mock_clock.rate = 100.0
     speaker.set_drained(True)
-    await speaker.update_routes()
+    await speaker.reconcile_routes_now()
     assert rounds == [
         (True, {ME, REACHABLE}, {REACHABLE}, ["203.0.113.1/32"]),
         (False, {ME, REACHABLE}, {REACHABLE}, []),
@@ -261,7 +261,7 @@ async def test_the_route_to_a_draining_backend_stays_until_another_host_advertis
     selected.append(AdvertisedPrefixes(frozenset(), draining_addresses=frozenset({vip})))
     mock_clock.jump(POLL_INTERVAL_S)
     await until_routes(speaker, [f"{vip}/32"])
-    speaker.component.channel_handlers[ADVERTISED.channel](
+    speaker.component.gossip_handlers[ADVERTISED.channel](
         [ChannelChange(owner=REACHABLE, key=vip.packed, value=ADVERTISED.encode(True))]
     )
     mock_clock.jump(POLL_INTERVAL_S)
@@ -274,7 +274,7 @@ async def test_a_drained_host_advertises_nothing(nursery: trio.Nursery, mock_clo
     for is_drained, routes in ((True, []), (False, ["10.32.0.0/13"])):
         speaker.set_drained(is_drained)
         await until_routes(speaker, routes)
-        assert (DRAINED in speaker.reports()[0]["Omitted"]) == is_drained
+        assert (DRAINED in speaker.session_reports()[0]["Omitted"]) == is_drained
 
 
 async def test_a_session_restarts_when_its_next_hop_is_removed(nursery: trio.Nursery, mock_clock: MockClock) -> None:
@@ -284,7 +284,7 @@ async def test_a_session_restarts_when_its_next_hop_is_removed(nursery: trio.Nur
     del addresses[ip_address("fd00::1")]
     mock_clock.jump(NEXT_HOP_CHECK_S)
     await until(speaker, "failed")
-    assert "the next hop fd00::1 is no longer" in speaker.reports()[0]["Info"]
+    assert "the next hop fd00::1 is no longer" in speaker.session_reports()[0]["Info"]
 
 
 async def test_packets_are_sent_with_ttl_255() -> None:

@@ -4,7 +4,7 @@ from ipaddress import ip_address, ip_network
 
 import pytest
 
-from weave.features.bgp.prefixes import MAX_BLOCKS, MAX_ROUTES, next_hops, prefixes_to_advertise
+from weave.features.bgp.prefixes import MAX_BLOCKS, MAX_ROUTES, next_hops_by_ip_version, prefixes_to_advertise
 
 
 def test_containers_outside_the_ipam_blocks_get_host_routes() -> None:
@@ -48,4 +48,7 @@ def test_the_next_hop_is_the_most_stable_address_on_the_interface_of_the_session
             ("fd00::1", "eth0"),
         )
     }
-    assert next_hops(ip_address("192.0.2.2"), addresses) == {4: ip_address("192.0.2.2"), 6: ip_address("fd00::9")}
+    assert next_hops_by_ip_version(ip_address("192.0.2.2"), addresses) == {
+        4: ip_address("192.0.2.2"),
+        6: ip_address("fd00::9"),
+    }

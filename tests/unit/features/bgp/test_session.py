@@ -66,9 +66,9 @@ def test_route_refresh_resends_all_routes() -> None:
 
 def test_a_family_without_next_hop_or_negotiation_is_not_advertised() -> None:
     both = SessionConfig(64513, 64512, LOCAL.router_id, {4: ip_address("192.0.2.1"), 6: ip_address("fd00::1")})
-    assert established(both).families == {4, 6}
-    assert established(both, OpenMessage(64512, HOLD_S, ROUTER.router_id)).families == {4}
-    assert established().families == {4}
+    assert established(both).negotiated_ip_versions == {4, 6}
+    assert established(both, OpenMessage(64512, HOLD_S, ROUTER.router_id)).negotiated_ip_versions == {4}
+    assert established().negotiated_ip_versions == {4}
 
 
 def test_keepalives_are_sent_and_expected() -> None:

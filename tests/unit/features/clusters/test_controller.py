@@ -30,8 +30,8 @@ from weave.features.clusters.controller import ClusterController, ClusterDepende
 from weave.features.clusters.exchange import ImportTargets
 from weave.features.clusters.gossip import ClusterRegistration, decode_cluster, derive_cluster_id
 from weave.features.clusters.kernel_routes import ClusterRoutes
-from weave.features.clusters.known_hosts import KnownHost
-from weave.features.diagnosis.checker import add_dns_records
+from weave.features.clusters.known_hosts import JoinedClusterHost
+from weave.features.diagnosis.checker import with_dns_records_for
 from weave.features.diagnosis.status import parse_status
 from weave.features.diagnosis.trace.endpoints import find_endpoint_pairs
 from weave.install.joining import _request_settings
@@ -68,7 +68,7 @@ class Host:
         self, nickname: str, cluster: str, *cluster_peers: "Host", pod_labels=lambda _: UNKNOWN_LABELS
     ) -> None:
         self.mesh = mesh = make_service(nickname)
-        mesh.join_settings.subscribe(JoinSettings("", (), {}).encode)
+        mesh.join_settings_hook.subscribe(JoinSettings("", (), {}).encode)
         self.me, store = mesh.core._local_peer.name, MemoryStore()
         self.inter = InterClusterService(
             mesh,
@@ -104,7 +104,7 @@ class Host:
                 pod_labels=pod_labels,
             ),
         )
-        mesh.admit_peer.subscribe(self.clusters.inter_cluster_mesh_component.admit_peer)
+        mesh.peer_refusal_hook.subscribe(self.clusters.inter_cluster_mesh_component.peer_refusal_reason)
 
     def run_container(self, name: str, address: str) -> None:
         interface = ip_interface(f"{address}/13")
@@ -145,7 +145,9 @@ async def join(inviter: Host, cluster: str, version: int = 0) -> JoinSettings:
 async def test_clusters_share_endpoints_and_names_but_a_router_without_a_name_receives_nothing() -> None:
     w1, w2, old = Host("w1", WEST), Host("w2", WEST), make_service("old")
     e1, received = Host("e1", EAST, w1), []
-    old.on_changed.subscribe(lambda channel, changes: received.extend((channel, change.owner) for change in changes))
+    old.on_channel_changed.subscribe(
+        lambda channel, changes: received.extend((channel, change.owner) for change in changes)
+    )
     async with started(w1, w2, e1), running(old):
         w2.mesh.connect([address_of(w1.mesh)])
         old.connect([address_of(w1.mesh)])
@@ -166,9 +168,9 @@ async def test_clusters_share_endpoints_and_names_but_a_router_without_a_name_re
         assert {owner for _, owner in received} == {w1.me, w2.me}
         assert {peer.nickname for peer in old.core.peers()} == {"w1", "w2", "old"}
         assert {peer.nickname for peer in w1.linked.peers()} == {"w1", "w2", "old", "e1"}
-        assert {entry.owner for entry in e1.mesh.core.entries("ipam")} == {e1.me}
+        assert {entry.owner for entry in e1.mesh.core.gossip_entries("ipam")} == {e1.me}
         assert not old.core.rejection_counts
-        assert w2.clusters.endpoints() == [
+        assert w2.clusters.joined_cluster_endpoints() == [
             {
                 "cluster": "east",
                 "addresses": ["10.40.0.1"],
@@ -187,7 +189,7 @@ async def test_the_cluster_peer_is_the_rendezvous_relay_and_sends_no_tcp_keepali
     w1 = Host("w1", WEST)
     e1 = Host("e1", EAST, w1)
     async with started(w1, e1):
-        await until(lambda: e1.linked.rendezvous_relays == {w1.me} and not e1.linked.on_demand_peers)
+        await until(lambda: e1.linked.rendezvous_relays == {w1.me} and not e1.linked.on_demand_link_peers)
         await until(lambda: (keepalive_idle_s(e1), keepalive_idle_s(w1)) == ([4], [60]))
 
 
@@ -210,7 +212,7 @@ async def test_weave_check_resolves_qualified_names_and_reports_an_unreachable_c
         return [
             str(end.address)
             for _, end in find_endpoint_pairs(
-                add_dns_records(parse_status(report()), name, components.resolve_name), "c1", name, ()
+                with_dns_records_for(parse_status(report()), name, components.resolve_name), "c1", name, ()
             )
         ]
 
@@ -291,7 +293,7 @@ async def test_a_host_of_another_cluster_is_no_ordinary_peer_and_an_unnamed_host
     w1, e1, unnamed = Host("w1", WEST), Host("e1", EAST), make_service("unnamed")
     async with started(w1, e1), running(unnamed):
         e1.mesh.connect([address_of(w1.mesh)])
-        await until(lambda: "different clusters" in e1.mesh.core.targets()[0].state_reason)
+        await until(lambda: "different clusters" in e1.mesh.core.dial_targets()[0].state_reason)
         e1.inter.connect([address_of(unnamed)])
         await until(lambda: unnamed.handshake_failures["no_cluster"])
         assert connected_to(w1.mesh) == connected_to(unnamed) == set()
@@ -317,8 +319,8 @@ async def test_leaving_removes_routes_names_and_endpoints_until_a_new_invitation
                 e1.containers(),
                 w1.record_store.addresses("db"),
                 e1.record_store.addresses("web"),
-                w1.linked.joined_peers,
-                e1.linked.joined_peers,
+                w1.linked.joined_cluster_peers,
+                e1.linked.joined_cluster_peers,
             )
         )
         assert (w1.states(), e1.states()) == ({"west": "local", "east": "left"}, {"east": "left"})
@@ -381,11 +383,14 @@ async def test_the_hosts_of_an_unreachable_cluster_are_known_after_the_mesh_has_
     async with started(w1):
         async with started(e1):
             await until(lambda: w1.states().get("east") == "connected")
-        w1.inter.evict(lambda _peer, _identity: False, "forgotten")
-        assert (w1.clusters.hosts_of("east"), w1.clusters.known_hosts[e1.me].nickname) == ([e1.me], "e1")
-        assert KnownHost.decode(w1.clusters.known_hosts[e1.me].encode()) == w1.clusters.known_hosts[e1.me]
+        w1.inter.evict_non_members(lambda _peer, _identity: False, "forgotten")
+        assert (w1.clusters.hosts_of("east"), w1.clusters.joined_cluster_hosts[e1.me].nickname) == ([e1.me], "e1")
+        assert (
+            JoinedClusterHost.decode(w1.clusters.joined_cluster_hosts[e1.me].encode())
+            == w1.clusters.joined_cluster_hosts[e1.me]
+        )
         await w1.clusters.leave("east")
-        assert w1.clusters.known_hosts == {}
+        assert w1.clusters.joined_cluster_hosts == {}
 
 
 async def test_the_names_of_an_unreachable_cluster_resolve_while_its_tunnel_answers() -> None:
@@ -396,12 +401,12 @@ async def test_the_names_of_an_unreachable_cluster_resolve_while_its_tunnel_answ
         async with started(e1):
             e1.run_container("db", "10.40.0.1")
             await until(lambda: w1.record_store.addresses("db.east"))
-        await until(lambda: w1.states()["east"] == "unreachable" and e1.me in w1.linked.tunnelled_peers)
+        await until(lambda: w1.states()["east"] == "unreachable" and e1.me in w1.linked.tunnel_only_peers)
         w1.inter.core._membership.forget_unreachable(trio.current_time() + 2 * FORGET_AFTER_S)
         assert e1.me in w1.inter.core.nicknames()
         assert w1.record_store.addresses("db.east") == [ip_address("10.40.0.1")]
         w1.tunnels.clear()
-        w1.clusters.tunnels_changed()
+        w1.clusters.refresh_tunnel_only_peers()
         assert (w1.record_store.addresses("db.east"), w1.linked.live_peers()) == ([], {w1.me})
 
 
@@ -432,7 +437,7 @@ async def test_a_rebuilt_relay_with_the_name_of_a_removed_relay_connects_once_it
         async with started(relay):
             await until(lambda: e1.states().get("hub") == "connected")
         await e1.clusters.leave("hub")
-        await e1.clusters.readmit(decode_cluster("hub"))
+        await e1.clusters.readmit_cluster(decode_cluster("hub"))
         e1.inter.connect([address_of(rebuilt.mesh)])
         await until(lambda: e1.states()["hub"] == rebuilt.states().get("east") == "connected")
         assert rebuilt.states()["hub"] == "local"

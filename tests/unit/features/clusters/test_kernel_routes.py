@@ -4,7 +4,7 @@ from ipaddress import ip_interface, ip_network
 
 import pytest
 
-from weave.features.clusters.kernel_routes import desired_routes
+from weave.features.clusters.kernel_routes import source_ips_by_range
 
 DEFAULT_SUBNETS = [ip_network("10.32.0.0/13"), ip_network("fd00:32::/64")]
 RANGES = [ip_network("10.40.0.0/13"), ip_network("fd00:40::/64")]
@@ -21,5 +21,5 @@ RANGES = [ip_network("10.40.0.0/13"), ip_network("fd00:40::/64")]
     ],
 )
 def test_only_the_default_subnet_reaches_other_clusters(addresses: list[str], routes: dict[str, str]) -> None:
-    found = desired_routes(map(ip_interface, addresses), DEFAULT_SUBNETS, RANGES)
+    found = source_ips_by_range(map(ip_interface, addresses), DEFAULT_SUBNETS, RANGES)
     assert {str(range_): str(source) for range_, source in found.items()} == routes

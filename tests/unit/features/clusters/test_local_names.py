@@ -10,14 +10,14 @@ from store import MemoryStore
 from tests.unit.dns.support import ME, OTHER
 from weave.controllers.disk import BackgroundWriter
 from weave.dns import NameEntry, RecordStore
-from weave.features.clusters.local_names import REMEMBER_S, RESYNC_S, TABLE, ClusterNameHistory
+from weave.features.clusters.local_names import REMEMBER_S, RESYNC_S, TABLE, LocalDnsNameHistory
 
 REMOTE = [ip_address("10.40.0.1")]
 
 
 def with_remote_db(*, has_fallback: bool = True) -> RecordStore:
     records = RecordStore(me=ME, cluster_name="west", has_fallback=has_fallback)
-    records.joined.set_reachable(frozenset({OTHER}))
+    records.joined.set_reachable_peers(frozenset({OTHER}))
     records.joined.put(OTHER, b"db", "east", NameEntry("db.weave.local.", REMOTE[0], "db"))
     return records
 
@@ -25,8 +25,8 @@ def with_remote_db(*, has_fallback: bool = True) -> RecordStore:
 @asynccontextmanager
 async def router(store: MemoryStore) -> AsyncIterator[RecordStore]:
     records, persister = with_remote_db(), BackgroundWriter(store)
-    component = ClusterNameHistory(records, store, persister).component
-    await component.recover()
+    component = LocalDnsNameHistory(records, store, persister).component
+    await component.restore_state()
     async with trio.open_nursery() as nursery:
         for task in (*component.tasks, persister.reconciler.run):
             await nursery.start(task)

@@ -11,7 +11,7 @@ from store.memory import MemoryStore
 from tests.unit.mesh.loopback import address_of, make_service, until
 from weave.api.errors import Conflict
 from weave.config.settings import parse_settings
-from weave.controllers.disk import MonitoredStore
+from weave.controllers.disk import WriteErrorTrackingStore
 from weave.controllers.lww import VersionedValue
 from weave.errors import CannotStore, LocalError
 from weave.features.clusters import name_controller
@@ -43,13 +43,13 @@ class Host:
         self.names = ClusterNameController(
             parse_settings(options, {}),
             self.mesh,
-            MonitoredStore(self.store),
+            WriteErrorTrackingStore(self.store),
             lambda: {ip_address(address): "eth0"},
             clusters,
         )
         self.names.on_restart_due.subscribe(self.restart_due.set)
         self.mesh.on_peers_changed.subscribe(
-            lambda: self.names.component.peers_changed(self.mesh.core.reachable_peers())
+            lambda: self.names.component.on_peers_changed(self.mesh.core.reachable_peers())
         )
 
 
@@ -69,7 +69,7 @@ async def network(*hosts: Host) -> AsyncIterator[None]:
 async def test_all_hosts_restart_except_a_host_whose_lan_lies_in_the_network_range() -> None:
     a, b, c = Host("a"), Host("b"), Host("c", address="10.50.0.1")
     async with network(a, b, c):
-        assert "c" in await a.names.assign("west", None)
+        assert "c" in await a.names.assign_name("west", None)
         await until(lambda: a.restart_due.is_set() and b.restart_due.is_set() and c.names._reconciler.error)
     assert [await read_assignment(host.store) for host in (a, b, c)] == [WEST, WEST, ClusterNameAssignment()]
     assert "contains 10.50.0.1" in c.names._reconciler.error
@@ -88,7 +88,7 @@ async def test_all_hosts_restart_except_a_host_whose_lan_lies_in_the_network_ran
 async def test_a_refused_name_is_not_stored(options, name: str, network_range: str | None, error: str) -> None:
     async with network(host := Host("a", *options)):
         with pytest.raises((LocalError, Conflict), match=error):
-            await host.names.assign(name, network_range)
+            await host.names.assign_name(name, network_range)
     assert await read_assignment(host.store) == ClusterNameAssignment()
 
 
@@ -96,7 +96,7 @@ async def test_a_name_that_cannot_be_stored_is_not_published() -> None:
     async with network(host := Host("a")):
         host.store.fail("disk full")
         with pytest.raises(CannotStore):
-            await host.names.assign("west", None)
+            await host.names.assign_name("west", None)
         assert host.names._newest_assignment() == ClusterNameAssignment()
 
 
@@ -116,11 +116,11 @@ async def test_a_change_that_would_disconnect_a_joined_cluster_is_not_stored() -
     )
     clusters.update({})
     async with network(host := Host("a", "--ipalloc-range=10.32.0.0/16", clusters=clusters)):
-        await host.names.assign("west", None)
+        await host.names.assign_name("west", None)
         with pytest.raises(Conflict, match="another cluster is called east"):
-            await host.names.assign("east", None)
+            await host.names.assign_name("east", None)
         with pytest.raises(Conflict, match="disconnect the cluster east"):
-            await host.names.assign("west", "10.32.0.0/12")
+            await host.names.assign_name("west", "10.32.0.0/12")
         with pytest.raises(Conflict, match="weave cluster leave"):
-            await host.names.unassign()
+            await host.names.unassign_name()
     assert await read_assignment(host.store) == WEST

@@ -12,7 +12,7 @@ from weave.controllers.containers.endpoints import decode_endpoint, encode_endpo
 from weave.errors import DiskFull
 from weave.features.clusters import pod_labels
 from weave.features.clusters.pod_labels import decode_pod_labels, with_pod_labels
-from weave.features.networks.pods import TABLE, PodInterfaces
+from weave.features.networks.pods import TABLE, PodNetworkSelectionStore
 from weave.labels import MAX_LABELS, POD_NAME, POD_NAMESPACE, POD_UID, UNKNOWN_LABELS, PodLabels, read_pod_labels
 from weave.mesh.limits import MAX_VALUE_BYTES
 from weave.names import PeerName
@@ -28,14 +28,14 @@ def endpoint(labels: dict[str, str], number: int = 1) -> Endpoint:
     return Endpoint(f"02:00:00:00:00:0{number}", (ip_interface("10.40.0.1/13"),), "c", "eth0", None, labels)
 
 
-async def report(pods: PodInterfaces, labels: object, uid: str = "1-1") -> None:
+async def report(pods: PodNetworkSelectionStore, labels: object, uid: str = "1-1") -> None:
     await pods.update(json.dumps({"changed": [{"pod": "shop/db-0", "uid": uid, "labels": labels}]}).encode())
 
 
-async def watched(store: MemoryStore) -> PodInterfaces:
-    pods = PodInterfaces(store)
+async def watched(store: MemoryStore) -> PodNetworkSelectionStore:
+    pods = PodNetworkSelectionStore(store)
     pods.watch_labels(lambda: None)
-    await pods.recover()
+    await pods.load_stored_selections()
     return pods
 
 
@@ -87,8 +87,8 @@ async def test_a_label_change_applies_although_the_disk_is_full() -> None:
 async def test_a_router_without_a_cluster_name_keeps_no_labels() -> None:
     store = MemoryStore()
     await report(await watched(store), DB)
-    pods = PodInterfaces(store)
-    await pods.recover()
+    pods = PodNetworkSelectionStore(store)
+    await pods.load_stored_selections()
     await report(pods, DB)
     assert pods.labels_of(POD) == UNKNOWN_LABELS
     assert b"labels" not in (await store.read(TABLE))[b"shop/db-0"]
@@ -110,24 +110,26 @@ def test_endpoints_beyond_the_limit_of_a_host_are_shared_without_labels(monkeypa
     monkeypatch.setattr(pod_labels, "MAX_HOST_BYTES", 20_000)
     entries = dict(encode_endpoint(endpoint(POD, number)) for number in (1, 2, 3))
     shared = with_pod_labels(entries, lambda _: PodLabels(LARGEST))
-    assert [decode_pod_labels(value or b"").pod for value in shared.values()] == [LARGEST, LARGEST, None]
+    assert [decode_pod_labels(value or b"").pod_labels for value in shared.values()] == [LARGEST, LARGEST, None]
 
 
 @pytest.mark.slow
 async def test_another_cluster_receives_label_changes_and_a_reused_address_has_no_old_labels() -> None:
-    w1, pods = Host("w1", WEST), PodInterfaces(MemoryStore())
+    w1, pods = Host("w1", WEST), PodNetworkSelectionStore(MemoryStore())
     e1 = Host("e1", EAST, w1, pod_labels=pods.labels_of)
     pods.watch_labels(lambda: e1.clusters.exporter.schedule_channel_export("endpoints"))
 
     def received() -> list[tuple[str, object]]:
-        return [(one["labels"][POD_UID], one["kubernetes_labels"]) for one in w1.clusters.endpoints()]
+        return [(one["labels"][POD_UID], one["kubernetes_labels"]) for one in w1.clusters.joined_cluster_endpoints()]
 
     async with started(w1, e1):
         e1.mesh.publish("endpoints", *encode_endpoint(endpoint(POD)))
         for labels in (DB, JOB):
             await report(pods, labels)
             await until(lambda labels=labels: received() == [("1-1", labels)])
-        assert [decode_pod_labels(one.value or b"") for one in e1.mesh.core.entries("endpoints")] == [UNKNOWN_LABELS]
+        assert [decode_pod_labels(one.value or b"") for one in e1.mesh.core.gossip_entries("endpoints")] == [
+            UNKNOWN_LABELS
+        ]
         e1.mesh.publish("endpoints", *encode_endpoint(endpoint({**POD, POD_UID: "2-2"})))
         await until(lambda: received() == [("2-2", {})])
         await report(pods, DB, "2-2")

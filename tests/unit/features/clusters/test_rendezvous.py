@@ -1,7 +1,7 @@
 """The selection of the rendezvous relays."""
 
 from weave.clusters import Cluster
-from weave.features.clusters.rendezvous import on_demand_peers, rendezvous_relays
+from weave.features.clusters.rendezvous import on_demand_link_peers, rendezvous_relays
 from weave.mesh.views import LinkView, PeerView
 from weave.names import PeerName
 
@@ -45,5 +45,5 @@ def test_unreachable_hosts_and_clusters_that_have_not_joined_are_ignored() -> No
 
 def test_the_links_of_a_relay_are_never_on_demand() -> None:
     me, relay, other = map(PeerName, "abc")
-    assert on_demand_peers(me, frozenset({relay, other}), frozenset({relay})) == {other}
-    assert not on_demand_peers(relay, frozenset({me, other}), frozenset({relay}))
+    assert on_demand_link_peers(me, frozenset({relay, other}), frozenset({relay})) == {other}
+    assert not on_demand_link_peers(relay, frozenset({me, other}), frozenset({relay}))

@@ -7,7 +7,7 @@ import pytest
 from weave.api.clusters import render_clusters
 from weave.clusters import Cluster
 from weave.controllers.lww import VersionedValue
-from weave.features.clusters.gossip import ClusterRegistration, decode_cluster, decode_entry, derive_cluster_id
+from weave.features.clusters.gossip import ClusterRegistration, decode_cluster, decode_registration, derive_cluster_id
 from weave.features.clusters.state import ClusterState
 from weave.mesh.handshake.reasons import MAX_DETAIL_CHARACTERS, RefusalReason
 from weave.names import PeerName
@@ -109,7 +109,7 @@ def test_of_two_clusters_that_registered_in_a_partition_the_one_in_use_stays() -
     state.update({H3: NORTH})
     state.registry.set(H2, EAST, VersionedValue(1, ClusterRegistration(True)))
     state.update({H2: EAST, H3: NORTH})
-    assert (state.joined_peers(), [*state.conflicts]) == ({H3: NORTH}, [EAST])
+    assert (state.joined_peers(), [*state.conflicting_clusters]) == ({H3: NORTH}, [EAST])
 
 
 def test_a_cluster_without_hosts_yields_its_range() -> None:
@@ -152,7 +152,7 @@ def test_an_id_does_not_admit_another_range() -> None:
 
 def test_hosts_with_the_old_and_the_new_name_are_one_cluster() -> None:
     state = changed(west(EAST), ORIENT, {H2: EAST, H3: ORIENT})
-    assert (state.joined_peers(), state.conflicts) == ({H2: ORIENT, H3: ORIENT}, {})
+    assert (state.joined_peers(), state.conflicting_clusters) == ({H2: ORIENT, H3: ORIENT}, {})
     assert [(row["Name"], row["ID"], row["Hosts"]) for row in state.reports(())[1:]] == [("orient", EAST_ID, 2)]
     assert (
         state.check_inbound_connection(EAST, EAST_ID)
@@ -170,22 +170,22 @@ def test_a_cluster_that_has_left_does_not_return_under_a_new_name() -> None:
     state = west(left=(EAST,))
     assert state.check_inbound_connection(ORIENT, EAST_ID) == (RefusalReason.CLUSTER_LEFT, "orient")
     assert changed(state, ORIENT, {H2: ORIENT}).joined_clusters == ()
-    assert state.registration_for(EAST).id not in ("", EAST_ID)
+    assert state.build_join_registration(EAST).id not in ("", EAST_ID)
 
 
 @pytest.mark.parametrize(("new", "former"), [(ORIENT, EAST), (DUAL_EAST, EAST), (DUAL_EAST, None)])
 def test_a_router_with_changed_options_keeps_the_id_of_an_earlier_release(new: Cluster, former: Cluster | None) -> None:
     state = ClusterState(new, [ip_network("10.32.0.0/11"), ip_network("fd00::/16")])
-    state.set_former_cluster(former)
-    state.registry.set(H1, EAST, decode_entry(EAST, pack({"j": True, "v": 1})))
+    state.set_stored_local_cluster(former)
+    state.registry.set(H1, EAST, decode_registration(EAST, pack({"j": True, "v": 1})))
     state.update({H2: EAST})
-    assert state.local_registration() == ClusterRegistration(is_joined=True, id=EAST_ID, generation=1)
-    assert (state.check_local_mesh_peer(EAST, EAST_ID), state.registered_clusters(), state.peers) == (
+    assert state.pending_local_registration() == ClusterRegistration(is_joined=True, id=EAST_ID, generation=1)
+    assert (state.check_local_mesh_peer(EAST, EAST_ID), state.registered_clusters(), state.clusters_by_peer) == (
         None,
         [],
         {H2: new},
     )
-    assert changed(state, new, {}).local_registration() is None
+    assert changed(state, new, {}).pending_local_registration() is None
 
 
 def test_a_joined_cluster_may_redeem_another_token_with_its_id() -> None:
@@ -230,9 +230,9 @@ def test_a_reinstalled_site_is_advised_to_remove_its_former_cluster(ranges: str)
 )
 def test_a_change_must_keep_the_clusters_joined(changed: str, network_range: str, reason: str | None) -> None:
     state = west(EAST, left=(NORTH,))
-    refusal = state.option_change_conflict(decode_cluster(changed), list(map(ip_network, network_range.split())))
+    refusal = state.reason_to_refuse_options(decode_cluster(changed), list(map(ip_network, network_range.split())))
     assert refusal is None if reason is None else reason in refusal
 
 
 def test_a_cluster_that_has_left_may_remove_its_name() -> None:
-    assert west(EAST, left=(WEST,)).option_change_conflict(None, ()) is None
+    assert west(EAST, left=(WEST,)).reason_to_refuse_options(None, ()) is None

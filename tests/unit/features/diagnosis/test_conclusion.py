@@ -26,8 +26,8 @@ from weave.features.diagnosis.results import (
     HTTP_PROXY_PORT,
     CapturePoint,
     CheckResult,
-    DirectionTrace,
     Hop,
+    OneWayTrace,
     PathResult,
     ProbeResult,
     Trace,
@@ -61,10 +61,7 @@ def path(
     destination: TraceEndpoint = C3,
 ) -> PathResult:
     """Return the path from c1, with the step `cause` on h2 and the step `at_source` on h1."""
-    directions = [
-        DirectionTrace(ME, "h1", [*filter(None, [at_source])]),
-        DirectionTrace(YOU, "h2", [*filter(None, [cause])]),
-    ]
+    directions = [OneWayTrace(ME, "h1", [*filter(None, [at_source])]), OneWayTrace(YOU, "h2", [*filter(None, [cause])])]
     return PathResult(Trace(C1, destination, directions), packets, names, services)
 
 
@@ -291,7 +288,10 @@ def test_lost_large_pings_are_a_fault_unless_tcp_refutes_them(
     peer: str, sizes: tuple[Finding, ...], expected: list[Any]
 ) -> None:
     checked = path(
-        OPEN, sent("icmp", 3), names=(*sizes, LARGE_PINGS), destination=C3 if peer else replace(C3, record=None)
+        OPEN,
+        sent("icmp", 3),
+        names=(*sizes, LARGE_PINGS),
+        destination=C3 if peer else replace(C3, overlay_endpoint=None),
     )
     report = build_check_result([replace(checked, dns_and_quality_findings=compare_ping_with_ports(checked))])
     assert [(finding.code, finding.severity) for finding in report.findings] == expected
@@ -323,7 +323,7 @@ def test_a_port_that_answers_needs_no_listener_unless_a_proxy_or_another_backend
     proxied = replace(OPEN, hops=[Hop("h1", HTTP_PROXY_PORT, 3, 3)])
     assert codes_of(path(OPEN, cause=NO_LISTENER)) == []
     assert codes_of(path(proxied, cause=NO_LISTENER)) == [("listener-missing", "broken")]
-    assert codes_of(path(OPEN, cause=NO_LISTENER, destination=replace(C3, record=None))) == [
+    assert codes_of(path(OPEN, cause=NO_LISTENER, destination=replace(C3, overlay_endpoint=None))) == [
         ("listener-missing", "doubt")
     ]
 
@@ -336,7 +336,10 @@ def test_replies_do_not_refute_what_the_probes_did_not_test() -> None:
 
 
 def test_a_ping_size_filter_of_an_external_server_is_a_warning_unless_the_mss_is_clamped() -> None:
-    filtered, server = codes.LARGE_REPLIES_NOT_TESTED.finding(target="c3", evidence=""), replace(C3, record=None)
+    filtered, server = (
+        codes.LARGE_REPLIES_NOT_TESTED.finding(target="c3", evidence=""),
+        replace(C3, overlay_endpoint=None),
+    )
     assert codes_of(path(OPEN, names=(LARGE_PASS, filtered), destination=server)) == [(filtered.code, "doubt")]
     assert codes_of(path(OPEN, names=(CLAMPED, filtered), destination=server)) == []
 

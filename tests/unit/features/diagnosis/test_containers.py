@@ -6,7 +6,7 @@ from ipaddress import ip_address, ip_interface
 import pytest
 
 from tests.unit.api.fake import report
-from weave.features.diagnosis.facts import ContainerFacts, InterfaceState, Listener, SpoofedSource
+from weave.features.diagnosis.facts import ContainerFacts, InterfaceState, ListeningSocket, SpoofedSource
 from weave.features.diagnosis.findings.containers import container_findings, containers_by_ip, spoofing_findings
 from weave.features.diagnosis.gather.frames import find_spoofed_source
 from weave.features.diagnosis.status import parse_status
@@ -21,7 +21,7 @@ ENTER = "nsenter --net=/run/netns/web"
 def found(facts: ContainerFacts, *, is_guarded: bool = True) -> list[tuple[str, str, str]]:
     owners = {"10.32.0.7": "db on h2"}
     return [
-        (item.severity, item.cause, item.command)
+        (item.severity, item.cause, item.fix_command)
         for item in container_findings("h1", [facts], owners, mtu=1450, is_guarded=is_guarded)
     ]
 
@@ -31,13 +31,13 @@ def inside(*addresses: str, **changes: object) -> ContainerFacts:
     return replace(WEB, interface_state=replace(INSIDE, addresses=held, **changes))  # type: ignore[arg-type]
 
 
-HUNG = (Listener("tcp", ip_address("0.0.0.0"), 80, 6),)
+HUNG = (ListeningSocket("tcp", ip_address("0.0.0.0"), 80, 6),)
 CASES = [
     (WEB, "", "", ""),
     (inside("10.32.0.9/32"), "", "", ""),
     (inside(is_up=False), "broken", "ethwe is down in web", f"{ENTER} ip link set ethwe up"),
     (inside(mac=OTHER), "broken", f"has the MAC {OTHER}", f"{ENTER} ip link set ethwe address {MAC}"),
-    (inside(has_arp=False), "broken", "has ARP disabled", f"{ENTER} ip link set ethwe arp on"),
+    (inside(is_arp_enabled=False), "broken", "has ARP disabled", f"{ENTER} ip link set ethwe arp on"),
     (inside(mtu=1500), "broken", "has MTU 1500", f"{ENTER} ip link set ethwe mtu 1450"),
     (
         replace(WEB, interface_state=replace(INSIDE, addresses=frozenset({ip_interface("fd00::9/64")}))),
@@ -104,7 +104,7 @@ def test_without_the_source_guard_any_address_is_allowed() -> None:
 def test_the_source_address_must_be_assigned_to_the_container() -> None:
     conflicting = inside("10.32.0.8/32")
     [found] = container_findings("h1", [conflicting], {}, mtu=1450, is_guarded=True, source=ip_address("10.32.0.8"))
-    assert (found.severity, found.command) == ("broken", "weave attach 10.32.0.8/12 c0ffee")
+    assert (found.severity, found.fix_command) == ("broken", "weave attach 10.32.0.8/12 c0ffee")
 
 
 def frame(mac: str, kind: int, header: bytes) -> bytes:

@@ -11,13 +11,13 @@ from weave.features.diagnosis.firewall.evaluator import (
     HookPoint,
     TracedPacket,
     find_partial_and_full_drops,
-    find_ping_limit,
+    find_ping_limit_rule,
 )
-from weave.features.diagnosis.firewall.explanation import accept_command, describe_drop, format_rule
+from weave.features.diagnosis.firewall.explanation import build_accept_command, describe_drop, format_rule
 from weave.features.diagnosis.firewall.required_flows import RequiredFlow, firewall_findings
 from weave.features.diagnosis.firewall.ruleset import (
-    ListedRuleset,
-    iptables_families,
+    FirewallRuleset,
+    iptables_nft_families,
     parse_iptables_save,
     parse_nft_ruleset,
 )
@@ -43,7 +43,7 @@ def arriving(device: str) -> Any:
     return match({"meta": {"key": "iifname"}}, device)
 
 
-def table(*rules: list[Any], policy: str = "accept", name: str = "fw") -> ListedRuleset:
+def table(*rules: list[Any], policy: str = "accept", name: str = "fw") -> FirewallRuleset:
     """Return an input chain with these rules, and one called `other` that drops all."""
     where = {"family": "inet", "table": name}
     hosts = [{"prefix": {"addr": "10.0.0.0", "len": 24}}, {"range": ["192.0.2.1", "192.0.2.9"]}]
@@ -62,7 +62,7 @@ def table(*rules: list[Any], policy: str = "accept", name: str = "fw") -> Listed
     )
 
 
-def dropped(rules: ListedRuleset, packet: TracedPacket = VXLAN) -> FirewallDrop | None:
+def dropped(rules: FirewallRuleset, packet: TracedPacket = VXLAN) -> FirewallDrop | None:
     return find_partial_and_full_drops(rules, packet, [INPUT])[1]
 
 
@@ -166,7 +166,7 @@ def test_iptables_is_read_with_its_extensions(legacy: bool) -> None:
     program = "iptables-legacy" if legacy else "iptables"
     quoted = "-A mine -j REJECT --reject-with icmp-port-unreachable"
     assert describe_drop(found, "VXLAN") == f"a rule in chain mine ({program} filter) rejects VXLAN: `{quoted}`"
-    assert accept_command(found, VXLAN) == f"{program} -I mine -p udp --dport 6784 -j ACCEPT"
+    assert build_accept_command(found, VXLAN) == f"{program} -I mine -p udp --dport 6784 -j ACCEPT"
     assert dropped(rules, TracedPacket("tcp", 6784, VXLAN.source, VXLAN.destination)) is None
 
 
@@ -205,7 +205,7 @@ UFW_LIMIT = """*filter
     ],
     ids=["ufw", "dynamic set", "meter", "limited accept"],
 )
-def test_a_limit_on_new_connections_is_only_a_warning(rules: ListedRuleset) -> None:
+def test_a_limit_on_new_connections_is_only_a_warning(rules: FirewallRuleset) -> None:
     findings = firewall_findings(rules, [RequiredFlow(SSH, (INPUT,), "SSH")])
     assert [(finding.code, finding.severity) for finding in findings] == [("connection-limit", "doubt")]
 
@@ -219,9 +219,10 @@ def test_a_limit_on_new_connections_is_only_a_warning(rules: ListedRuleset) -> N
 )
 def test_the_fix_accepts_both_directions(subnet: Any, matches: list[str]) -> None:
     [finding] = firewall_findings(
-        table([DROP]), [RequiredFlow(packet, (INPUT,), "SSH", subnet=subnet) for packet in (SSH, SSH.reply)]
+        table([DROP]),
+        [RequiredFlow(packet, (INPUT,), "SSH", bridged_subnet=subnet) for packet in (SSH, SSH.reply_packet)],
     )
-    assert finding.command.split("; ") == [f"nft insert rule inet fw in {text} accept" for text in matches]
+    assert finding.fix_command.split("; ") == [f"nft insert rule inet fw in {text} accept" for text in matches]
 
 
 def test_extensions_that_an_old_nft_lists_as_null_are_not_evaluated() -> None:
@@ -234,7 +235,7 @@ def test_extensions_that_an_old_nft_lists_as_null_are_not_evaluated() -> None:
             ]
         }
     )
-    assert iptables_families(found) == ["ip"]
+    assert iptables_nft_families(found) == ["ip"]
 
 
 @pytest.mark.parametrize(
@@ -274,7 +275,8 @@ def test_an_untracked_packet_matches_its_state() -> None:
     ],
 )
 def test_only_a_rule_for_some_pings_distorts_a_measurement(rules: str, is_limited: bool) -> None:
-    ping = replace(VXLAN, protocol="icmp", port=0)
+    ping = replace(VXLAN, protocol="icmp", service_port=0)
     assert (
-        bool(find_ping_limit(parse_iptables_save(f"*filter\n:INPUT ACCEPT\n{rules}", 4), ping, [INPUT])) == is_limited
+        bool(find_ping_limit_rule(parse_iptables_save(f"*filter\n:INPUT ACCEPT\n{rules}", 4), ping, [INPUT]))
+        == is_limited
     )

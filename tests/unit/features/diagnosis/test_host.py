@@ -11,7 +11,7 @@ from tests.unit.api.fake import report
 from weave.addresses import ip_interface
 from weave.api.report import VXLAN_FAILED
 from weave.features.diagnosis.facts import BridgePort, DiskFacts, HostFacts, HostNetnsFacts, ProcessFacts, RouteLookup
-from weave.features.diagnosis.findings.host import host_findings, idle_timeout_findings, peer_underlay_ips
+from weave.features.diagnosis.findings.host import host_findings, idle_timeout_findings, peer_nicknames_by_underlay_ip
 from weave.features.diagnosis.findings.offline import (
     router_down_finding,
     status_without_router,
@@ -24,7 +24,7 @@ from weave.features.diagnosis.firewall.required_flows import (
     forward_hooks,
     tunnel_flows,
 )
-from weave.features.diagnosis.firewall.ruleset import FirewallChain, ListedRuleset
+from weave.features.diagnosis.firewall.ruleset import FirewallChain, FirewallRuleset
 from weave.features.diagnosis.status import Bridge, Link, parse_status
 
 
@@ -42,7 +42,7 @@ FINE = HostFacts(
     ProcessFacts(7, "S", 20, 1024),
     ProcessFacts(8, "S", 9, 1024),
     DiskFacts("/var/lib/weave", 1 << 30, is_read_only=False),
-    routes={H2: RouteLookup("eth0", on_link_device="eth0"), C2: RouteLookup("weave")},
+    routes_by_destination={H2: RouteLookup("eth0", on_link_device="eth0"), C2: RouteLookup("weave")},
 )
 
 
@@ -59,33 +59,43 @@ def dropping(hook: str, family: str = "inet") -> HostFacts:
 
 def with_rule(hook: str, verb: str, family: str = "inet") -> HostFacts:
     chain = FirewallChain(family, "fw", "x", ([{verb: None}],), hook)
-    return replace(FINE, network=replace(FINE.network, rules=ListedRuleset({(family, "fw", "x"): chain})))
+    return replace(
+        FINE, host_netns=replace(FINE.host_netns, firewall_ruleset=FirewallRuleset({(family, "fw", "x"): chain}))
+    )
 
 
 def ports(name: str, **changes: Any) -> HostFacts:
-    return replace(FINE, network=replace(FINE.network, bridge_ports={**PORTS, name: replace(PORTS[name], **changes)}))
+    return replace(
+        FINE, host_netns=replace(FINE.host_netns, bridge_ports={**PORTS, name: replace(PORTS[name], **changes)})
+    )
 
 
 def filtered(facts: HostFacts) -> HostFacts:
-    return replace(facts, network=replace(facts.network, sysctls={"bridge.bridge-nf-call-iptables": "1"}))
+    return replace(facts, host_netns=replace(facts.host_netns, sysctls={"bridge.bridge-nf-call-iptables": "1"}))
 
 
 BROKEN = [
-    (replace(FINE, network=HostNetnsFacts(sysctls={"ipv4.ip_forward": "0"})), "settings: net.ipv4.ip_forward is 0"),
+    (replace(FINE, host_netns=HostNetnsFacts(sysctls={"ipv4.ip_forward": "0"})), "settings: net.ipv4.ip_forward is 0"),
     (
-        replace(FINE, network=HostNetnsFacts(sysctls={"ipv4.ip_forward": "1", "ipv4.conf.eth0.forwarding": "0"})),
+        replace(FINE, host_netns=HostNetnsFacts(sysctls={"ipv4.ip_forward": "1", "ipv4.conf.eth0.forwarding": "0"})),
         "settings: net.ipv4.conf.eth0.forwarding is 0",
     ),
     (
-        replace(FINE, network=HostNetnsFacts(sysctls=conntrack(65000))),
+        replace(FINE, host_netns=HostNetnsFacts(sysctls=conntrack(65000))),
         "settings: the conntrack table has 65000 of at most 65536 entries",
     ),
     (
-        replace(FINE, routes={H2: RouteLookup("lo", on_link_device="eth0")}),
+        replace(FINE, routes_by_destination={H2: RouteLookup("lo", on_link_device="eth0")}),
         "route: this host routes packets for h2 at 10.0.0.9 via lo",
     ),
-    (replace(FINE, routes={H2: RouteLookup(error="Network is unreachable")}), "route: this host has no usable route"),
-    (replace(FINE, routes={C2: RouteLookup("tun0")}), "this host routes container addresses such as 10.40.0.1 via"),
+    (
+        replace(FINE, routes_by_destination={H2: RouteLookup(error="Network is unreachable")}),
+        "route: this host has no usable route",
+    ),
+    (
+        replace(FINE, routes_by_destination={C2: RouteLookup("tun0")}),
+        "this host routes container addresses such as 10.40.0.1 via",
+    ),
     (ports("vethwe1", is_isolated=True), "forwarding: the bridge port vethwe1 is isolated"),
     (
         ports("vxlan-6784", is_up=False),
@@ -117,11 +127,11 @@ def test_each_fault_is_found_with_a_remedy(facts: HostFacts, text: str) -> None:
 
 def test_a_healthy_host_has_no_findings() -> None:
     assert found(FINE) == []
-    assert found(replace(FINE, scheduling_delay_s=1.5)) == []  # a busy host is no broken one
+    assert found(replace(FINE, router_scheduling_delay_s=1.5)) == []  # a busy host is no broken one
 
 
 def test_high_scheduling_latency_is_a_warning() -> None:
-    assert found(replace(FINE, scheduling_delay_s=2.5)) == [
+    assert found(replace(FINE, router_scheduling_delay_s=2.5)) == [
         "doubt cpu: the router waited 2.5 s for CPU time; add CPU capacity to this host, or raise the priority of "
         "the router"
     ]
@@ -152,7 +162,7 @@ def test_no_route_to_refused_hosts_is_needed() -> None:
             "Attrs": {},
         }
     ]
-    assert ip_address("10.32.0.2") not in peer_underlay_ips(parse_status(seen))
+    assert ip_address("10.32.0.2") not in peer_nicknames_by_underlay_ip(parse_status(seen))
 
 
 def test_the_kernel_is_checked_without_a_router() -> None:
@@ -195,7 +205,11 @@ def test_a_source_address_that_the_peer_does_not_expect_is_reported(source: str,
         }
     ]
     facts = replace(
-        FINE, routes={H2: RouteLookup("eth0", source=ip_address(source)), ip_address("10.0.0.1"): RouteLookup(device)}
+        FINE,
+        routes_by_destination={
+            H2: RouteLookup("eth0", source=ip_address(source)),
+            ip_address("10.0.0.1"): RouteLookup(device),
+        },
     )
     texts = [item.text for item in host_findings(parse_status(seen), facts, vxlan_port=6784, is_gateway=True)]
     assert ["from 10.0.0.111" in text and "`src 10.0.0.1`" in text for text in texts] == [True] * count
@@ -205,14 +219,14 @@ def test_a_fix_matches_only_the_interfaces_that_its_hook_knows() -> None:
     flow = RequiredFlow(
         TracedPacket("tcp", 443, C2, H2), forward_hooks(4, "weave", "eth0"), "", iif="weave", oif="eth0"
     )
-    [drop] = firewall_findings(dropping("prerouting").network.rules, [flow])
-    assert drop.command == "nft insert rule inet fw x iifname weave tcp dport 443 accept"
+    [drop] = firewall_findings(dropping("prerouting").host_netns.firewall_ruleset, [flow])
+    assert drop.fix_command == "nft insert rule inet fw x iifname weave tcp dport 443 accept"
 
 
 def test_an_ipv6_only_network_needs_no_ipv4_forwarding() -> None:
     ipv6_only = report()
     ipv6_only["Bridge"]["Addresses"] = ["fd00:32::1/64"]
-    facts = replace(FINE, network=HostNetnsFacts(sysctls={"ipv4.ip_forward": "0"}))
+    facts = replace(FINE, host_netns=HostNetnsFacts(sysctls={"ipv4.ip_forward": "0"}))
     assert not list(host_findings(parse_status(ipv6_only), facts, vxlan_port=6784, is_gateway=True))
 
 
@@ -220,7 +234,7 @@ def test_a_route_through_a_vpn_is_an_error_only_if_the_link_fails() -> None:
     def severities(reason: str) -> list[str]:
         seen = report()
         seen["Links"][0]["Reason"] = reason
-        facts = replace(FINE, routes={H2: RouteLookup("tun0", on_link_device="eth0")})
+        facts = replace(FINE, routes_by_destination={H2: RouteLookup("tun0", on_link_device="eth0")})
         return [
             finding.severity for finding in host_findings(parse_status(seen), facts, vxlan_port=6784, is_gateway=True)
         ]
@@ -229,7 +243,7 @@ def test_a_route_through_a_vpn_is_an_error_only_if_the_link_fails() -> None:
 
 
 def test_a_table_or_a_disk_that_is_nearly_full_is_only_a_warning() -> None:
-    facts = replace(FINE, network=HostNetnsFacts(sysctls=conntrack(60000)), disk=DiskFacts("/x", 8 << 20, False))
+    facts = replace(FINE, host_netns=HostNetnsFacts(sysctls=conntrack(60000)), disk=DiskFacts("/x", 8 << 20, False))
     assert [line.partition(":")[0] for line in found(facts)] == ["doubt settings", "doubt disk"]
 
 
@@ -239,7 +253,7 @@ def test_a_stateful_firewall_passes_a_sleeve_that_this_host_has_opened(rtt_ms: f
     established = {"match": {"op": "in", "left": {"ct": {"key": "state"}}, "right": "established"}}
     chain = FirewallChain("inet", "fw", "x", ([established, {"accept": None}],), "input", policy="drop")
     flows = tunnel_flows(link, H2, RouteLookup("eth0"), 6783, 6784)
-    assert len(list(firewall_findings(ListedRuleset({("inet", "fw", "x"): chain}), flows))) == count
+    assert len(list(firewall_findings(FirewallRuleset({("inet", "fw", "x"): chain}), flows))) == count
 
 
 @pytest.mark.parametrize(

@@ -16,12 +16,12 @@ from tests.unit.features.diagnosis.test_trace_steps import KERNEL, found, networ
 from weave.api import codes
 from weave.features.diagnosis.conclusion import build_check_result
 from weave.features.diagnosis.facts import HostNetnsFacts, NetnsPathFacts, RouteLookup
-from weave.features.diagnosis.firewall.ruleset import FirewallChain, ListedRuleset, parse_iptables_save
-from weave.features.diagnosis.lan_check import client_verdict, find_blocking_steps
+from weave.features.diagnosis.firewall.ruleset import FirewallChain, FirewallRuleset, parse_iptables_save
+from weave.features.diagnosis.lan_check import find_blocking_steps, infer_client_verdict
 from weave.features.diagnosis.results import PathResult, ProbeResult
 from weave.features.diagnosis.status import parse_status
 from weave.features.diagnosis.trace.endpoints import TraceEndpoint, find_endpoints
-from weave.features.diagnosis.trace.path import Flow, PathKernelState, gateway_trace_directions
+from weave.features.diagnosis.trace.path import Flow, PathKernelState, traces_to_run_on_gateway
 from weave.features.diagnosis.vip_check import find_first_path_fault
 
 CLIENT, UPLINK = "203.0.113.9", RouteLookup("eth0")
@@ -29,12 +29,14 @@ EGRESS = Flow("tcp", 443, forwarded_container_ip=ip_address("10.40.0.1"))
 VIP = replace(EGRESS, port=8080, is_return_path=True, frontend=(ip_address("192.0.2.50"), 80))
 
 
-def chain(hook: str, *rules: list[Any], **more: Any) -> ListedRuleset:
-    return ListedRuleset({("ip", "fw", "x"): FirewallChain("ip", "fw", "x", rules, hook, **more)})
+def chain(hook: str, *rules: list[Any], **more: Any) -> FirewallRuleset:
+    return FirewallRuleset({("ip", "fw", "x"): FirewallChain("ip", "fw", "x", rules, hook, **more)})
 
 
-def on_owner(flow: Flow, rules: ListedRuleset, route: RouteLookup = UPLINK) -> dict[str, tuple[str, str]]:
-    kernel = PathKernelState(None, None, netns=NetnsPathFacts(route), host=HostNetnsFacts(rules, egress_route=route))
+def on_owner(flow: Flow, rules: FirewallRuleset, route: RouteLookup = UPLINK) -> dict[str, tuple[str, str]]:
+    kernel = PathKernelState(
+        None, None, sender_netns_facts=NetnsPathFacts(route), host_netns_facts=HostNetnsFacts(rules, egress_route=route)
+    )
     return found(kernel, "host", CLIENT, flow=flow)
 
 
@@ -47,13 +49,15 @@ def on_owner(flow: Flow, rules: ListedRuleset, route: RouteLookup = UPLINK) -> d
         (chain("forward", [port(8080, "tcp"), DROP]), False),
     ],
 )
-def test_a_drop_on_the_owner_of_a_vip_says_whether_the_source_matters(rules: ListedRuleset, is_by_source: bool) -> None:
+def test_a_drop_on_the_owner_of_a_vip_says_whether_the_source_matters(
+    rules: FirewallRuleset, is_by_source: bool
+) -> None:
     state, text = on_owner(VIP, rules)["firewall"]
     assert (state, "source address" in text) == ("broken", is_by_source)
 
 
 def test_the_owner_of_a_vip_needs_a_return_route() -> None:
-    state, text = on_owner(VIP, ListedRuleset(), RouteLookup(error="Network is unreachable"))["forward"]
+    state, text = on_owner(VIP, FirewallRuleset(), RouteLookup(error="Network is unreachable"))["forward"]
     assert (state, f"replies from 10.40.0.1 to {CLIENT}" in text) == ("broken", True)
 
 
@@ -74,7 +78,9 @@ def test_foreign_nat_matters_only_before_the_nat_of_weave(
 
 @pytest.mark.parametrize(("hook", "state"), [("input", "broken"), ("forward", "ok")])
 def test_packets_to_the_lan_address_of_a_host_pass_its_input_hook(hook: str, state: str) -> None:
-    own = replace(KERNEL, next_hop=None, host=HostNetnsFacts(chain(hook, [DROP]), egress_route=RouteLookup("lo")))
+    own = replace(
+        KERNEL, next_hop=None, host_netns_facts=HostNetnsFacts(chain(hook, [DROP]), egress_route=RouteLookup("lo"))
+    )
     assert found(own, destination="192.0.2.1")["firewall"][0] == state
     assert on_owner(replace(VIP, forwarded_container_ip=None), chain(hook, [DROP]))["firewall"][0] == state
 
@@ -93,7 +99,7 @@ def test_the_owner_of_an_egress_ip_is_traced_only_for_external_destinations() ->
     assert [
         [
             (end.display_name, str(flow.forwarded_container_ip))
-            for end, _, flow in gateway_trace_directions(
+            for end, _, flow in traces_to_run_on_gateway(
                 parse_status(report), *find_endpoints(parse_status(report), "10.32.0.9", to), Flow()
             )
         ]
@@ -120,7 +126,7 @@ def test_the_probes_count_for_a_client_unless_a_rule_blocks_only_one_of_them(
     client_blocks, sender_blocks = (
         find_blocking_steps(path(cause=step("firewall", item, "a rule")).trace) for item in (client, sender)
     )
-    assert client_verdict(probes, CLIENT, "192.0.2.3", client_blocks, sender_blocks).severity == state
+    assert infer_client_verdict(probes, CLIENT, "192.0.2.3", client_blocks, sender_blocks).severity == state
 
 
 def test_a_vip_behind_an_allowlist_is_untested_rather_than_broken() -> None:
@@ -149,7 +155,7 @@ IPTABLES_MAC = "*raw\n:PREROUTING ACCEPT\n-A PREROUTING -m mac ! --mac-source 02
     ],
 )
 def test_a_rule_on_the_source_mac_is_reported_if_it_can_drop_the_probes(
-    rules: ListedRuleset, is_reported: bool
+    rules: FirewallRuleset, is_reported: bool
 ) -> None:
     assert ("source MAC" in on_owner(VIP, rules)["firewall"][1]) == is_reported
 
@@ -168,15 +174,17 @@ def test_a_mac_filter_excuses_only_probes_that_did_not_pass_the_owner() -> None:
     ("host", "state"),
     [
         (HostNetnsFacts(devices_without_carrier=frozenset({"br-1"})), "broken"),
-        (HostNetnsFacts(container_bridges=frozenset({"br-1"})), "doubt"),
+        (HostNetnsFacts(third_party_veth_bridges=frozenset({"br-1"})), "doubt"),
         (HostNetnsFacts(devices_without_carrier=frozenset({"br-2"})), "ok"),
-        (HostNetnsFacts(vip_devices=frozenset({"eth0"})), "doubt"),
-        (HostNetnsFacts(vip_devices=frozenset({"eth0", "br-1"})), "ok"),
+        (HostNetnsFacts(vip_on_link_devices=frozenset({"eth0"})), "doubt"),
+        (HostNetnsFacts(vip_on_link_devices=frozenset({"eth0", "br-1"})), "ok"),
     ],
 )
 def test_the_return_route_of_the_owner_must_lead_to_the_client(host: HostNetnsFacts, state: str) -> None:
     route = RouteLookup("br-1")
-    kernel = PathKernelState(None, None, netns=NetnsPathFacts(route), host=replace(host, egress_route=route))
+    kernel = PathKernelState(
+        None, None, sender_netns_facts=NetnsPathFacts(route), host_netns_facts=replace(host, egress_route=route)
+    )
     assert found(kernel, "host", CLIENT, flow=VIP)["forward"][0] == state
 
 

@@ -13,7 +13,7 @@ from weave.features.diagnosis.facts import ProbeBurstResult
 from weave.features.diagnosis.link_quality import DEAD_LINK_DETECTION_S, LinkQualityMeter
 from weave.features.diagnosis.status import RouterStatus, parse_status
 
-ALIVE, SILENT = ProbeBurstResult(small_probe_count=60, small_replies=60), ProbeBurstResult(small_probe_count=60)
+ALIVE, SILENT = ProbeBurstResult(small_probe_count=60, small_reply_count=60), ProbeBurstResult(small_probe_count=60)
 
 
 def link_report(mode: str = "vxlan", reason: str = "") -> RouterStatus:

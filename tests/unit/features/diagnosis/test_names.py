@@ -13,13 +13,13 @@ from weave.dns.limits import UPSTREAM_DEADLINE_S
 from weave.features.diagnosis.findings.names import (
     DnsResponse,
     ResolvConf,
-    dns_resolution_steps,
-    escalate_shared_dns_failure,
+    dns_resolution_findings,
+    escalate_host_dns_outage,
     expand_search_list,
+    is_dns_enabled_in_nsswitch,
     parse_resolv_conf,
-    untrusted_resolver_steps,
+    untrusted_resolver_findings,
     upstream_findings,
-    uses_dns,
 )
 from weave.features.diagnosis.gather import names
 from weave.features.diagnosis.status import parse_status
@@ -98,33 +98,35 @@ FOREIGN = ResolvConf(("192.0.2.53",))
 def test_what_a_container_gets_for_a_name(
     conf: ResolvConf, responses: list[DnsResponse], state: str, text: str
 ) -> None:
-    step = dns_resolution_steps("web", "db", conf, responses, ["10.40.0.1"], [WEAVE_DNS], is_requested=True)[-1]
+    step = dns_resolution_findings("web", "db", conf, responses, ["10.40.0.1"], [WEAVE_DNS], is_requested=True)[-1]
     assert step.severity == state
     assert text in step.text
 
 
 def test_a_dead_first_server_is_a_warning() -> None:
-    late, fine = dns_resolution_steps("web", "db", CONF, [SILENT, FOUND], ["10.40.0.1"], [WEAVE_DNS], is_requested=True)
+    late, fine = dns_resolution_findings(
+        "web", "db", CONF, [SILENT, FOUND], ["10.40.0.1"], [WEAVE_DNS], is_requested=True
+    )
     assert (late.severity, fine.severity) == ("doubt", "ok")
     assert "192.0.2.53, fails (nothing within 0.9 s)" in late.text
 
 
 def test_a_dead_server_after_the_one_that_answers_is_never_queried() -> None:
-    [step] = dns_resolution_steps("web", "db", CONF, [FOUND, SILENT], ["10.40.0.1"], [WEAVE_DNS], is_requested=True)
+    [step] = dns_resolution_findings("web", "db", CONF, [FOUND, SILENT], ["10.40.0.1"], [WEAVE_DNS], is_requested=True)
     assert step.severity == "ok"
 
 
 @pytest.mark.parametrize(("tcp_blocked", "code"), [((), "dns-upstream-failed"), (("192.0.2.53",), "dns-tcp-blocked")])
 def test_a_truncated_answer_needs_tcp(tcp_blocked: tuple[str, ...], code: str) -> None:
     failed = [DnsResponse(WEAVE_DNS, "big.example.org.", failure="SERVFAIL")]
-    [step] = dns_resolution_steps(
+    [step] = dns_resolution_findings(
         "web", "big", CONF, failed, [], [WEAVE_DNS], is_requested=True, upstream=["192.0.2.53"], tcp_blocked=tcp_blocked
     )
     assert step.code == code
 
 
 def test_a_dns_failure_is_a_warning_unless_the_user_specified_the_name() -> None:
-    [step] = dns_resolution_steps("web", "db", FOREIGN, [SILENT], ["10.40.0.1"], [WEAVE_DNS], is_requested=False)
+    [step] = dns_resolution_findings("web", "db", FOREIGN, [SILENT], ["10.40.0.1"], [WEAVE_DNS], is_requested=False)
     assert step.severity == "doubt"
 
 
@@ -151,7 +153,7 @@ def test_a_query_waits_until_weave_dns_gives_up_on_its_upstream_servers() -> Non
 
 def test_names_of_a_host_that_cannot_be_reached_are_left_out() -> None:
     unknown = DnsResponse(WEAVE_DNS, "db.weave.local.", failure="NXDOMAIN")
-    [step] = dns_resolution_steps(
+    [step] = dns_resolution_findings(
         "web", "db", CONF, [unknown], ["10.40.0.1"], [WEAVE_DNS], is_requested=True, lost="h2"
     )
     assert step.severity == "broken"
@@ -160,7 +162,7 @@ def test_names_of_a_host_that_cannot_be_reached_are_left_out() -> None:
 
 def test_a_policy_that_blocks_dns_is_the_cause_only_if_the_queries_fail() -> None:
     assert [
-        dns_resolution_steps(
+        dns_resolution_findings(
             "web",
             "db",
             CONF,
@@ -177,7 +179,7 @@ def test_a_policy_that_blocks_dns_is_the_cause_only_if_the_queries_fail() -> Non
 
 def test_an_external_name_depends_on_the_upstream_server() -> None:
     failed = DnsResponse(WEAVE_DNS, "www.example.", failure="SERVFAIL")
-    [step] = dns_resolution_steps(
+    [step] = dns_resolution_findings(
         "web", "www.example", CONF, [failed], (), [WEAVE_DNS], is_requested=True, upstream=["192.0.2.53"]
     )
     assert "the host's upstream DNS server 192.0.2.53 does not respond" in step.text
@@ -194,10 +196,10 @@ def test_an_external_name_depends_on_the_upstream_server() -> None:
     ],
 )
 def test_domain_name_rules_need_a_trusted_nameserver(conf: ResolvConf, is_reported: bool) -> None:
-    assert bool(untrusted_resolver_steps(parse_status(report()), "web", conf)) == is_reported
+    assert bool(untrusted_resolver_findings(parse_status(report()), "web", conf)) == is_reported
 
 
-DENIED = DnsResponse("192.0.2.53", "db.", failure="SERVFAIL", denied_names=(FOUND.name,))
+DENIED = DnsResponse("192.0.2.53", "db.", failure="SERVFAIL", names_without_address=(FOUND.name,))
 
 
 @pytest.mark.parametrize(
@@ -211,7 +213,7 @@ DENIED = DnsResponse("192.0.2.53", "db.", failure="SERVFAIL", denied_names=(FOUN
 )
 def test_the_first_answer_is_final(options: str, responses: list[DnsResponse], code: str) -> None:
     conf = parse_resolv_conf(f"{TEXT}options {options}")
-    [step] = dns_resolution_steps("web", "db", conf, responses, ["10.40.0.1"], [WEAVE_DNS], is_requested=True)
+    [step] = dns_resolution_findings("web", "db", conf, responses, ["10.40.0.1"], [WEAVE_DNS], is_requested=True)
     assert step.code == code
 
 
@@ -220,7 +222,7 @@ def test_the_first_answer_is_final(options: str, responses: list[DnsResponse], c
     [("files # dns", False), ("files [NOTFOUND=return] dns", False), ("files mdns4 [NOTFOUND=return] dns", True)],
 )
 def test_nsswitch_can_end_a_lookup_before_dns(sources: str, is_used: bool) -> None:
-    assert uses_dns(f"hosts: {sources}") == is_used
+    assert is_dns_enabled_in_nsswitch(f"hosts: {sources}") == is_used
 
 
 def test_a_refusing_upstream_server_is_reported_unless_another_one_resolves() -> None:
@@ -234,5 +236,5 @@ def test_weave_dns_is_broken_if_it_responds_to_none_of_several_containers(
     failing: int, working: int, severity: str
 ) -> None:
     timeout = codes.DNS_SERVER_DOWN.finding(severity="doubt", container="c", name="c", server=WEAVE_DNS, failure="")
-    faults = escalate_shared_dns_failure([[timeout]] * failing + [[]] * working)
+    faults = escalate_host_dns_outage([[timeout]] * failing + [[]] * working)
     assert [fault.severity for fault in faults] == [severity] * failing

@@ -11,7 +11,7 @@ import pytest
 from weave.api import codes
 from weave.api.check import HopKind
 from weave.features.diagnosis.facts import VipArpReplies
-from weave.features.diagnosis.findings.packets import confirm_vip_fault, evaluate_probes, explain_lan_probes
+from weave.features.diagnosis.findings.packets import confirm_vip_fault_by_arp, evaluate_probes, explain_lan_probe_loss
 from weave.features.diagnosis.gather.frames import PacketCounter, ProbeFilter, parse_probe_id
 from weave.features.diagnosis.gather.probes import build_echo_request
 from weave.features.diagnosis.path_check import recently_used_flows
@@ -92,7 +92,7 @@ def test_a_service_of_which_some_connections_fail_is_broken() -> None:
 def test_probes_from_the_lan_must_pass_the_owner(outcome: str, seen: list[Hop], owner: str, text: str) -> None:
     verdict = evaluate_probes("tcp/80", ENDS, [outcome], 1, seen, owner)
     packets = ProbeResult("tcp/80", 1, len(outcome[:1]), None, seen, verdict)
-    found = explain_lan_probes(packets, ip_address("192.0.2.50"), owner, is_overlay=not owner)
+    found = explain_lan_probe_loss(packets, ip_address("192.0.2.50"), owner, is_overlay=not owner)
     assert (text in found.text and text) if found else not text
 
 
@@ -272,4 +272,4 @@ def test_a_vip_fault_needs_evidence_from_the_lan(is_answered: bool, vip_macs: st
     kind = codes.VIP_ANSWERED_BY_OTHER if is_answered else codes.VIP_NO_ARP_REPLY
     fault = kind.finding(flow="tcp/80", host="h1", address=A, owner="h2")
     neighbours = VipArpReplies(A, "eth0", frozenset(vip_macs), frozenset(owner_macs), bool(owner_macs))
-    assert confirm_vip_fault(fault, "tcp/80", "h1", "h2", neighbours).code == code
+    assert confirm_vip_fault_by_arp(fault, "tcp/80", "h1", "h2", neighbours).code == code

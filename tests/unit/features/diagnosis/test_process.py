@@ -15,4 +15,4 @@ def test_a_process_waits_for_a_disk_only_if_it_does_so_for_a_while(
     seen: Iterator[str] = iter(states)
     monkeypatch.setattr(process, "_read_process_state", lambda pid: next(seen))
     monkeypatch.setattr(process, "INTERVAL_S", 0.0)
-    assert process.read_process(getpid()).state == reported
+    assert process.read_process_facts(getpid()).state == reported

@@ -5,34 +5,42 @@ from dataclasses import replace
 import pytest
 
 from weave.features.diagnosis.facts import ProbeBurstResult
-from weave.features.diagnosis.findings.quality import format_milliseconds, link_findings, quality_findings
+from weave.features.diagnosis.findings.quality import format_milliseconds, link_quality_findings, path_quality_findings
 from weave.features.diagnosis.gather.bursts import SMALL, _is_flapping
 
 FINE = ProbeBurstResult(60, 60, 5, 5, 24, 24, 0.0002, 1e9)
 DEFECTS = [
     (FINE, "", ""),
     (ProbeBurstResult(60, 0, 5, 0, 24, 0), "", ""),  # nothing comes back: the reason is found elsewhere
-    (replace(FINE, small_replies=59), "", ""),
-    (replace(FINE, burst_replies=20), "", ""),
-    (replace(FINE, small_replies=54, burst_replies=20), "doubt", "10% of the packets between h1 and h2 are lost"),
-    (replace(FINE, small_replies=20), "broken", "67% of the packets between h1 and h2 are lost"),
-    (replace(FINE, large_replies=0, burst_replies=0), "broken", "large packets between h1 and h2 are lost, but"),
-    (replace(FINE, burst_replies=6), "doubt", "packets between h1 and h2 are lost in bursts"),
-    (replace(FINE, bits_per_s=1e6), "doubt", "the path between h1 and h2 carries only 1.0 Mbit/s"),
-    (replace(FINE, rtt_s=0.61), "doubt", "the round-trip time between h1 and h2 is high: 610 ms"),
-    (replace(FINE, small_replies=20, is_flapping=True), "broken", "is flapping or failing over: 67% of"),
+    (replace(FINE, small_reply_count=59), "", ""),
+    (replace(FINE, back_to_back_reply_count=20), "", ""),
+    (
+        replace(FINE, small_reply_count=54, back_to_back_reply_count=20),
+        "doubt",
+        "10% of the packets between h1 and h2 are lost",
+    ),
+    (replace(FINE, small_reply_count=20), "broken", "67% of the packets between h1 and h2 are lost"),
+    (
+        replace(FINE, large_reply_count=0, back_to_back_reply_count=0),
+        "broken",
+        "large packets between h1 and h2 are lost, but",
+    ),
+    (replace(FINE, back_to_back_reply_count=6), "doubt", "packets between h1 and h2 are lost in bursts"),
+    (replace(FINE, reply_bits_per_s=1e6), "doubt", "the path between h1 and h2 carries only 1.0 Mbit/s"),
+    (replace(FINE, min_rtt_s=0.61), "doubt", "the round-trip time between h1 and h2 is high: 610 ms"),
+    (replace(FINE, small_reply_count=20, is_flapping=True), "broken", "is flapping or failing over: 67% of"),
 ]
 
 
 @pytest.mark.parametrize(("quality", "state", "text"), DEFECTS, ids=[text or "fine" for *_, text in DEFECTS])
 def test_a_degraded_path_is_reported_with_a_fix_and_evidence(quality: ProbeBurstResult, state: str, text: str) -> None:
-    found = list(quality_findings(quality, "h1 and h2"))
+    found = list(path_quality_findings(quality, "h1 and h2"))
     assert [item.severity for item in found] == ([state] if state else [])
     assert all(text in item.cause and item.remedy and item.evidence for item in found)
 
 
 def test_a_link_has_two_hosts() -> None:
-    [found] = link_findings("h1", {"h2": replace(FINE, small_replies=50), "h3": FINE})
+    [found] = link_quality_findings("h1", {"h2": replace(FINE, small_reply_count=50), "h3": FINE})
     assert (found.host, found.other_host, found.subject) == ("h1", "h2", "link")
 
 

@@ -4,7 +4,7 @@ from ipaddress import ip_address
 
 import pytest
 
-from weave.features.diagnosis.facts import Listener
+from weave.features.diagnosis.facts import ListeningSocket
 from weave.features.diagnosis.gather.kernel import parse_v6_only_ports
 
 LISTED = """udp UNCONN 0 0 *:9 *:* ino:1 sk:1 cgroup:/ v6only:0 <->
@@ -28,7 +28,7 @@ def test_sockets_that_serve_ipv6_alone_are_read() -> None:
     ],
 )
 def test_a_socket_serves_its_address(at: str, is_v6_only: bool, address: str, serves: bool) -> None:
-    socket = Listener("tcp", ip_address(at), 80, is_v6_only=is_v6_only)
+    socket = ListeningSocket("tcp", ip_address(at), 80, is_v6_only=is_v6_only)
     assert socket.serves_address(ip_address(address)) == serves
 
 
@@ -37,4 +37,6 @@ def test_a_socket_serves_its_address(at: str, is_v6_only: bool, address: str, se
     [("tcp", "127.0.0.1", True), ("tcp", "0.0.0.0", False), ("tcp", "127.0.0.11", False), ("udp", "127.0.0.1", False)],
 )
 def test_only_tcp_servers_of_applications_count_as_bound_elsewhere(protocol: str, at: str, is_elsewhere: bool) -> None:
-    assert Listener(protocol, ip_address(at), 5432).is_bound_elsewhere(ip_address("10.32.0.1")) == is_elsewhere
+    assert (
+        ListeningSocket(protocol, ip_address(at), 5432).is_tcp_on_other_address(ip_address("10.32.0.1")) == is_elsewhere
+    )

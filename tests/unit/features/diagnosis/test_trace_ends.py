@@ -12,8 +12,8 @@ from weave.api.text.completion import reject_secondary_ips
 from weave.api.virtual_servers import VirtualServer
 from weave.errors import LocalError
 from weave.features.diagnosis.status import parse_status
-from weave.features.diagnosis.trace.endpoints import find_endpoint_pairs, find_endpoints, named_endpoint_at
-from weave.features.diagnosis.trace.path import backend_flow, parse_flow
+from weave.features.diagnosis.trace.endpoints import endpoint_with_display_name, find_endpoint_pairs, find_endpoints
+from weave.features.diagnosis.trace.path import parse_flow, with_service_target_port
 
 
 def record(container: str, *addresses: str, local: bool = False, **labels: str) -> EndpointReport:
@@ -61,7 +61,7 @@ def test_an_argument_resolves_to_an_endpoint(arg: str, address: str) -> None:
     )
     one, other = find_endpoints(parse_status(reported), "10.32.0.9", arg)
     assert (str(one.address), str(other.address), other.user_argument) == ("10.32.0.9", address, arg)
-    assert (other.record is None) == (address in ("10.32.0.99", "192.0.2.1"))
+    assert (other.overlay_endpoint is None) == (address in ("10.32.0.99", "192.0.2.1"))
 
 
 def test_a_service_means_a_container_that_is_up_and_its_port() -> None:
@@ -86,14 +86,15 @@ def test_a_service_means_a_container_that_is_up_and_its_port() -> None:
     for arg in ("shop", "shop.weave.local", "10.32.0.77"):
         assert str(find_endpoints(parse_status(reported), "10.32.0.9", arg)[1].address) == "10.40.0.1"
         assert [
-            backend_flow(parse_status(reported), arg, parse_flow(port)).display_name for port in (None, "443", "icmp")
+            with_service_target_port(parse_status(reported), arg, parse_flow(port)).display_name
+            for port in (None, "443", "icmp")
         ] == ["tcp/8080", "tcp/8443", "icmp"]
-        assert backend_flow(parse_status(reported), arg, parse_flow(None)).is_explicit_port, (
+        assert with_service_target_port(parse_status(reported), arg, parse_flow(None)).is_explicit_port, (
             "other ports of the backend must not count"
         )
         with pytest.raises(NotFound, match="the service shop has no port udp/80; it has 443:8443/tcp, 80:8080/tcp"):
-            backend_flow(parse_status(reported), arg, parse_flow("udp/80"))
-    assert backend_flow(parse_status(reported), "c2", parse_flow("80")).display_name == "tcp/80"
+            with_service_target_port(parse_status(reported), arg, parse_flow("udp/80"))
+    assert with_service_target_port(parse_status(reported), "c2", parse_flow("80")).display_name == "tcp/80"
     reported["Services"][0]["Backends"] = []
     with pytest.raises(NotFound, match="shop has no backends"):
         find_endpoints(parse_status(reported), "c1", "shop")
@@ -233,7 +234,8 @@ def test_a_backend_is_titled_with_a_name_that_no_other_container_has() -> None:
         for name, number in (("web", 1), ("web", 2), ("canary", 2))
     ]
     assert [
-        named_endpoint_at(parse_status(reported), ip_address(f"10.40.0.{number}")).user_argument for number in (1, 2)
+        endpoint_with_display_name(parse_status(reported), ip_address(f"10.40.0.{number}")).user_argument
+        for number in (1, 2)
     ] == ["web1", "canary"]
 
 
@@ -245,11 +247,11 @@ def test_a_container_is_titled_with_its_own_name_rather_than_an_alias() -> None:
         {**row, "Hostname": f"{name}.weave.local.", "ContainerID": "web", "Address": "10.40.0.1"}
         for name in ("db", "web")
     ]
-    assert named_endpoint_at(parse_status(reported), ip_address("10.40.0.1")).user_argument == "web"
+    assert endpoint_with_display_name(parse_status(reported), ip_address("10.40.0.1")).user_argument == "web"
 
 
 def test_a_port_range_is_reported_as_sampled() -> None:
     [found] = VirtualServer(
         "shop", ip_address("10.32.0.9"), port_ranges=(("tcp", range(8080, 8091)),)
-    ).untested_port_warnings()
+    ).port_range_probe_warnings()
     assert (found.severity, found.cause) == ("doubt", "only the first port of tcp/8080-8090 was tested")

@@ -19,12 +19,12 @@ from weave.features.diagnosis.facts import (
     ContainerFacts,
     HostNetnsFacts,
     InterfaceState,
-    Listener,
+    ListeningSocket,
     NetnsPathFacts,
     PermanentNeighbour,
     RouteLookup,
 )
-from weave.features.diagnosis.firewall.ruleset import FirewallChain, ListedRuleset
+from weave.features.diagnosis.firewall.ruleset import FirewallChain, FirewallRuleset
 from weave.features.diagnosis.status import parse_status
 from weave.features.diagnosis.trace.endpoints import find_endpoints
 from weave.features.diagnosis.trace.path import ANY_FLOW, Flow, PathKernelState, TracePath
@@ -49,7 +49,9 @@ PORTS = {
     for name, isolated in (("vethwe12345678", False), ("vxlan-6784", True))
 }
 HOST = HostNetnsFacts(bridge_ports=PORTS, peer_route=RouteLookup("eth0", on_link_device="eth0"))
-KERNEL = PathKernelState(INSIDE, ENTRIES, netns=NETNS, host=HOST, egress_bridge_port="vxlan-6784")
+KERNEL = PathKernelState(
+    INSIDE, ENTRIES, sender_netns_facts=NETNS, host_netns_facts=HOST, egress_bridge_port="vxlan-6784"
+)
 
 
 def network() -> Report:
@@ -93,7 +95,7 @@ def inside(**changes: Any) -> PathKernelState:
     return replace(
         KERNEL,
         container_link=state,
-        container=ContainerFacts(
+        container_facts=ContainerFacts(
             "10.32.0.9",
             "c0ffee",
             "ethwe",
@@ -129,9 +131,11 @@ def test_addresses_of_the_other_family_do_not_matter() -> None:
     reported = network()
     reported["Bridge"]["Addresses"].append("fd00::1/64")
     assert found(both, reported=reported) == found(KERNEL)
-    assert found(PathKernelState(None, ENTRIES, netns=NetnsPathFacts(RouteLookup("weave"))), "host", reported=reported)[
-        "route"
-    ] == ("ok", "10.40.0.1 is on-link in 10.32.0.0/12")
+    assert found(
+        PathKernelState(None, ENTRIES, sender_netns_facts=NetnsPathFacts(RouteLookup("weave"))),
+        "host",
+        reported=reported,
+    )["route"] == ("ok", "10.40.0.1 is on-link in 10.32.0.0/12")
 
 
 def test_between_containers_of_one_host_there_is_the_bridge_alone() -> None:
@@ -181,7 +185,7 @@ def test_a_container_unknown_to_the_policy_controller_is_isolated() -> None:
 
 
 def routed(device: str = "", **answer: Any) -> PathKernelState:
-    return replace(KERNEL, netns=NetnsPathFacts(RouteLookup(device, **answer)))
+    return replace(KERNEL, sender_netns_facts=NetnsPathFacts(RouteLookup(device, **answer)))
 
 
 def gateway(address: str = "10.32.0.1", **changes: Any) -> PathKernelState:
@@ -193,7 +197,7 @@ ROUTES = [
     (gateway(), "c2", "broken", "subnets are isolated by default"),
     (routed("eth1"), "c2", "broken", "10.40.0.1 is not in the subnet of 10.32.0.9 (10.32.0.0/16)"),
     (NO_ROUTE, "c2", "broken", "attach both containers to one subnet"),
-    (gateway(routes_subnets=True), "c2", "ok", "via the gateway 10.32.0.1 (this host)"),
+    (gateway(is_subnet_routing_enabled=True), "c2", "ok", "via the gateway 10.32.0.1 (this host)"),
     (gateway(), "c2", "broken", "start the router on each container's gateway host with --route-subnets"),
     (gateway("10.32.0.66"), "c2", "doubt", "10.40.0.1 is routed via the gateway 10.32.0.66"),
     (gateway("10.32.0.66"), "192.0.2.1", "doubt", "via the gateway 10.32.0.66, which is not this host"),
@@ -349,7 +353,9 @@ def test_the_actual_path_of_a_packet_is_read_from_the_kernel(kernel: PathKernelS
 
 
 def test_a_host_may_send_its_packets_elsewhere() -> None:
-    kernel = PathKernelState(None, ENTRIES, netns=NetnsPathFacts(RouteLookup("tun-vpn", table=254)), host=HOST)
+    kernel = PathKernelState(
+        None, ENTRIES, sender_netns_facts=NetnsPathFacts(RouteLookup("tun-vpn", table=254)), host_netns_facts=HOST
+    )
     assert "the host routes packets" not in found(kernel, "host")["route"][1]
     assert "via tun-vpn instead of weave" in found(kernel, "host")["route"][1]
 
@@ -363,16 +369,16 @@ UNDERLAYS = [
 
 @pytest.mark.parametrize(("answer", "text"), UNDERLAYS, ids=[text for _, text in UNDERLAYS])
 def test_the_route_to_the_other_host_matters(answer: RouteLookup, text: str) -> None:
-    state, line = found(replace(KERNEL, host=replace(HOST, peer_route=replace(answer, on_link_device="eth0"))))[
-        "underlay"
-    ]
+    state, line = found(
+        replace(KERNEL, host_netns_facts=replace(HOST, peer_route=replace(answer, on_link_device="eth0")))
+    )["underlay"]
     assert state == ("doubt" if answer.device == "tun0" else "broken"), "a VPN may carry a working link"
     assert text in line
 
 
 def egress_route(answer: RouteLookup, **settings: str) -> PathKernelState:
     values = {name.replace("_", ".", 1): value for name, value in settings.items()}
-    return replace(gateway(), next_hop=None, host=HostNetnsFacts(sysctls=values, egress_route=answer))
+    return replace(gateway(), next_hop=None, host_netns_facts=HostNetnsFacts(sysctls=values, egress_route=answer))
 
 
 EGRESS = [
@@ -430,7 +436,9 @@ def test_the_egress_ip_of_a_container_is_reported(owner: str, state: str, text: 
 def test_a_permanent_neighbour_entry_hides_where_the_other_one_is() -> None:
     entry = PermanentNeighbour("ethwe", ip_address("10.40.0.1"), C1)
     state, text = found(
-        replace(KERNEL, netns=replace(NETNS, neighbours=(entry,))), destination="10.40.0.1", reported=network()
+        replace(KERNEL, sender_netns_facts=replace(NETNS, neighbours=(entry,))),
+        destination="10.40.0.1",
+        reported=network(),
     )["neighbour"]
     assert (state, "this host answers ARP" in text) == ("ok", True)  # the later step of that name
     reported = network()
@@ -438,7 +446,7 @@ def test_a_permanent_neighbour_entry_hides_where_the_other_one_is() -> None:
         trace_steps(
             TracePath(
                 parse_status(reported),
-                replace(KERNEL, netns=replace(NETNS, neighbours=(entry,))),
+                replace(KERNEL, sender_netns_facts=replace(NETNS, neighbours=(entry,))),
                 *find_endpoints(parse_status(reported), "10.32.0.9", "c2"),
             )
         )
@@ -455,30 +463,47 @@ def test_isolated_and_idle_ports_are_found() -> None:
     isolated = {**PORTS, "vethwe12345678": replace(PORTS["vethwe12345678"], is_isolated=True)}
     assert (
         "the bridge port vethwe12345678 is isolated"
-        in found(replace(KERNEL, host=replace(HOST, bridge_ports=isolated)))["forwarding"][1]
+        in found(replace(KERNEL, host_netns_facts=replace(HOST, bridge_ports=isolated)))["forwarding"][1]
     )
     blocked = {**PORTS, "vxlan-6784": replace(PORTS["vxlan-6784"], is_forwarding=False)}
     assert (
         "port vxlan-6784 is not forwarding"
-        in found(replace(KERNEL, host=replace(HOST, bridge_ports=blocked)))["forwarding"][1]
+        in found(replace(KERNEL, host_netns_facts=replace(HOST, bridge_ports=blocked)))["forwarding"][1]
     )
 
 
-def dropping(hook: str, family: str = "inet", **chain: Any) -> ListedRuleset:
-    return ListedRuleset({(family, "fw", "x"): FirewallChain(family, "fw", "x", ([{"drop": None}],), hook, **chain)})
+def dropping(hook: str, family: str = "inet", **chain: Any) -> FirewallRuleset:
+    return FirewallRuleset({(family, "fw", "x"): FirewallChain(family, "fw", "x", ([{"drop": None}],), hook, **chain)})
 
 
 FILTERS = [
     (
-        replace(KERNEL, netns=replace(NETNS, rules=dropping("output"))),
+        replace(KERNEL, sender_netns_facts=replace(NETNS, firewall_ruleset=dropping("output"))),
         "in 10.32.0.9, a rule in chain x (inet fw) drops tcp/80 to c2",
     ),
-    (replace(KERNEL, netns=replace(NETNS, rules=dropping("input"))), "drops tcp/80 replies from c2:"),
-    (replace(KERNEL, host=replace(HOST, rules=dropping("input"))), "drops UDP 6784 (vxlan) from h2"),
-    (replace(KERNEL, host=replace(HOST, rules=dropping("output"))), "drops UDP 6784 (vxlan) to h2"),
-    (replace(KERNEL, host=replace(HOST, rules=dropping("forward", "bridge"))), "drops tcp/80 between containers"),
     (
-        replace(KERNEL, host=replace(HOST, rules=dropping("forward"), sysctls={"bridge.bridge-nf-call-iptables": "1"})),
+        replace(KERNEL, sender_netns_facts=replace(NETNS, firewall_ruleset=dropping("input"))),
+        "drops tcp/80 replies from c2:",
+    ),
+    (
+        replace(KERNEL, host_netns_facts=replace(HOST, firewall_ruleset=dropping("input"))),
+        "drops UDP 6784 (vxlan) from h2",
+    ),
+    (
+        replace(KERNEL, host_netns_facts=replace(HOST, firewall_ruleset=dropping("output"))),
+        "drops UDP 6784 (vxlan) to h2",
+    ),
+    (
+        replace(KERNEL, host_netns_facts=replace(HOST, firewall_ruleset=dropping("forward", "bridge"))),
+        "drops tcp/80 between containers",
+    ),
+    (
+        replace(
+            KERNEL,
+            host_netns_facts=replace(
+                HOST, firewall_ruleset=dropping("forward"), sysctls={"bridge.bridge-nf-call-iptables": "1"}
+            ),
+        ),
         "drops tcp/80 between containers: `drop`, and bridge-nf-call-iptables is 1",
     ),
 ]
@@ -493,7 +518,10 @@ def test_a_firewall_in_the_container_or_on_its_host_is_found(kernel: PathKernelS
 
 
 def test_routed_packets_do_not_matter_where_the_kernel_filters_no_bridges() -> None:
-    assert found(replace(KERNEL, host=replace(HOST, rules=dropping("forward"))))["firewall"][0] == "ok"
+    assert (
+        found(replace(KERNEL, host_netns_facts=replace(HOST, firewall_ruleset=dropping("forward"))))["firewall"][0]
+        == "ok"
+    )
 
 
 SERVICES = [
@@ -509,7 +537,9 @@ SERVICES = [
 def test_a_server_must_listen_on_the_chosen_port(sockets: list[tuple[str, int]], state: str, text: str) -> None:
     kernel = replace(
         KERNEL,
-        netns=replace(NETNS, listeners=tuple(Listener("tcp", ip_address(address), port) for address, port in sockets)),
+        sender_netns_facts=replace(
+            NETNS, listeners=tuple(ListeningSocket("tcp", ip_address(address), port) for address, port in sockets)
+        ),
     )
     step = found(kernel, flow=Flow(is_explicit_port=True, is_return_path=True))["service"]
     assert step[0] == state
@@ -560,11 +590,13 @@ OWNER, REDIRECT = ({"xt": {"type": kind, "name": name}} for kind, name in (("mat
 )
 def test_probes_do_not_test_a_rule_for_other_users(rules: list[Any], is_reported: bool) -> None:
     chain = FirewallChain("ip", "nat", "out", tuple(rules), "output", is_nat=True)
-    kernel = replace(KERNEL, netns=replace(NETNS, rules=ListedRuleset({("ip", "nat", "out"): chain})))
-    assert ("probe" in found(kernel, flow=Flow(has_passed_probes=True))) == is_reported
+    kernel = replace(
+        KERNEL, sender_netns_facts=replace(NETNS, firewall_ruleset=FirewallRuleset({("ip", "nat", "out"): chain}))
+    )
+    assert ("probe" in found(kernel, flow=Flow(all_probes_succeeded=True))) == is_reported
 
 
 def test_a_default_ttl_of_1_breaks_only_routed_paths() -> None:
     routed = NetnsPathFacts(RouteLookup("ethwe", ip_address("10.32.0.1")), default_ttl=1)
-    assert "default TTL" in found(replace(KERNEL, netns=routed), destination="203.0.113.9")["route"][1]
-    assert found(replace(KERNEL, netns=replace(NETNS, default_ttl=1)))["route"][0] == "ok"
+    assert "default TTL" in found(replace(KERNEL, sender_netns_facts=routed), destination="203.0.113.9")["route"][1]
+    assert found(replace(KERNEL, sender_netns_facts=replace(NETNS, default_ttl=1)))["route"][0] == "ok"

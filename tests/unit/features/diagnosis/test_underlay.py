@@ -6,10 +6,10 @@ from ipaddress import ip_address
 from weave.features.diagnosis.facts import ArpReplies, HostSettingsToCompare, TcAndXfrmState
 from weave.features.diagnosis.findings.underlay import (
     default_route_findings,
-    loss_cause_findings,
-    neighbour_findings,
+    duplicate_address_findings,
     proxy_arp_findings,
     setting_mismatch_findings,
+    tc_and_xfrm_findings,
 )
 from weave.features.diagnosis.gather.underlay import parse_xfrm_policies
 
@@ -24,36 +24,38 @@ def settings(*macs: str) -> HostSettingsToCompare:
 def test_duplicate_macs_are_found_in_the_reported_settings() -> None:
     arp_replies = {"h1": ArpReplies(H1, (A,)), "h2": ArpReplies(H2, (B,)), "h3": ArpReplies(H3, (B,))}
     hosts = {"h1": settings(A), "h2": settings(B), "h3": settings(B)}
-    assert not list(neighbour_findings("h1", arp_replies, hosts, [])), "the links work, as they do with ipvlan"
-    [found] = neighbour_findings("h1", arp_replies, hosts, ["h3"])
+    assert not list(duplicate_address_findings("h1", arp_replies, hosts, [])), "the links work, as they do with ipvlan"
+    [found] = duplicate_address_findings("h1", arp_replies, hosts, ["h3"])
     assert f"h2 and h3 have the same MAC {B}" in found.cause
 
 
 def test_one_gateway_for_all_hosts_is_no_clone() -> None:
     arp_replies = {"h2": ArpReplies(H2, (C,)), "h3": ArpReplies(H3, (C,))}
-    assert list(neighbour_findings("h1", arp_replies, {"h1": settings(A), "h2": settings(B)}, [])) == []
-    [found] = neighbour_findings(
+    assert list(duplicate_address_findings("h1", arp_replies, {"h1": settings(A), "h2": settings(B)}, [])) == []
+    [found] = duplicate_address_findings(
         "h1", arp_replies, {"h1": settings(A)}, ["h3"]
     )  # but if one cannot be reached, it may be
     assert "the same MAC" in found.cause
 
 
 def test_an_address_with_two_machines_is_a_conflict() -> None:
-    [found] = neighbour_findings("h1", {"h2": ArpReplies(H2, (B, C))}, {"h1": settings(A), "h2": settings(B)}, [])
+    [found] = duplicate_address_findings(
+        "h1", {"h2": ArpReplies(H2, (B, C))}, {"h1": settings(A), "h2": settings(B)}, []
+    )
     assert found.cause == f"address conflict: 2 machines answer ARP for 10.0.0.2, the address of h2: {B}, {C}"
-    assert list(neighbour_findings("h1", {"h2": ArpReplies(H2, (B, C))}, {"h2": settings(B, C)}, [])) == []
+    assert list(duplicate_address_findings("h1", {"h2": ArpReplies(H2, (B, C))}, {"h2": settings(B, C)}, [])) == []
 
 
 def test_each_possible_loss_cause_has_a_command_that_removes_it() -> None:
     found = list(
-        loss_cause_findings(
+        tc_and_xfrm_findings(
             "h2",
             TcAndXfrmState(
                 (("eth0", "ingress"),), (("eth0", "tbf"),), (("src 10.0.0.1/32 dst 10.0.0.2/32", "out", "block"),)
             ),
         )
     )
-    assert [item.command for item in found] == [
+    assert [item.fix_command for item in found] == [
         "tc qdisc del dev eth0 clsact",
         "tc qdisc del dev eth0 root",
         "ip xfrm policy delete src 10.0.0.1/32 dst 10.0.0.2/32 dir out",
@@ -101,10 +103,10 @@ def test_settings_that_must_be_alike_are_compared() -> None:
 
 def test_a_spare_nic_on_the_lan_is_no_address_conflict() -> None:
     replies = {"h2": ArpReplies(H2, (B, C))}
-    assert [finding.code for finding in neighbour_findings("h1", replies, {"h2": settings(B)}, [])] == [
+    assert [finding.code for finding in duplicate_address_findings("h1", replies, {"h2": settings(B)}, [])] == [
         "underlay-address-conflict"
     ]
-    assert not list(neighbour_findings("h1", replies, {"h2": replace(settings(B), nic_macs=(B, C))}, []))
+    assert not list(duplicate_address_findings("h1", replies, {"h2": replace(settings(B), nic_macs=(B, C))}, []))
 
 
 def test_proxy_arp_is_reported_only_for_a_failing_host_that_does_not_answer_itself() -> None:
@@ -118,8 +120,8 @@ def test_proxy_arp_is_reported_only_for_a_failing_host_that_does_not_answer_itse
 def test_the_owner_of_a_vip_needs_a_default_route_only_if_another_host_has_one() -> None:
     def reported(owner: frozenset[int] | None, other: frozenset[int]) -> list[str]:
         hosts = {
-            "h1": replace(settings(), default_route_versions=owner),
-            "h2": replace(settings(), default_route_versions=other),
+            "h1": replace(settings(), default_route_ip_versions=owner),
+            "h2": replace(settings(), default_route_ip_versions=other),
         }
         return [finding.host for finding in default_route_findings({ip_address("10.0.0.50"): "h1"}, hosts)]
 
@@ -130,7 +132,7 @@ def test_the_owner_of_a_vip_needs_a_default_route_only_if_another_host_has_one()
 
 def test_a_second_reply_from_a_proxy_for_arp_is_an_error_only_if_the_link_fails() -> None:
     def severities(failing: list[str]) -> list[str]:
-        findings = neighbour_findings("h1", {"h2": ArpReplies(H2, (B, C), (C,))}, {"h2": settings(B)}, failing)
+        findings = duplicate_address_findings("h1", {"h2": ArpReplies(H2, (B, C), (C,))}, {"h2": settings(B)}, failing)
         return [finding.severity for finding in findings]
 
     assert (severities([]), severities(["h2"])) == (["doubt"], ["broken"])

@@ -7,7 +7,7 @@ from tests.unit.features.diagnosis.builders import check_report, finding
 from weave.api import codes
 from weave.api.check import finding_to_json, is_healthy
 from weave.api.findings import Finding
-from weave.api.legacy_text import parse_finding_text, upgrade_legacy_check_report
+from weave.api.legacy_text import parse_legacy_finding, upgrade_legacy_check_report
 from weave.api.text.check import render_check
 from weave.features.diagnosis.findings.verdict import merge_findings
 
@@ -105,15 +105,15 @@ def test_a_finding_is_one_line_with_place_cause_and_command() -> None:
 
 def test_a_warning_is_not_split_into_cause_and_fix_inside_parentheses() -> None:
     cause = "no host is eligible to own the VIP 192.0.2.9 (h1: no address (IPv4); run `weave expose`; h2: drained)"
-    found = parse_finding_text("broken", "router", cause, "h1")
-    assert (found.cause, found.remedy, found.command) == (cause, "", "")
-    found = parse_finding_text("broken", "router", f"{cause}; run `weave service ls`", "h1")
-    assert (found.cause, found.command) == (cause, "weave service ls")
+    found = parse_legacy_finding("broken", "router", cause, "h1")
+    assert (found.cause, found.remedy, found.fix_command) == (cause, "", "")
+    found = parse_legacy_finding("broken", "router", f"{cause}; run `weave service ls`", "h1")
+    assert (found.cause, found.fix_command) == (cause, "weave service ls")
 
 
 def test_reports_of_older_routers_are_completed() -> None:
-    found = parse_finding_text("broken", "route", "it is wrong; remove it: `ip route del x`", "h1")
-    assert (found.cause, found.remedy, found.command) == (
+    found = parse_legacy_finding("broken", "route", "it is wrong; remove it: `ip route del x`", "h1")
+    assert (found.cause, found.remedy, found.fix_command) == (
         "it is wrong",
         "remove it: `ip route del x`",
         "ip route del x",

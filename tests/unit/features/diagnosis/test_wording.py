@@ -19,7 +19,7 @@ from weave.features.diagnosis.findings.host import host_findings
 from weave.features.diagnosis.findings.mesh import mesh_findings
 from weave.features.diagnosis.findings.packets import evaluate_probes
 from weave.features.diagnosis.findings.verdict import merge_findings
-from weave.features.diagnosis.lan_check import client_verdict, find_blocking_steps, unevaluated_policy_warnings
+from weave.features.diagnosis.lan_check import find_blocking_steps, infer_client_verdict, unevaluated_policy_warnings
 from weave.features.diagnosis.results import CheckResult
 from weave.features.diagnosis.status import parse_status
 from weave.features.diagnosis.trace import messages
@@ -28,7 +28,7 @@ from weave.features.diagnosis.trace.path import ANY_FLOW, TracePath
 from weave.features.diagnosis.trace.steps import trace_steps
 from weave.features.diagnosis.vip_check import find_first_path_fault
 from weave.features.vip import reasons
-from weave.features.vip.election import VipClaim, decide_action, rank_candidates
+from weave.features.vip.election import VipClaim, decide_election_action, rank_candidates
 from weave.features.vip.gossip import decode_claim, encode_claim
 from weave.features.vip.report import explain_ownerless_vip, find_vips_without_eligible_host, vip_report
 from weave.mesh.handshake.reasons import RefusalReason
@@ -75,7 +75,9 @@ def paths_with(cause: Finding) -> Iterator[object]:
             outcome(build_check_result([checked])),
             outcome(downgrade_denials_to_warnings(build_check_result([checked]))),
         )
-        yield client_verdict(checked.probes[0], "client", "h3", find_blocking_steps(checked.trace), {}).severity
+        yield infer_client_verdict(
+            checked.probe_results[0], "client", "h3", find_blocking_steps(checked.trace), {}
+        ).severity
         yield len(unevaluated_policy_warnings(checked.trace, ANY_FLOW, "client"))
 
 
@@ -134,12 +136,15 @@ def vip_elections() -> Iterator[object]:
     vip, hosts = ip_address("192.0.2.50"), frozenset(map(PeerName, ("h1", "h2", "h3")))
     h1, h2, h3 = sorted(hosts)
     for code, term, is_alone in product(reasons.TEMPLATES, (0, 1), (False, True)):
-        reason = reasons.Reason(code, ("a", "b"))
-        others = VipClaim(ineligibility=reason if is_alone else None)
+        reason = reasons.IneligibilityReason(code, ("a", "b"))
+        others = VipClaim(ineligibility_reason=reason if is_alone else None)
         sent_claims = {h1: VipClaim(term, bool(term), reason), h2: others, h3: others}
         claims = {host: decode_claim(encode_claim(claim)) for host, claim in sent_claims.items()}
-        yield [claim.ineligibility for claim in claims.values()]
-        yield [decide_action(vip, host, claims, hosts) for host in (h1, h2, h3)], rank_candidates(vip, claims, hosts)
+        yield [claim.ineligibility_reason for claim in claims.values()]
+        yield (
+            [decide_election_action(vip, host, claims, hosts) for host in (h1, h2, h3)],
+            rank_candidates(vip, claims, hosts),
+        )
         report = vip_report(vip, ["shop"], claims, hosts, frozenset(), {})
         yield (
             report["Holder"],

@@ -276,15 +276,15 @@ async def test_no_container_joins_a_network_with_the_subnet_of_another_network(
         engine, networks = FakeEngine(), build_networks(home)
         driver = made(home, engine, networks=networks)
         await nursery.start(driver.run)
-        networks.registry.entries_changed([entry(OTHERS[0], "blog", SUBNET)])
+        networks.registry.apply_network_gossip([entry(OTHERS[0], "blog", SUBNET)])
         assert not await create_with_subnet(driver, engine, ipam_driver)
         await trio.sleep(delay_s)
         assert "belongs to the network blog" in await create_endpoint(driver)
         await trio.sleep(5)
-        assert (engine.created, networks.registry.find_overlaps(SUBNET)) == ([], [("blog", SUBNET)])
-        networks.registry.entries_changed([ChannelChange(OTHERS[0], b"id", None)])
+        assert (engine.created, networks.registry.find_overlapping_networks(SUBNET)) == ([], [("blog", SUBNET)])
+        networks.registry.apply_network_gossip([ChannelChange(OTHERS[0], b"id", None)])
         assert not await create_endpoint(driver)
-        assert networks.registry.find_overlaps(SUBNET) == [("shop", SUBNET)]
+        assert networks.registry.find_overlapping_networks(SUBNET) == [("shop", SUBNET)]
         nursery.cancel_scope.cancel()
 
 
@@ -295,10 +295,12 @@ async def test_a_network_keeps_its_subnet_if_a_conflict_arises_later(autojump_cl
         await nursery.start(driver.run)
         await create_with_subnet(driver, engine)
         await trio.sleep(5)
-        networks.registry.entries_changed([entry(OTHERS[0], "blog", SUBNET)])
+        networks.registry.apply_network_gossip([entry(OTHERS[0], "blog", SUBNET)])
         await trio.sleep(300)
         assert not await create_endpoint(driver)
-        assert [finding.code for finding in networks.subnets.list_conflicts()] == ["network-subnets-overlap"]
+        assert [finding.code for finding in networks.subnet_allocator.subnet_overlap_findings()] == [
+            "network-subnets-overlap"
+        ]
         nursery.cancel_scope.cancel()
 
 
@@ -310,6 +312,6 @@ async def test_the_subnet_of_a_host_scoped_network_is_refused_at_creation(
         engine, networks = FakeEngine(), build_networks(home)
         driver = made(home, engine, networks=networks)
         await nursery.start(driver.run)
-        networks.registry.entries_changed([entry(OTHERS[0], owner, SUBNET)])
+        networks.registry.apply_network_gossip([entry(OTHERS[0], owner, SUBNET)])
         assert ("overlaps the subnet" in await create_with_subnet(driver, engine)) == is_refused
         nursery.cancel_scope.cancel()

@@ -48,7 +48,7 @@ async def test_docker_is_asked_until_it_answers_and_again_when_it_has_become_sil
 class SlowEngine(SwitchedEngine):
     """A Docker daemon on a busy host."""
 
-    async def find_endpoint(self, _network: str, endpoint: str) -> str:
+    async def find_container_by_endpoint(self, _network: str, endpoint: str) -> str:
         await trio.sleep(3)
         return endpoint
 

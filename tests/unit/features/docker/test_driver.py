@@ -11,16 +11,16 @@ from trio.testing import MockClock
 from tests.unit.controllers.host import ME, RANGE, FakeHost, fake_host
 from tests.unit.controllers.networks.host import build_networks
 from weave.addresses import IPNetwork
-from weave.controllers.networks.controller import Networks
+from weave.controllers.networks.controller import NetworkController
 from weave.errors import EnvironmentFailure
 from weave.features.docker.daemon import DockerDaemon
 from weave.features.docker.driver.creation import NetworkProvisioner
 from weave.features.docker.driver.ipam import UNUSED_S, DockerIpamDriver
 from weave.features.docker.driver.network import DockerDriver
-from weave.features.docker.driver.protocol import build_plugin
+from weave.features.docker.driver.protocol import build_plugin_app
 from weave.features.docker.engine import ConnectingContainer
 from weave.features.docker.hairpin import HairpinRule
-from weave.features.docker.names import DockerNames
+from weave.features.docker.names import DockerDnsController
 
 ENDPOINT = "e" * 64
 POOL = str(RANGE)
@@ -29,7 +29,7 @@ POOL = str(RANGE)
 class FakeEngine:
     """Docker while it starts the container `web`."""
 
-    pid = 1
+    daemon_pid = 1
 
     def __init__(self, *, is_internal: bool = False) -> None:
         self.address = ""
@@ -41,7 +41,7 @@ class FakeEngine:
         self.locked: set[str] = set()
         self.is_silent = False
 
-    async def find_endpoint(self, _network: str, _endpoint: str) -> ConnectingContainer:
+    async def find_container_by_endpoint(self, _network: str, _endpoint: str) -> ConnectingContainer:
         if self.is_silent:
             await trio.sleep_forever()
         labels = {"app": "shop", "com.docker.compose.service": "web", "odd": "a b"}
@@ -86,7 +86,7 @@ async def call(driver: DockerDriver, method: str, **request: object) -> Mapping[
     async def send(message: Mapping[str, object]) -> None:
         response.extend(message.get("body", b""))  # type: ignore[arg-type]
 
-    await build_plugin(driver.handlers)({"type": "http", "path": f"/{method}"}, receive, send)  # type: ignore[arg-type]
+    await build_plugin_app(driver.handlers)({"type": "http", "path": f"/{method}"}, receive, send)  # type: ignore[arg-type]
     answer = json.loads(response)
     assert isinstance(answer, dict)
     return answer
@@ -98,7 +98,7 @@ def made(
     *,
     is_gateway: bool = False,
     ranges: Sequence[IPNetwork] = (RANGE,),
-    networks: Networks | None = None,
+    networks: NetworkController | None = None,
 ) -> DockerDriver:
     """Return the driver of a host."""
     daemon = DockerDaemon(engine)  # type: ignore[arg-type]
@@ -115,14 +115,14 @@ def made(
         addresses=addresses,
         provisioner=NetworkProvisioner(daemon, networks),
         hairpin=HairpinRule(is_enabled=False),
-        gateways=lambda: [home.address_manager.bridge] if is_gateway and home.address_manager.bridge else [],
+        gateways=lambda: [home.address_manager.bridge_ip] if is_gateway and home.address_manager.bridge_ip else [],
     )
 
 
-def names_of(home: FakeHost, engine: object, networks: Networks | None = None) -> DockerNames:
+def names_of(home: FakeHost, engine: object, networks: NetworkController | None = None) -> DockerDnsController:
     """Return what answers names on a host."""
-    dns_views = (networks or build_networks(home)).dns_views
-    return DockerNames(engine, home.containers, home.name_registrar, dns_views)  # type: ignore[arg-type]
+    dns_views = (networks or build_networks(home)).dns_interceptor
+    return DockerDnsController(engine, home.containers, home.name_registrar, dns_views)  # type: ignore[arg-type]
 
 
 async def join(
@@ -217,7 +217,7 @@ async def test_a_refusal_is_a_sentence(
 
 async def test_a_method_that_the_driver_lacks_is_not_found(autojump_clock: MockClock) -> None:
     async with fake_host() as home:
-        plugin = build_plugin(made(home, FakeEngine()).handlers)
+        plugin = build_plugin_app(made(home, FakeEngine()).handlers)
         statuses = []
 
         async def receive() -> dict[str, object]:
@@ -239,7 +239,7 @@ async def test_the_bridge_is_the_gateway_where_it_provides_egress(
     is_gateway: bool, is_internal: bool, ports: list[object], expected: bool, autojump_clock: MockClock
 ) -> None:
     async with fake_host() as home, trio.open_nursery() as nursery:
-        bridge = await home.address_manager.bridge_address()
+        bridge = await home.address_manager.ensure_bridge_ip()
         engine = FakeEngine(is_internal=is_internal)
         driver = made(home, engine, is_gateway=is_gateway)
         await nursery.start(driver.run)

@@ -9,11 +9,11 @@ from typing import Any
 import pytest
 
 from store import MemoryStore
-from weave.cni.extra import SecondaryInterface, read_secondary_interface
+from weave.cni.extra import SecondaryInterfaceSpec, read_secondary_interface
 from weave.cni.reading import JsonFields
-from weave.controllers.containers.leases import read_netns_identity
+from weave.controllers.containers.leases import read_netns_inode
 from weave.features.docker.events import ContainerEvent
-from weave.features.docker.extra_networks import LABEL, TABLE, SecondaryNetworks
+from weave.features.docker.extra_networks import LABEL, TABLE, DockerSecondaryNetworks
 from weave.features.networks.records import SecondaryInterfaceRecord, SecondaryInterfaceTarget
 
 CONTAINER = "c0ffee12" * 8
@@ -42,8 +42,8 @@ class FakeExtras:
     def records(self) -> Sequence[SecondaryInterfaceRecord]:
         return self.made
 
-    async def add(self, place: SecondaryInterfaceTarget, desired: Sequence[SecondaryInterface]) -> None:
-        self.made += [SecondaryInterfaceRecord(place, extra, read_netns_identity(place.netns), 1) for extra in desired]
+    async def add(self, place: SecondaryInterfaceTarget, desired: Sequence[SecondaryInterfaceSpec]) -> None:
+        self.made += [SecondaryInterfaceRecord(place, extra, read_netns_inode(place.netns), 1) for extra in desired]
 
 
 @pytest.fixture
@@ -57,7 +57,7 @@ def directory(tmp_path: Path) -> Path:
 async def start(directory: Path, label: str | None) -> FakeExtras:
     """Start the container, then have the daemon answer again."""
     extras, engine = FakeExtras(), FakeEngine(label)
-    secondary_networks: Any = SecondaryNetworks(MemoryStore(), engine, extras, directory)  # type: ignore[arg-type]
+    secondary_networks: Any = DockerSecondaryNetworks(MemoryStore(), engine, extras, directory)  # type: ignore[arg-type]
 
     await secondary_networks.handle_event(ContainerEvent("rename", CONTAINER))
     assert extras.made == []
@@ -96,8 +96,8 @@ async def test_what_was_attached_by_hand_returns_until_it_is_detached(directory:
     )
 
     async def started(store: MemoryStore, extras: FakeExtras) -> Any:
-        made: Any = SecondaryNetworks(store, FakeEngine(None), extras, directory)  # type: ignore[arg-type]
-        await made.recover()
+        made: Any = DockerSecondaryNetworks(store, FakeEngine(None), extras, directory)  # type: ignore[arg-type]
+        await made.load_stored_interfaces()
         await made.handle_event(ContainerEvent("start", CONTAINER))
         return made
 

@@ -4,7 +4,7 @@ from dataclasses import dataclass
 
 import pytest
 
-from weave.features.docker.forward_policy import ForwardChainPolicy
+from weave.features.docker.forward_policy import ForwardPolicyManager
 
 
 @dataclass
@@ -21,7 +21,7 @@ class Iptables:
 @pytest.mark.parametrize(("rules", "expected"), [("-A FORWARD -j DOCKER-USER", "DROP"), ("", "ACCEPT")])
 async def test_the_policy_is_drop_at_boot_and_stays_if_docker_manages_iptables(rules: str, expected: str) -> None:
     iptables = Iptables()
-    policy = ForwardChainPolicy(lambda: True, iptables.run)
+    policy = ForwardPolicyManager(lambda: True, iptables.run)
     await policy.set_drop_before_docker_starts()
     assert iptables.policy == "DROP"
     iptables.rules = rules
@@ -32,7 +32,7 @@ async def test_the_policy_is_drop_at_boot_and_stays_if_docker_manages_iptables(r
 @pytest.mark.parametrize(("is_needed", "before"), [(False, "ACCEPT"), (True, "DROP")])
 async def test_the_policy_of_the_operator_is_kept(is_needed: bool, before: str) -> None:
     iptables = Iptables(before)
-    policy = ForwardChainPolicy(lambda: is_needed, iptables.run)
+    policy = ForwardPolicyManager(lambda: is_needed, iptables.run)
     await policy.set_drop_before_docker_starts()
     await policy.on_docker_started()
     assert iptables.policy == before

@@ -4,7 +4,7 @@ from subprocess import CompletedProcess
 
 import pytest
 
-from weave.features.docker.hairpin import RULE, HairpinRule, find_insert_position, is_userland_proxy_disabled
+from weave.features.docker.hairpin import RULE, HairpinRule, hairpin_rule_position, is_userland_proxy_disabled
 
 DROP, RETURN = "-A DOCKER-USER -s 192.0.2.0/24 -j DROP", "-A DOCKER-USER -j RETURN"
 
@@ -20,7 +20,7 @@ def test_the_rule_is_needed_only_without_the_userland_proxy() -> None:
     [([], 1), ([RETURN], 1), ([DROP], 2), ([DROP, RETURN], 2), ([f"-A DOCKER-USER {RULE}", RETURN], None)],
 )
 def test_the_rule_follows_the_rules_of_the_operator(rules: list[str], position: int | None) -> None:
-    assert find_insert_position("\n".join(["-N DOCKER-USER", *rules])) == position
+    assert hairpin_rule_position("\n".join(["-N DOCKER-USER", *rules])) == position
 
 
 class FakeIptables:

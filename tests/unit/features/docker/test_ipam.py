@@ -9,7 +9,7 @@ from trio.testing import MockClock, wait_all_tasks_blocked
 
 from tests.unit.controllers.host import FakeHost, fake_host
 from tests.unit.features.docker.test_driver import ENDPOINT, POOL, FakeEngine, call, join, made
-from weave.addresses import parse_interface
+from weave.addresses import parse_ip_interface
 from weave.controllers.containers.addresses import AddressManager
 from weave.controllers.containers.remote_endpoints import RemoteConflictChecker
 from weave.features.docker.driver.ipam import DEFERRED, UNUSED_S
@@ -56,7 +56,7 @@ async def test_a_container_that_starts_again_gets_its_last_address_and_a_new_one
 ) -> None:
     async with running_driver() as (home, engine, driver):
         engine.containers = [listed("web"), listed("new", state="created")]
-        await driver._addresses.store_addresses(
+        await driver._ipam_driver.save_addresses_for_restart(
             "web", [[next(iter(home.address_manager.ipam.owned().values()))[0] + 4]]
         )
         assert (await join(driver))[0] != "10.32.0.5/24"
@@ -66,9 +66,9 @@ async def test_a_container_that_starts_again_gets_its_last_address_and_a_new_one
 
 async def test_a_new_container_gets_the_address_of_the_removed_container_of_its_name(autojump_clock: MockClock) -> None:
     async with running_driver() as (_, engine, driver):
-        await driver._addresses.store_addresses("web", [[parse_interface("10.32.0.5/24")]])
+        await driver._ipam_driver.save_addresses_for_restart("web", [[parse_ip_interface("10.32.0.5/24")]])
         await trio.sleep(UNUSED_S)
-        assert not driver._networks.previous_addresses.reserved_addresses
+        assert not driver._network_controller.previous_addresses.reserved_addresses
         engine.containers, engine.locked = [listed("web", state="created")], {"web"}
         assert (await join(driver))[0] == "10.32.0.5/24"
 
@@ -76,10 +76,10 @@ async def test_a_new_container_gets_the_address_of_the_removed_container_of_its_
 async def test_a_dual_stack_container_outside_all_networks_can_be_recorded(autojump_clock: MockClock) -> None:
     async with running_driver() as (_, engine, driver):
         engine.containers = [listed("web")]
-        await driver._addresses.store_addresses(
-            "web", [[parse_interface("fd00:99::2/64"), parse_interface("10.99.0.2/24")]]
+        await driver._ipam_driver.save_addresses_for_restart(
+            "web", [[parse_ip_interface("fd00:99::2/64"), parse_ip_interface("10.99.0.2/24")]]
         )
-        assert "web" in driver._networks.previous_addresses.reserved_addresses
+        assert "web" in driver._network_controller.previous_addresses.reserved_addresses
 
 
 async def test_a_static_ip_stays_reserved_for_its_container(autojump_clock: MockClock) -> None:
@@ -118,7 +118,7 @@ async def test_a_resync_keeps_the_reserved_addresses_of_a_network_that_docker_is
         pool = (await call(driver, "IpamDriver.RequestPool", Pool="10.32.0.128/29"))["PoolID"]
         await call(driver, "IpamDriver.RequestAddress", PoolID=pool, Address="10.32.0.134")
         await trio.sleep(UNUSED_S)
-        assert [str(address) for address in driver._addresses.auxiliary_addresses] == ["10.32.0.134"]
+        assert [str(address) for address in driver._ipam_driver.auxiliary_addresses] == ["10.32.0.134"]
 
 
 async def test_addresses_come_from_the_part_of_the_subnet_that_docker_was_given(autojump_clock: MockClock) -> None:
@@ -163,7 +163,7 @@ async def test_a_router_without_an_ipam_range_keeps_resyncing(autojump_clock: Mo
         await nursery.start(made(replace(home, address_manager=without_range), FakeEngine(), ranges=()).run)
         await trio.sleep(2 * UNUSED_S)
         [reconciler] = [item for item in running_reconcilers() if item.name == "docker"]
-        assert (reconciler.passes > 1, reconciler.failures) == (True, 0)
+        assert (reconciler.reconcile_count > 1, reconciler.failure_count) == (True, 0)
         nursery.cancel_scope.cancel()
 
 
@@ -171,11 +171,11 @@ async def test_containers_that_start_at_boot_are_deferred_and_then_get_their_pre
     autojump_clock: MockClock,
 ) -> None:
     async with running_driver() as (_, engine, driver):
-        addresses = driver._addresses
+        addresses = driver._ipam_driver
         for name, address in (("web", "10.32.0.5/24"), ("db", "10.32.0.6/24")):
-            await addresses.store_addresses(name, [[parse_interface(address)]])
+            await addresses.save_addresses_for_restart(name, [[parse_ip_interface(address)]])
         engine.containers, engine.is_silent = [listed("web"), listed("db")], True
-        driver._daemon.is_serving = lambda: not engine.is_silent
+        driver._daemon.has_finished_starting = lambda: not engine.is_silent
         assert DEFERRED in str((await call(driver, "IpamDriver.RequestAddress", PoolID=POOL))["Err"])
         assert "Err" not in await call(driver, "IpamDriver.RequestAddress", PoolID=POOL, Address="10.32.0.9")
         engine.is_silent = False

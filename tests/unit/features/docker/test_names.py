@@ -11,8 +11,8 @@ from trio.testing import MockClock
 from tests.unit.controllers.host import FakeHost, fake_host, spec
 from tests.unit.features.docker.test_driver import names_of
 from weave.errors import EnvironmentFailure
-from weave.features.docker.events import ContainerEvent, open_events, read_event
-from weave.features.docker.names import DockerNames, list_container_names
+from weave.features.docker.events import ContainerEvent, open_event_stream, parse_event
+from weave.features.docker.names import DockerDnsController, list_container_names
 
 ID = "c0ffee" * 10 + "c0ff"
 EVENT = b'{"Type": "container", "Action": "rename", "Actor": {"ID": "%s", "Attributes": {}}}\n' % ID.encode()
@@ -37,9 +37,9 @@ class Engine:
         return self.container
 
 
-async def attached(home: FakeHost, names: DockerNames) -> None:
+async def attached(home: FakeHost, names: DockerDnsController) -> None:
     await home.containers.attach(
-        replace(spec(ID, fqdns=names.dns_views.names_to_fqdns(["web", "shop"])), network="docker:e1")
+        replace(spec(ID, fqdns=names.dns_interceptor.names_to_fqdns(["web", "shop"])), network="docker:e1")
     )
 
 
@@ -60,7 +60,7 @@ def test_a_name_that_is_a_prefix_of_the_container_id_is_registered() -> None:
 async def test_names_are_registered_in_our_domain_as_far_as_dns_has_them(autojump_clock: MockClock) -> None:
     async with fake_host() as home:
         names = names_of(home, Engine("web"))
-        assert names.dns_views.names_to_fqdns(["Web", "db.example.org", "api.weave.local", "-bad-", "web"]) == (
+        assert names.dns_interceptor.names_to_fqdns(["Web", "db.example.org", "api.weave.local", "-bad-", "web"]) == (
             "api.weave.local.",
             "db.example.org.weave.local.",
             "web.weave.local.",
@@ -95,7 +95,7 @@ async def test_events_are_read_as_they_come(tmp_path: Path) -> None:
     received = []
 
     async def receive() -> None:
-        async with open_events(tmp_path / "docker.sock", "1.41") as events:
+        async with open_event_stream(tmp_path / "docker.sock", "1.41") as events:
             async for event in events:
                 received.append(event)  # noqa: PERF401 - what came before the end counts
 
@@ -112,4 +112,4 @@ async def test_events_are_read_as_they_come(tmp_path: Path) -> None:
 )
 def test_an_event_without_a_container_is_a_failure(line: bytes) -> None:
     with pytest.raises(EnvironmentFailure, match="an event"):
-        read_event(line)
+        parse_event(line)

@@ -15,7 +15,7 @@ import trio.testing
 from tests.unit.controllers.host import RANGE, fake_host
 from tests.unit.features.docker.test_driver import made
 from weave.features.docker.driver.network import DockerDriver
-from weave.features.docker.driver.protocol import build_plugin
+from weave.features.docker.driver.protocol import build_plugin_app
 from weave.features.docker.engine import DockerEngine
 
 NETWORK, ENDPOINT, CONTAINER = "a" * 64, "e" * 64, "c" * 64
@@ -140,7 +140,7 @@ async def call(driver: DockerDriver, method: str, body: bytes) -> Mapping[str, o
 
     scope = {"type": "http", "path": f"/{method}"}
     with trio.fail_after(30):
-        await build_plugin(driver.handlers)(scope, receive, send)  # type: ignore[arg-type]
+        await build_plugin_app(driver.handlers)(scope, receive, send)  # type: ignore[arg-type]
     answer = json.loads(response)
     assert isinstance(answer, dict)
     return answer

@@ -10,7 +10,7 @@ import trio
 from trio.testing import MockClock
 
 from store import MemoryStore
-from weave.api.address_request import SpecificAddress
+from weave.api.address_request import StaticIpRequest
 from weave.api.control import AttachSpec, ContainerAttachment
 from weave.api.errors import Conflict
 from weave.errors import EnvironmentFailure
@@ -46,7 +46,7 @@ class FakeHost:
 
     async def attach(self, spec: AttachSpec) -> ContainerAttachment:
         addresses = [
-            request.interface if isinstance(request, SpecificAddress) else FREE for request in spec.address_requests
+            request.cidr if isinstance(request, StaticIpRequest) else FREE for request in spec.address_requests
         ]
         if FIRST in addresses and trio.current_time() < self.conflicts_until:
             raise Conflict(f"{FIRST} is in use")
@@ -60,7 +60,7 @@ class FakeHost:
     async def start_router(self) -> ContainerReattacher:
         fake: Any = self
         reattacher = ContainerReattacher(self.store, fake, fake, fake)
-        await reattacher.recover()
+        await reattacher.load_stored_specs()
         return reattacher
 
     async def read_stored_addresses(self) -> list[tuple[object, ...]]:
@@ -86,15 +86,15 @@ async def test_a_resync_handles_running_stopped_and_removed_containers(
     host: FakeHost, pid: int | None, attached: int, stored: int
 ) -> None:
     host.pid, host.attached = pid, []
-    await (await host.start_router()).attach_all()
+    await (await host.start_router()).reattach_all()
     assert (len(host.attached), len(await host.read_stored_addresses())) == (attached, stored)
 
 
 async def test_a_resync_updates_an_outdated_request_and_keeps_the_interface(host: FakeHost) -> None:
     host.attached = [replace(ATTACHMENT, addresses=(FREE,))]
-    await (await host.start_router()).attach_all()
+    await (await host.start_router()).reattach_all()
     assert len(host.attached) == 1
-    assert await host.read_stored_addresses() == [(SpecificAddress(FREE),)]
+    assert await host.read_stored_addresses() == [(StaticIpRequest(FREE),)]
 
 
 @pytest.mark.parametrize(("conflict_s", "address"), [(ADDRESS_TIMEOUT_S - 1, FIRST), (3600, FREE)])
@@ -107,7 +107,7 @@ async def test_a_new_address_is_allocated_only_if_the_conflict_lasts(
     host.attached, host.conflicts_until = [], trio.current_time() + conflict_s
     await reattacher.handle_event(START)
     assert [attachment.addresses for attachment in host.attached] == [(address,)]
-    assert await host.read_stored_addresses() == [(SpecificAddress(address),)]
+    assert await host.read_stored_addresses() == [(StaticIpRequest(address),)]
 
 
 @pytest.mark.parametrize("remaining", [(FIRST, SECOND), (SECOND,), ()])
@@ -116,7 +116,7 @@ async def test_only_the_addresses_that_remain_after_a_detach_are_stored(
 ) -> None:
     host.attached = [replace(ATTACHMENT, addresses=remaining)] if remaining else []
     await (await host.start_router()).handle_detach(CONTAINER)
-    assert await host.read_stored_addresses() == ([tuple(map(SpecificAddress, remaining))] if remaining else [])
+    assert await host.read_stored_addresses() == ([tuple(map(StaticIpRequest, remaining))] if remaining else [])
 
 
 @pytest.mark.parametrize(("kind", "stored"), [("die", 1), ("destroy", 0)])
@@ -146,6 +146,6 @@ async def test_a_failed_container_does_not_stop_the_resync(
     await reattacher.handle_attach(AttachSpec(broken.container, Path()), broken)
     host.attached = []
     monkeypatch.setattr(host, "attach", attach_or_fail)
-    await reattacher.attach_all()
+    await reattacher.reattach_all()
     assert [attachment.container for attachment in host.attached] == [CONTAINER]
     assert "cannot reattach a restarted container" in caplog.messages

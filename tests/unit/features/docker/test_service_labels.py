@@ -7,11 +7,11 @@ from typing import Any
 
 import pytest
 
-from weave.addresses import parse_interface, parse_network
-from weave.api.address_request import AddressRequest, AnyInSubnet
+from weave.addresses import parse_ip_interface, parse_network
+from weave.api.address_request import AddressRequest, DynamicIpRequest
 from weave.api.control import ContainerAttachment
 from weave.api.services import LABEL, ServiceSpec, parse_service_label
-from weave.features.docker.driver.sandboxes import policy_labels
+from weave.features.docker.driver.sandboxes import labels_for_policy_selectors
 from weave.features.docker.events import ContainerEvent
 from weave.features.docker.service_labels import ServiceLabelController
 
@@ -35,7 +35,7 @@ class FakeEngine:
 class FakeContainers:
     def attachments(self) -> list[ContainerAttachment]:
         return [
-            ContainerAttachment(CONTAINER, name, "", (parse_interface(address),), 1450)
+            ContainerAttachment(CONTAINER, name, "", (parse_ip_interface(address),), 1450)
             for name, address in (("ethwe0", "10.40.1.5/24"), ("ethwea0", "10.40.2.5/24"))
         ]
 
@@ -58,10 +58,10 @@ async def start(label: str) -> list[tuple[ServiceSpec, list[AddressRequest]]]:
 
 async def test_a_label_defines_a_service_in_each_network_of_the_container() -> None:
     label, networks = "shop 80:8080 http:/health", map(parse_network, ("10.40.1.0/24", "10.40.2.0/24"))
-    desired = (parse_service_label(label), list(map(AnyInSubnet, networks)))
+    desired = (parse_service_label(label), list(map(DynamicIpRequest, networks)))
     assert await start(label) == [desired, desired]
-    assert desired[0].selects_container((), policy_labels({LABEL: label}))
-    assert not desired[0].selects_container((), policy_labels({LABEL: "shop2 80"}))
+    assert desired[0].selects_container((), labels_for_policy_selectors({LABEL: label}))
+    assert not desired[0].selects_container((), labels_for_policy_selectors({LABEL: "shop2 80"}))
 
 
 async def test_mistakes_are_logged(caplog: pytest.LogCaptureFixture) -> None:

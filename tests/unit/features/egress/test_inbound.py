@@ -12,7 +12,7 @@ from weave.system.tcp_sockets import TCP_ESTABLISHED, TCP_LISTEN, TCP_TIME_WAIT,
 
 CONTAINER, REMOTE, VIP, EGRESS_IP = map(ip_address, ("10.32.0.2", "192.0.2.90", "192.0.2.50", "192.0.2.60"))
 STATE = EgressTableContents(
-    egress_ips={CONTAINER: EGRESS_IP}, internal_networks=frozenset({ip_network("10.32.0.0/12")})
+    egress_ip_by_client={CONTAINER: EGRESS_IP}, exempt_networks=frozenset({ip_network("10.32.0.0/12")})
 )
 SOCKET = TcpSocket(CONTAINER, 80, REMOTE, 40000, TCP_ESTABLISHED)
 SENT = NatEntry(IPPROTO_TCP, CONTAINER, 80, REMOTE, 40000, REMOTE, 40000, CONTAINER, 80, True, tcp_state=3)
@@ -32,7 +32,7 @@ def test_only_open_sockets_on_a_listening_port_were_accepted() -> None:
         ([SENT._replace(zone=TRANSIT_ZONE), RECEIVED._replace(zone=INGRESS_ZONE)], True),
         ([SENT._replace(zone=TRANSIT_ZONE)], False),
         ([RECEIVED._replace(zone=TRANSIT_ZONE)], False),
-        ([SENT._replace(source=EGRESS_IP)], False),
+        ([SENT._replace(snat_address=EGRESS_IP)], False),
     ],
 )
 def test_an_accepted_socket_is_inbound_unless_it_uses_the_egress_ip(entries: list[NatEntry], is_inbound: bool) -> None:
@@ -46,5 +46,5 @@ def test_connections_of_other_containers_need_no_element() -> None:
 
 
 def test_a_udp_flow_is_inbound_only_if_this_host_dnats_it() -> None:
-    entries = [DNATTED_UDP, DNATTED_UDP._replace(original_destination=CONTAINER, client_port=1, source_port=1)]
+    entries = [DNATTED_UDP, DNATTED_UDP._replace(original_destination=CONTAINER, client_port=1, snat_port=1)]
     assert find_inbound_connections(STATE, {CONTAINER}, [], entries) == {DNATTED_UDP.reply_tuple}

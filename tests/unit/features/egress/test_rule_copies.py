@@ -21,7 +21,7 @@ class Host:
     def __init__(self, directory: Path, *, is_state_outdated: bool = False) -> None:
         self.rules = LwwMap[IPAddress, EgressRule]()
         self.copies = RuntimeEgressRuleCache(directory / "weave.sock", ME, self.rules)
-        self.copies.recover(is_state_outdated=is_state_outdated)
+        self.copies.load_cached_rules(is_state_outdated=is_state_outdated)
 
     def receive(self, writer: PeerName, entry: VersionedValue[EgressRule] | None) -> None:
         self.rules.set(writer, ADDRESS, entry)

@@ -7,19 +7,19 @@ import pytest
 from weave.features.egress.ruleset import (
     EgressBridge,
     EgressTableContents,
-    block_client_commands,
     build_stale_conntrack_filter,
     egress_tables,
+    nft_commands_to_block_clients,
 )
 from weave.netlink.conntrack import NatEntry
 
 BRIDGE = EgressBridge("weave", "02:00:00:00:00:01", "02:00:00:00:00:ee")
 CLIENT, CLIENT6, EGRESS_IP = map(ip_address, ("10.32.0.5", "fd00::5", "192.168.1.60"))
 STATE = EgressTableContents(
-    gateway_macs={CLIENT: "02:00:00:00:00:ff", CLIENT6: BRIDGE.egress_mac},
-    snat_addresses={CLIENT: EGRESS_IP},
-    internal_networks=frozenset(map(ip_network, ("10.32.0.0/12", "10.32.0.0/24"))),
-    egress_ips={CLIENT: EGRESS_IP, CLIENT6: None},
+    gateway_mac_by_client={CLIENT: "02:00:00:00:00:ff", CLIENT6: BRIDGE.egress_mac},
+    snat_ip_by_client={CLIENT: EGRESS_IP},
+    exempt_networks=frozenset(map(ip_network, ("10.32.0.0/12", "10.32.0.0/24"))),
+    egress_ip_by_client={CLIENT: EGRESS_IP, CLIENT6: None},
 )
 
 
@@ -72,7 +72,7 @@ def test_a_flow_with_another_source_than_its_egress_ip_is_stale(
 
 
 def test_a_new_client_is_added_to_the_existing_table() -> None:
-    assert block_client_commands([CLIENT, CLIENT6]).splitlines() == [
+    assert nft_commands_to_block_clients([CLIENT, CLIENT6]).splitlines() == [
         "add element bridge weave_egress clients4 { 10.32.0.5 }",
         "add element bridge weave_egress clients6 { fd00::5 }",
     ]

@@ -8,16 +8,16 @@ import pytest
 from tests.unit.features.vip.test_eligibility import lan
 from weave.addresses import IPAddress
 from weave.api.egress import LABEL, EgressRule, parse_egress_rule
-from weave.api.vip import OwnerPolicy
+from weave.api.vip import VipOwnerPolicy
 from weave.controllers.containers.addresses import EXPOSE_OWNER_ID
 from weave.controllers.lww import LwwMap, VersionedValue
 from weave.features.egress.controller import EGRESS_CONTAINER
 from weave.features.egress.gossip import decode_rule, encode_rule
 from weave.features.egress.report import duplicate_selector_warnings, egress_reports
 from weave.features.egress.state import (
-    find_clients,
+    egress_exempt_networks,
+    find_egress_clients,
     find_source_routes,
-    internal_networks,
     source_route_limit_warnings,
     vip_requests,
 )
@@ -85,25 +85,25 @@ def test_a_tombstone_is_withdrawn_when_no_older_rule_is_left() -> None:
 
 def test_a_client_needs_an_egress_ip_of_its_ip_version() -> None:
     both = container("c1", "10.32.0.5/12", "fd00::5/64", app="bank")
-    found = find_clients([BANK], [both, container("c2", "10.32.0.6/12", app="web")])
+    found = find_egress_clients([BANK], [both, container("c2", "10.32.0.6/12", app="web")])
     assert {str(client.address.ip): client.egress_ip for client in found} == {"10.32.0.5": FIXED, "fd00::5": None}
     six = parse_egress_rule(str(SIX), ["10.32.0.0/24"])
-    assert [client.egress_ip for client in find_clients([BANK, six], [both])] == [FIXED, SIX]
+    assert [client.egress_ip for client in find_egress_clients([BANK, six], [both])] == [FIXED, SIX]
 
 
 def test_the_label_of_a_container_overrides_rules() -> None:
-    found = find_clients([BANK], [container("c1", "10.32.0.5/12", app="bank", egress=str(OTHER))])
+    found = find_egress_clients([BANK], [container("c1", "10.32.0.5/12", app="bank", egress=str(OTHER))])
     assert [client.egress_ip for client in found] == [OTHER]
 
 
 def test_with_an_invalid_label_there_is_no_egress_ip() -> None:
-    found = find_clients([], [container("c1", "10.32.0.5/12", egress="192.168.1.600")])
+    found = find_egress_clients([], [container("c1", "10.32.0.5/12", egress="192.168.1.600")])
     assert [client.egress_ip for client in found] == [None]
 
 
 def test_a_host_is_no_container() -> None:
     bridge = Endpoint("02:00:00:00:00:01", (ip_interface("10.32.0.1/12"),), EXPOSE_OWNER_ID, "", H1)
-    assert find_clients([parse_egress_rule(str(FIXED), ["10.32.0.0/12"])], [bridge]) == []
+    assert find_egress_clients([parse_egress_rule(str(FIXED), ["10.32.0.0/12"])], [bridge]) == []
 
 
 def test_the_egress_mac_is_not_listed_as_a_container() -> None:
@@ -138,12 +138,14 @@ def test_hosts_and_containers_are_internal() -> None:
         features={},
         links=(),
     )
-    internal = internal_networks([ip_network("10.32.0.0/12")], [container("c1", "10.2.0.5/16")], [OTHER], [peer], [])
+    internal = egress_exempt_networks(
+        [ip_network("10.32.0.0/12")], [container("c1", "10.2.0.5/16")], [OTHER], [peer], []
+    )
     assert internal == {*map(ip_network, ("10.32.0.0/12", "10.2.0.0/16", "192.168.1.61", "192.168.1.2"))}
 
 
 def test_the_report_shows_the_owner_and_the_clients() -> None:
-    found = find_clients(
+    found = find_egress_clients(
         [BANK], [container("c1", "10.32.0.5/12", app="bank"), container("c2", "10.32.0.6/12", egress=str(OTHER))]
     )
     by_rule, by_label = egress_reports([BANK], found, {FIXED: H1}.get, {H1: "h1", H2: "h2"}, H1)
@@ -159,9 +161,9 @@ def test_the_report_shows_the_owner_and_the_clients() -> None:
 
 
 def test_the_owner_policy_of_a_rule_survives_the_wire_and_reaches_the_vip_request() -> None:
-    rule = parse_egress_rule(str(FIXED), ["label:app=bank"], OwnerPolicy(("h1",), ("h2", "h3")))
+    rule = parse_egress_rule(str(FIXED), ["label:app=bank"], VipOwnerPolicy(("h1",), ("h2", "h3")))
     assert decode_rule(FIXED, encode_rule(VersionedValue(1, rule))).value == rule
-    request = vip_requests([rule], find_clients([rule], [container("c", "10.32.0.2/12", app="bank")]), H1)[FIXED]
+    request = vip_requests([rule], find_egress_clients([rule], [container("c", "10.32.0.2/12", app="bank")]), H1)[FIXED]
     assert (request.owner_policy, request.backend_hosts, request.allows_bgp) == (rule.owner_policy, {H2}, False)
 
 
@@ -174,9 +176,9 @@ def test_a_selector_in_two_rules_of_one_ip_version_is_reported() -> None:
 def test_unknown_labels_drop_outbound_traffic_if_a_rule_selects_by_label() -> None:
     unknown = container("lost", "10.32.0.5/12", **{LABELS_UNKNOWN: "true"})
     by_subnet = parse_egress_rule(str(OTHER), ["10.32.0.0/12"])
-    assert find_clients([], [unknown]) == []
-    assert [client.egress_ip for client in find_clients([by_subnet], [unknown])] == [OTHER]
-    assert [client.egress_ip for client in find_clients([by_subnet, BANK], [unknown])] == [None]
+    assert find_egress_clients([], [unknown]) == []
+    assert [client.egress_ip for client in find_egress_clients([by_subnet], [unknown])] == [OTHER]
+    assert [client.egress_ip for client in find_egress_clients([by_subnet, BANK], [unknown])] == [None]
 
 
 def test_a_routing_table_over_the_limit_is_reported() -> None:

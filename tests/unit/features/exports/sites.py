@@ -18,15 +18,15 @@ from weave.controllers.component import ComponentRegistry
 from weave.controllers.containers.addresses import AddressManager
 from weave.controllers.containers.remote_endpoints import RemoteConflictChecker
 from weave.dns.labels import labels_of
-from weave.features.exports.addresses import ClusterSetIps
-from weave.features.exports.controller import ExportDependencies, Exports
+from weave.features.exports.addresses import ClusterSetIpAllocator
+from weave.features.exports.controller import ExportDependencies, ServiceExportController
 from weave.ipam import Allocators
 from weave.ipam.bootstrap.modes import ConsensusMode
-from weave.kube.exports.controller import ServiceExports
+from weave.kube.exports.controller import KubeServiceExportController
 from weave.kube.informer import Informer
 from weave.kube.node.clients import RouterClient
 from weave.kube.node.nodes import read_node
-from weave.kube.reflector import InitialListDone, Upsert
+from weave.kube.reflector import InitialListDone, ObjectUpserted
 
 NAME = "web.shop.svc.clusterset.local"
 HTTP = {"name": "http", "protocol": "TCP", "port": 80}
@@ -38,7 +38,7 @@ class Router(Host):
 
     def __init__(self, nickname, cluster, *cluster_peers, index=1):
         super().__init__(nickname, cluster, *cluster_peers)
-        local, self.store = self.clusters.state.local, MemoryStore()
+        local, self.store = self.clusters.state.local_cluster, MemoryStore()
         subnet = list(local.ranges[0].subnets(new_prefix=21))[index]
         self.ipam = Allocators.for_ranges(
             {subnet: subnet},
@@ -51,14 +51,14 @@ class Router(Host):
             before_request=lambda: None,
         )
         self.attached, self.services, self.pools = set(), {}, {}
-        self.addresses = ClusterSetIps(
+        self.addresses = ClusterSetIpAllocator(
             self.mesh,
             self.me,
             self.store,
             AddressManager(self.ipam, None, [subnet], RemoteConflictChecker(list)),
             self.ipam.set_remotely_used_addresses,
         )
-        self.exports = Exports(
+        self.exports = ServiceExportController(
             ExportDependencies(
                 self.me,
                 local,
@@ -68,7 +68,7 @@ class Router(Host):
                 self.record_store,
                 self.clusters.clusters_by_peer,
                 lambda: self.clusters.state.joined_clusters,
-                self.linked.reachable,
+                self.linked.reachable_peers,
                 lambda: self.attached,
                 lambda: self.services,
                 self.pools.__setitem__,
@@ -78,14 +78,14 @@ class Router(Host):
         self.clusters.on_members_changed.subscribe(self.exports.hosts_changed)
         self.components = ComponentRegistry([self.clusters.component, self.exports.component])
         self.mesh.core.add_features(self.components.capabilities())
-        self.mesh.on_changed.subscribe(self.components.entries_changed)
-        self.mesh.on_peers_changed.subscribe(lambda: self.components.peers_changed(self.mesh.core.reachable_peers()))
+        self.mesh.on_channel_changed.subscribe(self.components.dispatch_gossip_changes)
+        self.mesh.on_peers_changed.subscribe(lambda: self.components.on_peers_changed(self.mesh.core.reachable_peers()))
         self.scope = trio.CancelScope()
 
     async def run(self, task_status=trio.TASK_STATUS_IGNORED):
         with self.scope:
             async with trio.open_nursery() as nursery:
-                await self.exports.publisher.recover()
+                await self.exports.publisher.load_stored_exports()
                 for task in (
                     self.ipam.run,
                     *self.clusters.inter_cluster_mesh_component.tasks,
@@ -122,9 +122,9 @@ class InProcessClient(RouterClient):
 
     async def _request_json(self, method, path, body=None):
         if (method, path) == ("POST", "exports"):
-            return await self._exports.publisher.update(json.dumps(body).encode())
+            return await self._exports.publisher.apply_agent_update(json.dumps(body).encode())
         assert (method, path) == ("GET", "imports")
-        return {"Synced": self._exports.is_synced, "Services": self._exports.reports()}
+        return {"Synced": self._exports.is_synced, "Services": self._exports.import_reports()}
 
 
 class Site(Router):
@@ -137,10 +137,15 @@ class Site(Router):
 
     async def run_agent(self):
         nodes = Informer(read_node)
-        await nodes.apply([Upsert("n1", {"metadata": {"name": "n1"}}), InitialListDone()])
+        await nodes.apply([ObjectUpserted("n1", {"metadata": {"name": "n1"}}), InitialListDone()])
         async with asking(self.api) as (_, client):
-            self.agent = ServiceExports(
-                self.clusters.state.local.name, "n1", client, random.Random(1), InProcessClient(self.exports), nodes
+            self.agent = KubeServiceExportController(
+                self.clusters.state.local_cluster.name,
+                "n1",
+                client,
+                random.Random(1),
+                InProcessClient(self.exports),
+                nodes,
             )
             await self.agent.run()
 

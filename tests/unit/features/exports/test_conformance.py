@@ -63,8 +63,8 @@ async def test_an_export_is_imported_in_every_cluster_with_the_settings_of_the_s
             assert (site.backends(), site.backends(port=53)) == ({f"{W1}:8080"}, {f"{W1}:8053"})
             assert not site.resolve("private.shop.svc.clusterset.local") | site.resolve("web.shop.svc.cluster.local")
             assert site.api.get("serviceimports", "private") is None
-        writes, passes = east.api.writes + west.api.writes, west.agent._api_reconciler.passes
-        await until(lambda: west.agent._api_reconciler.passes > passes + 3)
+        writes, passes = east.api.writes + west.api.writes, west.agent._api_reconciler.reconcile_count
+        await until(lambda: west.agent._api_reconciler.reconcile_count > passes + 3)
         assert east.api.writes + west.api.writes == writes, "an unchanged object is written again"
 
 
@@ -174,8 +174,8 @@ async def test_an_import_is_created_once_its_namespace_exists():
         west.serve(W1)
         west.export()
         await until(lambda: east.resolve() and east.exports.is_synced)
-        passes = east.agent._api_reconciler.passes
-        await until(lambda: east.agent._api_reconciler.passes > passes + 2)
+        passes = east.agent._api_reconciler.reconcile_count
+        await until(lambda: east.agent._api_reconciler.reconcile_count > passes + 2)
         assert east.api.writes == 0
         east.api.put("namespaces", {"metadata": {"name": "shop"}})
         await until(east.imported)

@@ -17,7 +17,7 @@ from weave.controllers import synced
 from weave.dns.container_view import ContainerDnsView
 from weave.features.balancing.pools import BackendAddress, Frontend, Pool
 from weave.features.exports import addresses, controller
-from weave.features.exports.cleanup import cleanup_component
+from weave.features.exports.cleanup import build_cleanup_component
 from weave.features.exports.publisher import TABLE
 from weave.features.services.gossip import Service
 
@@ -28,7 +28,7 @@ BACKEND = ip_address("10.40.0.1")
 async def sync(router, *names):
     """Send a full sync of exports, each with one backend."""
     router.attached.add(BACKEND)
-    return await router.exports.publisher.update(
+    return await router.exports.publisher.apply_agent_update(
         json.dumps(
             {
                 "begins": True,
@@ -71,12 +71,12 @@ async def test_a_weave_service_resolves_to_a_local_ip_in_other_clusters_and_hide
                 Frontend(ip, "udp", 70, 72): Pool((BackendAddress(BACKEND, 70),), True),
             }
         }
-        assert render_service_imports(west.exports.reports()).splitlines()[1].split()[:3] == [
+        assert render_service_imports(west.exports.import_reports()).splitlines()[1].split()[:3] == [
             "db.east",
             str(ip),
             "5432/tcp,70-72/udp",
         ]
-        assert east.exports.reports() == []
+        assert east.exports.import_reports() == []
         assert west.components.find_imported_service(ip) == VirtualServer(
             "db.east",
             ip,
@@ -84,7 +84,7 @@ async def test_a_weave_service_resolves_to_a_local_ip_in_other_clusters_and_hide
             (("udp", range(70, 73)),),
             (BACKEND,),
             has_client_affinity=True,
-            is_imported=True,
+            is_clusterset_ip=True,
         )
         assert west.components.explain_unreachable(None, ip) == []
         east.services = {}
@@ -136,7 +136,7 @@ async def test_dns_waits_for_the_initial_sync_only_if_a_cluster_has_joined(monke
         assert not west.record_store.is_syncing.first_result()
         async with running(Router("e1", EAST, west)):
             await until(west.record_store.is_syncing.first_result)
-            west.exports._initial_sync._event.set()
+            west.exports._initial_sync._sync_finished.set()
             assert not west.record_store.is_syncing.first_result()
 
 
@@ -177,8 +177,8 @@ async def test_a_restarted_router_exports_without_the_agent_and_cleans_up_withou
     east.exports.publisher._store, east.attached = before.store, before.attached
     async with running(west, east):
         await until(lambda: west.backends() == east.backends() == {"10.40.0.1:8080"})
-        assert await east.exports.publisher.update(b"{}") == {"complete": False, "refused": {}}
+        assert await east.exports.publisher.apply_agent_update(b"{}") == {"complete": False, "refused": {}}
         east.addresses._is_leader = lambda: False  # a router without a name allocates nothing
-        [task] = cleanup_component(east.addresses, before.store).tasks
+        [task] = build_cleanup_component(east.addresses, before.store).tasks
         await task.__self__.reconcile_now()
-        assert not any((east.ipam.owned(), east.addresses.values.all_keys(), await before.store.read(TABLE)))
+        assert not any((east.ipam.owned(), east.addresses.gossiped_ips.all_keys(), await before.store.read(TABLE)))

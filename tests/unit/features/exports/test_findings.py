@@ -6,12 +6,12 @@ from ipaddress import ip_address, ip_network
 from tests.unit.features.diagnosis.test_trace_steps import network
 from weave.features.balancing.pools import BackendAddress, Frontend, Pool
 from weave.features.diagnosis.status import parse_status
-from weave.features.diagnosis.vip_check import _virtual_server_paths
-from weave.features.exports.findings import explain_missing_backends, virtual_server
+from weave.features.diagnosis.vip_check import _virtual_server_paths_to_probe
+from weave.features.exports.findings import build_virtual_server, explain_missing_backends
 
 IP, FIRST, SECOND = map(ip_address, ("10.32.0.3", "10.48.0.1", "10.48.0.2"))
 HTTP = Frontend(IP, "tcp", 80)
-SERVER = virtual_server("shop/web", IP, {HTTP: Pool((BackendAddress(FIRST, 8080), BackendAddress(SECOND, 9090)))})
+SERVER = build_virtual_server("shop/web", IP, {HTTP: Pool((BackendAddress(FIRST, 8080), BackendAddress(SECOND, 9090)))})
 
 
 def test_backends_in_other_clusters_are_probed_only_on_their_own_target_port() -> None:
@@ -21,8 +21,8 @@ def test_backends_in_other_clusters_are_probed_only_on_their_own_target_port() -
 
 def test_weave_check_without_arguments_probes_no_imported_service() -> None:
     server = replace(SERVER, backends=(ip_address("10.40.0.1"),))
-    assert not list(_virtual_server_paths(parse_status(network()), [server]))
-    assert list(_virtual_server_paths(parse_status(network()), [replace(server, is_imported=False)]))
+    assert not list(_virtual_server_paths_to_probe(parse_status(network()), [server]))
+    assert list(_virtual_server_paths_to_probe(parse_status(network()), [replace(server, is_clusterset_ip=False)]))
 
 
 def test_a_service_without_backends_is_broken() -> None:

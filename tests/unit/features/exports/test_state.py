@@ -7,7 +7,7 @@ import pytest
 
 from weave.features.clusters.gossip import decode_cluster
 from weave.features.exports import state
-from weave.features.exports.gossip import EXPORTS, Export, ExportedBackend, ExportedPort, read_export
+from weave.features.exports.gossip import EXPORTS, Export, ExportedBackend, ExportedPort, parse_export
 from weave.features.exports.state import ClusterSet, build_clusterset_dns_data, build_import_pools, merge_exports
 from weave.wire import WireError, unpack
 
@@ -132,7 +132,7 @@ def test_an_export_survives_the_wire():
 )
 def test_an_invalid_export_is_refused(change):
     with pytest.raises(WireError):
-        read_export({**unpack(EXPORTS.encode(VALID)), **change})
+        parse_export({**unpack(EXPORTS.encode(VALID)), **change})
 
 
 @pytest.mark.parametrize("key", [b"web", b"a/b/c", b"Shop/web", b"shop/", b"a.b.c"])

@@ -29,7 +29,7 @@ def test_at_the_limit_a_busy_port_replaces_only_a_much_slower_port() -> None:
 def test_many_ports_are_polled_less_often_and_need_the_same_rate() -> None:
     activity, idle = BusyPortDetector(), dict.fromkeys(range(800), 0)
     activity.update(idle, 100)
-    assert activity.poll_at == 117
+    assert activity.next_poll_at == 117
     assert busy_ports(activity, {**idle, WEB: 49 * 17, DB: 50 * 17}, 117) == {DB}
 
 

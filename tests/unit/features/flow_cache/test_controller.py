@@ -11,7 +11,7 @@ import pytest
 import trio
 
 from tests.unit.features.flow_cache.test_state import PORTS, WEB
-from weave.api.text.status import flow_cache_state
+from weave.api.text.status import format_flow_cache_state
 from weave.features.flow_cache import controller
 from weave.features.flow_cache.controller import FlowCache
 from weave.features.flow_cache.kernel import BYTECODE
@@ -42,7 +42,7 @@ def test_the_router_starts_without_the_cache_if_the_kernel_refuses_it(
     refuse(monkeypatch, code)
     cache = FlowCache(pytest.fail, 6784, enabled=True)
     assert cache.component.tasks == ()
-    assert flow_cache_state(cache.report()).startswith("off (")
+    assert format_flow_cache_state(cache.report()).startswith("off (")
     assert reason in cache.report()["Reason"]
     assert cache.take_byte_counts() == {}
 
@@ -51,7 +51,9 @@ async def test_the_programs_are_loaded_for_the_first_busy_port_and_a_failure_tur
     monkeypatch: pytest.MonkeyPatch, nursery: trio.Nursery, autojump_clock: trio.abc.Clock, tmp_path: Path
 ) -> None:
     def count(packets: int) -> None:
-        (tmp_path / "dev").write_text(f"\n\n{PORTS.containers[WEB].attachment.host_interface}:" + f" {packets}" * 16)
+        (tmp_path / "dev").write_text(
+            f"\n\n{PORTS.veths_by_ifindex[WEB].attachment.host_interface}:" + f" {packets}" * 16
+        )
 
     async def without_thread(function: Callable[[int], object], argument: int) -> object:
         return function(argument)  # the mock clock does not wait for a thread

@@ -8,7 +8,7 @@ import pytest
 from weave.features.flow_cache import state
 from weave.features.flow_cache.activity import BUSY_PACKETS
 from weave.features.flow_cache.state import BridgedFlow, CachedFlow, FlowUsage, ForwardTarget, QdiscSnapshot
-from weave.net.bridge.ports import BridgePorts
+from weave.net.bridge.ports import BridgeForwardingView
 from weave.net.containers.registry import VethRecord
 from weave.net.model import SLEEVE, Attachment
 from weave.netlink.qdiscs import Qdisc
@@ -31,7 +31,7 @@ def flow(port: int, source: int, destination: int) -> BridgedFlow:
     return BridgedFlow(port, mac(source), mac(destination), address(source), address(destination), state.TCP, 40000, 80)
 
 
-PORTS = BridgePorts(
+PORTS = BridgeForwardingView(
     {
         port: VethRecord.from_attachment(
             port,
@@ -55,7 +55,7 @@ PORTS = BridgePorts(
     ],
 )
 def test_a_flow_between_known_endpoints_is_admitted(proposed: BridgedFlow, target: ForwardTarget) -> None:
-    assert state.find_forward_target(proposed, target.port, PORTS, NO_QDISCS) == target
+    assert state.find_forward_target(proposed, target.egress_ifindex, PORTS, NO_QDISCS) == target
 
 
 @pytest.mark.parametrize(
@@ -89,4 +89,4 @@ def test_a_flow_is_retired_when_it_closes_slows_down_or_moves() -> None:
     assert state.should_evict(swept, FlowUsage(packets=8), PORTS, NO_QDISCS)
     assert state.should_evict(swept, busy._replace(is_closed=1), PORTS, NO_QDISCS)
     assert state.should_evict(swept, busy, PORTS, QdiscSnapshot.from_dump(1, []))
-    assert state.should_evict(swept, busy, replace(PORTS, vteps={mac(FAR): bytes([192, 0, 2, 3])}), NO_QDISCS)
+    assert state.should_evict(swept, busy, replace(PORTS, vtep_by_mac={mac(FAR): bytes([192, 0, 2, 3])}), NO_QDISCS)

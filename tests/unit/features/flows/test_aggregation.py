@@ -36,7 +36,7 @@ def endpoint(container: str, address: str, *, is_local: bool = True) -> Endpoint
 
 def publish(ends: EndpointNameResolver, endpoints: list[EndpointReport]) -> int:
     """Name who is on the network; return in how many turns that was."""
-    return sum(1 for _ in ends.update(endpoints))
+    return sum(1 for _ in ends.update_in_batches(endpoints))
 
 
 NAMES = {WEB: ["web.weave.local."]}

@@ -7,8 +7,8 @@ from weave.features.flows.ruleset import (
     TCP,
     UDP,
     FlowKey,
+    build_flow_counter_table,
     decode_flow_key,
-    flow_table,
     read_counter_totals,
     select_counters_to_evict,
 )
@@ -52,7 +52,12 @@ def test_keys_are_decoded() -> None:
 
 def test_each_datagram_from_outside_renews_its_flow() -> None:
     """Otherwise a flow that lasts longer than its element would count as another one."""
-    known = flow_table().structure_text.partition("chain served_udp { \n")[2].partition("limit rate")[0].splitlines()
+    known = (
+        build_flow_counter_table()
+        .structure_text.partition("chain served_udp { \n")[2]
+        .partition("limit rate")[0]
+        .splitlines()
+    )
     assert ["update @served" in rule for rule in known] == [True, True], "one rule for each version of IP"
 
 

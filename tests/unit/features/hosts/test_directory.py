@@ -30,6 +30,6 @@ def test_a_host_stays_known_after_a_restart_until_it_is_removed() -> None:
 def test_dial_targets_count_as_hosts_until_a_peer_is_known() -> None:
     directory, targets = HostDirectory({}), ["192.0.2.1", "192.0.2.7:6783", "[fd00::7]:6783", "fd00::8", "h9"]
     directory.update([peer(ONE)])
-    assert directory.known_hosts_or_dial_targets(targets).keys() == {ONE, "192.0.2.7", "fd00::7", "fd00::8"}
+    assert directory.hosts_with_target_fallback(targets).keys() == {ONE, "192.0.2.7", "fd00::7", "fd00::8"}
     directory.update([peer(TWO)])
-    assert directory.known_hosts_or_dial_targets(targets).keys() == {ONE, TWO}
+    assert directory.hosts_with_target_fallback(targets).keys() == {ONE, TWO}

@@ -9,17 +9,17 @@ from trio.testing import MockClock
 
 from store import MemoryStore
 from tests.unit.component_warnings import warning_texts
-from weave.addresses import IPAddress, parse_interface
+from weave.addresses import IPAddress, parse_ip_interface
 from weave.api.errors import Conflict
 from weave.cni.errors import CniError, ErrorCode
-from weave.cni.extra import SecondaryInterface, read_secondary_interface
+from weave.cni.extra import SecondaryInterfaceSpec, read_secondary_interface
 from weave.cni.reading import JsonFields
 from weave.cni.request import CniCall
 from weave.cni.result import CniResult, ResultAddress, ResultInterface
 from weave.controllers.cni import delegation
 from weave.features.networks.controller import GRACE_S, SWEEP_INTERVAL_S, SecondaryInterfaceController
 from weave.features.networks.records import TABLE, SecondaryInterfaceTarget
-from weave.net.containers.secondary_links import SecondaryLinks
+from weave.net.containers.secondary_links import SecondaryInterfaceManager
 
 
 class Plugin:
@@ -39,7 +39,7 @@ class Plugin:
         self._note("ADD", call)
         return CniResult(
             (ResultInterface(call.interface, "02:00:00:00:00:01", sandbox=call.netns),),
-            (ResultAddress(parse_interface("192.0.2.5/24"), None, 0),),
+            (ResultAddress(parse_ip_interface("192.0.2.5/24"), None, 0),),
         )
 
     async def delete(self, call: CniCall) -> None:
@@ -55,7 +55,7 @@ class Plugin:
         raise AssertionError
 
 
-class Links(SecondaryLinks):
+class Links(SecondaryInterfaceManager):
     """The interfaces of one container, without a kernel."""
 
     def __init__(self) -> None:
@@ -89,7 +89,7 @@ class Host:
         self.gateways.append((interface, gateways))
 
 
-def desired(*interfaces: str, **changes: object) -> list[SecondaryInterface]:
+def desired(*interfaces: str, **changes: object) -> list[SecondaryInterfaceSpec]:
     configuration = {"cniVersion": "1.0.0", "name": "lan", "type": "wire"}
     return [
         read_secondary_interface(JsonFields({"interface": name, "configuration": configuration, **changes}))
@@ -102,7 +102,7 @@ async def test_interfaces_are_made_in_order_and_removed_in_reverse(tmp_path: Pat
     made = await host.extras.add(host.place, desired("net1", "net2", gateways=["192.0.2.1"]))
     assert [record.addresses for record in made] == [("192.0.2.5/24",)] * 2
     assert [interface for interface, _ in host.gateways] == ["net1", "net2"]
-    await host.extras.check("c1", "eth0")
+    await host.extras.run_cni_check("c1", "eth0")
     await host.extras.remove("c1", owner="eth0")
     assert host.plugin.calls == ["ADD net1", "ADD net2", "CHECK net1", "CHECK net2", "DEL net2", "DEL net1"]
     assert await host.store.read(TABLE) == {}
@@ -127,7 +127,7 @@ async def test_removal_works_after_a_restart_and_is_repeated_after_a_failure(
     host = Host(tmp_path)
     await host.extras.add(host.place, desired("net1", "net2"))
     again = host.started()
-    await again.recover()
+    await again.load_stored_records()
     assert [record.addresses for record in again.records()] == [("192.0.2.5/24",)] * 2
     host.plugin.fails = {"DEL net2"}
     with pytest.raises(CniError, match="net2 in network lan"):
@@ -266,4 +266,4 @@ async def test_attach_fails_if_the_plugin_ignores_the_mac(tmp_path: Path) -> Non
     [("02:00:00:00:70:0A", "IgnoreUnknown=1;K8S_POD_NAME=a;MAC=02:00:00:00:70:0a"), ("x;IP=1", "K8S_POD_NAME=a")],
 )
 def test_a_valid_mac_is_passed_in_cni_args(mac: str, args: str) -> None:
-    assert desired("net1", capabilities={"mac": mac})[0].cni_args("K8S_POD_NAME=a") == args
+    assert desired("net1", capabilities={"mac": mac})[0].cni_args_with_mac("K8S_POD_NAME=a") == args

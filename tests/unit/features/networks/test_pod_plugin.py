@@ -12,7 +12,7 @@ from weave.cni.errors import CniError
 from weave.cni.request import CniCall, RawCniRequest, parse_cni_call
 from weave.cni.result import CniResult
 from weave.features.networks.pod_plugin import PodCniPlugin
-from weave.features.networks.pods import PodInterfaces
+from weave.features.networks.pods import PodNetworkSelectionStore
 
 NETWORKS = [
     {"interface": name, "configuration": {"cniVersion": "1.0.0", "name": "lan", "type": "wire"}}
@@ -25,7 +25,7 @@ class Node(Host):
 
     def __init__(self, tmp_path: Path) -> None:
         super().__init__(tmp_path)
-        self.pods = PodInterfaces(self.store)
+        self.pods = PodNetworkSelectionStore(self.store)
         self.weave = Plugin()
         self.weave.calls = self.plugin.calls
         self.whole = PodCniPlugin(self.weave, self.extras, self.pods)

@@ -15,14 +15,14 @@ from trio.testing import MockClock
 
 from tests.unit.controllers.host import RANGE, FakeHost, fake_host
 from tests.unit.controllers.networks.host import build_networks
-from weave.api.address_request import AnyInSubnet
+from weave.api.address_request import DynamicIpRequest
 from weave.cni.request import RawCniRequest
-from weave.controllers.networks.controller import Networks
+from weave.controllers.networks.controller import NetworkController
 from weave.controllers.networks.registry import NetworkEntry, encode_network
 from weave.controllers.networks.subnets import choose_subnet
 from weave.errors import LocalError
 from weave.features.podman.controller import NEW_NETWORK_S, PodmanController
-from weave.features.podman.health import HealthLogs
+from weave.features.podman.health import HealthLogReader
 from weave.features.podman.plugin import NetavarkPlugin
 from weave.mesh.gossip.entries import ChannelChange
 from weave.names import PeerName
@@ -36,7 +36,7 @@ LEGACY = {"name": "shop", "options": {"names": "network"}, "ipam_options": {"dri
 @dataclass(frozen=True)
 class PodmanHost:
     home: FakeHost
-    networks: Networks
+    networks: NetworkController
     controller: PodmanController
     plugin: NetavarkPlugin
     directory: Path
@@ -61,7 +61,7 @@ class PodmanHost:
 async def podman_host(directory: Path, upstream: str = "192.0.2.53") -> AsyncIterator[PodmanHost]:
     async with fake_host() as home:
         networks = build_networks(home)
-        networks.dns_views.add_interface = AsyncMock(return_value=True)  # needs a kernel
+        networks.dns_interceptor.add_interface = AsyncMock(return_value=True)  # needs a kernel
         controller = PodmanController(networks, home.containers, home.exposure, directory)
         plugin = NetavarkPlugin(
             networks=networks,
@@ -103,7 +103,7 @@ async def test_a_network_gets_the_same_subnet_as_with_docker(
 async def test_a_network_joins_the_docker_network_of_its_name_unless_it_is_host_scoped(tmp_path: Path) -> None:
     async with podman_host(tmp_path) as host:
         remote = encode_network(NetworkEntry("shop", (ip_network("10.32.0.64/28"),)))
-        host.networks.registry.entries_changed([ChannelChange(PeerName("02:00:00:00:00:02"), b"id", remote)])
+        host.networks.registry.apply_network_gossip([ChannelChange(PeerName("02:00:00:00:00:02"), b"id", remote)])
         assert (await host.create())["subnets"] == [{"subnet": "10.32.0.64/28"}]
         assert (await host.create(options={"scope": "host"}))["subnets"] != [{"subnet": "10.32.0.64/28"}]
 
@@ -154,12 +154,15 @@ async def test_conflicts_that_arise_in_a_partition_are_reported(tmp_path: Path) 
     async with podman_host(tmp_path) as host:
         subnets = (ip_network("10.32.0.64/28"),)
         await host.set_up(await host.create(name="mesh"), static_ips=["10.32.0.70"])
-        assert not host.networks.subnets.list_conflicts()
+        assert not host.networks.subnet_allocator.subnet_overlap_findings()
         await host.controller.register_network("shop", NetworkEntry("shop", subnets))
-        assert "10.32.0.70/24 is cut off" in host.networks.subnets.list_conflicts()[0].text
+        assert "10.32.0.70/24 is cut off" in host.networks.subnet_allocator.subnet_overlap_findings()[0].text
         remote = encode_network(NetworkEntry("blog", subnets))
-        host.networks.registry.entries_changed([ChannelChange(PeerName("02:00:00:00:00:02"), b"id", remote)])
-        assert "shop is not isolated from the network blog" in host.networks.subnets.list_conflicts()[0].text
+        host.networks.registry.apply_network_gossip([ChannelChange(PeerName("02:00:00:00:00:02"), b"id", remote)])
+        assert (
+            "shop is not isolated from the network blog"
+            in host.networks.subnet_allocator.subnet_overlap_findings()[0].text
+        )
 
 
 async def test_a_network_is_gossiped_until_podman_removes_its_file(tmp_path: Path, autojump_clock: MockClock) -> None:
@@ -235,7 +238,7 @@ async def test_a_legacy_network_keeps_its_subnet_names_and_name_server(tmp_path:
 
 async def test_hide_closes_a_gateway_that_an_earlier_release_exposed_and_keeps_its_masquerading(tmp_path: Path) -> None:
     async with podman_host(tmp_path) as host:
-        await host.home.exposure.expose([AnyInSubnet(RANGE)], None, masquerade=True)
+        await host.home.exposure.expose([DynamicIpRequest(RANGE)], None, masquerade=True)
         await host.set_up({**LEGACY, "options": {"no_default_route": "true"}})  # adds no gateway itself
         assert await host.home.exposure.hide([])
         assert (host.home.kernel.masqueraded, host.home.exposure.exposed_subnets) == ({RANGE}, set())
@@ -247,4 +250,4 @@ def test_health_is_read_from_the_directory_that_conmon_names(tmp_path: Path) -> 
         (tmp_path / f"{pid}/cmdline").write_text(f"/usr/bin/conmon\0-c\0{container}\0-p\0/run/{container}/u/pidfile\0")
         (tmp_path / f"{pid}/root/run/{container}/healthcheck.log").write_text(json.dumps({"Status": status}))
     is_root = tmp_path.stat().st_uid == 0  # the processes of other users do not count
-    assert HealthLogs(tmp_path).find_unhealthy({"a", "b", "c"}) == ({"b"} if is_root else set())
+    assert HealthLogReader(tmp_path).find_unhealthy({"a", "b", "c"}) == ({"b"} if is_root else set())

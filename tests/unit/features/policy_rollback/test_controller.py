@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from trio.testing import MockClock, wait_all_tasks_blocked
 
 from weave.api.errors import Conflict, NotFound
-from weave.api.policy_change import PolicyChange, decode_change, encode_change
+from weave.api.policy_change import PolicyChange, decode_policy_change, encode_policy_change
 from weave.errors import EnvironmentFailure, LocalError
 from weave.features.policy_rollback import core
 from weave.features.policy_rollback.controller import (
@@ -37,18 +37,18 @@ contents = st.none() | st.binary(max_size=3)
 
 
 def test_a_change_stays_while_its_command_waits_and_no_longer() -> None:
-    lease = PolicyChangeLease(deadline=300, client_expires_at=10)
+    lease = PolicyChangeLease(confirmation_deadline=300, renewal_deadline=10)
     lease.record_long_poll_start()
-    assert (lease.rollback_time, lease.rollback_reason(299)) == (300, "")
+    assert (lease.rollback_deadline, lease.rollback_reason(299)) == (300, "")
     lease.record_long_poll_end(20, is_broken=False)
-    assert (lease.rollback_time, lease.rollback_reason(20)) == (20 + core.RENEW_S, "")
+    assert (lease.rollback_deadline, lease.rollback_reason(20)) == (20 + core.RENEW_S, "")
     lease.record_long_poll_start()
     lease.record_long_poll_end(25, is_broken=True)
-    assert (lease.rollback_time, lease.rollback_reason(25)) == (25, core.LOST)
+    assert (lease.rollback_deadline, lease.rollback_reason(25)) == (25, core.LOST)
 
 
 def test_a_command_that_hangs_cannot_keep_a_change() -> None:
-    lease = PolicyChangeLease(deadline=300, client_expires_at=10)
+    lease = PolicyChangeLease(confirmation_deadline=300, renewal_deadline=10)
     lease.record_long_poll_start()
     assert lease.rollback_reason(300) == core.LATE
 
@@ -90,8 +90,8 @@ def test_an_invalid_journal_is_refused(text: str) -> None:
 
 def test_a_request_is_read_as_it_was_written() -> None:
     change = PolicyChange({"/p/a.yaml": b"\0\xff" * 100_000}, 300, {"server": "https://a"})
-    data = encode_change(change)
-    assert decode_change(data) == change
+    data = encode_policy_change(change)
+    assert decode_policy_change(data) == change
     assert len(data) < 64 * 1024
 
 
@@ -100,9 +100,9 @@ def test_a_request_is_read_as_it_was_written() -> None:
 )
 def test_an_invalid_request_is_refused(change: PolicyChange) -> None:
     with pytest.raises(LocalError):
-        decode_change(encode_change(change))
+        decode_policy_change(encode_policy_change(change))
     with pytest.raises(LocalError):
-        decode_change(encode_change(change)[:-5])
+        decode_policy_change(encode_policy_change(change)[:-5])
 
 
 def test_labels_of_other_tools_stay_on_an_object() -> None:
@@ -138,7 +138,7 @@ class Host:
     async def running(self) -> AsyncIterator[None]:
         """Run the controller during the block, as one router process."""
         self.changes = PolicyRollbackController(self.journal)
-        await self.changes.recover()
+        await self.changes.resume_pending_change()
         async with trio.open_nursery() as nursery:
             await nursery.start(self.changes.run)
             with trio.fail_after(1e6):
@@ -146,7 +146,7 @@ class Host:
             nursery.cancel_scope.cancel()
 
     async def begin(self) -> str:
-        name = await self.changes.begin(
+        name = await self.changes.begin_change(
             PolicyChange({str(self.place / "old.yaml"): NEW, str(self.place / "new.yaml"): NEW}, 300)
         )
         assert self.files() == {"old.yaml": NEW, "new.yaml": NEW}
@@ -253,7 +253,7 @@ async def test_a_change_that_cannot_be_written_as_a_whole_is_rolled_back(host: H
     async with host.running():
         places = {str(host.place / "old.yaml"): NEW, f"{host.place}/old.yaml/x.yaml": NEW}
         with pytest.raises(EnvironmentFailure):
-            await host.changes.begin(PolicyChange(places, 300))
+            await host.changes.begin_change(PolicyChange(places, 300))
         await host.restored()
         await host.begin()
 

@@ -79,7 +79,7 @@ async def test_objects_are_restored(tmp_path: Path, is_killed: bool) -> None:
         async with serving(api) as server:
             access = {"server": server.url, "authority": AUTHORITY, "token": "mine"}
             changes = PolicyRollbackController(journal)
-            name = await changes.begin(PolicyChange(contents, 60, access))
+            name = await changes.begin_change(PolicyChange(contents, 60, access))
             assert api.contents().keys() == {"old", "new"}
             old = api.objects[f"{POLICIES}/old"]
             assert (old["metadata"]["labels"], old["spec"]["podSelector"]) == ({"tool": "helm"}, {})

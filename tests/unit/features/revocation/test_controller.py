@@ -13,18 +13,18 @@ from store.memory import MemoryStore
 from tests.unit.mesh.loopback import address_of, connected_to, make_service, until
 from weave.api.errors import Conflict, NotFound
 from weave.controllers.component import ComponentRegistry
-from weave.controllers.disk import MonitoredStore
+from weave.controllers.disk import WriteErrorTrackingStore
 from weave.errors import LocalError
 from weave.features.revocation import controller, previous_password
 from weave.features.revocation.controller import (
     PENDING_KEY,
     RECORD_KEY,
     TABLE,
-    KnownHosts,
+    KnownHostLookups,
     RevocationController,
     TunnelOperations,
 )
-from weave.features.revocation.gate import RevocationGate
+from weave.features.revocation.gate import RevocationAdmissionPolicy
 from weave.install.joining import _request_settings
 from weave.mesh.handshake.reasons import RefusalReason
 from weave.mesh.identity import Identity
@@ -66,7 +66,7 @@ class Host:
         self.store = MemoryStore() if previous is None else previous.store
         self.name = Identity.from_seed(self.seed).name
         self.offline: dict[PeerName, str] = {}
-        gate = RevocationGate(self.name, [password, *accepts], tuple(map(stretch, (password, *accepts))))
+        gate = RevocationAdmissionPolicy(self.name, [password, *accepts], tuple(map(stretch, (password, *accepts))))
         self.mesh = make_service(nickname, seed=self.seed, gate=gate)
         self.meshes = [self.mesh]
         if has_clusters:
@@ -77,14 +77,14 @@ class Host:
             self.name,
             gate,
             self.meshes,
-            MonitoredStore(self.store),
+            WriteErrorTrackingStore(self.store),
             TunnelOperations(self._set_psks, self._remove_unknown),
-            hosts=KnownHosts(lambda: self.offline, is_joining=lambda: is_joining),
+            hosts=KnownHostLookups(lambda: self.offline, is_awaiting_cluster_join=lambda: is_joining),
             previous_passwords=[name for name in accepts if name == PREVIOUS],
         )
         registry = ComponentRegistry([self.revocations.admission_component, self.revocations.component])
-        self.mesh.admit_peer.subscribe(registry.admit_peer.first_result)
-        self.mesh.on_peers_changed.subscribe(lambda: registry.peers_changed(self.mesh.core.reachable_peers()))
+        self.mesh.peer_refusal_hook.subscribe(registry.peer_refusal_reason.first_result)
+        self.mesh.on_peers_changed.subscribe(lambda: registry.on_peers_changed(self.mesh.core.reachable_peers()))
 
     def _set_psks(self, psks: tuple[bytes, ...]) -> None:
         self.tunnel_psks = psks
@@ -111,7 +111,7 @@ class Host:
 async def running(*hosts: Host) -> AsyncIterator[None]:
     async with trio.open_nursery() as nursery:
         for host in hosts:
-            await host.revocations.admission_component.recover()
+            await host.revocations.admission_component.restore_state()
             for task in (*(mesh.run for mesh in reversed(host.meshes)), *host.revocations.component.tasks):
                 await nursery.start(task)
         yield
@@ -173,7 +173,7 @@ async def test_after_a_restart_with_the_old_password_only_the_new_password_admit
 
 async def test_a_revoked_host_cannot_redeem_a_token_until_it_has_a_new_identity() -> None:
     a, x = map(Host, "ax")
-    a.mesh.join_settings.subscribe(lambda: JoinSettings(a.password, (), {}).encode())
+    a.mesh.join_settings_hook.subscribe(lambda: JoinSettings(a.password, (), {}).encode())
     token = "t" * 32
     async with network((x, a)):
         await a.revocations.revoke({x.name})
@@ -206,7 +206,7 @@ async def test_gossip_of_a_member_without_the_new_password_is_dropped() -> None:
     async with running(a, y), trio.open_nursery() as nursery:
         await nursery.start(deaf.run)  # a member that ignores the record
         deaf.connect([address_of(a.mesh), address_of(y.mesh)])
-        await until(lambda: connected_to(deaf) == {"a", "y"} and a.revocations.component.refusal_counts())
+        await until(lambda: connected_to(deaf) == {"a", "y"} and a.revocations.component.rejected_message_counts())
         assert [peer.nickname for peer in a.mesh.core.peers() if peer.uid] == ["a"]
         nursery.cancel_scope.cancel()
 
@@ -291,7 +291,12 @@ async def test_impossible_revocations_are_refused() -> None:
 async def test_without_a_revocation_nothing_is_stored_or_changed() -> None:
     a, b = map(Host, "ab")
     async with network((b, a)):
-        assert (await a.store.read(TABLE), a.removals, a.tunnel_psks, a.mesh.gate.hello_features()) == ({}, 0, (), {})
+        assert (await a.store.read(TABLE), a.removals, a.tunnel_psks, a.mesh.admission_policy.hello_features()) == (
+            {},
+            0,
+            (),
+            {},
+        )
 
 
 async def test_a_router_that_only_another_cluster_knows_blocks_a_revocation() -> None:
@@ -352,11 +357,11 @@ async def test_only_the_previous_password_expires_and_only_when_all_known_hosts_
                     and a.known() == "ab"
                 )
             )
-            await a.revocations._previous_passwords.reconciler.reconcile_now()
+            await a.revocations._previous_password_controller.reconciler.reconcile_now()
         assert PREVIOUS in a.revocations.passwords
         async with running(b := Host("b")):
             a.offline = {b.name: "b"}
-            a.mesh.evict(lambda _peer, _identity: False, "replaced")
+            a.mesh.evict_non_members(lambda _peer, _identity: False, "replaced")
             b.dial(a)
             await until(lambda: a.revocations._stored_expired_psks)
     async with running(a := Host("a", previous=a, accepts=(PREVIOUS, "next"))):
@@ -403,7 +408,7 @@ async def test_a_revoked_host_gains_nothing_by_a_revocation_through_an_offline_h
         await until(lambda: b.password == x.password)
         b.dial(a)
         await until(lambda: a.password == b.password and a.known() == b.known() == "ab")
-        assert stretch(a.password) not in x.mesh.gate.psks()
+        assert stretch(a.password) not in x.mesh.admission_policy.psks()
         assert x.name in b.revocations.revoked_peer_names
 
 
@@ -416,10 +421,10 @@ async def test_a_revoked_host_cannot_retire_the_new_password_of_a_host_that_stil
         await until(lambda: all(previous_password.PASSWORD_TAG in peer.features for peer in x.mesh.core.peers()))
         with pytest.raises(Conflict, match="b has switched to a password that this host does not have"):
             x.revocations.plan_revocation(())
-        gate = x.mesh.gate  # a modified router omits that check
+        gate = x.mesh.admission_policy  # a modified router omits that check
         members = x.revocations._peer_identities({x.name, b.name})
         gate.apply_revocation_record(
             gate.keyring.revoke((), members, controller.Secret("own", stretch("own")), b"1" * 16)
         )
-        await until(lambda: b.revocations.component.refusal_counts() or b.removals)
+        await until(lambda: b.revocations.component.rejected_message_counts() or b.removals)
         assert b.password == a.password

@@ -5,7 +5,7 @@ from dataclasses import dataclass, field, replace
 import pytest
 
 from tests.unit.features.revocation.test_record import secret
-from weave.features.revocation.gate import KIND, PASSWORD_ID, RevocationGate
+from weave.features.revocation.gate import KIND, PASSWORD_ID, RevocationAdmissionPolicy
 from weave.features.revocation.record import RevocationRecord
 from weave.features.revocation.state import Keyring
 from weave.mesh.handshake.exchange import HandshakeRefused, HandshakeResult, Hello
@@ -38,11 +38,11 @@ class FakeLink:
 
 
 @pytest.fixture
-def gate() -> RevocationGate:
-    return RevocationGate(ME.identity.name, [OLD.password], (OLD.psk,))
+def gate() -> RevocationAdmissionPolicy:
+    return RevocationAdmissionPolicy(ME.identity.name, [OLD.password], (OLD.psk,))
 
 
-def connect(gate: RevocationGate, hello: Hello, psk: bytes = OLD.psk) -> FakeLink:
+def connect(gate: RevocationAdmissionPolicy, hello: Hello, psk: bytes = OLD.psk) -> FakeLink:
     link = FakeLink()
     gate.register_connection(link, HandshakeResult(hello, None, b"", 1, 0, psk))
     return link
@@ -52,14 +52,14 @@ def message_with(record: RevocationRecord) -> Unicast:
     return Unicast(MEMBER.identity.name, ME.identity.name, 0, KIND, record.encode())
 
 
-def test_before_a_revocation_the_gate_is_transparent(gate: RevocationGate) -> None:
+def test_before_a_revocation_the_gate_is_transparent(gate: RevocationAdmissionPolicy) -> None:
     link = connect(gate, UNLISTED)
     assert (gate.psks(), gate.select_psk(MEMBER), gate.hello_features()) == ((OLD.psk,), OLD.psk, {})
     assert gate.accepts_message(link, GOSSIP)
     assert link.sent == []
 
 
-def test_only_members_receive_the_record_and_before_the_eviction(gate: RevocationGate) -> None:
+def test_only_members_receive_the_record_and_before_the_eviction(gate: RevocationAdmissionPolicy) -> None:
     links = [connect(gate, hello) for hello in (MEMBER, REVOKED, UNLISTED)]
     at_eviction = []
     gate.on_password_replaced.subscribe(lambda: at_eviction.append([link.passwords for link in links]))
@@ -68,7 +68,7 @@ def test_only_members_receive_the_record_and_before_the_eviction(gate: Revocatio
     assert links[0].sent[0].destination == MEMBER.identity.name
 
 
-def test_a_closed_link_receives_no_record(gate: RevocationGate) -> None:
+def test_a_closed_link_receives_no_record(gate: RevocationAdmissionPolicy) -> None:
     link = connect(gate, MEMBER)
     gate.unregister_connection(link)
     gate.apply_revocation_record(RECORD)
@@ -87,27 +87,27 @@ def test_a_closed_link_receives_no_record(gate: RevocationGate) -> None:
     ids=["member", "new host", "retired password", "revoked", "join request of a revoked host"],
 )
 def test_a_restored_record_decides_admission(
-    gate: RevocationGate, hello: Hello, psk: bytes, reason: RefusalReason | None
+    gate: RevocationAdmissionPolicy, hello: Hello, psk: bytes, reason: RefusalReason | None
 ) -> None:
     gate.restore(RECORD)
     assert gate.refusal_reason(hello, psk) is reason
 
 
-def test_a_peer_that_is_revoked_during_its_handshake_is_refused(gate: RevocationGate) -> None:
+def test_a_peer_that_is_revoked_during_its_handshake_is_refused(gate: RevocationAdmissionPolicy) -> None:
     assert gate.refusal_reason(REVOKED, OLD.psk) is None
     gate.apply_revocation_record(RECORD)
     with pytest.raises(HandshakeRefused):
         connect(gate, REVOKED)
 
 
-def test_a_member_is_dialled_with_the_password_that_it_has(gate: RevocationGate) -> None:
+def test_a_member_is_dialled_with_the_password_that_it_has(gate: RevocationAdmissionPolicy) -> None:
     gate.restore(RECORD)
     assert (gate.psks(), gate.hello_features()) == ((NEW.psk, OLD.psk), {PASSWORD_ID: NEW.id})
     assert gate.select_psk(MEMBER) == OLD.psk
     assert gate.select_psk(replace(MEMBER, features={PASSWORD_ID: NEW.id})) == NEW.psk
 
 
-def test_gossip_of_a_member_is_dropped_until_it_confirms_the_record(gate: RevocationGate) -> None:
+def test_gossip_of_a_member_is_dropped_until_it_confirms_the_record(gate: RevocationAdmissionPolicy) -> None:
     gate.restore(RECORD)
     link = connect(gate, MEMBER)
     assert link.passwords == [NEW.password]
@@ -115,10 +115,10 @@ def test_gossip_of_a_member_is_dropped_until_it_confirms_the_record(gate: Revoca
     assert gate.accepts_message(link, Disconnect("stopping"))
     assert not gate.accepts_message(link, message_with(RECORD))
     assert gate.accepts_message(link, GOSSIP)
-    assert gate.rejection_counts == {"message from a peer without the new password": 1}
+    assert gate.rejected_message_counts == {"message from a peer without the new password": 1}
 
 
-def test_a_newer_record_is_adopted_once(gate: RevocationGate) -> None:
+def test_a_newer_record_is_adopted_once(gate: RevocationAdmissionPolicy) -> None:
     link = connect(gate, MEMBER)
     adopted = []
     gate.on_record_applied.subscribe(lambda: adopted.append(gate.keyring.psks))
@@ -135,12 +135,14 @@ def test_a_newer_record_is_adopted_once(gate: RevocationGate) -> None:
     ],
     ids=["relayed", "malformed"],
 )
-def test_an_invalid_record_is_counted_and_ignored(gate: RevocationGate, message: Unicast, reason: str) -> None:
+def test_an_invalid_record_is_counted_and_ignored(
+    gate: RevocationAdmissionPolicy, message: Unicast, reason: str
+) -> None:
     assert not gate.accepts_message(connect(gate, MEMBER), message)
-    assert (gate.rejection_counts, gate.keyring.record) == ({reason: 1}, None)
+    assert (gate.rejected_message_counts, gate.keyring.record) == ({reason: 1}, None)
 
 
-def test_concurrent_records_are_merged_under_a_new_password(gate: RevocationGate) -> None:
+def test_concurrent_records_are_merged_under_a_new_password(gate: RevocationAdmissionPolicy) -> None:
     link = connect(gate, MEMBER)
     gate.apply_revocation_record(RECORD)
     gate.accepts_message(link, message_with(CONCURRENT_RECORD))

@@ -4,7 +4,7 @@ import pytest
 
 from tests.unit.features.revocation.test_record import X, Y, secret
 from weave.features.revocation.record import RecordOrder
-from weave.features.revocation.state import Keyring, remaining_peers
+from weave.features.revocation.state import Keyring, peers_reachable_without
 from weave.mesh.handshake.reasons import RefusalReason
 from weave.mesh.views import LinkView, PeerView
 from weave.names import PeerName
@@ -69,7 +69,7 @@ def test_only_a_member_without_the_record_is_dialled_with_the_retired_key(identi
 
 def test_a_second_revocation_supersedes_the_first() -> None:
     second = REVOKED.revoke([Y], [], SECOND, b"2" * 16)
-    assert (REVOKED.compare_record(second), second.revoked, second.retired_psks) == (
+    assert (REVOKED.compare_record(second), second.revoked_peers, second.retired_psks) == (
         RecordOrder.NEWER,
         {X, Y},
         (NEW.psk, OLD.psk),
@@ -98,7 +98,7 @@ def test_peers_that_are_reachable_only_through_a_revoked_host_do_not_remain() ->
         )
         for name, others in links.items()
     ]
-    assert remaining_peers(PeerName("a"), peers, {PeerName("x")}) == set("abc")
+    assert peers_reachable_without(PeerName("a"), peers, {PeerName("x")}) == set("abc")
 
 
 @pytest.mark.parametrize("configured", [(SECOND, OLD), (OLD, SECOND), (SECOND,)], ids=["both", "both, reversed", "new"])

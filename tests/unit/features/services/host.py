@@ -12,8 +12,8 @@ import trio
 from store.memory import MemoryStore
 from tests.unit.nft.test_managed import FakeKernel
 from weave.address_ranges import AddressRanges
-from weave.addresses import IPAddress, IPInterface, ip_network, parse_interface
-from weave.api.address_request import AddressRequest, SpecificAddress
+from weave.addresses import IPAddress, IPInterface, ip_network, parse_ip_interface
+from weave.api.address_request import AddressRequest, StaticIpRequest
 from weave.api.control import ContainerAttachment
 from weave.controllers.synced import InitialGossipSync
 from weave.errors import EnvironmentFailure, WeaveError
@@ -38,7 +38,7 @@ class Addresses:
 
     def __init__(self) -> None:
         self.allocated: dict[str, list[IPInterface]] = {}
-        self.find_conflict = QueryHook()
+        self.find_address_conflict = QueryHook()
         self._count = 0
 
     def expand_default_subnet(self, requests: Sequence[AddressRequest]) -> Sequence[AddressRequest]:
@@ -46,8 +46,8 @@ class Addresses:
 
     async def allocate(self, owner_id: str, request: AddressRequest) -> IPInterface:
         self._count += 1
-        is_specific = isinstance(request, SpecificAddress)
-        address = request.interface if is_specific else parse_interface(f"10.32.1.{self._count}/12")
+        is_specific = isinstance(request, StaticIpRequest)
+        address = request.cidr if is_specific else parse_ip_interface(f"10.32.1.{self._count}/12")
         self.allocated.setdefault(owner_id, []).append(address)
         return address
 
@@ -76,7 +76,7 @@ class Host:
         self.kernel = FakeKernel()
         self._patch(monkeypatch)
         core = SimpleNamespace(
-            write_ahead_rows=lambda *_: [], reachable_peers=lambda: {ME, PEER}, nicknames=dict, peers=tuple
+            build_write_ahead_rows=lambda *_: [], reachable_peers=lambda: {ME, PEER}, nicknames=dict, peers=tuple
         )
         mesh: Any = SimpleNamespace(publish=lambda *_: None, core=core)
         settings: Any = SimpleNamespace(
@@ -86,7 +86,7 @@ class Host:
             external_range=AddressRanges(()),
             container_ranges=(ip_network("10.32.0.0/12"),),
         )
-        exposure: Any = SimpleNamespace(on_addresses=Hook(), is_gateway=False, is_exposed=False)
+        exposure: Any = SimpleNamespace(on_bridge_addresses_published=Hook(), is_masquerading=False, is_exposed=False)
         store = MemoryStore()
         synced = InitialGossipSync(ME, expects_peers=False)
         self.services = ServiceController(
@@ -114,23 +114,23 @@ class Host:
         await trio.sleep(10)
 
     def reach(self, *peers: PeerName) -> None:
-        self.services.component.peers_changed(frozenset({ME, *peers}))
+        self.services.component.on_peers_changed(frozenset({ME, *peers}))
 
     def attach(self, name: str, address: str, **labels: str) -> ContainerAttachment:
         mac = f"02:00:00:00:01:{len(self.attachments):02x}"
-        addresses = (parse_interface(f"{address}/12"),)
+        addresses = (parse_ip_interface(f"{address}/12"),)
         self.attachments.append(ContainerAttachment(name, "ethwe", mac, addresses, 1450, Path(name), labels=labels))
         self.services.containers_changed()
         return self.attachments[-1]
 
     def receive_backends(self, service: str, *backends: Backend) -> None:
         change = ChannelChange(PEER, BACKENDS.encode_key(service), BACKENDS.encode(backends))
-        self.services.component.channel_handlers[BACKENDS.channel]([change])
+        self.services.component.gossip_handlers[BACKENDS.channel]([change])
 
     async def backends_in(self, container: str) -> dict[Frontend, set[str]]:
         """Let the controller settle; return the backends in a container's table."""
         await trio.sleep(5)
-        client_tables = self.services._balancer.tables
+        client_tables = self.services._balancer.container_tables
         return {
             frontend: {".".join(map(str, slot[:4])) for slot in assignment.slots}
             for client in client_tables.clients

@@ -2,7 +2,7 @@
 
 import pytest
 
-from weave.addresses import IPAddress, parse_address, parse_interface, parse_network
+from weave.addresses import IPAddress, parse_address, parse_ip_interface, parse_network
 from weave.api.services import CHECK_INTERVAL_S, HealthCheck, ServicePort, ServiceSpec
 from weave.features.balancing.pools import BackendAddress, Frontend, Pool
 from weave.features.services.balancing import (
@@ -28,9 +28,12 @@ BACKENDS = {
 ALL = UsableBackendHosts(H1, frozenset({H1, H2, H3}))
 SHOP = Service(
     ServiceSpec(
-        "shop", (ServicePort(80, 8080, "tcp"), ServicePort(500, 500, "udp", count=100)), "web", HealthCheck("tcp", 8080)
+        "shop",
+        (ServicePort(80, 8080, "tcp"), ServicePort(500, 500, "udp", port_count=100)),
+        "web",
+        HealthCheck("tcp", 8080),
     ),
-    (parse_interface("10.32.0.9/24"), parse_interface("10.33.0.9/24")),
+    (parse_ip_interface("10.32.0.9/24"), parse_ip_interface("10.33.0.9/24")),
     (EXTERNAL_IP,),
 )
 
@@ -98,9 +101,9 @@ def test_a_result_that_differs_is_checked_again_soon() -> None:
     assert health.next_check_at == 10 + CHECK_INTERVAL_S
     health.record_result("refused", 12.0)
     assert health.next_check_at == 12 + RECHECK_S
-    assert not health.reason, "it is still up"
+    assert not health.down_reason, "it is still up"
     health.record_result("refused", 12.5)
-    assert (health.state, health.reason) == (BackendState.DOWN, "refused")
+    assert (health.state, health.down_reason) == (BackendState.DOWN, "refused")
 
 
 def test_a_backend_that_never_starts_is_checked_ever_more_rarely() -> None:

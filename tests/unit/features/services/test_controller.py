@@ -8,8 +8,8 @@ import trio
 from trio.testing import MockClock
 
 from tests.unit.features.services.host import Host
-from weave.addresses import parse_address, parse_interface
-from weave.api.address_request import SpecificAddress
+from weave.addresses import parse_address, parse_ip_interface
+from weave.api.address_request import StaticIpRequest
 from weave.api.errors import Conflict, NotFound
 from weave.api.services import HealthCheck, ServicePort, ServiceSpec
 from weave.controllers.names.name_servers import RESTART_S
@@ -20,7 +20,7 @@ from weave.features.services import balancer, registry
 from weave.features.services.controller import RESYNC_S
 from weave.features.services.gossip import Backend, BackendState
 from weave.nft.hooks import SERVICES
-from weave.nft.table import TableSchema, delete_commands
+from weave.nft.table import TableSchema, table_deletion_script
 
 SHOP = ServiceSpec("shop", (ServicePort(80, 8080),), "label:app=web", HealthCheck("tcp", 8080))
 SERVICE_IP = parse_address("10.32.1.1")
@@ -55,7 +55,7 @@ async def test_a_failed_health_check_removes_the_backend_without_a_reload(
 async def test_a_drained_host_keeps_its_route_but_gets_no_new_connections(
     host: Host, autojump_clock: MockClock
 ) -> None:
-    host.services.drain_host(True)
+    host.services.set_host_drained(True)
     assert await host.backends_in("client") == {HTTP: {REMOTE}}
     assert host.services.draining_addresses() == {SERVICE_IP}
 
@@ -97,7 +97,7 @@ async def test_untranslated_flows_are_deleted_after_a_udp_frontend_is_added_or_r
 async def test_a_table_that_cannot_be_loaded_is_reported_and_retried(host: Host, autojump_clock: MockClock) -> None:
     host.load_error = "nft is broken"
     with pytest.raises(EnvironmentFailure, match="is stored, but does not work on this host: nft is broken"):
-        await host.services.add(replace(SHOP, ports=(ServicePort(100, 100, count=10),)))
+        await host.services.add(replace(SHOP, ports=(ServicePort(100, 100, port_count=10),)))
     await trio.sleep(30)
     assert "nft is broken" in str([*host.services.component.warnings()])
     host.load_error = ""
@@ -110,13 +110,13 @@ async def test_a_changed_service_keeps_its_ip(host: Host, autojump_clock: MockCl
     report = await host.services.add(replace(SHOP, is_sticky=True))
     assert (report["Addresses"], len(report["Changes"])) == ([str(SERVICE_IP)], 1)
     with pytest.raises(Conflict, match="to change the address"):
-        await host.services.add(SHOP, [SpecificAddress(parse_interface("10.32.1.9/12"))])
+        await host.services.add(SHOP, [StaticIpRequest(parse_ip_interface("10.32.1.9/12"))])
 
 
 async def test_only_its_own_service_may_claim_a_service_ip(host: Host, autojump_clock: MockClock) -> None:
     [owner_id] = host.addresses.allocated
-    assert host.addresses.find_conflict.first_result("container", SERVICE_IP) == owner_id
-    assert host.addresses.find_conflict.first_result(owner_id, SERVICE_IP) is None
+    assert host.addresses.find_address_conflict.first_result("container", SERVICE_IP) == owner_id
+    assert host.addresses.find_address_conflict.first_result(owner_id, SERVICE_IP) is None
 
 
 async def test_a_removed_service_releases_its_ip_and_ends_its_flows(host: Host, autojump_clock: MockClock) -> None:
@@ -138,9 +138,9 @@ async def test_conntrack_is_scanned_only_after_the_host_table_is_gone(
     table.update({Frontend(SERVICE_IP, "udp", 53): None})
     host.kernel.actual = TableSchema()
     monkeypatch.setattr(balancer, "end_stale_connections", lambda *_: host.kernel.log.append("scan"))
-    host.services._balancer.backends.request_conntrack_scan()
+    host.services._balancer.backend_tracker.request_conntrack_scan()
     await host.services._balancer.sync_container_tables()
-    assert delete_commands(SERVICES) in takewhile(lambda event: event != "scan", host.kernel.log)
+    assert table_deletion_script(SERVICES) in takewhile(lambda event: event != "scan", host.kernel.log)
     assert "scan" in host.kernel.log
 
 
@@ -149,7 +149,7 @@ async def test_a_refused_service_allocates_nothing(
 ) -> None:
     other = replace(SHOP, name="other")
     with pytest.raises(Conflict, match="address of another service"):
-        await host.services.add(other, [SpecificAddress(parse_interface(f"{SERVICE_IP}/12"))])
+        await host.services.add(other, [StaticIpRequest(parse_ip_interface(f"{SERVICE_IP}/12"))])
     monkeypatch.setattr(registry, "MAX_SERVICES", 1)
     with pytest.raises(LocalError, match="limit of 1 services"):
         await host.services.add(other)

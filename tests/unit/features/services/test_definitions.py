@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from weave.addresses import parse_address, parse_interface
+from weave.addresses import parse_address, parse_ip_interface
 from weave.api.errors import Conflict, NotFound
 from weave.api.services import parse_service_label
 from weave.controllers.lww import VersionedValue
@@ -27,7 +27,7 @@ CONTAINERS = {"c0ffee": {"web", "web1", "10.32.0.2"}, "c0de": {"web", "web2", "1
 
 
 def service(label: str) -> Service:
-    return Service(parse_service_label(label), (parse_interface("10.32.0.9/12"),))
+    return Service(parse_service_label(label), (parse_ip_interface("10.32.0.9/12"),))
 
 
 @pytest.mark.parametrize(

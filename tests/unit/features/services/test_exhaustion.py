@@ -7,7 +7,7 @@ import trio
 from trio.testing import MockClock
 
 from tests.unit.descriptors import free_descriptors
-from weave.addresses import parse_address, parse_interface
+from weave.addresses import parse_address, parse_ip_interface
 from weave.api.control import ContainerAttachment
 from weave.api.services import HealthCheck, ServicePort, ServiceSpec
 from weave.features.services import local_backends
@@ -16,10 +16,10 @@ from weave.features.vip.container_route import routes_through_weave
 from weave.system.resources import OutOfResources
 
 WEB = ContainerAttachment(
-    "web", "lo", "00:00:00:00:00:00", (parse_interface("127.0.0.1/8"),), 1500, Path("/proc/self/ns/net")
+    "web", "lo", "00:00:00:00:00:00", (parse_ip_interface("127.0.0.1/8"),), 1500, Path("/proc/self/ns/net")
 )
 SHOP = Service(
-    ServiceSpec("shop", (ServicePort(80, 80),), "web", HealthCheck("tcp", 80)), (parse_interface("127.0.0.2/8"),)
+    ServiceSpec("shop", (ServicePort(80, 80),), "web", HealthCheck("tcp", 80)), (parse_ip_interface("127.0.0.2/8"),)
 )
 
 
@@ -39,7 +39,7 @@ async def test_a_backend_stays_up_while_its_health_check_cannot_run(
         for _ in range(5):
             await trio.sleep_until(backends.next_check_at)
             await backends.run_due_health_checks(None, lambda: None)
-    assert [backend.state for backend in backends.take_changes(lambda *_: False)["shop"]] == [BackendState.UP]
+    assert [backend.state for backend in backends.take_changed_backends(lambda *_: False)["shop"]] == [BackendState.UP]
     assert caplog.messages == ["health check postponed"]
 
 

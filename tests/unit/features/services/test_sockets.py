@@ -5,7 +5,7 @@ import sys
 from weave.addresses import parse_address
 from weave.api.services import HealthCheck, ServicePort, ServiceSpec
 from weave.features.services.gossip import Backend, BackendState, Service
-from weave.features.services.sockets import count_connections, count_established_sockets
+from weave.features.services.sockets import count_backend_connections, count_established_sockets
 from weave.system.tcp_sockets import parse_tcp_sockets
 
 BACKEND = parse_address("10.32.0.2")
@@ -31,4 +31,4 @@ def test_only_established_connections_of_other_machines_to_the_target_port_count
     )
     service = Service(ServiceSpec("shop", (ServicePort(80, 8080),), "web", HealthCheck("tcp", 8080)), ())
     sockets = count_established_sockets(parse_tcp_sockets(table))
-    assert count_connections(service, [Backend(BACKEND, BackendState.DRAINING)], sockets) == 2
+    assert count_backend_connections(service, [Backend(BACKEND, BackendState.DRAINING)], sockets) == 2

@@ -4,7 +4,7 @@ from itertools import permutations
 
 import pytest
 
-from weave.addresses import parse_address, parse_interface
+from weave.addresses import parse_address, parse_ip_interface
 from weave.api.services import HealthCheck, ServicePort, ServiceSpec, parse_service_label
 from weave.controllers.lww import VersionedValue
 from weave.features.services.gossip import (
@@ -31,7 +31,7 @@ SPEC = ServiceSpec(
 
 
 def shop(address: str) -> Service:
-    return Service(SPEC, (parse_interface(address),))
+    return Service(SPEC, (parse_ip_interface(address),))
 
 
 FIRST, SECOND = shop("10.32.0.9/12"), shop("10.40.0.9/12")
@@ -46,7 +46,7 @@ def test_the_newest_definition_counts_in_whatever_order_they_arrive() -> None:
         assert state.services() == {"shop": SECOND}
         assert state.definitions.next_version("shop") == 4
         assert state.definitions.is_obsolete("shop", H1)
-        assert not state.conflicts("shop")
+        assert not state.conflicting_definitions("shop")
 
 
 def test_two_halves_of_a_split_network_choose_the_same_one_and_report_the_other() -> None:
@@ -56,11 +56,11 @@ def test_two_halves_of_a_split_network_choose_the_same_one_and_report_the_other(
             for owner, definition in order:
                 state.definitions.set(owner, "shop", definition)
             assert state.definitions.get("shop") == FIRST
-            assert state.conflicts("shop") == [SECOND]
+            assert state.conflicting_definitions("shop") == [SECOND]
             assert state.service_ips() == {parse_address("10.32.0.9"), parse_address("10.40.0.9")}, "both may be in use"
             assert not state.definitions.is_obsolete("shop", me), "it is still reported"
             state.definitions.set(H3, "shop", VersionedValue(2, FIRST))
-            assert not state.conflicts("shop")
+            assert not state.conflicting_definitions("shop")
             assert state.definitions.is_obsolete("shop", me)
 
 
@@ -89,7 +89,7 @@ def test_backends_are_listed_by_host() -> None:
     state.backend_table.set(H2, "shop", up)
     state.backend_table.set(H1, "shop", up)
     state.backend_table.set(H1, "shop", None)
-    assert (state.backends("shop"), state.serving_hosts("shop")) == ({H2: up}, {H2})
+    assert (state.backends("shop"), state.hosts_with_ready_backend("shop")) == ({H2: up}, {H2})
     state.backend_table.set(H2, "shop", None)
     assert not state.backends("shop")
 

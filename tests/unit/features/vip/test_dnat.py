@@ -25,7 +25,7 @@ from weave.net import Endpoint
 from weave.nft import conntrack as nft_conntrack
 from weave.nft import managed
 from weave.nft.hooks import VIP_DNAT
-from weave.nft.table import TableSchema, delete_commands
+from weave.nft.table import TableSchema, table_deletion_script
 from weave.system.tcp_sockets import parse_tcp_sockets
 
 OWNER, FORMER = PeerName("02:00:00:00:00:02"), PeerName("02:00:00:00:00:03")
@@ -44,7 +44,7 @@ class Host:
             SimpleNamespace(bridge="weave", container_ranges=()),
             mesh,
             self.me,
-            SimpleNamespace(on_addresses=Hook()),
+            SimpleNamespace(on_bridge_addresses_published=Hook()),
             InitialGossipSync(self.me, expects_peers=False),
         )
         self.endpoints: list[Endpoint] = []
@@ -55,8 +55,8 @@ class Host:
             await nursery.start(task)
 
     def reach(self, *peers: PeerName) -> None:
-        assert self.dnat.component.peers_changed is not None
-        self.dnat.component.peers_changed(frozenset({self.me, *peers}))
+        assert self.dnat.component.on_peers_changed is not None
+        self.dnat.component.on_peers_changed(frozenset({self.me, *peers}))
 
     async def transactions(self) -> list[str]:
         await trio.sleep(1)
@@ -69,7 +69,7 @@ async def test_a_failed_host_changes_only_one_set(
 ) -> None:
     host = Host(monkeypatch)
     await host.start(nursery)
-    host.vips.component.channel_handlers[CHANNEL](
+    host.vips.component.gossip_handlers[CHANNEL](
         [ChannelChange(OWNER, VIP.packed, encode_claim(VipClaim(term=1, is_owner=True)))]
     )
     host.reach(OWNER, FORMER)
@@ -77,7 +77,7 @@ async def test_a_failed_host_changes_only_one_set(
     return_path, balancer = await host.transactions()
     assert "next_hops4" in return_path
     assert f"{VIP} . tcp . 80" in balancer
-    assert host.dnat.is_applied()
+    assert host.dnat.are_rules_up_to_date()
     host.reach(OWNER)
     assert await host.transactions() == [f"add element bridge weave_outside dead_hosts {{ {FORMER} }}\n"]
 
@@ -87,11 +87,11 @@ async def test_existing_tables_stay_until_every_source_has_reported(
 ) -> None:
     host = Host(monkeypatch)
     host.kernel.actual = TableSchema()
-    host.dnat.add_pending_pool_source("services")
+    host.dnat.expect_backend_pools("services")
     await host.start(nursery)
     host.dnat.set_pools("kubernetes", {})
     assert await host.transactions() == []
-    host.dnat.mark_pool_source_ready("services")
+    host.dnat.mark_backend_pools_complete("services")
     assert "delete table inet weave_outside\n" in "".join(await host.transactions())
 
 
@@ -131,7 +131,7 @@ async def test_conntrack_is_scanned_only_after_the_last_dnat_rule_is_gone(
 
     async def load(text: str, _purpose: str, _advice: str) -> None:
         await trio.sleep(0.01)
-        if text == delete_commands(VIP_DNAT):
+        if text == table_deletion_script(VIP_DNAT):
             await trio.sleep(0.1)
             events.append("table deleted")
 

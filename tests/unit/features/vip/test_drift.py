@@ -23,7 +23,7 @@ def route(kind: int, table: int, protocol: int) -> KernelReply:
 
 
 def test_a_deleted_vip_route_causes_a_resync_of_the_vips() -> None:
-    assert requires_resync(reported(vips.delete_route(5, VIP)))
+    assert requires_resync(reported(vips.delete_host_route(5, VIP)))
 
 
 @pytest.mark.parametrize(
@@ -40,9 +40,9 @@ def test_a_link_flap_or_a_deletion_causes_a_resync_of_the_reply_routes(notificat
 
 
 def test_the_writes_of_a_resync_cause_no_further_resync() -> None:
-    vip_route = reported(vips.set_route(5, VIP, LEASE_ADDRESS))
+    vip_route = reported(vips.set_host_route(5, VIP, LEASE_ADDRESS))
     reply_route = route(nl.RTM_NEWROUTE, nl.RT_TABLE_COMPAT, nl.RTPROT_STATIC)
-    rule = reported(policy_routing.add_rule(4, 6790, 6791, mark=1, mask=1, iif="lo"))
+    rule = reported(policy_routing.add_fwmark_rule(4, 6790, 6791, mark=1, mask=1, iif="lo"))
     assert not any(map(requires_resync, (vip_route, reply_route, reported(vips.set_vip_lease(LEASE_ADDRESS, 6)))))
     assert not any(map(is_routing_change, (vip_route, reply_route, rule)))
 

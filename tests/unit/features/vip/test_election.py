@@ -5,13 +5,13 @@ from random import Random
 
 import pytest
 
-from weave.api.vip import OwnerPolicy
+from weave.api.vip import VipOwnerPolicy
 from weave.features.vip.election import (
     ElectionAction,
     VipClaim,
     VipRequest,
-    claimant_of,
-    decide_action,
+    decide_election_action,
+    highest_term_claimant,
     merge_requests,
     next_term,
     owner_of,
@@ -19,14 +19,22 @@ from weave.features.vip.election import (
 )
 from weave.features.vip.gossip import (
     CLAIMS,
-    VipHostEntry,
+    HostGossipEntry,
     decode_claim,
-    decode_host,
+    decode_host_entry,
     decode_vip,
     encode_claim,
-    encode_host,
+    encode_host_entry,
 )
-from weave.features.vip.reasons import BY_BGP, DRAINED, NO_INTERFACE, PARTITIONED, TEMPLATES, Reason, ReasonCode
+from weave.features.vip.reasons import (
+    BY_BGP,
+    DRAINED,
+    NO_INTERFACE,
+    PARTITIONED,
+    TEMPLATES,
+    IneligibilityCode,
+    IneligibilityReason,
+)
 from weave.features.vip.report import vip_report
 from weave.names import PeerName
 from weave.wire import WireError, pack, unpack
@@ -34,7 +42,7 @@ from weave.wire import WireError, pack, unpack
 ADDRESS = ip_address("192.168.1.50")
 HOSTS = frozenset(PeerName(f"02:00:00:00:00:0{number}") for number in range(1, 6))
 READY = VipClaim()
-CONFLICT = Reason(ReasonCode.ADDRESS_CONFLICT, ("02:00:00:00:00:09",))
+CONFLICT = IneligibilityReason(IneligibilityCode.ADDRESS_CONFLICT, ("02:00:00:00:00:09",))
 
 
 def ready():
@@ -42,7 +50,7 @@ def ready():
 
 
 def test_one_host_acquires_a_vip_without_an_owner():
-    steps = [decide_action(ADDRESS, peer, ready(), HOSTS) for peer in HOSTS]
+    steps = [decide_election_action(ADDRESS, peer, ready(), HOSTS) for peer in HOSTS]
     assert sorted(step.name for step in steps) == ["ACQUIRE"] + ["NONE"] * 4
 
 
@@ -54,17 +62,19 @@ def test_addresses_are_spread_over_the_hosts():
 def test_an_owner_is_not_preempted():
     best, *_, worst = rank_candidates(ADDRESS, ready(), HOSTS)
     claims = ready() | {worst: VipClaim(1, is_owner=True)}
-    assert decide_action(ADDRESS, worst, claims, HOSTS) is ElectionAction.KEEP
-    assert decide_action(ADDRESS, best, claims, HOSTS) is ElectionAction.MONITOR
-    assert [peer for peer in HOSTS if decide_action(ADDRESS, peer, claims, HOSTS) is ElectionAction.MONITOR] == [best]
+    assert decide_election_action(ADDRESS, worst, claims, HOSTS) is ElectionAction.KEEP
+    assert decide_election_action(ADDRESS, best, claims, HOSTS) is ElectionAction.MONITOR
+    assert [
+        peer for peer in HOSTS if decide_election_action(ADDRESS, peer, claims, HOSTS) is ElectionAction.MONITOR
+    ] == [best]
 
 
 def test_an_ineligible_owner_releases_the_vip_to_the_standby():
     owner = rank_candidates(ADDRESS, ready(), HOSTS)[0]
-    claims = ready() | {owner: VipClaim(1, is_owner=True, ineligibility=DRAINED)}
-    assert decide_action(ADDRESS, owner, claims, HOSTS) is ElectionAction.RELEASE
-    claims[owner] = VipClaim(ineligibility=DRAINED)
-    assert [decide_action(ADDRESS, peer, claims, HOSTS) for peer in HOSTS].count(ElectionAction.ACQUIRE) == 1
+    claims = ready() | {owner: VipClaim(1, is_owner=True, ineligibility_reason=DRAINED)}
+    assert decide_election_action(ADDRESS, owner, claims, HOSTS) is ElectionAction.RELEASE
+    claims[owner] = VipClaim(ineligibility_reason=DRAINED)
+    assert [decide_election_action(ADDRESS, peer, claims, HOSTS) for peer in HOSTS].count(ElectionAction.ACQUIRE) == 1
 
 
 def test_host_that_returns_with_an_old_claim_gives_it_up():
@@ -72,17 +82,17 @@ def test_host_that_returns_with_an_old_claim_gives_it_up():
     claims = ready() | {old: VipClaim(1, is_owner=True)}
     claims[new] = VipClaim(next_term(claims), is_owner=True)
     assert owner_of(ADDRESS, claims) == new
-    assert decide_action(ADDRESS, old, claims, HOSTS) is ElectionAction.RELEASE
-    assert decide_action(ADDRESS, new, claims, HOSTS) is ElectionAction.KEEP
+    assert decide_election_action(ADDRESS, old, claims, HOSTS) is ElectionAction.RELEASE
+    assert decide_election_action(ADDRESS, new, claims, HOSTS) is ElectionAction.KEEP
 
 
 def test_address_moves_to_a_preferred_host_only_if_one_is_eligible():
     owner, other, *_ = rank_candidates(ADDRESS, ready(), HOSTS)
     claims = ready() | {owner: VipClaim(1, is_owner=True)}
-    assert decide_action(ADDRESS, owner, claims, HOSTS, frozenset({other})) is ElectionAction.RELEASE
-    assert decide_action(ADDRESS, other, claims, HOSTS, frozenset({other})) is ElectionAction.MONITOR
-    claims[other] = VipClaim(ineligibility=NO_INTERFACE)
-    assert decide_action(ADDRESS, owner, claims, HOSTS, frozenset({other})) is ElectionAction.KEEP
+    assert decide_election_action(ADDRESS, owner, claims, HOSTS, frozenset({other})) is ElectionAction.RELEASE
+    assert decide_election_action(ADDRESS, other, claims, HOSTS, frozenset({other})) is ElectionAction.MONITOR
+    claims[other] = VipClaim(ineligibility_reason=NO_INTERFACE)
+    assert decide_election_action(ADDRESS, owner, claims, HOSTS, frozenset({other})) is ElectionAction.KEEP
 
 
 @pytest.mark.parametrize("seed", range(50))
@@ -93,17 +103,17 @@ def test_two_hosts_never_keep_an_address_with_the_same_knowledge(seed):
         for peer in HOSTS
     }
     preferred = frozenset(rng.sample(sorted(HOSTS), rng.randrange(3)))
-    steps = {peer: decide_action(ADDRESS, peer, claims, HOSTS, preferred) for peer in HOSTS}
+    steps = {peer: decide_election_action(ADDRESS, peer, claims, HOSTS, preferred) for peer in HOSTS}
     assert sum(step in {ElectionAction.KEEP, ElectionAction.ACQUIRE} for step in steps.values()) <= 1
     assert all(
         steps[peer] is ElectionAction.RELEASE
         for peer, claim in claims.items()
-        if claim.term and peer != claimant_of(ADDRESS, claims)
+        if claim.term and peer != highest_term_claimant(ADDRESS, claims)
     )
 
 
 @pytest.mark.parametrize(
-    "claim", [READY, VipClaim(7, is_owner=True, has_default_route=True), VipClaim(ineligibility=CONFLICT)]
+    "claim", [READY, VipClaim(7, is_owner=True, has_default_route=True), VipClaim(ineligibility_reason=CONFLICT)]
 )
 @pytest.mark.parametrize("address", [ADDRESS, ip_address("fd00::50")])
 def test_claims_are_read_as_they_were_written(address, claim):
@@ -134,40 +144,47 @@ def test_malformed_claims_are_refused(key, value):
 )
 def test_older_routers_get_and_send_the_texts_that_they_compare_whatever_the_messages_say(reason, text, monkeypatch):
     monkeypatch.setitem(TEMPLATES, reason.code, "nonsense")
-    assert unpack(encode_claim(VipClaim(ineligibility=reason)))["p"] == text
-    assert decode_claim(pack({"t": 0, "h": False, "p": text})).ineligibility == reason
+    assert unpack(encode_claim(VipClaim(ineligibility_reason=reason)))["p"] == text
+    assert decode_claim(pack({"t": 0, "h": False, "p": text})).ineligibility_reason == reason
 
 
 @pytest.mark.parametrize("fields", [{}, {"c": "newer-code"}, {"c": "no-carrier", "a": []}])
 def test_a_reason_without_a_usable_code_keeps_its_text(fields):
-    assert decode_claim(pack({"t": 0, "h": False, "p": "a {text}", **fields})).ineligibility.message == "a {text}"
+    assert (
+        decode_claim(pack({"t": 0, "h": False, "p": "a {text}", **fields})).ineligibility_reason.message == "a {text}"
+    )
 
 
 def test_an_unprintable_error_is_escaped():
-    claim = VipClaim(ineligibility=Reason(ReasonCode.OTHER, ("two\nlines",)))
-    assert decode_claim(encode_claim(claim)).ineligibility.message == repr("two\nlines")
+    claim = VipClaim(ineligibility_reason=IneligibilityReason(IneligibilityCode.OTHER, ("two\nlines",)))
+    assert decode_claim(encode_claim(claim)).ineligibility_reason.message == repr("two\nlines")
 
 
 def test_a_host_entry_survives_the_wire_and_older_routers_are_not_drained():
-    entry = VipHostEntry(frozenset({"02:00:00:00:00:09"}), is_drained=True)
-    assert decode_host(encode_host(entry)) == entry
-    assert decode_host(pack({"m": []})) == VipHostEntry(frozenset(), is_drained=False)
+    entry = HostGossipEntry(frozenset({"02:00:00:00:00:09"}), is_drained=True)
+    assert decode_host_entry(encode_host_entry(entry)) == entry
+    assert decode_host_entry(pack({"m": []})) == HostGossipEntry(frozenset(), is_drained=False)
 
 
 def test_the_requests_for_a_shared_vip_are_united():
     one, other = sorted(HOSTS)[:2]
     first = VipRequest(
-        "service a", backend_hosts=frozenset({one}), owner_policy=OwnerPolicy((), ("h3",)), allows_bgp=False
+        "service a", backend_hosts=frozenset({one}), owner_policy=VipOwnerPolicy((), ("h3",)), allows_bgp=False
     )
-    second = VipRequest("service b", backend_hosts=frozenset({other}), owner_policy=OwnerPolicy(("h2",)))
+    second = VipRequest("service b", backend_hosts=frozenset({other}), owner_policy=VipOwnerPolicy(("h2",)))
     assert merge_requests([first, second]) == VipRequest(
-        "service a", frozenset(), frozenset({one, other}), frozenset(), OwnerPolicy(("h2",), ("h3",)), allows_bgp=True
+        "service a",
+        frozenset(),
+        frozenset({one, other}),
+        frozenset(),
+        VipOwnerPolicy(("h2",), ("h3",)),
+        allows_bgp=True,
     )
 
 
 def test_a_host_outside_the_subnet_advertises_the_vip_by_bgp():
     one, other = sorted(HOSTS)[:2]
-    claims = {one: VipClaim(ineligibility=BY_BGP), other: VipClaim(ineligibility=NO_INTERFACE)}
+    claims = {one: VipClaim(ineligibility_reason=BY_BGP), other: VipClaim(ineligibility_reason=NO_INTERFACE)}
     report = vip_report(ADDRESS, [], claims, frozenset({one, other}), frozenset(), {})
     assert [(host["State"], host["Reason"]) for host in report["Hosts"]] == [
         ("by BGP", ""),

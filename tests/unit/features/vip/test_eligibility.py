@@ -10,11 +10,11 @@ from weave.features.vip.eligibility import (
     HostEligibilityState,
     LanSnapshot,
     Nic,
-    default_route_ineligibility,
     forwarding_ineligibility_reason,
+    missing_default_route_reason,
 )
 from weave.features.vip.gossip import MAX_REASON_CHARACTERS
-from weave.features.vip.reasons import DRAINED, NO_INTERFACE, Reason, ReasonCode
+from weave.features.vip.reasons import DRAINED, NO_INTERFACE, IneligibilityCode, IneligibilityReason
 from weave.netlink.policy_routing import Rule
 from weave.netlink.replies import Address, KernelRoute, NetworkDevice
 
@@ -79,11 +79,14 @@ def test_a_vip_follows_its_first_source_rule_or_else_that_of_its_nic(sources: li
     ("addresses", "expected"),
     [
         (["eth0 192.168.1.2/24"], ETH0),
-        (["down0 192.168.1.3/24"], Reason(ReasonCode.NO_CARRIER, ("down0",))),
+        (["down0 192.168.1.3/24"], IneligibilityReason(IneligibilityCode.NO_CARRIER, ("down0",))),
         (["down0 192.168.1.3/24", "eth0 192.168.1.2/24"], ETH0),
         (["eth0 10.0.0.2/24"], NO_INTERFACE),
-        (["weave 192.168.1.2/24"], Reason(ReasonCode.CONTAINER_SUBNET)),
-        (["eth0 192.168.1.2/24", "wlan0 192.168.1.50/24"], Reason(ReasonCode.PERMANENT_ADDRESS, ("wlan0",))),
+        (["weave 192.168.1.2/24"], IneligibilityReason(IneligibilityCode.CONTAINER_SUBNET)),
+        (
+            ["eth0 192.168.1.2/24", "wlan0 192.168.1.50/24"],
+            IneligibilityReason(IneligibilityCode.PERMANENT_ADDRESS, ("wlan0",)),
+        ),
         (["eth0 192.168.1.50/32 expiring"], NO_INTERFACE),
         (["kube-ipvs0 192.168.1.50/32"], NO_INTERFACE),
         (["kube-ipvs0 192.168.1.50/32", "eth0 192.168.1.2/24"], ETH0),
@@ -111,7 +114,7 @@ def test_network_and_broadcast_addresses_are_reserved(own, address, expected):
 
 
 def test_a_host_knows_the_macs_of_all_its_interfaces_except_bridge_ports():
-    assert [mac[-1] for mac in lan("wlan0 192.168.1.3/24").macs] == ["3", "1", "2", "4", "5"]
+    assert [mac[-1] for mac in lan("wlan0 192.168.1.3/24").local_macs] == ["3", "1", "2", "4", "5"]
 
 
 @pytest.mark.parametrize(
@@ -119,8 +122,8 @@ def test_a_host_knows_the_macs_of_all_its_interfaces_except_bridge_ports():
     [
         (VIP, HOST, DEFAULTS, ""),
         (VIP, replace(HOST, exposed_ip_versions=frozenset({6})), (), "run `weave expose`"),
-        (VIP, replace(HOST, forwarded_ip_versions=frozenset()), (), "set net.ipv4.ip_forward=1"),
-        (VIP6, replace(HOST, forwarded_ip_versions=frozenset()), (), "first set accept_ra=2"),
+        (VIP, replace(HOST, forwarding_ip_versions=frozenset()), (), "set net.ipv4.ip_forward=1"),
+        (VIP6, replace(HOST, forwarding_ip_versions=frozenset()), (), "first set accept_ra=2"),
         (VIP, HOST, (ip_network("10.33.0.0/24"), DEFAULTS[1]), "run `weave expose net:10.33.0.0/24`"),
     ],
 )
@@ -147,9 +150,9 @@ def test_with_stateful_dhcpv6_an_on_link_route_gives_the_subnet(gateway, is_on_l
         ({4}, VipClaim(has_default_route=True), True),
         ({6}, VipClaim(has_default_route=True), False),
         ((), VipClaim(), True),
-        ((), VipClaim(ineligibility=DRAINED, has_default_route=True), True),
+        ((), VipClaim(ineligibility_reason=DRAINED, has_default_route=True), True),
     ],
 )
 def test_a_host_without_a_default_route_yields_to_an_eligible_host_with_one(default_routes, other, is_eligible):
     host = replace(HOST, default_route_ip_versions=frozenset(default_routes))
-    assert (default_route_ineligibility(VIP, host, [other]) is None) == is_eligible
+    assert (missing_default_route_reason(VIP, host, [other]) is None) == is_eligible

@@ -20,7 +20,7 @@ H1, H2, H3 = (PeerName(f"02:00:00:00:00:0{number}") for number in (1, 2, 3))
 
 
 def connection(port: int) -> NatEntry:
-    return TCP._replace(client_port=port, source_port=port, is_assured=True, key=port.to_bytes(2))
+    return TCP._replace(client_port=port, snat_port=port, is_assured=True, id_attributes=port.to_bytes(2))
 
 
 class Host:
@@ -37,7 +37,7 @@ class Host:
         self._hosts = hosts
         mesh: Any = SimpleNamespace(send=self._send, core=SimpleNamespace(peers=self._peers, nicknames=dict))
         self.handover = ConnectionHandover(mesh, name, (), run_in_thread=self._run)
-        self.handover.on_incoming.subscribe(self.incoming.extend)
+        self.handover.on_vips_incoming.subscribe(self.incoming.extend)
 
     def open(self, *ports: int) -> None:
         self.entries |= {port: connection(port) for port in ports}
@@ -56,7 +56,7 @@ class Host:
         if function is conntrack.export_entries:
             return [entry for entry in self.entries.values() if entry.original_destination in argument]
         if function is conntrack.filter_locally_masqueraded:
-            return [entry for entry in argument if entry.source == HOST]
+            return [entry for entry in argument if entry.snat_address == HOST]
         if function is conntrack.refresh_established_timeouts:
             return [entry.client_port in self.entries for entry in argument]
         if function is conntrack.delete_closed_entries:
@@ -85,7 +85,7 @@ async def test_the_second_round_sends_only_the_new_connections(hosts: list[Host]
     await owner.handover.send_conntrack_entries({VIP: {H2}})
     assert (successor.entries.keys(), successor.incoming) == (owner.entries.keys(), [VIP])
     owner.open(50000)
-    await owner.handover.send_new_entries({VIP: {H2}})
+    await owner.handover.send_new_conntrack_entries({VIP: {H2}})
     assert (successor.imported, successor.incoming, other.entries) == (len(owner.entries), [VIP], {})
 
 
@@ -127,7 +127,7 @@ async def test_a_masqueraded_connection_depends_on_the_old_host_until_the_new_ho
 ) -> None:
     owner, successor, _ = hosts
     owner.open(1)
-    owner.entries[2] = connection(2)._replace(source=HOST)
+    owner.entries[2] = connection(2)._replace(snat_address=HOST)
     await owner.handover.send_conntrack_entries({VIP: {H2}})
     assert await owner.handover.count_transit_connections() == {VIP: 1}
     del successor.entries[2]
@@ -139,7 +139,7 @@ async def test_a_vip_that_returns_ends_the_connections_that_its_owner_lacks_unle
     hosts: list[Host], autojump_clock: MockClock, is_planned: bool, remaining: list[int]
 ) -> None:
     first, interim, _ = hosts
-    first.entries = {port: connection(port)._replace(source=HOST) for port in (1, 2)}
+    first.entries = {port: connection(port)._replace(snat_address=HOST) for port in (1, 2)}
     if is_planned:
         await first.handover.send_conntrack_entries({VIP: {H2}})
     first.handover.owner_changed(VIP, H2)

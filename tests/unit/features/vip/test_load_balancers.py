@@ -12,7 +12,7 @@ from weave.api.vip import VipReport
 from weave.errors import LocalError
 from weave.features.balancing.pools import Frontend, Pool, PoolRegistry
 from weave.features.vip.election import VipRequest
-from weave.features.vip.load_balancers import LoadBalancers
+from weave.features.vip.load_balancers import LoadBalancerTracker
 from weave.features.vip.reasons import NO_CLAIM
 from weave.names import PeerName
 
@@ -51,7 +51,7 @@ class FakeVips:
     def owned_vips(self) -> frozenset[IPAddress]:
         return frozenset(self.requests)
 
-    def reports(self) -> list[VipReport]:
+    def vip_reports(self) -> list[VipReport]:
         return [
             {
                 "Address": address,
@@ -82,16 +82,16 @@ class FakeVips:
 class Host:
     def __init__(self, store: MemoryStore | None = None) -> None:
         self.store, self.vips, self.nodes = store or MemoryStore(), FakeVips(), {H1: "n1", H2: "n2"}
-        self.balancers = LoadBalancers(self.store, self.vips, self.vips, "n1", lambda: self.nodes)  # type: ignore[arg-type]
+        self.balancers = LoadBalancerTracker(self.store, self.vips, self.vips, "n1", lambda: self.nodes)  # type: ignore[arg-type]
         self.reach(H1, H2)
 
     def reach(self, *peers: PeerName) -> None:
-        handle = self.balancers.component.peers_changed
+        handle = self.balancers.component.on_peers_changed
         assert handle is not None
         handle(frozenset(peers))
 
     async def send(self, *changed: object, **more: object) -> Mapping[str, object]:
-        return await self.balancers.update(json.dumps({"changed": changed, **more}).encode())
+        return await self.balancers.update_services(json.dumps({"changed": changed, **more}).encode())
 
     def backends(self) -> dict[int, list[str]]:
         """Return where connections to each port go."""
@@ -173,7 +173,7 @@ async def test_restarted_router_keeps_serving_and_requests_a_resync() -> None:
     before = Host()
     await before.send(WEB, {**WEB, "service": "shop/old", "addresses": ["192.168.1.51"]}, begins=True, ends=True)
     after = Host(before.store)
-    await after.balancers.recover()
+    await after.balancers.load_stored_services()
     assert (after.vips.requests, after.backends()) == (before.vips.requests, before.backends())
     assert (await after.send())["complete"] is False
     assert (await after.send(WEB, begins=True, ends=True))["complete"] is True

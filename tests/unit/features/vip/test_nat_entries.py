@@ -7,14 +7,14 @@ import pytest
 from weave.features.vip.nat_entries import (
     decode_entries,
     encode_entries,
-    find_unzoned_duplicates,
+    find_br_netfilter_duplicates,
     has_same_nat,
     is_unused_imported_entry,
     needs_handover,
     needs_local_snat,
     recency_score,
     supersedes_local_entry,
-    tcp_lookup_keys,
+    tcp_tuples_and_zones,
     vip_of,
 )
 from weave.netlink.conntrack import IPPROTO_TCP, IPPROTO_UDP, TCP_CONNTRACK_ESTABLISHED, NatEntry
@@ -54,7 +54,7 @@ def test_entries_survive_the_wire() -> None:
     entries = [
         TCP,
         EGRESS,
-        TCP._replace(client_address=client, original_destination=vip, server_address=backend, source=client),
+        TCP._replace(client_address=client, original_destination=vip, server_address=backend, snat_address=client),
     ]
     assert decode_entries(encode_entries(entries)) == entries
 
@@ -84,28 +84,28 @@ def test_a_copy_supersedes_a_fresher_entry_of_bridged_frames_that_would_shadow_i
 
 def test_only_masqueraded_udp_flows_get_the_source_of_their_new_host() -> None:
     udp = TCP._replace(protocol=IPPROTO_UDP, tcp_state=0)
-    assert needs_local_snat(udp._replace(source=HOST))
-    assert not any(map(needs_local_snat, (udp, EGRESS, TCP._replace(source=HOST))))
+    assert needs_local_snat(udp._replace(snat_address=HOST))
+    assert not any(map(needs_local_snat, (udp, EGRESS, TCP._replace(snat_address=HOST))))
 
 
 def test_an_entry_without_a_source_port_matches_any_port_but_no_other_source() -> None:
-    assert has_same_nat(TCP, TCP._replace(source_port=0))
-    assert not has_same_nat(TCP, TCP._replace(source_port=1))
-    assert not has_same_nat(TCP, TCP._replace(source=HOST, source_port=0))
+    assert has_same_nat(TCP, TCP._replace(snat_port=0))
+    assert not has_same_nat(TCP, TCP._replace(snat_port=1))
+    assert not has_same_nat(TCP, TCP._replace(snat_address=HOST, snat_port=0))
 
 
 def test_the_entries_of_a_connection_include_those_of_its_bridged_frames() -> None:
     egress = EGRESS._replace(protocol=IPPROTO_TCP)
-    masqueraded = TCP._replace(source=HOST)
-    assert (egress.original_tuple, TRANSIT_ZONE) in tcp_lookup_keys(egress)
-    assert (TCP.reply_tuple, INGRESS_ZONE) in tcp_lookup_keys(TCP)
-    assert (masqueraded.reply_tuple, 0) in tcp_lookup_keys(masqueraded)
-    assert tcp_lookup_keys(EGRESS) == []
+    masqueraded = TCP._replace(snat_address=HOST)
+    assert (egress.original_tuple, TRANSIT_ZONE) in tcp_tuples_and_zones(egress)
+    assert (TCP.reply_tuple, INGRESS_ZONE) in tcp_tuples_and_zones(TCP)
+    assert (masqueraded.reply_tuple, 0) in tcp_tuples_and_zones(masqueraded)
+    assert tcp_tuples_and_zones(EGRESS) == []
 
 
 def test_an_entry_without_nat_is_a_duplicate_only_beside_a_zoned_entry() -> None:
-    request = TCP._replace(original_destination=BACKEND, port=8080)
+    request = TCP._replace(original_destination=BACKEND, original_destination_port=8080)
     reply = NatEntry(IPPROTO_TCP, BACKEND, 8080, CLIENT, 40000, CLIENT, 40000, BACKEND, 8080, False)
-    entries = [request, reply, reply._replace(source=VIP)]
-    assert find_unzoned_duplicates(entries) == []
-    assert find_unzoned_duplicates([*entries, request._replace(zone=INGRESS_ZONE)]) == [request, reply]
+    entries = [request, reply, reply._replace(snat_address=VIP)]
+    assert find_br_netfilter_duplicates(entries) == []
+    assert find_br_netfilter_duplicates([*entries, request._replace(zone=INGRESS_ZONE)]) == [request, reply]

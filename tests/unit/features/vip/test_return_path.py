@@ -1,14 +1,14 @@
 """Replies to external clients avoid hosts that no longer translate them."""
 
-from weave.features.vip.return_path import GRACEFUL_RESTART_S, RETENTION_S, UnreachableHosts
+from weave.features.vip.return_path import GRACEFUL_RESTART_S, RETENTION_S, UnreachableHostTracker
 from weave.names import PeerName
 
 H1, H2, H3 = (PeerName(f"02:00:00:00:00:0{number}") for number in (1, 2, 3))
 ALL = frozenset({H1, H2, H3})
 
 
-def without(*lost: PeerName, known: frozenset[PeerName] = ALL) -> UnreachableHosts:
-    hosts = UnreachableHosts()
+def without(*lost: PeerName, known: frozenset[PeerName] = ALL) -> UnreachableHostTracker:
+    hosts = UnreachableHostTracker()
     hosts.update(ALL, ALL, 0.0)
     hosts.update(known, ALL.difference(lost), 1.0)
     return hosts

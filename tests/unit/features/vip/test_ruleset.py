@@ -3,7 +3,7 @@
 from ipaddress import ip_address, ip_network
 
 from weave.features.balancing.pools import BackendAddress, Frontend
-from weave.features.vip.relay import find_relays, relay_tables
+from weave.features.vip.relay import ingress_relay_configs, ingress_relay_tables
 from weave.features.vip.ruleset import ReturnPathConfig, return_path_tables
 
 MAC = "02:00:00:00:00:01"
@@ -31,8 +31,8 @@ def test_nat_is_reversed_only_for_a_backend_with_one_frontend():
 def relay_rules(owner: str | None) -> str:
     hosts = {WEB1.address: "h1", WEB2.address: "h2"}
     gateways = {(f"h{number}", 4): ip_address(f"10.33.0.{number}") for number in (1, 2, 3)}
-    relays = find_relays(MEMBERS, {VIP: owner, OTHER_VIP: "h3"}, "h1", hosts, gateways)
-    return "".join(table.structure_text for table in relay_tables(relays, RANGES, "weave"))
+    relays = ingress_relay_configs(MEMBERS, {VIP: owner, OTHER_VIP: "h3"}, "h1", hosts, gateways)
+    return "".join(table.structure_text for table in ingress_relay_tables(relays, RANGES, "weave"))
 
 
 def test_orphan_replies_are_copied_to_the_owner():

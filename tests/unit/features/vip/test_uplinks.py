@@ -2,12 +2,12 @@
 
 import pytest
 
-from weave.addresses import parse_address, parse_interface, parse_network
+from weave.addresses import parse_address, parse_ip_interface, parse_network
 from weave.features.vip.uplinks import FIRST_TABLE, Uplink, find_uplinks, uplink_fwmark_table
 from weave.netlink.replies import Address, KernelRoute
 
 MAIN = 254
-ADDRESSES = [Address(2, parse_interface("198.51.100.1/24"), 0), Address(3, parse_interface("203.0.113.1/24"), 0)]
+ADDRESSES = [Address(2, parse_ip_interface("198.51.100.1/24"), 0), Address(3, parse_ip_interface("203.0.113.1/24"), 0)]
 VIP, ROUTER = parse_address("203.0.113.50"), parse_address("203.0.113.254")
 DEFAULT = KernelRoute(MAIN, parse_network("0.0.0.0/0"), parse_address("198.51.100.254"), 2, 0)
 
@@ -42,6 +42,6 @@ def test_an_address_from_dhcpv6_has_the_subnet_of_its_on_link_route() -> None:
         KernelRoute(MAIN, parse_network("2001:db8:2::/64"), None, 3, 0),
         KernelRoute(100, parse_network("::/0"), router, 3, 0),
     ]
-    addresses = [Address(3, parse_interface("2001:db8:2::1/128"), 0)]
+    addresses = [Address(3, parse_ip_interface("2001:db8:2::1/128"), 0)]
     vips = [parse_address("2001:db8:2::50")]
     assert find_uplinks(vips, (), {2: "eth0", 3: "eth1"}, addresses, routes, MAIN) == [Uplink(1, "eth1", 3, 6, router)]

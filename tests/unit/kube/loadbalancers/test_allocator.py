@@ -13,13 +13,13 @@ from weave.kube import limits
 from weave.kube.client import open_client
 from weave.kube.config import ApiConfig
 from weave.kube.informer import Informer
-from weave.kube.loadbalancers.allocator import allocator_delay_s
+from weave.kube.loadbalancers.allocator import standby_delay_s
 from weave.kube.loadbalancers.assignment import IpAssignment
 from weave.kube.loadbalancers.controller import LoadBalancerController
 from weave.kube.loadbalancers.record import KEY, encode_allocations
 from weave.kube.node.nodes import NodeView
 from weave.kube.node.options import parse_options
-from weave.kube.reflector import Upsert
+from weave.kube.reflector import ObjectUpserted
 
 
 @pytest.fixture(autouse=True)
@@ -43,7 +43,7 @@ def cluster():
 async def playing(cluster, *agents, external_range="192.168.1.50-192.168.1.52"):
     """Run the part of these nodes' agents that assigns addresses."""
     nodes = Informer(lambda value: NodeView(value["name"], "", (), is_ready=True, runs_weave=True))
-    await nodes.apply([Upsert(name, {"name": name}) for name in agents])
+    await nodes.apply([ObjectUpserted(name, {"name": name}) for name in agents])
     async with serving(cluster) as server, trio.open_nursery() as nursery:
         for name in agents:
             nursery.start_soon(_agent, server.url, name, nodes, external_range)
@@ -162,7 +162,7 @@ def node_views(**ready):
 
 def test_first_ready_nodes_assign_addresses_one_after_the_other():
     all_of = node_views(a=False, b=True, c=True, d=True, e=True)
-    assert [allocator_delay_s(name, all_of) for name in "abcde"] == [
+    assert [standby_delay_s(name, all_of) for name in "abcde"] == [
         None,
         0,
         limits.ALLOCATOR_DELAY_S,
@@ -172,11 +172,11 @@ def test_first_ready_nodes_assign_addresses_one_after_the_other():
 
 
 def test_without_a_ready_node_the_first_ones_try():
-    assert allocator_delay_s("a", node_views(a=False, b=False)) == 0
-    assert allocator_delay_s("a", {}) is None
+    assert standby_delay_s("a", node_views(a=False, b=False)) == 0
+    assert standby_delay_s("a", {}) is None
 
 
 def test_nodes_without_weave_do_not_allocate():
     virtual = {name: NodeView(name, name, (), is_ready=True, runs_weave=False) for name in "abc"}
     nodes = virtual | node_views(d=True)
-    assert [allocator_delay_s(name, nodes) for name in "abcd"] == [None, None, None, 0]
+    assert [standby_delay_s(name, nodes) for name in "abcd"] == [None, None, None, 0]

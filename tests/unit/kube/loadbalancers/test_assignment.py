@@ -25,7 +25,7 @@ def given_to(decision):
     """Return the addresses of each service as text, without its namespace."""
     return {
         key.removeprefix("shop/"): [str(address) for address in entry.addresses]
-        for key, entry in decision.record.items()
+        for key, entry in decision.assignments.items()
     }
 
 
@@ -40,10 +40,10 @@ def test_oldest_service_gets_the_first_address():
 
 
 def test_service_keeps_its_address_when_others_come_and_go():
-    record = decide(service("a"), service("b"), service("c")).record
+    record = decide(service("a"), service("b"), service("c")).assignments
     decision = decide(service("b"), service("new", created="2025-01-01T00:00:00Z"), record=record)
     assert given_to(decision) == {"b": ["192.168.1.51"], "new": ["192.168.1.50"]}
-    assert services_losing_ips(record, decision.record) == ["shop/a", "shop/c"]
+    assert services_losing_ips(record, decision.assignments) == ["shop/a", "shop/c"]
 
 
 def test_recreated_service_does_not_inherit_the_allocation():
@@ -65,7 +65,7 @@ def test_record_counts_more_than_the_status():
 def test_service_of_another_load_balancer_is_left_alone_unless_it_has_our_class():
     decision = decide(service("a", present=["203.0.113.9"]), of_our_class("b", present=["203.0.113.9"]))
     assert given_to(decision) == {"b": ["192.168.1.50"]}
-    assert decision.foreign_services == {"shop/a"}
+    assert decision.other_load_balancer_services == {"shop/a"}
     assert "203.0.113.9 from another load balancer" in decision.errors["shop/a"]
 
 
@@ -75,7 +75,7 @@ def test_requested_address_is_not_given_to_others_first():
 
 
 def test_requested_address_that_another_has_is_refused_with_its_name():
-    record = decide(service("a")).record
+    record = decide(service("a")).assignments
     decision = decide(service("a"), service("b", **wants("192.168.1.50")), record=record)
     assert given_to(decision) == {"a": ["192.168.1.50"]}
     assert "cannot allocate 192.168.1.50: service shop/a uses the IP" in decision.errors["shop/b"]
@@ -83,12 +83,12 @@ def test_requested_address_that_another_has_is_refused_with_its_name():
 
 def test_requested_address_outside_the_range_is_refused_with_the_range():
     decision = decide(service("a", **wants("192.168.1.99")))
-    assert not decision.record
+    assert not decision.assignments
     assert "not in EXTERNAL_RANGE (192.168.1.50-192.168.1.52)" in decision.errors["shop/a"]
 
 
 def test_service_keeps_its_address_while_a_new_request_cannot_be_met():
-    record = decide(service("a"), service("b")).record
+    record = decide(service("a"), service("b")).assignments
     decision = decide(service("a", **wants("192.168.1.51")), service("b"), record=record)
     assert given_to(decision) == given_to(decide(service("a"), service("b")))
     assert decision.errors["shop/a"].endswith("the service keeps 192.168.1.50")
@@ -96,7 +96,7 @@ def test_service_keeps_its_address_while_a_new_request_cannot_be_met():
 
 
 def test_address_outside_a_changed_range_is_replaced():
-    record = decide(service("a")).record
+    record = decide(service("a")).assignments
     decision = decide(service("a", present=["192.168.1.50"]), record=record, ranges=parse_ranges("10.0.0.1"))
     assert given_to(decision) == {"a": ["10.0.0.1"]}
 
@@ -129,7 +129,7 @@ def test_sharing_needs_the_same_key_other_ports_and_the_same_pods_if_traffic_is_
         (service("b", **wants("192.168.1.50", **SHARED)), "already uses port 80/tcp"),
         (service("b", **wants("192.168.1.50", **SHARED), ports=(443,)), "only services with the same selector"),
     ):
-        assert why in decide(first, other, record=decide(first).record).errors["shop/b"]
+        assert why in decide(first, other, record=decide(first).assignments).errors["shop/b"]
     same = service(
         "b", **wants("192.168.1.50", **SHARED), ports=(443,), externalTrafficPolicy="Local", selector={"app": "a"}
     )
@@ -141,10 +141,10 @@ def test_sharing_needs_the_same_key_other_ports_and_the_same_pods_if_traffic_is_
 def test_conflict_after_a_change_is_reported_and_moves_no_address(change, annotations):
     common = {"annotations": annotations, "present": ["192.168.1.50"]}
     other = service("b", ports=(443,), **common)
-    record = decide(service("a", **common), other).record
+    record = decide(service("a", **common), other).assignments
     for known in (record, {}):
         decision = decide(service("a", **common | change), other, record=known)
-        assert decision.record == record
+        assert decision.assignments == record
         assert decision.errors["shop/b"].startswith("conflict over 192.168.1.50: service shop/a")
 
 
@@ -153,7 +153,7 @@ def test_address_of_another_load_balancer_is_not_assigned():
     decision = decide(service("a"), service("b", **wants("192.168.1.50")), reserved=reserved)
     assert given_to(decision) == {"a": ["192.168.1.51"]}
     assert "service shop/other of another load balancer uses the IP" in decision.errors["shop/b"]
-    kept = decide(service("a"), record=decide(service("a")).record, reserved=reserved)
+    kept = decide(service("a"), record=decide(service("a")).assignments, reserved=reserved)
     assert kept.errors["shop/a"].endswith("the service keeps 192.168.1.50")
 
 
@@ -173,14 +173,14 @@ def test_service_gets_an_address_only_from_the_pool_that_it_names():
 
 
 def test_named_pool_is_used_only_on_request():
-    assert "shop/d" not in with_pools(*map(service, "abcd")).record
+    assert "shop/d" not in with_pools(*map(service, "abcd")).assignments
     assert given_to(with_pools(service("a", **wants("10.0.0.1")))) == {"a": ["10.0.0.1"]}
     assert given_to(with_pools(service("a", present=["10.0.0.1"]))) == {"a": ["10.0.0.1"]}
 
 
 def test_service_moves_to_its_pool_once_the_pool_exists():
-    record = decide(service("a")).record
-    assert decide(service("a", annotations=INTERNAL), record=record).record == record
+    record = decide(service("a")).assignments
+    assert decide(service("a", annotations=INTERNAL), record=record).assignments == record
     assert given_to(with_pools(service("a", annotations=INTERNAL), record=record)) == {"a": ["10.0.0.1"]}
 
 
@@ -194,7 +194,7 @@ def test_cilium_sharing_key_crosses_namespaces_only_if_both_services_allow_it(fi
         )
         for namespace, port, allowed in (("a", 80, first), ("b", 443, second))
     }
-    record = assign_external_ips(read_requests(services, is_default_class=True), {}, RANGE).record
+    record = assign_external_ips(read_requests(services, is_default_class=True), {}, RANGE).assignments
     assert len({entry.addresses for entry in record.values()}) == count
 
 
@@ -245,11 +245,11 @@ def test_no_new_allocation_shares_a_port_silently_and_the_record_is_stable(befor
         decision = assign_external_ips(requests, record, BOTH)
         used = [
             (address, port)
-            for key, entry in decision.record.items()
+            for key, entry in decision.assignments.items()
             for address in entry.addresses
             for port in requests[key].ports
         ]
-        for key, entry in decision.record.items():
+        for key, entry in decision.assignments.items():
             contested = {
                 address
                 for address in entry.addresses
@@ -258,5 +258,5 @@ def test_no_new_allocation_shares_a_port_silently_and_the_record_is_stable(befor
             }
             assert contested <= {*requests[key].current_ips, *(record[key].addresses if key in record else ())}
             assert not contested or "conflict over" in decision.errors[key]
-        assert assign_external_ips(requests, decision.record, BOTH).record == decision.record
-        record = decision.record
+        assert assign_external_ips(requests, decision.assignments, BOTH).assignments == decision.assignments
+        record = decision.assignments

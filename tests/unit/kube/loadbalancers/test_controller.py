@@ -7,7 +7,7 @@ from tests.unit.kube.loadbalancers.test_destinations import a_slice, endpoint
 from tests.unit.kube.server import Reply, until
 from tests.unit.kube.test_agent import Scene
 from weave.cni.reading import JsonFields
-from weave.features.vip.load_balancer_spec import read_service, vip_requests
+from weave.features.vip.load_balancer_spec import parse_service, vip_requests
 from weave.kube import limits
 from weave.kube.node.nodes import EXCLUDE_LABEL
 
@@ -92,5 +92,5 @@ async def test_labelled_node_is_an_excluded_owner_unless_all_nodes_are_labelled(
     async with scene.playing():
         await until(lambda: scene.control.load_balancers.is_complete)
     [document] = scene.control.load_balancers.told.values()
-    [request] = vip_requests([read_service(JsonFields(document))], {}).values()
-    assert request.owner_policy.excluded == excluded
+    [request] = vip_requests([parse_service(JsonFields(document))], {}).values()
+    assert request.owner_policy.excluded_hosts == excluded

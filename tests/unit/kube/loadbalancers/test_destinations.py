@@ -8,7 +8,7 @@ from weave.kube.limits import ROUTER_MESSAGE_BYTES
 from weave.kube.loadbalancers.destinations import MAX_BACKENDS, load_balancer_service_json, service_documents
 from weave.kube.loadbalancers.endpoints import read_slice
 from weave.kube.loadbalancers.pool_config import PoolConfig
-from weave.kube.reflector import ObjectDeleted, Upsert
+from weave.kube.reflector import ObjectDeleted, ObjectUpserted
 
 OFFER = PoolConfig(parse_ranges("192.168.1.50-192.168.1.52"), is_default_class=True)
 PODS = (ip_network("10.32.0.0/12"),)
@@ -100,10 +100,10 @@ def test_document_of_a_large_service_is_bounded():
 
 
 async def test_slices_are_indexed_by_their_service():
-    slices = Informer(read_slice, index=lambda each: each.service)
-    await slices.apply([Upsert("shop/s", a_slice(endpoint("10.32.0.5")))])
+    slices = Informer(read_slice, index=lambda each: each.service_key)
+    await slices.apply([ObjectUpserted("shop/s", a_slice(endpoint("10.32.0.5")))])
     assert len(slices.lookup_by_index("shop/web")) == 1
-    await slices.apply([Upsert("shop/s", a_slice(endpoint("10.32.0.5"), of="db"))])
+    await slices.apply([ObjectUpserted("shop/s", a_slice(endpoint("10.32.0.5"), of="db"))])
     assert (len(slices.lookup_by_index("shop/web")), len(slices.lookup_by_index("shop/db"))) == (0, 1)
     await slices.apply([ObjectDeleted("shop/s")])
     assert slices.lookup_by_index("shop/db") == []

@@ -9,10 +9,10 @@ def options(**environ):
 
 
 def test_services_get_addresses_only_if_there_is_a_range():
-    assert not options().external_pools.ranges
-    offer = options(EXTERNAL_RANGE="192.168.1.50-192.168.1.60").external_pools
-    assert (str(offer.ranges), offer.is_default_class) == ("192.168.1.50-192.168.1.60", True)
-    assert not options(LOAD_BALANCER_DEFAULT="0").external_pools.is_default_class
+    assert not options().external_ip_pools.default_ranges
+    offer = options(EXTERNAL_RANGE="192.168.1.50-192.168.1.60").external_ip_pools
+    assert (str(offer.default_ranges), offer.is_default_class) == ("192.168.1.50-192.168.1.60", True)
+    assert not options(LOAD_BALANCER_DEFAULT="0").external_ip_pools.is_default_class
 
 
 @pytest.mark.parametrize(
@@ -37,7 +37,7 @@ def test_invalid_range_is_refused_with_the_reason(text, why):
     ],
 )
 def test_released_name_of_the_variable_keeps_working(environ):
-    assert str(options(**environ).external_pools.ranges) == "192.168.1.50"
+    assert str(options(**environ).external_ip_pools.default_ranges) == "192.168.1.50"
 
 
 def test_conflicting_values_under_both_names_are_refused():
@@ -53,14 +53,14 @@ def test_error_names_the_variable_that_was_set():
 def test_named_pools_are_separated_by_semicolons_or_lines():
     offer = options(
         EXTERNAL_POOLS=" Internal = 10.0.0.1, fd00::1;\r\npublic=192.0.2.0/30\r\ndmz=10.0.0.2\n"
-    ).external_pools
-    assert {name: str(pool) for name, pool in offer.pools.items()} == {
+    ).external_ip_pools
+    assert {name: str(pool) for name, pool in offer.named_pools.items()} == {
         "internal": "10.0.0.1, fd00::1",
         "public": "192.0.2.0-192.0.2.3",
         "dmz": "10.0.0.2",
     }
     assert offer.all_ranges
-    assert not offer.ranges
+    assert not offer.default_ranges
 
 
 @pytest.mark.parametrize(

@@ -61,4 +61,4 @@ def test_object_with_fields_of_wrong_types_is_read_as_one_without_them(broken):
     from weave.kube.loadbalancers.requests import read_requests
 
     request = read_requests({"shop/a": broken}, is_default_class=True)["shop/a"]
-    assert (request.families, request.ports, request.current_ips) == ((4,), frozenset(), ())
+    assert (request.ip_families, request.ports, request.current_ips) == ((4,), frozenset(), ())

@@ -13,7 +13,7 @@ from weave.kube.names.corefile import (
     add_stub_zone,
     imports_custom_servers,
     remove_stub_zone,
-    render_custom_file,
+    render_coredns_custom_file,
     reverse_zones,
 )
 
@@ -100,7 +100,7 @@ def test_port_binding_and_domain_are_those_of_the_main_block() -> None:
 
 
 def test_changed_servers_replace_the_stub_zone() -> None:
-    other = StubZone("names.example", STUB.ranges, ("169.254.1.1",))
+    other = StubZone("names.example", STUB.pod_ranges, ("169.254.1.1",))
     assert add_stub_zone(add_stub_zone(KUBEADM, other), STUB) == add_stub_zone(KUBEADM, STUB)
 
 
@@ -131,7 +131,7 @@ def test_a_zone_of_another_port_does_not_count() -> None:
 
 def test_a_zone_in_an_imported_file_counts() -> None:
     assert "weave.local" not in add_stub_zone(KUBEADM, STUB, ["192.0.2.1 node1\n", BY_HAND])
-    assert "weave.local" not in render_custom_file(K3S, STUB, [BY_HAND])
+    assert "weave.local" not in render_coredns_custom_file(K3S, STUB, [BY_HAND])
 
 
 @pytest.mark.parametrize(("corefile", "expected"), [(K3S, True), (AKS, True), (KUBEADM, False), (EDITED, False)])
@@ -140,7 +140,7 @@ def test_custom_servers_are_imported_by_some(corefile: str, expected: bool) -> N
 
 
 def test_custom_file_contains_only_the_stub_zone() -> None:
-    assert render_custom_file(K3S, STUB) == KUBEADM_SECTION.replace("        ttl 30\n", "")
+    assert render_coredns_custom_file(K3S, STUB) == KUBEADM_SECTION.replace("        ttl 30\n", "")
 
 
 @pytest.mark.parametrize("corefile", [". \nforward . 1.1.1.1\n", ".:53 {\n  errors\n", "{\n}\n", ". {\n } }\n"])
@@ -203,6 +203,6 @@ def test_reverse_zones(network: str, zones: list[str]) -> None:
 
 def test_a_named_cluster_also_forwards_clusterset_local_unless_the_corefile_serves_it():
     corefile = ".:53 {\n    kubernetes cluster.local\n}\n"
-    stub = StubZone("weave.local", (), ("169.254.253.53",), has_clusterset=True)
+    stub = StubZone("weave.local", (), ("169.254.253.53",), forwards_clusterset_domain=True)
     assert "\nweave.local:53 clusterset.local:53 {\n" in add_stub_zone(corefile, stub)
     assert "\nweave.local:53 {\n" in add_stub_zone(f"clusterset.local:53 {{\n    whoami\n}}\n{corefile}", stub)

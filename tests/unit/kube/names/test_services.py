@@ -4,14 +4,14 @@ import pytest
 
 from tests.unit.dns.cluster.test_zone import answer
 from weave.dns import rtypes
-from weave.dns.cluster.services import parse_service_changes, read_service
+from weave.dns.cluster.services import parse_service, parse_service_changes
 from weave.dns.cluster.zone import ClusterZone
 from weave.dns.labels import labels_of
 from weave.kube import limits
 from weave.kube.delta import delta_messages
 from weave.kube.names.controller import ClusterDnsSync
 from weave.kube.names.services import service_to_dns_document
-from weave.kube.reflector import InitialListDone, ObjectDeleted, Upsert
+from weave.kube.reflector import InitialListDone, ObjectDeleted, ObjectUpserted
 
 PORTS = [{"name": "http", "protocol": "TCP", "port": 80}, {"port": 81}]
 
@@ -31,8 +31,10 @@ def part(name="web-1", address="10.32.0.5", service="web", **endpoint):
 
 async def cluster(*slices, **spec):
     made = ClusterDnsSync(router=None)
-    await made.services.apply([Upsert("shop/web", service(**spec)), InitialListDone()])
-    await made.slices.apply([*(Upsert(f"shop/{each['metadata']['name']}", each) for each in slices), InitialListDone()])
+    await made.services.apply([ObjectUpserted("shop/web", service(**spec)), InitialListDone()])
+    await made.slices.apply(
+        [*(ObjectUpserted(f"shop/{each['metadata']['name']}", each) for each in slices), InitialListDone()]
+    )
     return made
 
 
@@ -58,7 +60,7 @@ async def test_endpoints_of_a_headless_service_come_from_all_its_slices():
         part(), part("web-2", "10.32.0.6"), part("web-3", "10.32.0.7", conditions={"ready": False}), clusterIP="None"
     )
     zone = ClusterZone("cluster.local", [])
-    zone.put("shop/web", read_service(made.desired_documents()["shop/web"]))
+    zone.put("shop/web", parse_service(made.desired_documents()["shop/web"]))
     assert answer(zone, "web.shop.svc") == ["A 10.32.0.5", "A 10.32.0.6"]
     assert answer(zone, "10-32-0-5.web.shop.svc") == ["A 10.32.0.5"]
 

@@ -54,7 +54,7 @@ def scene(tmp_path):
 @pytest.mark.slow
 async def test_router_learns_of_each_pod_and_again_after_its_restart(scene):
     async with scene.playing():
-        pods = scene.control.pods
+        pods = scene.control.pod_interfaces
         await until(lambda: len(pods.told) == 2)
         assert pods.told["shop/db"] == {"pod": "shop/db", "uid": "1-db", "labels": NO_LABELS}
         [interface] = pods.told["shop/web"]["interfaces"]
@@ -97,7 +97,7 @@ async def test_missing_crd_is_created(scene):
 
     del scene.cluster.others[DEFINITIONS]
     async with scene.playing(script):
-        await until(lambda: scene.control.pods.told.get("shop/web", {}).get("interfaces"))
+        await until(lambda: scene.control.pod_interfaces.told.get("shop/web", {}).get("interfaces"))
     assert created == [json.loads(json.dumps(CRD))]
 
 
@@ -112,9 +112,9 @@ async def test_only_the_weave_annotations_apply_with_multus_or_when_networks_are
     else:
         scene.configure(NETWORKS="0")
     async with scene.playing():
-        await until(lambda: scene.control.pods.is_complete)
-        assert scene.control.pods.is_used
-        assert scene.control.pods.told["shop/web"] == {
+        await until(lambda: scene.control.pod_interfaces.is_complete)
+        assert scene.control.pod_interfaces.is_used
+        assert scene.control.pod_interfaces.told["shop/web"] == {
             "pod": "shop/web",
             "uid": "1-web",
             "labels": NO_LABELS,
@@ -129,15 +129,15 @@ async def test_only_the_weave_annotations_apply_with_multus_or_when_networks_are
 async def test_pod_is_not_reported_before_its_namespace_is_known(scene):
     scene.cluster.others["/api/v1/namespaces"] = []
     async with scene.playing():
-        await until(lambda: scene.control.pods.is_complete)
-        assert scene.control.pods.told == {}
+        await until(lambda: scene.control.pod_interfaces.is_complete)
+        assert scene.control.pod_interfaces.told == {}
 
 
 @pytest.mark.slow
 async def test_unreadable_definitions_delay_only_the_pods_that_select_networks(scene):
     async with scene.playing(lambda request: Reply(403, {}) if request.path == DEFINITIONS else scene.cluster(request)):
-        await until(lambda: scene.control.pods.is_complete)
-        assert list(scene.control.pods.told) == ["shop/db"]
+        await until(lambda: scene.control.pod_interfaces.is_complete)
+        assert list(scene.control.pod_interfaces.told) == ["shop/db"]
 
 
 @pytest.mark.slow
@@ -170,7 +170,7 @@ async def test_label_changes_reach_the_router_and_stay_during_an_api_server_outa
         events[path].append(json.dumps({"type": "MODIFIED", "object": changed}).encode() + b"\n")
 
     def sent():
-        return scene.control.pods.told.get("shop/db", {}).get("labels")
+        return scene.control.pod_interfaces.told.get("shop/db", {}).get("labels")
 
     async with scene.playing(script):
         relabel(pods, a_pod("db"), {f"key{number}": "" for number in range(MAX_LABELS + 1)})
@@ -181,5 +181,5 @@ async def test_label_changes_reach_the_router_and_stay_during_an_api_server_outa
         await until(lambda: sent() == last)
         cluster.is_down = True
         await until(lambda: set(failed) == {pods, namespaces})
-        scene.control.pods.told, scene.control.pods.is_complete = {}, False
+        scene.control.pod_interfaces.told, scene.control.pod_interfaces.is_complete = {}, False
         await until(lambda: sent() == last)

@@ -95,7 +95,7 @@ def test_json_passes_requested_values_to_the_plugins():
         "infiniband-guid": "c2:11:22:33:44:55:66:77",
     }
     [extra] = interfaces(json.dumps([wish]))
-    assert extra.capabilities == {
+    assert extra.capability_args == {
         "ips": wish["ips"],
         "mac": wish["mac"],
         "bandwidth": wish["bandwidth"],

@@ -10,11 +10,11 @@ from hypothesis import strategies as st
 
 from tests.unit.mesh.dialing.peers import name
 from weave.mesh.dialing.neighbours import (
-    desired_links,
     max_full_mesh_size,
     nearest_ring_peers,
     peers_in_ring_order,
     replacement_neighbours,
+    skip_graph_neighbours,
 )
 from weave.names import PeerName
 
@@ -28,7 +28,7 @@ def some_peers(count: int, seed: int) -> list[PeerName]:
 
 def graph_of(peers: Iterable[PeerName]) -> Graph:
     all_peers = list(peers)
-    return {peer: set(desired_links(nearest_ring_peers(peer, all_peers))) for peer in all_peers}
+    return {peer: set(skip_graph_neighbours(nearest_ring_peers(peer, all_peers))) for peer in all_peers}
 
 
 def distances(graph: Graph, start: PeerName) -> dict[PeerName, int]:
@@ -88,7 +88,7 @@ def test_result_does_not_depend_on_the_order_of_the_peers() -> None:
 def test_ring_of_all_peers_comes_first() -> None:
     peers = some_peers(100, seed=4)
     order = peers_in_ring_order(peers[0], peers)
-    assert set(desired_links(nearest_ring_peers(peers[0], peers))[:4]) == {*order[:2], *order[-2:]}
+    assert set(skip_graph_neighbours(nearest_ring_peers(peers[0], peers))[:4]) == {*order[:2], *order[-2:]}
 
 
 def test_no_replacement_while_all_neighbours_are_reachable() -> None:

@@ -10,7 +10,7 @@ from weave.connection_failures import ConnectionFailure, FailureCode
 from weave.mesh.dialing.attempts import NO_ADDRESS_TIMEOUT_S, RESTART_REFUSALS
 from weave.mesh.dialing.backoff import LONGEST_RETRY_S
 from weave.mesh.dialing.discovery import DIAL_DELAY_HIGH_S, DIAL_DELAY_LOW_S, LOST_FOR_S
-from weave.mesh.dialing.neighbours import desired_links, nearest_ring_peers, replacement_neighbours
+from weave.mesh.dialing.neighbours import nearest_ring_peers, replacement_neighbours, skip_graph_neighbours
 from weave.mesh.dialing.planner import DIAL_LIMIT_S, SURPLUS_AFTER_S, DialPlan, DialPlanner, PlannerConfig
 from weave.names import PeerName
 
@@ -34,7 +34,9 @@ def knowing(*numbers: int, me: int = 1, **config: int) -> DialPlanner:
 def settled(*, me: int = 1) -> tuple[DialPlanner, list[int]]:
     """A peer of a large mesh that is connected to all its neighbours, by connections of its own making."""
     made = knowing(*MANY, me=me)
-    neighbours = [number(peer) for peer in desired_links(nearest_ring_peers(name(me), [name(each) for each in MANY]))]
+    neighbours = [
+        number(peer) for peer in skip_graph_neighbours(nearest_ring_peers(name(me), [name(each) for each in MANY]))
+    ]
     made.plan(0.0)
     for each in neighbours:
         made.on_connect(each, name(each), address(each), True, address(each), 0.0)
@@ -45,7 +47,7 @@ def settled(*, me: int = 1) -> tuple[DialPlanner, list[int]]:
 def replaceable() -> int:
     """A neighbour of peer 1 whose ring needs a new link when it is gone."""
     sides = nearest_ring_peers(name(1), [name(each) for each in MANY])
-    return number(next(peer for peer in desired_links(sides) if replacement_neighbours(sides, {peer})))
+    return number(next(peer for peer in skip_graph_neighbours(sides) if replacement_neighbours(sides, {peer})))
 
 
 def test_lower_name_dials_at_once() -> None:
@@ -77,13 +79,13 @@ def test_small_mesh_is_a_full_mesh() -> None:
 
 def test_large_mesh_is_sparse() -> None:
     one = knowing(*MANY, parallel_dials=1000)
-    wanted = desired_links(nearest_ring_peers(name(1), [name(each) for each in MANY]))
+    wanted = skip_graph_neighbours(nearest_ring_peers(name(1), [name(each) for each in MANY]))
     assert set(one.plan(0.0).addresses_to_dial) == {address(number(peer)) for peer in wanted}
 
 
 def test_the_size_of_a_full_mesh_is_configurable() -> None:
-    assert len(knowing(*range(2, 21), parallel_dials=100, full_mesh_peers=20).plan(0.0).addresses_to_dial) == 19
-    assert len(knowing(*range(2, 22), parallel_dials=100, full_mesh_peers=20).plan(0.0).addresses_to_dial) < 19
+    assert len(knowing(*range(2, 21), parallel_dials=100, max_full_mesh_peers=20).plan(0.0).addresses_to_dial) == 19
+    assert len(knowing(*range(2, 22), parallel_dials=100, max_full_mesh_peers=20).plan(0.0).addresses_to_dial) < 19
 
 
 def test_all_addresses_are_tried_before_the_backoff() -> None:
@@ -166,7 +168,7 @@ def test_forget_drops_a_neighbour_that_left_the_mesh() -> None:
     one.plan(1.0)
     one.on_disconnect(1, ConnectionFailure("no route"), 100.0)
     one.set_known_peers({}, 100.0)
-    one.forget([address(2)], 100.0)
+    one.forget_addresses([address(2)], 100.0)
     assert one.plan(200.0) == DialPlan()
 
 
@@ -174,7 +176,7 @@ def test_forget_drops_a_discovered_address_until_its_peer_left() -> None:
     one = knowing(2)
     one.plan(0.0)
     one.on_dial_failure(address(2), ConnectionFailure("no route"), True, 1.0)
-    one.forget([address(2)], 2.0)
+    one.forget_addresses([address(2)], 2.0)
     assert one.plan(1e3) == DialPlan()
     assert one.targets() == []
     one.set_known_peers({}, 2e3)
@@ -184,10 +186,10 @@ def test_forget_drops_a_discovered_address_until_its_peer_left() -> None:
 
 def test_connect_reverts_a_forget() -> None:
     one = knowing(2)
-    one.forget([address(2)], 0.0)
+    one.forget_addresses([address(2)], 0.0)
     one.add_targets([address(2)], 1.0)
     assert one.plan(1.0).addresses_to_dial == (address(2),)
-    one.forget([address(2)], 2.0)
+    one.forget_addresses([address(2)], 2.0)
 
 
 def test_discovery_leaves_an_address_to_the_user_target() -> None:

@@ -46,7 +46,7 @@ class Driver:
 
     def ask(self, kind: str, addresses: list[str]) -> None:
         if kind == "forget":
-            self.planner.forget(addresses, self.now)
+            self.planner.forget_addresses(addresses, self.now)
             self.user -= set(addresses)
             return
         self.planner.add_targets(addresses, self.now, replace=kind == "replace")

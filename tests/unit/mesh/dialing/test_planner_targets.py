@@ -79,10 +79,10 @@ def test_failure_is_shown_with_its_reason_and_retried() -> None:
     one.on_dial_failure(KEY, ConnectionFailure("connection refused"), True, 1.0)
     (view,) = one.targets()
     assert (view.state, view.state_reason) == ("failed", "connection refused")
-    assert view.next_retry is not None
+    assert view.next_retry_at is not None
     assert view.describe(1.0).startswith("connection refused; retry in ")
     assert one.plan(1.0).addresses_to_dial == ()
-    assert one.next_plan_at() == view.next_retry
+    assert one.next_plan_at() == view.next_retry_at
     assert one.plan(one.next_plan_at()).addresses_to_dial == (KEY,)
     assert state(one) == ["retrying"]
 
@@ -93,7 +93,7 @@ def test_permanent_failure_is_not_retried_until_connect() -> None:
     one.on_dial_failure(KEY, ConnectionFailure("this is ourselves"), False, 1.0)
     assert one.plan(1e6) == DialPlan()
     assert one.next_plan_at() == inf
-    assert one.targets()[0].next_retry is None
+    assert one.targets()[0].next_retry_at is None
     assert "not retried" in one.targets()[0].describe(1.0)
     one.add_targets([HOST], 1e6)
     assert one.plan(1e6).addresses_to_dial == (KEY,)
@@ -187,7 +187,7 @@ def test_replace_drops_the_other_targets() -> None:
 def test_forgotten_target_is_not_dialled_and_its_late_answer_is_ignored() -> None:
     one = with_target()
     one.plan(0.0)
-    one.forget(["10.0.0.2:6783", "no address!"], 1.0)
+    one.forget_addresses(["10.0.0.2:6783", "no address!"], 1.0)
     one.on_dial_failure(KEY, ConnectionFailure("refused"), True, 2.0)
     assert one.targets() == []
     assert one.plan(1e6) == DialPlan()
@@ -197,7 +197,7 @@ def test_forget_keeps_the_connection() -> None:
     one = with_target()
     one.plan(0.0)
     one.on_connect(1, name(2), KEY, True, KEY, 1.0)
-    one.forget([HOST], 2.0)
+    one.forget_addresses([HOST], 2.0)
     assert one.plan(1e6) == DialPlan()
 
 

@@ -76,7 +76,7 @@ def feed(handshake: Handshake, data: bytes, size: int | None = None) -> tuple[by
             output += handshake.receive(piece)
     except HandshakeRefused as refusal:
         return output + refusal.reply, refusal
-    return output, handshake.established
+    return output, handshake.result
 
 
 @dataclass

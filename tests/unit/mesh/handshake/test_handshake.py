@@ -24,7 +24,7 @@ def test_two_ends_learn_each_other_and_talk(size: int | None) -> None:
     assert there.hello == End(ALICE).hello()
     assert there.session.receive(here.session.encrypt(b"ping")) == [b"ping"]
     assert here.session.receive(there.session.encrypt(b"pong")) == [b"pong"]
-    assert (here.unread_bytes, there.unread_bytes, here.protocol, there.protocol) == (b"", b"", 3, 3)
+    assert (here.unread_bytes, there.unread_bytes, here.protocol_version, there.protocol_version) == (b"", b"", 3, 3)
 
 
 def test_open_mesh_connects_without_password() -> None:
@@ -35,11 +35,11 @@ def test_what_follows_the_last_record_is_left_over() -> None:
     initiator, responder = End(ALICE).handshake(initiator=True), End(BOB).handshake(initiator=False)
     reply = initiator.receive(responder.receive(initiator.start()))
     verdict = responder.receive(reply)
-    assert responder.established is not None
-    early = responder.established.session.encrypt(b"early")
+    assert responder.result is not None
+    early = responder.result.session.encrypt(b"early")
     assert initiator.receive(verdict + early) == b""
-    assert initiator.established is not None
-    assert initiator.established.session.receive(initiator.established.unread_bytes) == [b"early"]
+    assert initiator.result is not None
+    assert initiator.result.session.receive(initiator.result.unread_bytes) == [b"early"]
     with pytest.raises(LocalError):
         initiator.receive(b"more")
 
@@ -141,7 +141,7 @@ VERSIONS = [((3, 3), (3, 4), 3), ((3, 5), (2, 4), 4), ((1, 255), (3, 7), 7)]
 def test_highest_common_version_is_chosen(one: tuple[int, int], other: tuple[int, int], agreed: int) -> None:
     for first, second in ((one, other), (other, one)):
         here, there = established(End(ALICE, versions=first), End(BOB, versions=second))
-        assert (here.protocol, there.protocol) == (agreed, agreed)
+        assert (here.protocol_version, there.protocol_version) == (agreed, agreed)
 
 
 def test_newer_version_with_unknown_fields_connects() -> None:

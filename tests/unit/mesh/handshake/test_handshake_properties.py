@@ -38,7 +38,7 @@ def test_overlapping_version_ranges_connect(one: tuple[int, int], other: tuple[i
         return
     assert isinstance(seen.initiator, HandshakeResult)
     assert isinstance(seen.responder, HandshakeResult)
-    assert seen.initiator.protocol == seen.responder.protocol == max(common)
+    assert seen.initiator.protocol_version == seen.responder.protocol_version == max(common)
 
 
 @pytest.mark.slow

@@ -12,17 +12,10 @@ from random import Random
 from weave.names import PeerName
 from weave.net.crypt.candidates import KernelCapabilities, KernelTunnel, TunnelSupport, build_tunnel_support
 from weave.net.crypt.core import AdoptedTunnels, EncryptedTunnelCore
-from weave.net.crypt.effects import (
-    Effect,
-    InstallIpsecSa,
-    ReconcileKernel,
-    RemoveAssociation,
-    SendKeyMessage,
-    SendProbe,
-)
+from weave.net.crypt.effects import Effect, InstallIpsecSa, ReconcileKernel, SendKeyMessage, SendProbe, UninstallIpsecSa
 from weave.net.crypt.key_effects import LocalIdentity
 from weave.net.crypt.key_messages import UnderlayAddressPair
-from weave.net.crypt.keys import inner_address, wireguard_keys
+from weave.net.crypt.keys import inner_address, wireguard_key_pair
 from weave.net.crypt.peer import LocalTunnelConfig, TunnelPeer
 from weave.net.wireguard.plan import DesiredWireGuardPeer
 from weave.netlink.xfrm import SecurityAssociation
@@ -77,7 +70,7 @@ class Hosts:
         return B if name == A else A
 
     def claim(self, name: PeerName) -> TunnelSupport:
-        return build_tunnel_support(self.abilities[name], wireguard_keys(STATIC[name].private).public, 6785, 6786)
+        return build_tunnel_support(self.abilities[name], wireguard_key_pair(STATIC[name].private).public, 6785, 6786)
 
     def start(self, name: PeerName, *, reboot: bool = True) -> None:
         """Start a host's router; without `reboot` it finds its kernel as it was."""
@@ -93,7 +86,7 @@ class Hosts:
         )
         core = EncryptedTunnelCore(
             host,
-            wireguard_keys(STATIC[name].private),
+            wireguard_key_pair(STATIC[name].private),
             found,
             rng=Random(self.rng.random()),
             entropy=self.rng.randbytes,
@@ -123,11 +116,11 @@ class Hosts:
                         self._post(peer, payload)
                 case InstallIpsecSa(_, association):
                     node.associations[association.destination, association.spi] = association
-                case RemoveAssociation(association):
+                case UninstallIpsecSa(association):
                     node.associations.pop((association.destination, association.spi), None)
                 case ReconcileKernel():
                     desired = node.core.desired_wireguard()
-                    kept = {key: peer for key, peer in node.wireguard.items() if key in desired.preserved_keys}
+                    kept = {key: peer for key, peer in node.wireguard.items() if key in desired.preserved_peer_keys}
                     node.wireguard = kept | {peer.public_key: peer for peer in desired.peers}
                     adopted = {
                         pair: spi for pair, spi in node.esp_in_use.items() if pair in node.core.adopted_ipsec_pairs()

@@ -11,10 +11,10 @@ from random import Random
 
 from weave.names import PeerName
 from weave.net.crypt.key_effects import (
+    ActivateKeyEpoch,
     ActivateOutboundSa,
     AddIpsecSa,
     Effect,
-    KeysAgreed,
     LocalIdentity,
     RemoveIpsecSa,
     SendKeyExchangeMessage,
@@ -112,7 +112,7 @@ class Pair:
                 case SendKeyExchangeMessage(payload):
                     self.sent.append((name, payload))
                     self._post(other(name), payload)
-                case KeysAgreed(epoch):
+                case ActivateKeyEpoch(epoch):
                     self.agreed[name].append(epoch.id)
                 case _:
                     self.kernels[name].apply(effect)
@@ -138,7 +138,7 @@ class Pair:
             for name, end in self.ends.items():
                 self.perform(name, end.tick(self.now))
             for name, end in self.ends.items():
-                known = {(association.destination, association.spi) for association in end.installed_associations()}
+                known = {(association.destination, association.spi) for association in end.installed_ipsec_sas()}
                 assert known <= self.kernels[name].associations.keys(), "an end believes in what its kernel lacks"
             if check:
                 assert self.carries(LOW), f"{LOW} sends by what {HIGH} has not, at {self.now}"

@@ -201,10 +201,10 @@ def test_removed_peer_leaves_no_state() -> None:
 def test_probes_without_genuine_keys_change_nothing() -> None:
     hosts = settled()
     core = hosts.nodes[A].core
-    before = core.refused
+    before = core.rejected_message_count
     for datagram in (b"", bytes(36), b"\1\1\1\0" + bytes(100)):
         assert core.handle_probe(datagram, inner_address(B), hosts.now) == []
-    assert core.refused == before + 3
+    assert core.rejected_message_count == before + 3
 
 
 @pytest.mark.slow

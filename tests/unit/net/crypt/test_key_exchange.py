@@ -39,7 +39,7 @@ def test_invalid_static_key_is_reported_and_retried() -> None:
     party = LocalIdentity(LOW, STATIC[LOW], 1, (PASSWORD,))
     key_exchange = KeyExchange(party, HIGH, bytes(32), rng=rng, entropy=rng.randbytes, now=0.0)
     assert key_exchange.set_underlay_ips(addresses_of(LOW), 1.0) == []
-    assert "low order" in key_exchange.failure
+    assert "low order" in key_exchange.failure_reason
     assert key_exchange.deadline() > 1.0
 
 
@@ -109,8 +109,8 @@ def test_an_end_whose_state_was_restored_from_a_copy_gets_new_keys(seed: int, en
 def test_reply_to_a_stale_offer_agrees_no_keys_and_is_bound_to_that_offer() -> None:
     pair = agreed()
     pair.start(LOW, lives_lost=1)
-    latest = pair.ends[LOW]._latest_sent
-    pair.ends[LOW]._latest_sent = (latest[0], -1)
+    latest = pair.ends[LOW]._sent_offer_sequence
+    pair.ends[LOW]._sent_offer_sequence = (latest[0], -1)
     offer = next(
         effect.payload for effect in pair.ends[LOW].tick(pair.now) if isinstance(effect, SendKeyExchangeMessage)
     )
@@ -120,13 +120,13 @@ def test_reply_to_a_stale_offer_agrees_no_keys_and_is_bound_to_that_offer() -> N
         if isinstance(effect, SendKeyExchangeMessage)
     ]
     assert [payload[0] for payload in reported] == [wire.STALE]
-    before = pair.ends[LOW].rejection_counts
+    before = pair.ends[LOW].rejected_message_count
     assert pair.ends[LOW].handle_message(bytes([wire.ACCEPT]) + reported[0][1:], pair.now) == []
-    assert (pair.ends[LOW].current_epoch, pair.ends[LOW].rejection_counts) == (None, before + 1)
+    assert (pair.ends[LOW].current_epoch, pair.ends[LOW].rejected_message_count) == (None, before + 1)
     pair.run(limits.MAX_OFFER_RETRY_S)
-    raised = pair.ends[LOW]._latest_sent
+    raised = pair.ends[LOW]._sent_offer_sequence
     pair.ends[LOW].handle_message(reported[0], pair.now)
-    assert pair.ends[LOW]._latest_sent == raised
+    assert pair.ends[LOW]._sent_offer_sequence == raised
 
 
 def test_both_ends_restarted_at_once_agree() -> None:
@@ -199,7 +199,7 @@ def test_different_passwords_fail_with_a_reason() -> None:
     pair.want(LOW, HIGH)
     pair.run(MINUTE_S)
     assert pair.agreed == {LOW: [], HIGH: []}
-    assert "password" in pair.ends[LOW].failure
+    assert "password" in pair.ends[LOW].failure_reason
 
 
 def test_a_password_is_changed_without_an_outage() -> None:
@@ -217,7 +217,7 @@ def test_nat_prevents_associations_and_is_reported() -> None:
     pair.perform(HIGH, pair.ends[HIGH].set_underlay_ips(natted, 0.0))
     pair.run(MINUTE_S)
     assert not pair.kernels[LOW].installed
-    assert "NAT" in (pair.ends[LOW].current_epoch or pair.ends[HIGH].current_epoch).no_esp_reason  # type: ignore[union-attr]
+    assert "NAT" in (pair.ends[LOW].current_epoch or pair.ends[HIGH].current_epoch).esp_unavailable_reason  # type: ignore[union-attr]
 
 
 def test_without_ipsec_keys_are_agreed_all_the_same() -> None:
@@ -253,11 +253,11 @@ def test_ipsec_given_up_leaves_nothing_and_later_comes_with_other_keys() -> None
 def test_a_third_peer_cannot_offer_in_anothers_name() -> None:
     pair = Pair(1)
     outsider = Pair(2)
-    outsider.ends[LOW]._static_key = pair.ends[LOW]._static_key
-    pair.ends[HIGH]._static_key = bytes(32)
+    outsider.ends[LOW]._remote_static_key = pair.ends[LOW]._remote_static_key
+    pair.ends[HIGH]._remote_static_key = bytes(32)
     pair.run(1.0)
     assert pair.agreed[HIGH] == []
-    assert pair.ends[HIGH].rejection_counts > 0
+    assert pair.ends[HIGH].rejected_message_count > 0
 
 
 def test_replayed_offer_changes_nothing() -> None:

@@ -36,7 +36,7 @@ UNABLE = KernelCapabilities("no WireGuard here", "no ESP here", "no ESP over IPv
 
 def test_every_purpose_has_a_key_of_its_own() -> None:
     derived = [
-        keys.wireguard_keys(SECRET).private,
+        keys.wireguard_key_pair(SECRET).private,
         keys.key_exchange_psk(SECRET),
         keys.wireguard_psk(SECRET, b"a" * 32, b"b" * 32),
         keys.confirmation_key(SECRET),
@@ -50,7 +50,7 @@ def test_every_purpose_has_a_key_of_its_own() -> None:
 
 @pytest.mark.parametrize("number", range(8))
 def test_the_wireguard_key_is_as_the_kernel_gives_it_back(number: int) -> None:
-    private = keys.wireguard_keys(bytes([number]) * 32).private
+    private = keys.wireguard_key_pair(bytes([number]) * 32).private
     assert private[0] & 0b111 == 0, "clamped (RFC 7748, section 5)"
     assert private[31] & 0b11000000 == 0b01000000, "clamped (RFC 7748, section 5)"
 
@@ -135,8 +135,8 @@ TERMS = KeyExchangeParameters(0x1234, UnderlayAddressPair(ONE, TWO), 3, 9, b"e" 
     [
         TERMS,
         KeyExchangeParameters(),
-        replace(TERMS, pair=UnderlayAddressPair(SIX, SIX + 1)),
-        replace(TERMS, no_esp_reason="x" * 200),
+        replace(TERMS, address_pair=UnderlayAddressPair(SIX, SIX + 1)),
+        replace(TERMS, esp_unavailable_reason="x" * 200),
     ],
 )
 def test_terms_are_read_as_they_were_packed(terms: KeyExchangeParameters) -> None:
@@ -155,7 +155,7 @@ def test_invalid_terms_are_rejected(change: dict[str, object]) -> None:
 
 @pytest.mark.parametrize("floor", [None, 1, [], [1], [1, 2, 3], [-1, 1], [1 << 32, 1], [1, (1 << 48) - 1], [1, "1"]])
 def test_invalid_or_maximal_floor_is_rejected(floor: Plain) -> None:
-    assert key_messages.unpack_min_offer_sequence(key_messages.pack_min_sequence((9, 120))) == (9, 120)
+    assert key_messages.unpack_min_offer_sequence(key_messages.pack_min_offer_sequence((9, 120))) == (9, 120)
     with pytest.raises(RemoteError):
         key_messages.unpack_min_offer_sequence(pack({"floor": floor}))
     with pytest.raises(RemoteError):

@@ -5,7 +5,7 @@ from itertools import count, pairwise
 import pytest
 
 from weave.net.crypt import limits
-from weave.net.crypt.probing import FAILED, PROVING, VERIFIED, ProbeRequest, TunnelMonitor
+from weave.net.crypt.probing import FAILED, PROVING, VERIFIED, ProbeToSend, TunnelMonitor
 
 
 class Clock:
@@ -18,7 +18,7 @@ class Clock:
         self.answers = {False: True, True: True}
         self.peer_proven = True
 
-    def run(self, seconds: float) -> list[ProbeRequest]:
+    def run(self, seconds: float) -> list[ProbeToSend]:
         until, asked = self.now + seconds, []
         while self.monitor.deadline() <= until:
             self.now = max(self.now, self.monitor.deadline())
@@ -47,7 +47,7 @@ def test_one_end_alone_does_not_use_it() -> None:
     clock = Clock()
     clock.peer_proven = False
     clock.run(5.0)
-    assert clock.monitor.phase == VERIFIED
+    assert clock.monitor.verification_state == VERIFIED
     assert not clock.monitor.is_usable(clock.now)
 
 
@@ -62,8 +62,8 @@ def test_a_dead_tunnel_fails_within_six_seconds() -> None:
     clock.run(30.0)
     clock.answers = {False: False, True: False}
     clock.run(6.0)
-    assert clock.monitor.phase == FAILED
-    assert "no longer answered" in clock.monitor.reason
+    assert clock.monitor.verification_state == FAILED
+    assert "no longer answered" in clock.monitor.unusable_reason
 
 
 def test_one_lost_probe_is_no_failure() -> None:
@@ -80,15 +80,15 @@ def test_lost_large_probes_alone_are_named() -> None:
     clock.answers[True] = False
     clock.run(20.0)
     assert not clock.monitor.is_usable(clock.now)
-    assert "large packets vanish" in clock.monitor.reason
+    assert "large packets vanish" in clock.monitor.unusable_reason
 
 
 def test_large_probes_lost_while_it_is_proven_are_named() -> None:
     clock = Clock()
     clock.answers[True] = False
     clock.run(limits.PROVE_S + 0.1)
-    assert clock.monitor.phase == FAILED
-    assert "large packets vanish" in clock.monitor.reason
+    assert clock.monitor.verification_state == FAILED
+    assert "large packets vanish" in clock.monitor.unusable_reason
 
 
 def test_path_cut_during_proving_is_not_reported_as_an_mtu_problem() -> None:
@@ -97,8 +97,8 @@ def test_path_cut_during_proving_is_not_reported_as_an_mtu_problem() -> None:
     clock.run(limits.PROVE_INTERVAL_S + 0.1)
     clock.answers[False] = False
     clock.run(limits.PROVE_S)
-    assert clock.monitor.phase == FAILED
-    assert "no longer answered" in clock.monitor.reason
+    assert clock.monitor.verification_state == FAILED
+    assert "no longer answered" in clock.monitor.unusable_reason
 
 
 def test_failed_tunnel_is_retried_with_backoff() -> None:
@@ -108,7 +108,7 @@ def test_failed_tunnel_is_retried_with_backoff() -> None:
     for second in range(400):
         if clock.run(1.0) and (not asked_at or second - asked_at[-1] > 1):
             asked_at.append(second)
-        elif asked_at and clock.monitor.phase == PROVING:
+        elif asked_at and clock.monitor.verification_state == PROVING:
             asked_at[-1] = second
     delays = [after - before for before, after in pairwise(asked_at)]
     assert len(delays) >= 3
@@ -119,9 +119,9 @@ def test_a_peer_that_probes_us_is_probed_without_waiting() -> None:
     clock = Clock()
     clock.answers = {False: False, True: False}
     clock.run(limits.PROVE_S + 3.0)
-    assert clock.monitor.phase == FAILED
+    assert clock.monitor.verification_state == FAILED
     clock.monitor.record_peer_probe(clock.now, peer_verified=False)
-    assert clock.monitor.phase == PROVING
+    assert clock.monitor.verification_state == PROVING
 
 
 def test_a_probe_that_cannot_be_sent_gives_the_reason() -> None:
@@ -130,27 +130,27 @@ def test_a_probe_that_cannot_be_sent_gives_the_reason() -> None:
     for ask in clock.monitor.tick(0.0):
         clock.monitor.record_send_error(ask.token, "network is unreachable")
     clock.run(limits.PROVE_S + 0.1)
-    assert clock.monitor.reason == "network is unreachable"
+    assert clock.monitor.unusable_reason == "network is unreachable"
 
 
 def test_no_probe_counts_as_lost_while_the_remote_router_is_down() -> None:
     clock = proven()
-    clock.monitor.set_suspended(clock.now, suspended=True)
+    clock.monitor.set_peer_unreachable(clock.now, suspended=True)
     clock.answers = {False: False, True: False}
     assert clock.run(3600.0) == []
     assert clock.monitor.is_usable(clock.now)
-    clock.monitor.set_suspended(clock.now, suspended=False)
+    clock.monitor.set_peer_unreachable(clock.now, suspended=False)
     assert clock.monitor.is_usable(clock.now)
     clock.run(limits.ADOPTED_S + 1.0)
-    assert clock.monitor.phase == FAILED
+    assert clock.monitor.verification_state == FAILED
 
 
 def back() -> Clock:
     """Return a proven tunnel to a router that has just come back, and answers nothing yet."""
     clock = proven()
-    clock.monitor.set_suspended(clock.now, suspended=True)
+    clock.monitor.set_peer_unreachable(clock.now, suspended=True)
     clock.run(60.0)
-    clock.monitor.set_suspended(clock.now, suspended=False)
+    clock.monitor.set_peer_unreachable(clock.now, suspended=False)
     clock.answers = {False: False, True: False}
     return clock
 
@@ -171,7 +171,7 @@ def test_a_router_that_came_back_and_answered_is_missed_as_soon_as_any_other() -
     clock.run(2.0)
     clock.answers = {False: False, True: False}
     clock.run(10.0)
-    assert clock.monitor.phase == FAILED
+    assert clock.monitor.verification_state == FAILED
 
 
 def test_no_traffic_is_sent_to_a_restarted_router_that_lost_the_tunnel() -> None:
@@ -205,7 +205,7 @@ class SlowClock(Clock):
         self.delay_s = delay_s
         self.due: list[tuple[float, bytes]] = []
 
-    def run(self, seconds: float) -> list[ProbeRequest]:
+    def run(self, seconds: float) -> list[ProbeToSend]:
         until, asked = self.now + seconds, []
         while (at := min(self.monitor.deadline(), self.due[0][0] if self.due else until)) < until:
             self.now = max(self.now, at)
@@ -244,7 +244,7 @@ def test_an_end_that_was_slow_is_missed_as_soon_as_any_other_once_it_was_quick_a
     assert clock.monitor.is_usable(clock.now)
     clock.delay_s = 1000.0
     clock.run(8.0)
-    assert clock.monitor.phase == FAILED
+    assert clock.monitor.verification_state == FAILED
 
 
 def test_answers_that_come_too_late_for_anything_do_not_make_a_tunnel() -> None:

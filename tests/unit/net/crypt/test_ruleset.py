@@ -4,7 +4,7 @@ from ipaddress import ip_address
 
 from weave.addresses import IPAddress
 from weave.net.crypt.ruleset import encryption_filter_table
-from weave.nft.table import Table, diff_commands
+from weave.nft.table import Table, element_diff_script
 
 ONE, TWO, SIX = map(ip_address, ("192.0.2.1", "192.0.2.2", "2001:db8::1"))
 
@@ -38,7 +38,7 @@ def test_last_output_rule_drops_all_other_vxlan_and_probes() -> None:
 def test_change_of_peers_changes_only_elements() -> None:
     before, after = table([ONE], []), table([ONE], [TWO])
     assert before.structure_text == after.structure_text
-    assert diff_commands(before, after) == "add element inet weave_links esp4 { 192.0.2.2 }\n"
+    assert element_diff_script(before, after) == "add element inet weave_links esp4 { 192.0.2.2 }\n"
 
 
 def test_protocols_are_numeric_for_hosts_without_etc_protocols() -> None:

@@ -49,7 +49,7 @@ class End:
         self.name = name
         self.mac = hashlib.sha256(name.encode()).digest()[:6]
         self.sockets = UdpSockets(ip_address("127.0.0.1"), port)
-        [self.sock] = self.sockets.by_family.values()
+        [self.sock] = self.sockets.sockets_by_family.values()
         if not joins:
             self.sock.setsockopt(SOL_UDP, UDP_GRO, 0)
         self.address: Address = self.sock.getsockname()
@@ -84,7 +84,7 @@ class End:
         self.core.set_peers(
             [PeerConfig(other.name, Key(key_pair(other.name).public), (other.address,)) for other in others], now
         )
-        self.sender.macs = {other.mac: other.name for other in others}
+        self.sender.peer_by_mac = {other.mac: other.name for other in others}
 
     def knows(self, other: "End") -> bool:
         return self.core.peers[other.name].is_established
@@ -94,21 +94,21 @@ class End:
 
     def turn(self, now: float) -> None:
         if self.fast_path is None or now < self.fast_path.paused_until:
-            self.receiver.process_queued(now)
-            self.sender.process_queued(now)
+            self.receiver.receive_datagrams(now)
+            self.sender.forward_tap_frames(now)
         else:
             self.fast_path.forward_queued(now)
         self.core.tick(now)
-        if self.receiver.partial_deadline <= now:
+        if self.receiver.partial_batch_deadline <= now:
             self.receiver.flush_partial_batches(now)
         effects, self.core.effects = self.core.effects, []
         for effect in effects:
             if isinstance(effect, SendDatagram) and effect.address != self.cut:
                 self.sockets.send(effect.datagram, effect.address)
             elif isinstance(effect, RetransmitBatches):
-                self.sender.resend(effect)
+                self.sender.retransmit_batches(effect)
             elif isinstance(effect, SendQueuedBatches):
-                self.sender.send_queued(effect, now)
+                self.sender.send_queued_batches(effect, now)
         while True:
             try:
                 self.frames.append(self.bridge.recv(FRAME_MOST))
@@ -119,7 +119,7 @@ class End:
         """Have a frame of our bridge sealed and sent."""
         self.bridge.send(frame)
         if self.fast_path is None:
-            self.sender.process_queued(now)
+            self.sender.forward_tap_frames(now)
         else:
             self.fast_path.forward_queued(now)
 

@@ -44,10 +44,10 @@ def receive_joined(buffers: ReceiveBuffers, sock: socket.socket, held: int) -> t
 
 
 def receive_many(buffers: ReceiveBuffers, sock: socket.socket, held: int) -> tuple[int, int, int]:
-    came = buffers.receive_many(sock.fileno(), held)
+    came = buffers.receive_mmsg(sock.fileno(), held)
     last = held + came - 1
     assert buffers.are_full_size(held, last)
-    return came, buffers.length(last), last
+    return came, buffers.datagram_length(last), last
 
 
 Receive = Callable[[ReceiveBuffers, socket.socket, int], tuple[int, int, int]]
@@ -62,9 +62,9 @@ def unit_from(buffers: ReceiveBuffers, sock: socket.socket, receive: Receive) ->
         assert poll.poll(DEADLINE_MS), "nothing came"
         came, last, named = receive(buffers, sock, held)
         held += came
-        _, total, index, receiver, counter = buffers.header(0)
+        _, total, index, receiver, counter = buffers.unpack_header(0)
         assert index == 0
-        assert [buffers.header(at) for at in range(held)] == [
+        assert [buffers.unpack_header(at) for at in range(held)] == [
             (DatagramType.DATA, total, at, receiver, counter) for at in range(held)
         ]
         if held == total:
@@ -87,7 +87,7 @@ def test_a_unit_of_any_length_arrives_in_one_piece(ends: Ends, length: int, size
     got, sender = unit_from(taken, there, receive)
     assert got == payload
     assert unpack_address(sender) == here.getsockname()
-    assert taken.header(0)[3:] == (77, 1 << 40)
+    assert taken.unpack_header(0)[3:] == (77, 1 << 40)
 
 
 def test_a_slot_is_used_again_in_another_size(ends: Ends) -> None:
@@ -122,10 +122,10 @@ def test_datagrams_of_another_size_come_out_in_one_piece(ends: Ends, length: int
     here.sendto(datagram, there.getsockname())
     assert poll.poll(DEADLINE_MS)
     assert buffers.receive_gro(there.fileno(), 0) == (length, length)
-    assert buffers.contiguous_data(0, length) == datagram
+    assert buffers.contiguous_gro_data(0, length) == datagram
     here.sendto(datagram, there.getsockname())
     assert poll.poll(DEADLINE_MS)
-    assert buffers.receive_many(there.fileno(), 3) == 1
+    assert buffers.receive_mmsg(there.fileno(), 3) == 1
     assert buffers.datagram(3) == datagram
     assert buffers.gro_segment_size(3) == length
 
@@ -139,12 +139,12 @@ def test_many_datagrams_come_in_one_call_each_with_its_sender(ends: Ends) -> Non
             sent = [(sock, os.urandom(20 + number)) for number in range(5) for sock in (here, other)]
             for sock, datagram in sent:
                 sock.sendto(datagram, there.getsockname())
-            assert buffers.receive_many(there.fileno(), round_) == len(sent)
+            assert buffers.receive_mmsg(there.fileno(), round_) == len(sent)
             assert [
                 (unpack_address(buffers.source_sockaddr(at)), buffers.datagram(at))
                 for at in range(round_, round_ + len(sent))
             ] == [(sock.getsockname(), datagram) for sock, datagram in sent]
-        assert buffers.receive_many(there.fileno(), 0) == 0
+        assert buffers.receive_mmsg(there.fileno(), 0) == 0
 
 
 def test_unexpectedly_coalesced_datagrams_are_split(ends: Ends) -> None:
@@ -155,11 +155,11 @@ def test_unexpectedly_coalesced_datagrams_are_split(ends: Ends) -> None:
     slot.write_headers(1, 2, 9000, 7)
     assert slot.send(here.fileno(), name_of(there)) == 0
     if there.getsockopt(SOL_UDP, UDP_GRO):
-        assert buffers.receive_many(there.fileno(), 0) == 1
+        assert buffers.receive_mmsg(there.fileno(), 0) == 1
         assert buffers.gro_segment_size(0) == 1472
         assert buffers.datagram(0) == b"".join(slot.fragment(index) for index in range(7))
     else:
-        assert buffers.receive_many(there.fileno(), 0) == 7
+        assert buffers.receive_mmsg(there.fileno(), 0) == 7
         assert [buffers.gro_segment_size(at) for at in range(7)] == [len(slot.fragment(index)) for index in range(7)]
 
 

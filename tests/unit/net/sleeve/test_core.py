@@ -33,10 +33,10 @@ def test_frames_arrive_in_both_directions() -> None:
 def test_both_ends_choose_the_same_of_two_sessions_begun_at_once() -> None:
     net = Net("ab")
     net.run(0.1)
-    ends = [net.hosts[name].core.peers[other].current for name, other in ("ab", "ba")]
+    ends = [net.hosts[name].core.peers[other].current_session for name, other in ("ab", "ba")]
     assert ends[0] is not None
     assert ends[1] is not None
-    assert ends[0].session.local == ends[1].session.remote
+    assert ends[0].session.local_index == ends[1].session.remote_index
 
 
 def test_new_keys_lose_nothing() -> None:
@@ -55,12 +55,12 @@ def test_new_keys_lose_nothing() -> None:
 def test_keys_are_replaced_by_count_too() -> None:
     net = Net("ab")
     net.run(0.1)
-    before = net.hosts["a"].core.peers["b"].current
+    before = net.hosts["a"].core.peers["b"].current_session
     assert before is not None
-    before.session.counters.next_to_send = limits.REKEY_AFTER_BATCHES
+    before.session.batch_counters.next_to_send = limits.REKEY_AFTER_BATCHES
     net.unit("a", "b", b"one more")
     net.run(limits.PROBE_BUSY_S + 0.1)
-    assert net.hosts["a"].core.peers["b"].current is not before
+    assert net.hosts["a"].core.peers["b"].current_session is not before
     assert net.hosts["b"].received == [b"one more"]
 
 
@@ -108,7 +108,7 @@ def test_a_peer_whose_key_gives_no_handshake_stops_no_other() -> None:
     core.set_peers([PeerConfig("0", Key(bytes(32)), (place("c"),)), net.config("b")], net.now)
     net.run(5.0)
     assert net.established("a", "b")
-    assert core.refused["the other end sent a public key of low order"] > 1
+    assert core.drop_counts["the other end sent a public key of low order"] > 1
 
 
 def test_the_address_follows_the_newest_authenticated_datagram() -> None:
@@ -153,7 +153,7 @@ def test_quick_restart_is_not_mistaken_for_crossed_initiations(restarted: str, i
     net = Net("ab")
     net.drop = lambda source, _, data: source == place(other[initiator]) and data[0] == DatagramType.INITIATION
     net.run(0.3)
-    current = net.hosts[initiator].core.peers[other[initiator]].current
+    current = net.hosts[initiator].core.peers[other[initiator]].current_session
     assert current is not None
     assert current.session.is_initiator
     net.drop = lambda *_: False
@@ -231,7 +231,7 @@ def test_relayed_peers_behind_nat_find_the_direct_path_after_a_public_ip_has_cha
 
     net.drop = is_dropped
     net.run(10.0)
-    assert net.hosts["a"].core.peers["c"].relay == "b"
+    assert net.hosts["a"].core.peers["c"].relay_name == "b"
     net.hosts["c"].address = moved = ("198.51.100.9", PORT)
     net.run(90.0)
     assert net.hosts["a"].core.peers["c"].address == moved
@@ -241,19 +241,19 @@ def test_datagrams_grow_to_the_path_mtu() -> None:
     net = Net("ab")
     net.drop = lambda _, __, datagram: len(datagram) > 1400
     net.run(2.0)
-    assert net.hosts["a"].core.peers["b"].mtu_search.size == 1392
+    assert net.hosts["a"].core.peers["b"].mtu_search.datagram_size == 1392
 
 
 def test_a_size_that_stops_getting_through_is_left() -> None:
     net = Net("ab")
     net.run(2.0)
-    assert net.hosts["a"].core.peers["b"].mtu_search.size == 1472
+    assert net.hosts["a"].core.peers["b"].mtu_search.datagram_size == 1472
     net.drop = lambda _, __, datagram: len(datagram) > 1300
     for _ in range(40):
         net.unit("a", "b", b"x")
         net.unit("b", "a", b"x")
         net.run(0.5)
-    assert net.hosts["a"].core.peers["b"].mtu_search.size == 1232
+    assert net.hosts["a"].core.peers["b"].mtu_search.datagram_size == 1232
 
 
 @pytest.mark.slow
@@ -293,7 +293,7 @@ def test_an_outage_longer_than_the_window_does_not_end_the_session() -> None:
     net.run(1.0)
     net.drop = lambda *_: True
     for _ in range(2 * limits.MAX_AHEAD):
-        net.hosts["a"].core.peers["b"].current.session.next_counter()  # type: ignore[union-attr]
+        net.hosts["a"].core.peers["b"].current_session.session.allocate_counter()  # type: ignore[union-attr]
     net.drop = lambda *_: False
     net.unit("a", "b", b"far" * 1000)
     net.run(1.5)
@@ -324,7 +324,7 @@ def test_a_flood_of_initiations_is_met_with_cookies_and_peers_still_get_in() -> 
     mallory.core.set_peers([net.config("b")], net.now)
     b = net.hosts["b"]
     for _ in range(int(limits.HANDSHAKES_BURST) + 20):
-        mallory.core.peers["b"].handshake_at = net.now
+        mallory.core.peers["b"].next_handshake_at = net.now
         mallory.core.schedule_timer(mallory.core.peers["b"], net.now)
         mallory.core.tick(net.now)
         effects, mallory.core.effects = mallory.core.effects, []
@@ -362,8 +362,8 @@ def test_frames_are_relayed_until_the_direct_path_works() -> None:
     net = Net("abc")
     cut(net, "a", "c")
     net.run(10.0)
-    assert net.hosts["a"].core.peers["c"].relay == "b"
-    assert net.hosts["c"].core.peers["a"].relay == "b"
+    assert net.hosts["a"].core.peers["c"].relay_name == "b"
+    assert net.hosts["c"].core.peers["a"].relay_name == "b"
     sent = [b"%d." % number * 3000 for number in range(20)]
     for plain in sent:
         net.unit("a", "c", plain)
@@ -372,8 +372,8 @@ def test_frames_are_relayed_until_the_direct_path_works() -> None:
     assert net.hosts["b"].received == [], "b cannot read what it passes on"
     net.drop = lambda *_: False
     net.run(2 * limits.DIRECT_RETRY_S)
-    assert net.hosts["a"].core.peers["c"].relay is None
-    assert net.hosts["c"].core.peers["a"].relay is None
+    assert net.hosts["a"].core.peers["c"].relay_name is None
+    assert net.hosts["c"].core.peers["a"].relay_name is None
     net.unit("c", "a", b"directly")
     net.run(0.1)
     assert net.hosts["a"].received == [b"directly"]
@@ -387,7 +387,7 @@ def test_broken_path_fails_over_to_a_relay() -> None:
         net.unit("a", "c", b"%d" % number)
         net.run(0.1)
     assert b"99" in net.hosts["c"].received
-    assert net.hosts["a"].core.peers["c"].relay == "b"
+    assert net.hosts["a"].core.peers["c"].relay_name == "b"
 
 
 def test_full_fragments_fit_through_a_third() -> None:
@@ -396,7 +396,7 @@ def test_full_fragments_fit_through_a_third() -> None:
     partitioned = {place("a"), place("c")}
     net.drop = lambda source, to, datagram: {source, to} == partitioned or len(datagram) > 1472
     net.run(60.0)
-    assert net.hosts["a"].core.peers["c"].mtu_search.size == 1452
+    assert net.hosts["a"].core.peers["c"].mtu_search.datagram_size == 1452
     net.unit("a", "c", b"large" * 5000)
     net.run(0.1)
     assert net.hosts["c"].received == [b"large" * 5000]

@@ -40,7 +40,9 @@ def meet(clock: Clock, *ends: End) -> None:
     clock.run(
         ends,
         lambda: all(
-            peer.is_established and peer.mtu_search.size == MTU for end in ends for peer in end.core.peers.values()
+            peer.is_established and peer.mtu_search.datagram_size == MTU
+            for end in ends
+            for peer in end.core.peers.values()
         ),
         poll_ms=1,
     )
@@ -83,9 +85,9 @@ def test_no_counter_is_reused_while_python_and_the_library_alternate(pair: tuple
 def test_frames_arrive_despite_arbitrary_datagrams(pair: tuple[End, End], clock: Clock, seed: int) -> None:
     a, b = pair
     exchange(clock, a, b, a.frame(b, b"open the lane"))
-    rng, current = random.Random(seed), b.core.peers["a"].current
+    rng, current = random.Random(seed), b.core.peers["a"].current_session
     assert current is not None
-    number = current.session.local
+    number = current.session.local_index
     size = rng.choice([17, 512, 528, 1232, MTU])
 
     def strange_header() -> bytes:
@@ -142,7 +144,7 @@ def test_the_largest_frame_of_tcp_takes_one_system_call(pair: tuple[End, End], c
 def test_one_system_call_has_no_more_segments_than_old_kernels_take(clock: Clock, is_native: bool) -> None:
     a, b = ends = End("a", is_native=is_native), End("b")
     meet(clock, *ends)
-    size = a.core.peers["b"].mtu_search.size = min(limits.SIZES)
+    size = a.core.peers["b"].mtu_search.datagram_size = min(limits.SIZES)
     for _ in range(3):  # the library sends the second and third
         a.send(a.frame(b, bytes(64_360)), clock.now)
         pieces = [len(b.sock.recv(FRAME_MOST)) for _ in range(2)]
@@ -178,7 +180,7 @@ def test_peers_with_datagrams_of_different_sizes_do_not_disturb_each_other(
 ) -> None:
     a, b, c = ends = [End(name, is_native=True) for name in "abc"]
     meet(clock, *ends)
-    a.core.peers["b"].mtu_search.size = min(limits.SIZES)
+    a.core.peers["b"].mtu_search.datagram_size = min(limits.SIZES)
     for end in (a, c):
         exchange(clock, end, b, end.frame(b, b"open the lane"))
     split = []
@@ -198,7 +200,7 @@ def test_a_mac_that_moved_is_found_at_its_new_peer(clock: Clock) -> None:
     a, b, c = ends = [End(name, is_native=True) for name in "abc"]
     meet(clock, *ends)
     exchange(clock, a, b, a.frame(b, b"to b"))
-    a.sender.macs[b.mac] = "c"
+    a.sender.peer_by_mac[b.mac] = "c"
     assert a.fast_path is not None
     a.fast_path.flush_macs()
     exchange(clock, a, c, a.frame(b, b"to c"))
@@ -245,8 +247,8 @@ def test_what_the_library_moved_counts_for_the_peer(pair: tuple[End, End], clock
     a, b = pair
     exchange(clock, a, b, *[a.frame(b, bytes(100))] * 20)
     there, here = a.core.peers["b"], b.core.peers["a"]
-    assert there.sent == here.received == 20 * (4 + len(a.frame(b, bytes(100))))
-    assert there.unanswered_since == there.last_frame_at == here.received_at == clock.now
+    assert there.sent_bytes == here.received_bytes == 20 * (4 + len(a.frame(b, bytes(100))))
+    assert there.unanswered_since == there.last_frame_at == here.last_received_at == clock.now
     exchange(clock, b, a, b.frame(a, b"an answer"))
     assert there.unanswered_since is None
 

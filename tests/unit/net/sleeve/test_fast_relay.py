@@ -39,7 +39,7 @@ class Relay:
     def turn(self) -> list[bytes]:
         """Run b's fast path; return the datagrams that c receives."""
         assert self.b.fast_path is not None
-        self.b.receiver.relayed_at = 0.0
+        self.b.receiver.last_relayed_fragment_at = 0.0
         self.b.fast_path.forward_queued(self.now)
         return self.c.waiting()
 
@@ -51,7 +51,7 @@ class Relay:
     @property
     def used_python(self) -> bool:
         """Return whether Python relayed a fragment in the last turn."""
-        return self.b.receiver.relayed_at == self.now
+        return self.b.receiver.last_relayed_fragment_at == self.now
 
     @property
     def is_paused(self) -> bool:
@@ -104,7 +104,7 @@ def test_truncated_last_datagram_is_filtered_like_a_single_datagram(relay: Relay
 
 def test_cached_route_does_not_apply_to_another_source(relay: Relay) -> None:
     assert not relay.forward(relay.fragments(), relay.c)
-    assert relay.b.core.refused["relayed datagrams that lead nowhere"] == FRAGMENTS
+    assert relay.b.core.drop_counts["relayed datagrams that lead nowhere"] == FRAGMENTS
 
 
 @pytest.mark.parametrize("removed", ["a", "c"])

@@ -26,7 +26,7 @@ def pair(request: pytest.FixtureRequest, clock: Clock) -> Iterator[tuple[End, En
     a, b = (End(name, joins="joined" in request.param, is_native="native" in request.param) for name in "ab")
     a.meet([b], clock.now)
     b.meet([a], clock.now)
-    clock.run([a, b], lambda: a.knows(b) and b.knows(a) and a.core.peers["b"].mtu_search.size == 1472)
+    clock.run([a, b], lambda: a.knows(b) and b.knows(a) and a.core.peers["b"].mtu_search.datagram_size == 1472)
     yield a, b
     for end in (a, b):
         end.close()
@@ -35,9 +35,13 @@ def pair(request: pytest.FixtureRequest, clock: Clock) -> Iterator[tuple[End, En
 def sealed(end: End, other: End, payload: bytes, now: float) -> list[bytes]:
     """Have a large unit sealed and sent; return its datagrams."""
     end.bridge.send(end.frame(other, payload))
-    end.sender.process_queued(now)
-    [slot] = [slot for slot in end.sender.sent_slots.values() if slot.key == max(end.sender.sent_slots)]
-    return [slot.fragment(index) for index in range(slot.total)]
+    end.sender.forward_tap_frames(now)
+    [slot] = [
+        slot
+        for slot in end.sender.retransmit_buffers.values()
+        if slot.retransmit_key == max(end.sender.retransmit_buffers)
+    ]
+    return [slot.fragment(index) for index in range(slot.fragment_count)]
 
 
 def lose(end: End) -> None:
@@ -86,7 +90,7 @@ def test_a_unit_that_comes_in_two_goes_is_put_together(pair: tuple[End, End], cl
             a.sockets.send(datagram, b.address)
         b.turn(clock.now)
     assert b.frames == [a.frame(b, payload)]
-    assert not b.core.incomplete_sessions
+    assert not b.core.sessions_awaiting_batches
 
 
 @pytest.mark.slow
@@ -104,7 +108,7 @@ def test_fragments_in_disorder_and_twice_make_the_unit_once(pair: tuple[End, End
         if rng.random() < 0.2:
             b.turn(clock.now)
     clock.run([b], lambda: len(b.frames) >= len(payloads))
-    clock.run([b], lambda: not b.core.incomplete_sessions)
+    clock.run([b], lambda: not b.core.sessions_awaiting_batches)
     assert sorted(b.frames) == sorted(a.frame(b, payload) for payload in payloads)
 
 
@@ -158,7 +162,7 @@ def test_the_newest_unit_is_delivered_once_it_is_whole_and_is_not_taken_for_lost
         a.sockets.send(datagram, b.address)
     clock.run([a, b], lambda: bool(b.frames))
     assert b.frames == [a.frame(b, payload)]
-    clock.run([a, b], lambda: not b.core.incomplete_sessions)
+    clock.run([a, b], lambda: not b.core.sessions_awaiting_batches)
     assert not any(inbox.recovery.lost_batch_count for inbox in b.core.receive_states.values())
 
 
@@ -167,9 +171,9 @@ def test_small_units_that_are_lost_are_sent_again_too(pair: tuple[End, End], clo
     payloads = [os.urandom(A_DATAGRAM) for _ in range(10)]
     for number, payload in enumerate(payloads):
         a.bridge.send(a.frame(b, payload))
-        a.sender.process_queued(clock.now)
+        a.sender.forward_tap_frames(clock.now)
         if number in (2, 3, 7):
-            b.receiver.process_queued(clock.now)
+            b.receiver.receive_datagrams(clock.now)
             lose(b)
     lose(b)
     a.bridge.send(a.frame(b, b"the last"))
@@ -184,7 +188,7 @@ def test_bulk_that_comes_upon_a_quiet_time_is_taken_in_whole(pair: tuple[End, En
     for frames in ([bulk[0]], single, bulk):
         for frame in frames:
             a.bridge.send(frame)
-            a.sender.process_queued(clock.now)
+            a.sender.forward_tap_frames(clock.now)
         b.turn(clock.now)
         b.turn(clock.now)
     assert b.frames == [bulk[0], *single, *bulk]
@@ -199,7 +203,7 @@ def test_small_units_that_the_kernel_joined_all_arrive(pair: tuple[End, End], cl
     lose(b)
     for payload in payloads:
         a.bridge.send(a.frame(b, payload))
-        a.sender.process_queued(clock.now)
+        a.sender.forward_tap_frames(clock.now)
     burst(a, b.waiting(), b.address)
     b.turn(clock.now)
     assert b.frames == [a.frame(b, payload) for payload in payloads]

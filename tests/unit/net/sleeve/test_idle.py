@@ -8,7 +8,7 @@ import pytest
 from tests.unit.net.sleeve.ends import Clock, End
 from tests.unit.net.sleeve.wires import PSK, Net, place
 from weave.net.bridge.queries import general_query_frames
-from weave.net.containers.frames import gratuitous_frame
+from weave.net.containers.frames import gratuitous_arp_ndp_frame
 from weave.net.model import Mac, Packed
 from weave.net.sleeve import limits
 from weave.net.sleeve.control.messages import MessageReader, PeerListChunk, SleeveStatus, encode_with_length
@@ -97,7 +97,7 @@ def test_the_first_frame_uses_the_relay_if_the_direct_path_failed_while_idle(sou
     net.unit(source, target, b"first")
     net.run(PROMPT_S)
     assert net.hosts[target].received == [b"first"]
-    assert link(net).relay == "r"
+    assert link(net).relay_name == "r"
 
 
 def test_the_first_frame_arrives_if_the_direct_path_works_in_one_direction() -> None:
@@ -194,17 +194,17 @@ def test_a_link_stays_active_while_an_end_does_not_reach_the_relay(lost: Address
 
 def test_the_second_relay_replaces_a_lost_relay() -> None:
     net = idle("abrs")
-    lost = link(net).idle_relay
+    lost = link(net).idle_rendezvous_relay
     net.drop = lambda source, to, _: place(lost) in (source, to)
     net.run(2 * SETTLE_S)
-    assert {link(net).idle_relay, link(net, "b", "a").idle_relay} == {"r", "s"} - {lost}
+    assert {link(net).idle_rendezvous_relay, link(net, "b", "a").idle_rendezvous_relay} == {"r", "s"} - {lost}
 
 
 def test_a_link_that_relays_another_link_stays_active() -> None:
     net = joined("abcr")
     cut(net, {A, place("c")}, {R, place("c")})
     net.run(2 * SETTLE_S)
-    assert link(net, "a", "c").relay == "b"
+    assert link(net, "a", "c").relay_name == "b"
     assert are_idle(net) == [False, False]
 
 
@@ -231,7 +231,7 @@ def test_the_queue_is_bounded_and_a_link_that_does_not_wake_is_reported_down() -
         net.unit("a", "b", b"frame")
     net.run(6)
     core = net.hosts["a"].core
-    assert (core.refused[QUEUE_FULL], core.refused[WAKE_FAILED]) == (3, limits.WAKE_QUEUE_BATCHES)
+    assert (core.drop_counts[QUEUE_FULL], core.drop_counts[WAKE_FAILED]) == (3, limits.WAKE_QUEUE_BATCHES)
     assert not link(net).status().established
     assert not core.idle_links.enqueue(link(net), b"late", net.now)
     cut(net)
@@ -260,8 +260,8 @@ def test_the_router_and_the_sleeve_exchange_the_idle_state() -> None:
         ([b""], False),
         ([MLD[:60]], False),
         ([IGMP[:23] + b"\x11" + IGMP[24:]], False),
-        ([gratuitous_frame(Mac(bytes(6)), Packed(bytes(16)))], False),
-        ([IGMP, gratuitous_frame(Mac(bytes(6)), Packed(bytes(4)))], False),
+        ([gratuitous_arp_ndp_frame(Mac(bytes(6)), Packed(bytes(16)))], False),
+        ([IGMP, gratuitous_arp_ndp_frame(Mac(bytes(6)), Packed(bytes(4)))], False),
     ],
 )
 def test_only_periodic_multicast_stays_in_the_cluster(frames: list[bytes], stays: bool) -> None:

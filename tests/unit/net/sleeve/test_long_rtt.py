@@ -38,7 +38,7 @@ def begun_by_b(source: Address, _: Address, data: bytes) -> bool:
 
 
 def current(net: Net) -> tuple[ReceiveState, ReceiveState]:
-    a, b = net.hosts["a"].core.peers["b"].current, net.hosts["b"].core.peers["a"].current
+    a, b = net.hosts["a"].core.peers["b"].current_session, net.hosts["b"].core.peers["a"].current_session
     assert a is not None
     assert b is not None
     return a, b
@@ -46,7 +46,7 @@ def current(net: Net) -> tuple[ReceiveState, ReceiveState]:
 
 def have_one_session(net: Net) -> bool:
     a, b = current(net)
-    return a.session.local == b.session.remote
+    return a.session.local_index == b.session.remote_index
 
 
 @pytest.mark.slow
@@ -102,9 +102,9 @@ def test_an_older_peer_that_keeps_only_the_latest_session_connects_quickly() -> 
         net.run(0.05)
         if net.established("a", "b"):
             net.unit("a", "b", b"hello")
-        for inbox in there.pending[:-1]:
-            there.pending.remove(inbox)
-            del net.hosts["b"].core.receive_states[inbox.session.local]
+        for inbox in there.pending_sessions[:-1]:
+            there.pending_sessions.remove(inbox)
+            del net.hosts["b"].core.receive_states[inbox.session.local_index]
     assert have_one_session(net)
 
 

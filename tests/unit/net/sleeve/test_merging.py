@@ -74,7 +74,9 @@ class Native:
         self.clock.run(
             ends,
             lambda: all(
-                peer.is_established and peer.mtu_search.size == MTU for end in ends for peer in end.core.peers.values()
+                peer.is_established and peer.mtu_search.datagram_size == MTU
+                for end in ends
+                for peer in end.core.peers.values()
             ),
         )
         self.written([self.a.frame(self.b, b"the first opens a lane")])
@@ -82,10 +84,10 @@ class Native:
     def written(self, frames: list[bytes]) -> list[bytes]:
         plain = bytes(unit(frames))
         peer = self.a.core.peers["b"]
-        assert peer.current is not None
-        session, size = peer.current.session, peer.mtu_search.size
-        counter, total = session.next_counter(), fragments_of(len(plain) + TAG_BYTES, size)
-        headers = [session.header(counter, total, index) for index in range(total)]
+        assert peer.current_session is not None
+        session, size = peer.current_session.session, peer.mtu_search.datagram_size
+        counter, total = session.allocate_counter(), fragments_of(len(plain) + TAG_BYTES, size)
+        headers = [session.fragment_header(counter, total, index) for index in range(total)]
         for datagram in split(headers, session.encrypt_batch(counter, total, plain), size):
             self.a.sockets.send(datagram, self.b.address)
         self.b.frames.clear()

@@ -18,17 +18,17 @@ from weave.net.sleeve.control.messages import (
     ProcessInfo,
     Quit,
     SleeveStatus,
+    build_mac_update_messages,
     build_peer_list_messages,
     decode,
     encode_with_length,
-    macs_messages,
 )
 from weave.net.sleeve.model import PeerConfig, PeerStatus
 from weave.net.sleeve.path_quality import PathQuality
 from weave.net.sleeve.peer import ReorderBuffer
 from weave.net.sleeve.probe_stats import PathMtuSearch, ProbeStats
 from weave.net.sleeve.protocol.handshake_limiter import HandshakeLimiter, HandshakeVerdict, TokenBucket, decrypt_cookie
-from weave.net.sleeve.protocol.keys import compute_auth_tag, sleeve_psk, tag_key
+from weave.net.sleeve.protocol.keys import compute_auth_tag, derive_auth_tag_key, sleeve_psk
 from weave.net.sleeve.protocol.reassembly import BatchReassembler
 from weave.net.sleeve.protocol.recovery import LossRecovery
 from weave.net.sleeve.protocol.replay import ReplayWindow
@@ -140,7 +140,7 @@ def test_a_gap_is_asked_for_after_a_moment_and_a_few_times() -> None:
     assert it.due_nacks(1.0 + limits.NACK_DELAY_S, 0.01) == [MissingBatch(1, 0), MissingBatch(2, 0)]
     asked = 1
     now = 1.0
-    while not it.is_idle:
+    while not it.has_no_missing_batches:
         now += 0.05
         asked += bool(it.due_nacks(now, 0.01))
     assert asked == limits.NACKS
@@ -151,7 +151,7 @@ def test_reordering_alone_requests_no_retransmission() -> None:
     it, _, window = recovery()
     for counter in (0, 2, 1):
         arrive(it, window, counter, 1.0)
-    assert it.is_idle
+    assert it.has_no_missing_batches
     assert it.due_nacks(9.0, 0.0) == []
 
 
@@ -222,8 +222,8 @@ def test_probes_without_an_echo_count_as_lost() -> None:
     for number in range(1, 101):
         probes.record_sent(number, float(number))
         if number % 4:
-            probes.record_echo(number, number + 0.01)
-    assert 0.1 < probes.loss < 0.4
+            probes.record_reply(number, number + 0.01)
+    assert 0.1 < probes.loss_ratio < 0.4
     assert probes.rtt_s == pytest.approx(0.01)
 
 
@@ -232,22 +232,22 @@ def test_an_outage_that_is_over_is_no_loss() -> None:
     for number in range(1, 60):
         probes.record_sent(number, float(number))
         if not 20 <= number < 40:
-            probes.record_echo(number, number + 0.01)
+            probes.record_reply(number, number + 0.01)
         elif number > 30:
-            assert probes.loss > 0.3
-    assert probes.loss == 0
+            assert probes.loss_ratio > 0.3
+    assert probes.loss_ratio == 0
 
 
 def test_sizes_go_up_by_what_got_through_and_down_by_what_vanished() -> None:
     search = PathMtuSearch(1472)
-    assert search.size == limits.FIRST_SIZE
+    assert search.datagram_size == limits.FIRST_SIZE
     assert set(search.sizes_to_probe(0.0)) == {1372, 1392, 1432, 1452, 1472}
     assert search.sizes_to_probe(0.0) == []
     assert search.record_success(1432)
     assert not search.record_success(1392)
     assert not search.record_success(8972), "more than our own device carries"
     assert [search.record_loss(1.0) for _ in range(limits.SIZE_PROBES_LOST)] == [False, False, True]
-    assert search.size == limits.FIRST_SIZE
+    assert search.datagram_size == limits.FIRST_SIZE
 
 
 # -- control messages and the router's messages --------------------------------------------------------------------
@@ -325,12 +325,10 @@ def test_long_lists_are_cut_into_messages() -> None:
     assert [peer for part in parts if isinstance(part, PeerListChunk) for peer in part.peers] == configs
     assert build_peer_list_messages([]) == [PeerListChunk((), is_last_chunk=True)]
     macs = {number.to_bytes(6): "h2" for number in range(9000)}
-    assert [part.is_full_sync for part in macs_messages(macs, is_full_sync=True) if isinstance(part, MacUpdate)] == [
-        True,
-        False,
-        False,
-    ]
-    assert macs_messages({}, is_full_sync=False) == []
+    assert [
+        part.is_full_sync for part in build_mac_update_messages(macs, is_full_sync=True) if isinstance(part, MacUpdate)
+    ] == [True, False, False]
+    assert build_mac_update_messages({}, is_full_sync=False) == []
 
 
 def test_repr_hides_the_keys() -> None:
@@ -342,7 +340,7 @@ def test_repr_hides_the_keys() -> None:
 
 def test_the_key_of_the_sleeve_is_not_that_of_the_mesh() -> None:
     assert sleeve_psk(b"k" * 32) != b"k" * 32
-    assert len({tag_key(PSK, Key(key_pair(name).public)) for name in "abc"}) == 3
+    assert len({derive_auth_tag_key(PSK, Key(key_pair(name).public)) for name in "abc"}) == 3
 
 
 def pair() -> tuple[SleeveSession, SleeveSession]:
@@ -355,7 +353,7 @@ def pair() -> tuple[SleeveSession, SleeveSession]:
 
 def test_units_and_control_have_nonces_of_their_own_under_one_key() -> None:
     a, b = pair()
-    sealed = a.encrypt_batch(a.next_counter(), 1, b"frame")
+    sealed = a.encrypt_batch(a.allocate_counter(), 1, b"frame")
     control = a.encrypt_control(b"frame")
     assert sealed != control[16:]
     assert b.decrypt_batch(0, 1, sealed) == b"frame"
@@ -364,7 +362,7 @@ def test_units_and_control_have_nonces_of_their_own_under_one_key() -> None:
 
 def test_the_number_of_fragments_is_authenticated() -> None:
     a, b = pair()
-    sealed = a.encrypt_batch(a.next_counter(), 2, b"frame")
+    sealed = a.encrypt_batch(a.allocate_counter(), 2, b"frame")
     with pytest.raises(SleeveError):
         b.decrypt_batch(0, 3, sealed)
     with pytest.raises(SleeveError):
@@ -374,7 +372,7 @@ def test_the_number_of_fragments_is_authenticated() -> None:
 
 def test_what_came_once_does_not_come_again() -> None:
     a, b = pair()
-    sealed, control = a.encrypt_batch(a.next_counter(), 1, b"frame"), a.encrypt_control(b"word")
+    sealed, control = a.encrypt_batch(a.allocate_counter(), 1, b"frame"), a.encrypt_control(b"word")
     b.decrypt_batch(0, 1, sealed)
     b.decrypt_control(control)
     with pytest.raises(SleeveError, match="twice"):
@@ -390,7 +388,7 @@ def test_a_session_ends_by_age_and_by_count() -> None:
     assert not b.needs_rekey(limits.REKEY_AFTER_S)
     assert b.needs_rekey(limits.REKEY_AFTER_S + limits.REKEY_GRACE_S)
     assert not a.is_usable(limits.REJECT_AFTER_S)
-    a.counters.next_to_send = limits.REKEY_AFTER_BATCHES
+    a.batch_counters.next_to_send = limits.REKEY_AFTER_BATCHES
     assert a.needs_rekey(1.0)
 
 
@@ -409,7 +407,7 @@ def test_a_cookie_is_good_for_its_address_alone_and_not_for_ever() -> None:
     now = 100.0
     while door.evaluate_initiation(b"x", rng.randbytes(16), bytes(16), HERE, now) is HandshakeVerdict.SERVE:
         pass
-    key, first = tag_key(PSK, KEY), rng.randbytes(16)
+    key, first = derive_auth_tag_key(PSK, KEY), rng.randbytes(16)
     cookie = decrypt_cookie(door.cookie_reply(key, first, 7, HERE, now), key, first)
     assert cookie is not None
     second = compute_auth_tag(cookie, b"signed")
@@ -421,7 +419,7 @@ def test_a_cookie_is_good_for_its_address_alone_and_not_for_ever() -> None:
 
 def test_a_forged_cookie_is_none() -> None:
     door = HandshakeLimiter(random.Random(1).randbytes)
-    key, first = tag_key(PSK, KEY), b"1" * 16
+    key, first = derive_auth_tag_key(PSK, KEY), b"1" * 16
     datagram = door.cookie_reply(key, first, 7, HERE, 1.0)
     assert decrypt_cookie(datagram, key, b"2" * 16) is None
     assert decrypt_cookie(datagram[:-1] + b"\0", key, first) is None

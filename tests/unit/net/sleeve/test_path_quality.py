@@ -44,7 +44,7 @@ class Road:
             urgent = self.comparison.needs_fast_probes(self.now, is_suspect=False)
             self.now = self.comparison.next_probe_at(limits.TRIAL_URGENT_S if urgent else limits.TRIAL_BUSY_S)
             self.comparison.expire_probes(self.now)
-            if self.comparison.should_switch(self.now):
+            if self.comparison.should_switch_path(self.now):
                 self.changes.append(self.now)
                 self.comparison.set_relay(None if self.comparison.is_relayed else "b", self.now)
             self.comparison.choose_relay(["b"], self.now)
@@ -191,7 +191,7 @@ def test_next_relay_is_tried_when_one_is_unusable() -> None:
     comparison, now, tried = DirectOrRelaySelector(), 0.0, []
     for _ in range(60):
         comparison.choose_relay(["b", "d"], now)
-        tried.append(comparison.relay)
+        tried.append(comparison.relay_name)
         number = comparison.start_probe_pair(now)
         comparison.record_reply(number, PathKind.DIRECT, now)
         now += 2 * limits.TRIAL_TIMEOUT_S
@@ -211,7 +211,7 @@ def test_measurements_are_available_soon_after_a_switch() -> None:
     direct, through = (road.comparison.quality_of(path) for path in PathKind)
     assert direct is not None
     assert through is not None
-    assert direct.loss > 0.2 > through.loss == 0.0
+    assert direct.loss_ratio > 0.2 > through.loss_ratio == 0.0
     assert through.rtt_s == pytest.approx(road.rtts[PathKind.RELAYED])
 
 

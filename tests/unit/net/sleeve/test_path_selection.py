@@ -44,7 +44,7 @@ class Talk:
                     self.sent += 1
                     self.net.unit(one, other, b"%d" % self.sent)
             self.net.run(0.1)
-            path = self.net.hosts["a"].core.peers["c"].relay, self.net.hosts["c"].core.peers["a"].relay
+            path = self.net.hosts["a"].core.peers["c"].relay_name, self.net.hosts["c"].core.peers["a"].relay_name
             if self.comparison[-1:] != [path]:
                 self.comparison.append(path)
             if path == until:
@@ -55,7 +55,7 @@ class Talk:
         return self.sent - sum(len(self.net.hosts[name].received) for name in "ac")
 
     def status(self, name: str, peer: str) -> PeerStatus:
-        return next(status for status in self.net.hosts[name].core.statuses() if status.name == peer)
+        return next(status for status in self.net.hosts[name].core.peer_statuses() if status.name == peer)
 
 
 @pytest.mark.slow
@@ -91,9 +91,9 @@ def test_no_session_is_lost_on_the_change() -> None:
     talk.run(60.0)
     talk.spoil("a", "c", 0.0)
     talk.run(60.0)
-    events = {notice.event for host in talk.net.hosts.values() for notice in host.notices}
+    events = {notice.change_kind for host in talk.net.hosts.values() for notice in host.notices}
     assert "expired" not in events
-    assert {status.established for host in talk.net.hosts.values() for status in host.core.statuses()} == {True}
+    assert {status.established for host in talk.net.hosts.values() for status in host.core.peer_statuses()} == {True}
 
 
 def test_status_reports_the_measurements_at_both_ends() -> None:
@@ -107,7 +107,7 @@ def test_status_reports_the_measurements_at_both_ends() -> None:
         assert status.helper == "b"
         assert status.direct is not None
         assert status.through is not None
-        assert status.direct.loss > 0.2 > status.through.loss == 0.0
+        assert status.direct.loss_ratio > 0.2 > status.through.loss_ratio == 0.0
         assert status.through.rtt_s == pytest.approx(4 * DELAY_S)
 
 
@@ -116,11 +116,13 @@ def test_rekeying_stays_on_the_better_path() -> None:
     talk = Talk(seed=4)
     talk.spoil("a", "c", 0.4)
     talk.run(60.0)
-    before = {name: talk.net.hosts[name].core.peers[other].current for name, other in ("ac", "ca")}
+    before = {name: talk.net.hosts[name].core.peers[other].current_session for name, other in ("ac", "ca")}
     talk.comparison.clear()
     talk.run(2 * limits.REKEY_AFTER_S)
     assert talk.comparison == [("b", "b")]
-    assert all(talk.net.hosts[name].core.peers[other].current is not before[name] for name, other in ("ac", "ca"))
+    assert all(
+        talk.net.hosts[name].core.peers[other].current_session is not before[name] for name, other in ("ac", "ca")
+    )
 
 
 def test_slow_direct_path_is_left_for_a_fast_relay() -> None:

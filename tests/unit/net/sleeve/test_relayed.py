@@ -49,8 +49,12 @@ def trio(request: pytest.FixtureRequest, clock: Clock) -> Iterator[Trio]:
         end.meet([other for other in ends if other is not end], clock.now)
     found = Trio(a, b, c)
     full = MTU - RELAY_BYTES
-    found.run(clock, lambda: a.core.peers["c"].mtu_search.size == full == c.core.peers["a"].mtu_search.size, 0.05)
-    assert a.core.peers["c"].relay == "b"
+    found.run(
+        clock,
+        lambda: a.core.peers["c"].mtu_search.datagram_size == full == c.core.peers["a"].mtu_search.datagram_size,
+        0.05,
+    )
+    assert a.core.peers["c"].relay_name == "b"
     for here, there in 2 * ((a, c), (c, a)):  # so that all know how bulk comes
         here.send(here.frame(there, bytes(60_000)), clock.now)
         found.run(clock, lambda there=there: bool(there.frames))  # type: ignore[misc]
@@ -98,7 +102,9 @@ def test_frames_of_any_size_arrive_in_order_in_both_directions(trio: Trio, clock
             end.turn(clock.now)
     trio.run(clock, lambda: len(c.frames) >= len(sizes) and len(a.frames) >= len(sizes))
     assert (c.frames, a.frames) == (there, back)
-    assert not (+a.receiver.counters + b.receiver.counters + c.receiver.counters + b.core.refused), "nothing went wrong"
+    assert not (+a.receiver.counters + b.receiver.counters + c.receiver.counters + b.core.drop_counts), (
+        "nothing went wrong"
+    )
 
 
 @pytest.mark.slow
@@ -140,20 +146,20 @@ def test_what_is_asked_for_is_sent_again_at_once(trio: Trio, clock: Clock, size:
 @pytest.mark.parametrize("size", [1400, 1500, 60_000, 64_000, 65_000])
 def test_fragments_leave_each_with_the_relay_header_and_none_is_too_long(trio: Trio, clock: Clock, size: int) -> None:
     datagrams = sealed(trio, os.urandom(size), clock.now)
-    *_, slot = trio.a.sender.sent_slots.values()
+    *_, slot = trio.a.sender.retransmit_buffers.values()
     head = RELAY_HEAD.pack(DatagramType.RELAYED, 1, trio.a.core.peers["c"].relay_id, trio.c.core.peers["a"].relay_id)
-    assert datagrams == [head + slot.fragment(index) for index in range(slot.total)]
-    assert [len(datagram) for datagram in datagrams[:-1]] == [MTU] * (slot.total - 1)
+    assert datagrams == [head + slot.fragment(index) for index in range(slot.fragment_count)]
+    assert [len(datagram) for datagram in datagrams[:-1]] == [MTU] * (slot.fragment_count - 1)
 
 
 def test_relay_header_reduces_every_size() -> None:
     search = PathMtuSearch(9000, RELAY_BYTES)
-    assert search.size == limits.FIRST_SIZE - RELAY_BYTES
+    assert search.datagram_size == limits.FIRST_SIZE - RELAY_BYTES
     assert {size + RELAY_BYTES for size in search.sizes_to_probe(0.0)} == {
         size for size in limits.SIZES if size > limits.FIRST_SIZE
     }
     assert search.fall_back_to_smaller_size(0.0)
-    assert search.size == limits.SIZES[0] - RELAY_BYTES
+    assert search.datagram_size == limits.SIZES[0] - RELAY_BYTES
 
 
 # -- who passes on -------------------------------------------------------------------------------------------------
@@ -168,7 +174,7 @@ def test_what_is_passed_on_goes_at_once_and_differs_in_the_hops_alone(
     datagrams = sealed(trio, os.urandom(60_000), clock.now)[-count:]
     assert len(datagrams) == count
     sending(trio.a, datagrams, trio.b.address)
-    trio.b.receiver.process_queued(clock.now)
+    trio.b.receiver.receive_datagrams(clock.now)
     assert trio.c.waiting() == passed_on(datagrams)
     assert not trio.b.core.effects
 
@@ -177,7 +183,7 @@ def test_each_is_passed_on_by_itself_where_the_kernel_sends_no_burst(trio: Trio,
     datagrams = sealed(trio, os.urandom(60_000), clock.now)
     burst(trio.a, datagrams, trio.b.address)
     trio.b.sock.setsockopt(socket.SOL_SOCKET, SO_NO_CHECK, 1)  # such a socket may not
-    trio.b.receiver.process_queued(clock.now)
+    trio.b.receiver.receive_datagrams(clock.now)
     assert trio.c.waiting() == passed_on(datagrams)
 
 
@@ -217,14 +223,14 @@ def expected(relaying: SleeveRelayRouter, datagrams: list[bytes], source: Addres
 
 def check(trio: Trio, sender: End, datagrams: list[bytes], now: float) -> None:
     """Have b take in what came joined, and see that it does what it does with each by itself."""
-    b, refused = trio.b, trio.b.core.refused
+    b, refused = trio.b, trio.b.core.drop_counts
     refused.clear()
     wanted, counted = expected(b.core.relay_router, datagrams, sender.address), +refused
     refused.clear()
     for end in (trio.a, trio.c):
         end.waiting()
     burst(sender, datagrams, b.address)
-    b.receiver.process_queued(now)
+    b.receiver.receive_datagrams(now)
     assert [(end.address, datagram) for end in (trio.a, trio.c) for datagram in end.waiting()] == sorted(
         wanted, key=lambda sent: sent[0] == trio.c.address
     )
@@ -266,17 +272,17 @@ def test_burst_from_a_removed_peer_is_dropped_and_counted(trio: Trio, clock: Clo
     datagrams = sealed(trio, os.urandom(60_000), clock.now)
     trio.b.meet([trio.c], clock.now)
     check(trio, trio.a, datagrams, clock.now)
-    assert sum(trio.b.core.refused.values()) == FRAGMENTS
+    assert sum(trio.b.core.drop_counts.values()) == FRAGMENTS
 
 
 def test_burst_from_an_unknown_host_is_dropped_and_counted_in_full(trio: Trio, clock: Clock) -> None:
     datagrams = sealed(trio, os.urandom(60_000), clock.now)
     check(trio, trio.c, datagrams, clock.now)
-    assert sum(trio.b.core.refused.values()) == FRAGMENTS
-    trio.b.core.refused.clear()
+    assert sum(trio.b.core.drop_counts.values()) == FRAGMENTS
+    trio.b.core.drop_counts.clear()
     outsider = End("stranger")
     check(trio, outsider, datagrams, clock.now)
-    assert sum(trio.b.core.refused.values()) == FRAGMENTS
+    assert sum(trio.b.core.drop_counts.values()) == FRAGMENTS
     outsider.close()
 
 
@@ -306,7 +312,7 @@ def test_a_unit_that_comes_in_two_goes_is_put_together(trio: Trio, clock: Clock,
         burst(b, part, c.address)
         c.turn(clock.now)
     assert c.frames == [trio.a.frame(c, payload)]
-    assert not c.core.incomplete_sessions
+    assert not c.core.sessions_awaiting_batches
 
 
 @pytest.mark.slow
@@ -314,7 +320,7 @@ def test_the_rest_of_a_unit_that_does_not_come_is_asked_for(trio: Trio, clock: C
     b, c, payload = trio.b, trio.c, os.urandom(60_000)
     burst(b, passed_on(sealed(trio, payload, clock.now))[:30], c.address)
     c.turn(clock.now)
-    assert clock.now < c.receiver.partial_deadline <= clock.now + limits.NACK_TAIL_S
+    assert clock.now < c.receiver.partial_batch_deadline <= clock.now + limits.NACK_TAIL_S
     trio.run(clock, lambda: bool(c.frames))
     assert c.frames == [trio.a.frame(c, payload)]
 
@@ -335,7 +341,7 @@ def test_parts_in_disorder_and_twice_make_each_unit_once(trio: Trio, clock: Cloc
         burst(b, part, c.address)
         if rng.random() < 0.5:
             c.turn(clock.now)
-    trio.run(clock, lambda: len(c.frames) >= len(payloads) and not c.core.incomplete_sessions)
+    trio.run(clock, lambda: len(c.frames) >= len(payloads) and not c.core.sessions_awaiting_batches)
     assert sorted(c.frames) == sorted(trio.a.frame(c, payload) for payload in payloads)
 
 
@@ -395,13 +401,15 @@ def test_direct_and_relayed_units_do_not_disturb_each_other(trio: Trio, clock: C
 def test_garbage_costs_nothing_but_a_count(trio: Trio, clock: Clock) -> None:
     a, b, c = trio.a, trio.b, trio.c
     prefix = passed_on(sealed(trio, os.urandom(2_000), clock.now))[0][:RELAY_BYTES]
-    receiver = a.core.peers["c"].current
+    receiver = a.core.peers["c"].current_session
     assert receiver is not None
     for size in (1, 15, 16, 17, 32, 100, MTU - RELAY_BYTES, MTU, 9000):
         for kind in range(8):
             singly(b, [prefix + bytes([kind]) + os.urandom(size - 1)], c.address)
             singly(
-                b, [prefix + (HEADER.pack(kind, 3, 0, receiver.session.remote, 5) + os.urandom(9000))[:size]], c.address
+                b,
+                [prefix + (HEADER.pack(kind, 3, 0, receiver.session.remote_index, 5) + os.urandom(9000))[:size]],
+                c.address,
             )
         c.turn(clock.now)
     a.send(a.frame(c, b"still here"), clock.now)

@@ -56,18 +56,19 @@ class Host:
     def unit(self, peer: str, plain: bytes, now: float) -> list[tuple[bytes, Address]]:
         """Seal a unit and return its datagrams."""
         there = self.core.peers[peer]
-        if there.current is None and self.core.idle_links.enqueue(there, plain, now):
+        if there.current_session is None and self.core.idle_links.enqueue(there, plain, now):
             return []
-        assert there.current is not None
+        assert there.current_session is not None
         assert there.address is not None
-        session = there.current.session
-        counter, total = session.next_counter(), fragments_of(len(plain) + 16, there.mtu_search.size)
+        session = there.current_session.session
+        counter, total = session.allocate_counter(), fragments_of(len(plain) + 16, there.mtu_search.datagram_size)
         sealed = session.encrypt_batch(counter, total, plain)
-        room = there.mtu_search.size - HEADER_BYTES
+        room = there.mtu_search.datagram_size - HEADER_BYTES
         datagrams = [
-            session.header(counter, total, index) + sealed[index * room : (index + 1) * room] for index in range(total)
+            session.fragment_header(counter, total, index) + sealed[index * room : (index + 1) * room]
+            for index in range(total)
         ]
-        self.kept[session.remote, counter] = datagrams
+        self.kept[session.remote_index, counter] = datagrams
         if there.record_frames_sent(now):
             self.core.schedule_timer(there, now)
         return [(datagram, there.address) for datagram in datagrams]
@@ -87,7 +88,7 @@ class Host:
         inbox = self.core.receive_states.get(receiver)
         if inbox is None:
             return
-        self.core.incomplete_sessions[receiver] = inbox
+        self.core.sessions_awaiting_batches[receiver] = inbox
         sealed: bytes | None = datagram[HEADER_BYTES:]
         if total != 1 or index:
             sealed = inbox.reassembly.add(counter, total, index, datagram[HEADER_BYTES:], now)

@@ -8,7 +8,7 @@ from weave.addresses import IPAddress, IPInterface
 from weave.api import codes
 from weave.api.findings import BROKEN, WARNING, Finding
 from weave.api.text.ids import SHORT_CHARACTERS
-from weave.features.diagnosis.facts import ContainerFacts, Listener, SpoofedSource
+from weave.features.diagnosis.facts import ContainerFacts, ListeningSocket, SpoofedSource
 from weave.features.diagnosis.status import DnsRecord, RouterStatus
 
 
@@ -36,21 +36,21 @@ def container_findings(
         yield from (
             stuck_listener_finding(host, container.display_name, listener)
             for listener in container.interface_state.stuck_listeners
-            if listener.is_server
+            if listener.is_non_loopback_server
         )
 
 
 def containers_by_ip(status: RouterStatus) -> dict[str, str]:
     """Map each assigned IP to the name and the host of its container."""
-    names = dns_names(status)
+    names = dns_names_by_container(status)
     return {
-        ip: f"{container_name(endpoint.container_id, names)} on {endpoint.nickname}"
+        ip: f"{container_display_name(endpoint.container_id, names)} on {endpoint.nickname}"
         for endpoint in status.endpoints
         for ip in endpoint.ips
     }
 
 
-def dns_names(status: RouterStatus, peer: str = "") -> dict[str, str]:
+def dns_names_by_container(status: RouterStatus, peer: str = "") -> dict[str, str]:
     """Map the id of each container to its preferred DNS name, without the domain. With `peer`, only its containers."""
     return {
         record.container_id: record.hostname.partition(".")[0]
@@ -66,12 +66,12 @@ def sort_aliases_last(records: Iterable[DnsRecord]) -> list[DnsRecord]:
     )
 
 
-def container_name(container: str, names: Mapping[str, str]) -> str:
+def container_display_name(container: str, names: Mapping[str, str]) -> str:
     """Return a container's DNS name from `names`, or else its short id."""
     return names.get(container) or container.rpartition(".")[2][:SHORT_CHARACTERS]
 
 
-def is_source_configured(source: SpoofedSource, container: ContainerFacts) -> bool:
+def is_spoofed_source_configured(source: SpoofedSource, container: ContainerFacts) -> bool:
     """Return whether a spoofed source is configured on the container's interface. `container_findings` reports that."""
     inside = container.interface_state
     is_own = source.mac == inside.mac or any(address.ip == source.address for address in inside.addresses)
@@ -100,7 +100,7 @@ def _interface_findings(host: str, container: ContainerFacts, mtu: int, *, is_gu
             host, interface=name, container=container.display_name, nsenter=container.nsenter_prefix
         )
         return
-    if not inside.has_arp:
+    if not inside.is_arp_enabled:
         yield codes.ARP_DISABLED.finding(
             host, interface=name, container=container.display_name, nsenter=container.nsenter_prefix
         )
@@ -176,12 +176,12 @@ def _unassigned_address_finding(host: str, container: ContainerFacts, address: I
     )
 
 
-def stuck_listener_finding(host: str, container: str, listener: Listener) -> Finding:
+def stuck_listener_finding(host: str, container: str, listener: ListeningSocket) -> Finding:
     """Return the finding for a server that has stopped accepting connections or reading datagrams."""
     if listener.protocol == "tcp":
         return codes.SERVER_NOT_ACCEPTING.finding(
-            host, port=listener.port, container=container, waiting=listener.queue_length
+            host, port=listener.port, container=container, waiting=listener.recv_queue_length
         )
     return codes.SERVER_NOT_READING.finding(
-        host, port=listener.port, container=container, waiting=listener.queue_length
+        host, port=listener.port, container=container, waiting=listener.recv_queue_length
     )

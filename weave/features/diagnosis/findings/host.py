@@ -7,7 +7,7 @@ from dataclasses import replace
 from weave.addresses import IPAddress, int_to_address, ip_address
 from weave.api import codes
 from weave.api.findings import BROKEN, NOTE, WARNING, Finding
-from weave.api.report import PLAIN, LinkCode
+from weave.api.report import PLAIN, LinkCondition
 from weave.features.diagnosis.facts import (
     TCP_IDLE_TIMEOUT,
     BridgePort,
@@ -17,7 +17,7 @@ from weave.features.diagnosis.facts import (
     RouteLookup,
 )
 from weave.features.diagnosis.firewall import explanation
-from weave.features.diagnosis.firewall.evaluator import HookPoint, TracedPacket, find_ping_limit
+from weave.features.diagnosis.firewall.evaluator import HookPoint, TracedPacket, find_ping_limit_rule
 from weave.features.diagnosis.firewall.required_flows import (
     RequiredFlow,
     firewall_findings,
@@ -57,21 +57,24 @@ def host_findings(status: RouterStatus, facts: HostFacts, *, vxlan_port: int, is
     `is_gateway` is true if the host is the default gateway of its containers.
     """
     host = status.nickname
-    flows = [*_underlay_flows(status, facts, vxlan_port), *_container_flows(status, facts, is_gateway)]
+    flows = [
+        *_required_underlay_flows(status, facts, vxlan_port),
+        *_required_container_flows(status, facts, is_gateway),
+    ]
     versions = {address.version for address in status.bridge.addresses}
     ports = [
         finding
-        for port in facts.network.bridge_ports.values()
-        for finding in bridge_port_findings(port, facts.containers_by_port.get(port.name, "a container"))
+        for port in facts.host_netns.bridge_ports.values()
+        for finding in bridge_port_findings(port, facts.containers_by_bridge_port.get(port.name, "a container"))
     ]
     for finding in (
         *_sysctl_findings(facts, routes_ipv4=is_gateway and 4 in versions),
         *idle_timeout_findings(
-            int(facts.network.sysctls.get(TCP_IDLE_TIMEOUT, 0)),
+            int(facts.host_netns.sysctls.get(TCP_IDLE_TIMEOUT, 0)),
             "this host",
             uses_nat=is_gateway or host in status.vip_owners.values(),
         ),
-        *firewall_findings(facts.network.rules, flows),
+        *firewall_findings(facts.host_netns.firewall_ruleset, flows),
         *_ping_limit_findings(status, facts),
         *_route_findings(status, facts),
         *_underlay_mtu_findings(status, facts),
@@ -101,8 +104,8 @@ def idle_timeout_findings(timeout_s: int, where: str, *, uses_nat: bool) -> list
 
 
 def _sysctl_findings(facts: HostFacts, *, routes_ipv4: bool) -> Iterator[Finding]:
-    yield from forwarding_findings(facts.network, 4) if routes_ipv4 else ()
-    count, limit = (int(facts.network.sysctls.get(f"netfilter.nf_conntrack_{name}", 0)) for name in ("count", "max"))
+    yield from forwarding_findings(facts.host_netns, 4) if routes_ipv4 else ()
+    count, limit = (int(facts.host_netns.sysctls.get(f"netfilter.nf_conntrack_{name}", 0)) for name in ("count", "max"))
     if limit and count >= MAX_USAGE * limit:
         yield codes.CONNTRACK_FULL.finding(
             severity=BROKEN if count >= FULL_USAGE * limit else WARNING,
@@ -115,7 +118,7 @@ def _sysctl_findings(facts: HostFacts, *, routes_ipv4: bool) -> Iterator[Finding
 # -- packets ----------------------------------------------------------------------------------------------------------
 
 
-def _underlay_flows(status: RouterStatus, facts: HostFacts, vxlan_port: int) -> Iterator[RequiredFlow]:
+def _required_underlay_flows(status: RouterStatus, facts: HostFacts, vxlan_port: int) -> Iterator[RequiredFlow]:
     """Yield the host-to-host flows that this host's firewall must accept."""
     port = status.port
     is_connected = any(connection.state == "established" for connection in status.connections)
@@ -123,32 +126,32 @@ def _underlay_flows(status: RouterStatus, facts: HostFacts, vxlan_port: int) -> 
         remote = link.remote_ip
         if remote is None:
             continue
-        route = facts.routes.get(remote, RouteLookup())
+        route = facts.routes_by_destination.get(remote, RouteLookup())
         yield from tunnel_flows(link, remote, route, port, vxlan_port)
         yield RequiredFlow(
             TracedPacket("tcp", port, remote, route.source or int_to_address(remote.version, 0)),
             input_hooks(remote.version, route.device),
             f"mesh connections from {link.nickname} (TCP {port})",
             is_critical=not is_connected,
-            is_known_to_pass=status.is_reachable(link.peer),
+            is_observed_to_pass=status.is_reachable(link.peer),
             other_host=link.nickname,
         )
 
 
-def _container_flows(status: RouterStatus, facts: HostFacts, is_gateway: bool) -> Iterator[RequiredFlow]:
+def _required_container_flows(status: RouterStatus, facts: HostFacts, is_gateway: bool) -> Iterator[RequiredFlow]:
     """Yield the container flows that the host firewall must accept: to other containers, and to weave DNS."""
     bridge = status.bridge.name
     for address in status.bridge.addresses:
         local, remote = address.network[1], address.network[2]
         between = TracedPacket("tcp", 80, local, remote)
-        for packet in (between, between.reply):
+        for packet in (between, between.reply_packet):
             yield RequiredFlow(
                 packet,
                 (HookPoint(("bridge",), "prerouting"), HookPoint(("bridge",), "forward")),
                 "packets between containers",
-                subnet=address.network,
+                bridged_subnet=address.network,
             )
-            if facts.network.is_sysctl_enabled(BRIDGE_NF_CALL[address.version]):
+            if facts.host_netns.is_sysctl_enabled(BRIDGE_NF_CALL[address.version]):
                 yield RequiredFlow(
                     packet,
                     forward_hooks(address.version, bridge, bridge),
@@ -156,7 +159,7 @@ def _container_flows(status: RouterStatus, facts: HostFacts, is_gateway: bool) -
                     f", and {BRIDGE_NF_CALL[address.version].partition('.')[2]} is 1",
                     iif=bridge,
                     oif=bridge,
-                    subnet=address.network,
+                    bridged_subnet=address.network,
                 )
         if is_gateway:
             yield RequiredFlow(
@@ -178,12 +181,14 @@ def _container_flows(status: RouterStatus, facts: HostFacts, is_gateway: bool) -
 def _route_findings(status: RouterStatus, facts: HostFacts) -> Iterator[Finding]:
     """Yield a finding for each missing or conflicting route to another host or a container."""
     bridge = status.bridge.name
-    for remote, name in peer_underlay_ips(status).items():
-        if remote in facts.routes:
-            yield from peer_route_findings(status, remote, facts.routes[remote], name)
+    for remote, name in peer_nicknames_by_underlay_ip(status).items():
+        if remote in facts.routes_by_destination:
+            yield from peer_route_findings(status, remote, facts.routes_by_destination[remote], name)
     yield from _vxlan_source_findings(status, facts)
     reported: set[str] = set()
-    misrouted = {str(ip): route for ip, route in facts.routes.items() if route.device not in (bridge, "lo")}
+    misrouted = {
+        str(ip): route for ip, route in facts.routes_by_destination.items() if route.device not in (bridge, "lo")
+    }
     for endpoint in status.endpoints:
         for address in endpoint.ips:
             route = misrouted.get(address)
@@ -200,10 +205,12 @@ def _vxlan_source_findings(status: RouterStatus, facts: HostFacts) -> Iterator[F
     known = local_underlay_ips(status)
     for link in status.links:
         remote, own = link.remote_ip, known.get(link.peer)
-        if remote is None or own is None or LinkCode.VXLAN_FAILED not in link.condition_codes:
+        if remote is None or own is None or LinkCondition.VXLAN_FAILED not in link.condition_codes:
             continue
-        source = facts.routes.get(remote, RouteLookup()).source
-        if source not in (None, own) and facts.routes.get(own, RouteLookup()).device == "lo":  # otherwise it is NAT
+        source = facts.routes_by_destination.get(remote, RouteLookup()).source
+        if (
+            source not in (None, own) and facts.routes_by_destination.get(own, RouteLookup()).device == "lo"
+        ):  # otherwise it is NAT
             yield codes.VXLAN_SOURCE_MISMATCH.finding(
                 other_host=link.nickname, peer=link.nickname, source=source, own=own
             )
@@ -212,7 +219,9 @@ def _vxlan_source_findings(status: RouterStatus, facts: HostFacts) -> Iterator[F
 def local_underlay_ips(status: RouterStatus) -> dict[str, IPAddress]:
     """Return this host's address in the mesh connection of each peer, by peer name."""
     return {
-        peer.name: peer.observed_local_ip for peer in status.peers[:MAX_PEERS] if peer.observed_local_ip is not None
+        peer.name: peer.local_ip_seen_by_peer
+        for peer in status.peers[:MAX_PEERS]
+        if peer.local_ip_seen_by_peer is not None
     }
 
 
@@ -221,19 +230,19 @@ def _underlay_mtu_findings(status: RouterStatus, facts: HostFacts) -> Iterator[F
     reported: set[str] = set()
     for link in status.links:
         remote = link.remote_ip
-        device = facts.routes.get(remote, RouteLookup()).device if remote is not None else ""
+        device = facts.routes_by_destination.get(remote, RouteLookup()).device if remote is not None else ""
         needed = status.bridge.mtu + VXLAN_BYTES[4 if remote is None else remote.version]
         if (
             device in reported
             or not 0 < facts.mtu_by_device.get(device, 0) < needed
-            or not (LinkCode.VXLAN_FAILED in link.condition_codes or link.mode in PLAIN)
+            or not (LinkCondition.VXLAN_FAILED in link.condition_codes or link.mode in PLAIN)
         ):
             continue
         reported.add(device)
         yield codes.UNDERLAY_MTU_TOO_SMALL.finding(device=device, mtu=facts.mtu_by_device[device], needed=needed)
 
 
-def peer_underlay_ips(status: RouterStatus) -> dict[IPAddress, str]:
+def peer_nicknames_by_underlay_ip(status: RouterStatus) -> dict[IPAddress, str]:
     """Return the underlay IP and the nickname of each peer that this host has a link or a mesh connection to.
 
     Failing outbound connections count, because a relayed link does not show the peer's underlay IP. Rejected inbound
@@ -254,7 +263,7 @@ def peer_underlay_ips(status: RouterStatus) -> dict[IPAddress, str]:
 
 def hosts_by_underlay_ip(status: RouterStatus) -> dict[IPAddress, str]:
     """Return the nickname of each host, including this host, by underlay IP."""
-    return peer_underlay_ips(status) | dict.fromkeys(local_underlay_ips(status).values(), status.nickname)
+    return peer_nicknames_by_underlay_ip(status) | dict.fromkeys(local_underlay_ips(status).values(), status.nickname)
 
 
 def peer_route_findings(status: RouterStatus, remote: IPAddress, route: RouteLookup, name: str) -> Iterator[Finding]:
@@ -290,7 +299,7 @@ def _is_link_healthy(status: RouterStatus, link: Link | None) -> bool:
         link is not None
         and link.is_tunnel_up
         and status.is_reachable(link.peer)
-        and LinkCode.VXLAN_FAILED not in link.condition_codes
+        and LinkCondition.VXLAN_FAILED not in link.condition_codes
     )
 
 
@@ -298,7 +307,9 @@ def _ping_limit_findings(status: RouterStatus, facts: HostFacts) -> Iterator[Fin
     """Yield a finding if the host's firewall would distort the measurement of its links, which uses ping."""
     for address in status.bridge.addresses:
         ping = TracedPacket("icmp", 0, int_to_address(address.version, 0), address.ip)
-        if limit := find_ping_limit(facts.network.rules, ping, input_hooks(address.version, status.bridge.name)):
+        if limit := find_ping_limit_rule(
+            facts.host_netns.firewall_ruleset, ping, input_hooks(address.version, status.bridge.name)
+        ):
             yield codes.PING_LIMITED.finding(cause=explanation.describe_drop(limit, "some pings"))
 
 
@@ -332,8 +343,8 @@ def process_and_disk_findings(facts: HostFacts) -> Iterator[Finding]:
             path=facts.disk.path,
             free_mib=facts.disk.free_bytes >> 20,
         )
-    if facts.scheduling_delay_s > MAX_DELAY_S:
-        yield codes.CPU_STARVED.finding(delay_s=facts.scheduling_delay_s)
+    if facts.router_scheduling_delay_s > MAX_DELAY_S:
+        yield codes.CPU_STARVED.finding(delay_s=facts.router_scheduling_delay_s)
     if facts.is_npc_stopped:
         yield codes.NPC_STOPPED.finding()
 
@@ -343,7 +354,7 @@ def _process_findings(name: str, process: ProcessFacts) -> Iterator[Finding]:
         yield codes.PROCESS_STOPPED.finding(subject=name, name=name, pid=process.pid)
     elif process.state == "D":
         yield codes.PROCESS_BLOCKED.finding(subject=name, name=name, pid=process.pid)
-    if process.file_limit and process.open_files >= MAX_USAGE * process.file_limit:
+    if process.open_file_limit and process.open_files >= MAX_USAGE * process.open_file_limit:
         yield codes.FILE_LIMIT_REACHED.finding(
-            subject=name, name=name, pid=process.pid, open_files=process.open_files, file_limit=process.file_limit
+            subject=name, name=name, pid=process.pid, open_files=process.open_files, file_limit=process.open_file_limit
         )

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 from weave.api import codes
 from weave.api.findings import BROKEN, WARNING, Finding
-from weave.api.report import MODE_NONE, MODE_SLEEVE, LinkCode
+from weave.api.report import MODE_NONE, MODE_SLEEVE, LinkCondition
 from weave.connection_failures import ConnectionFailure, FailureCode
 from weave.features.diagnosis.findings.ipam import ipam_findings
 from weave.features.diagnosis.status import Link, MeshConnection, Peer, RangeOwner, RouterStatus
@@ -32,9 +32,9 @@ def mesh_findings(status: RouterStatus, answering_hosts: Collection[str] = ()) -
         *(finding for link in status.links for finding in _link_findings(status, link, answering_hosts)),
     ]
     for ipam in status.allocators:
-        if not (ipam.code == "cloned" and _is_host_cloned(status)):  # the router's warning says the same
+        if not (ipam.status_code == "cloned" and _is_host_cloned(status)):  # the router's warning says the same
             findings += ipam_findings(ipam)
-    if status.dns is not None and status.dns.has_forwarded_address_queries and not status.dns.upstream_servers:
+    if status.dns is not None and status.dns.is_upstream_in_use and not status.dns.upstream_servers:
         findings.append(codes.DNS_NO_UPSTREAM.finding())
     return (replace(finding, host=status.nickname) for finding in findings)
 
@@ -54,9 +54,9 @@ def _is_host_cloned(status: RouterStatus) -> bool:
 # -- peers and links --------------------------------------------------------------------------------------------------
 
 
-def is_isolated(status: RouterStatus) -> bool:
+def are_all_peers_unreachable(status: RouterStatus) -> bool:
     """Return whether this host has peers but can reach none of them. A refused client or revoked host is no peer."""
-    others = [peer for peer in known_peers(status) if peer.name != status.name]
+    others = [peer for peer in peers_not_removed(status) if peer.name != status.peer_name]
     is_dialling = any(
         connection.is_outbound and failure.code != FailureCode.REVOKED
         for connection, failure in _failing_connections(status)
@@ -64,7 +64,7 @@ def is_isolated(status: RouterStatus) -> bool:
     return bool(others or is_dialling) and not any(peer.is_reachable for peer in others)
 
 
-def known_peers(status: RouterStatus) -> list[Peer]:
+def peers_not_removed(status: RouterStatus) -> list[Peer]:
     """Return all peers except those that `weave rmpeer` removed.
 
     A removed peer is unreachable and owns no addresses, because another peer took over its ranges.
@@ -89,7 +89,7 @@ def _range_owners_not_in_topology(status: RouterStatus) -> list[RangeOwner]:
 def unreachable_hosts(status: RouterStatus) -> list[str]:
     """Return the unreachable hosts that were not removed."""
     return [
-        *(peer.display_name for peer in known_peers(status) if not peer.is_reachable),
+        *(peer.display_name for peer in peers_not_removed(status) if not peer.is_reachable),
         *(
             owner.display_name
             for owner in _range_owners_not_in_topology(status)
@@ -100,20 +100,20 @@ def unreachable_hosts(status: RouterStatus) -> list[str]:
 
 def _peer_findings(status: RouterStatus) -> Iterator[Finding]:
     failing = _failing_connections(status)
-    if is_isolated(status):
+    if are_all_peers_unreachable(status):
         isolated = codes.MESH_ISOLATED.finding(other_host=next(iter(unreachable_hosts(status)), ""), port=status.port)
         causes = [(connection, failure) for connection, failure in failing if failure.code != FailureCode.REVOKED]
-        yield isolated.with_cause(_connection_finding(*causes[0], status.port)) if causes else isolated
+        yield isolated.with_root_cause(_connection_finding(*causes[0], status.port)) if causes else isolated
         return
     remote_ips = {link.peer: link.remote_ip for link in status.links if link.remote_ip is not None}
-    for peer in (peer for peer in known_peers(status) if not peer.is_reachable):
+    for peer in (peer for peer in peers_not_removed(status) if not peer.is_reachable):
         remote_ip = remote_ips.get(peer.name)
         causes = [
             (connection, failure) for connection, failure in failing if remote_ip and connection.remote_ip == remote_ip
         ]
         failing = [pair for pair in failing if pair not in causes]
         unreachable = codes.PEER_UNREACHABLE.finding(other_host=peer.display_name, peer=peer.display_name)
-        yield unreachable.with_cause(_connection_finding(*causes[0], status.port)) if causes else unreachable
+        yield unreachable.with_root_cause(_connection_finding(*causes[0], status.port)) if causes else unreachable
     for owner in _range_owners_not_in_topology(status):
         if owner.peer in status.revoked_peers:
             yield codes.RANGE_OWNER_REVOKED.finding(peer=owner.display_name, ips=owner.ip_count, name=owner.peer)
@@ -133,7 +133,7 @@ def _duplicate_nickname_findings(status: RouterStatus) -> Iterator[Finding]:
 
 def _failing_connections(status: RouterStatus) -> list[tuple[MeshConnection, ConnectionFailure]]:
     """Return the failing mesh connections, except those to removed peers and to hosts that are connected anyway."""
-    unreachable = {peer.name for peer in known_peers(status) if not peer.is_reachable}
+    unreachable = {peer.name for peer in peers_not_removed(status) if not peer.is_reachable}
     connected = {connection.remote_ip for connection in status.connections if connection.state == "established"}
     connected |= {link.remote_ip for link in status.links if link.peer not in unreachable}
     connected.discard(None)
@@ -147,7 +147,7 @@ def _failing_connections(status: RouterStatus) -> list[tuple[MeshConnection, Con
         if connection.failure is not None
         and connection.failure.code not in ignored
         and connection.remote_ip not in connected
-        and (not connection.expected_peer or connection.expected_peer in peers)
+        and (not connection.last_seen_peer or connection.last_seen_peer in peers)
     ]
 
 
@@ -174,13 +174,13 @@ def _connection_finding(connection: MeshConnection, failure: ConnectionFailure, 
 def _link_findings(status: RouterStatus, link: Link, answering_hosts: Collection[str]) -> Iterator[Finding]:
     """Yield the finding about a degraded link to a reachable peer."""
     name, is_sleeve = link.display_name, link.mode == MODE_SLEEVE
-    if not status.is_reachable(link.peer) or (is_sleeve and LinkCode.SLEEVE_STARTING in link.condition_codes):
+    if not status.is_reachable(link.peer) or (is_sleeve and LinkCondition.SLEEVE_STARTING in link.condition_codes):
         return
-    is_fallback = is_sleeve and LinkCode.VXLAN_FAILED in link.condition_codes
+    is_fallback = is_sleeve and LinkCondition.VXLAN_FAILED in link.condition_codes
     if link.mode == MODE_NONE:
-        yield codes.LINK_DOWN.finding(other_host=name, peer=name, reason=link.reason)
+        yield codes.LINK_DOWN.finding(other_host=name, peer=name, reason=link.mode_reason)
     elif is_sleeve and name not in answering_hosts and link.rtt_ms is None:
-        yield unanswered_link_finding(link, status.port)
+        yield sleeve_no_reply_finding(link, status.port)
     elif name not in answering_hosts and (loss_percent := link.loss_percent or 0) >= WARNING_LOSS_PERCENT:
         is_broken = loss_percent >= BROKEN_LOSS_PERCENT
         yield codes.LINK_LOSS.finding(
@@ -190,20 +190,20 @@ def _link_findings(status: RouterStatus, link: Link, answering_hosts: Collection
             peer=name,
             remedy=f"allow UDP {status.port} on both hosts" if is_broken and is_sleeve else LOSS_FIX,
         )
-    elif is_fallback and LinkCode.RELAYED in link.condition_codes:
+    elif is_fallback and LinkCondition.RELAYED in link.condition_codes:
         yield codes.LINK_RELAYED.finding(other_host=name, peer=name, address=link.address, port=status.port)
-    elif is_sleeve and LinkCode.BEHIND_NAT in link.condition_codes:
+    elif is_sleeve and LinkCondition.BEHIND_NAT in link.condition_codes:
         yield codes.LINK_BEHIND_NAT.finding(other_host=name, peer=name)
     elif is_fallback:
-        advice = "allow UDP 6784 on both hosts" if LinkCode.PROBES_UNANSWERED in link.condition_codes else ""
-        yield codes.LINK_ON_SLEEVE.finding(other_host=name, peer=name, reason=link.reason, remedy=advice)
-    elif LinkCode.NOT_DIRECT in link.condition_codes:
-        yield codes.LINK_NOT_DIRECT.finding(other_host=name, peer=name, reason=link.reason)
+        advice = "allow UDP 6784 on both hosts" if LinkCondition.PROBES_UNANSWERED in link.condition_codes else ""
+        yield codes.LINK_ON_SLEEVE.finding(other_host=name, peer=name, reason=link.mode_reason, remedy=advice)
+    elif LinkCondition.NOT_DIRECT in link.condition_codes:
+        yield codes.LINK_NOT_DIRECT.finding(other_host=name, peer=name, reason=link.mode_reason)
 
 
-def unanswered_link_finding(link: Link, port: int) -> Finding:
+def sleeve_no_reply_finding(link: Link, port: int) -> Finding:
     """Return the finding for a sleeve link that receives no replies."""
     name = link.display_name
-    if LinkCode.LARGE_PROBES_LOST in link.condition_codes:
+    if LinkCondition.LARGE_PROBES_LOST in link.condition_codes:
         return codes.LINK_PATH_MTU.finding(other_host=name, peer=name)
     return codes.LINK_NO_REPLY.finding(other_host=name, peer=name, port=port)

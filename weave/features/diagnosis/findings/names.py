@@ -9,7 +9,7 @@ from dataclasses import dataclass, replace
 from weave.addresses import ip_address, is_address
 from weave.api import codes
 from weave.api.findings import BROKEN, WARNING, Finding, Severity
-from weave.dns.resolv_conf import name_servers
+from weave.dns.resolv_conf import parse_name_servers
 from weave.features.diagnosis.findings.host import local_underlay_ips
 from weave.features.diagnosis.status import RouterStatus
 
@@ -59,7 +59,7 @@ class DnsResponse:
     """The error of a failed lookup, such as NXDOMAIN."""
     duration_s: float = 0.0
     """The response time."""
-    is_unroutable: bool = False
+    is_server_unroutable: bool = False
     """The query was not sent, because the client has no route to the server."""
     is_filtered_locally: bool = False
     """The query was not sent, because a firewall in the client's network namespace dropped it."""
@@ -67,7 +67,7 @@ class DnsResponse:
     """The answer does not fit into a UDP response (TC bit)."""
     is_tcp: bool = False
     """The query needed TCP, because of a truncated response or `options use-vc`."""
-    denied_names: tuple[str, ...] = ()
+    names_without_address: tuple[str, ...] = ()
     """The names of the search list for which the server answered that they have no address."""
 
 
@@ -81,7 +81,7 @@ def parse_resolv_conf(text: str) -> ResolvConf:
         DEFAULT_NDOTS,
     )
     flags = frozenset(token for token in options if ":" not in token)
-    return ResolvConf(name_servers(text)[:MAX_SERVERS], tuple(search), int(ndots), flags)
+    return ResolvConf(parse_name_servers(text)[:MAX_SERVERS], tuple(search), int(ndots), flags)
 
 
 def parse_hosts_file(text: str, names: Collection[str]) -> tuple[str, ...]:
@@ -91,14 +91,14 @@ def parse_hosts_file(text: str, names: Collection[str]) -> tuple[str, ...]:
     return tuple(dict.fromkeys(row[0] for row in rows if normalised & set(row[1:]) and is_address(row[0])))
 
 
-def uses_dns(nsswitch: str) -> bool:
+def is_dns_enabled_in_nsswitch(nsswitch: str) -> bool:
     """Return whether an nsswitch.conf(5) enables DNS. DNS is enabled by default."""
     lines = [line.partition("#")[0].lower().replace(":", ": ").split() for line in nsswitch.splitlines()]
     sources = next((" ".join(tokens[1:]) for tokens in lines if tokens[:1] == ["hosts:"]), "dns")
     return bool({"dns", "resolve"} & set(sources.partition("files [notfound=return]")[0].split()))
 
 
-def resolver_file_steps(
+def resolver_file_findings(
     display_name: str, name: str, files: ResolverFiles, known: Collection[str], *, is_requested: bool
 ) -> list[Finding]:
     """Return a trace step if a container's /etc/hosts or nsswitch.conf keeps a name from being resolved by DNS.
@@ -132,7 +132,7 @@ def expand_search_list(conf: ResolvConf, name: str) -> list[str]:
     return [f"{name}.", *searched] if name.count(".") >= conf.ndots else [*searched, f"{name}."]
 
 
-def dns_resolution_steps(
+def dns_resolution_findings(
     display_name: str,
     name: str,
     conf: ResolvConf,
@@ -162,7 +162,7 @@ def dns_resolution_steps(
     if (answer := next((response for response in responses if response.addresses), None)) is not None:
         # A negative answer is final: the resolver asks the next nameserver only after an error or a timeout.
         asked = responses if "rotate" in conf.options else responses[: responses.index(answer) + 1]
-        if denier := next((response for response in asked if answer.name in response.denied_names), None):
+        if denier := next((response for response in asked if answer.name in response.names_without_address), None):
             return [
                 codes.DNS_SERVER_ORDER.finding(
                     severity=severity, container=display_name, name=name, first=denier.server, server=answer.server
@@ -170,8 +170,8 @@ def dns_resolution_steps(
             ]
         wrong = next((response for response in asked if set(response.addresses) - set(known)), answer)
         return [
-            *_slow_lookup_steps(display_name, responses, failed, answer),
-            *_compare_answer(display_name, name, wrong, known),
+            *_slow_lookup_findings(display_name, responses, failed, answer),
+            *_compare_answer_to_records(display_name, name, wrong, known),
         ]
     is_foreign = not set(conf.servers) & set(weave_dns)
     expected = ", ".join(weave_dns) or "disabled on this host"
@@ -189,7 +189,7 @@ def dns_resolution_steps(
     if failed and tcp_blocked and denial is None:
         return [codes.DNS_TCP_BLOCKED.finding(container=display_name, name=name, upstream=", ".join(tcp_blocked))]
     if failed:
-        return [replace(_weave_dns_failure(display_name, name, failed[0], upstream, denial), severity=severity)]
+        return [replace(_explain_weave_dns_failure(display_name, name, failed[0], upstream, denial), severity=severity)]
     if lost:
         return [codes.DNS_HOST_UNREACHABLE.finding(severity=severity, container=display_name, name=name, lost=lost)]
     servers = ", ".join(conf.servers)
@@ -212,7 +212,7 @@ def dns_resolution_steps(
     ]
 
 
-def _weave_dns_failure(
+def _explain_weave_dns_failure(
     display_name: str, name: str, response: DnsResponse, upstream: Collection[str], denial: Finding | None
 ) -> Finding:
     """Return the reason why weave DNS gave no answer to a container."""
@@ -228,7 +228,7 @@ def _weave_dns_failure(
         )
     if upstream:
         return codes.DNS_UPSTREAM_FAILED.finding(container=display_name, name=name, upstream=", ".join(upstream))
-    if response.is_unroutable:
+    if response.is_server_unroutable:
         return codes.DNS_SERVER_UNROUTABLE.finding(
             container=display_name, name=name, server=response.server, failure=response.failure
         )
@@ -237,7 +237,7 @@ def _weave_dns_failure(
     )
 
 
-def escalate_shared_dns_failure(faults_by_container: Sequence[Sequence[Finding]]) -> list[Finding]:
+def escalate_host_dns_outage(faults_by_container: Sequence[Sequence[Finding]]) -> list[Finding]:
     """Return the DNS faults of a host's containers, as errors if weave DNS responds to none of several containers.
 
     The failure of a single container is only a warning, because that container may not need DNS.
@@ -249,7 +249,7 @@ def escalate_shared_dns_failure(faults_by_container: Sequence[Sequence[Finding]]
     return [replace(finding, severity=BROKEN) for finding in findings] if is_outage else findings
 
 
-def _slow_lookup_steps(
+def _slow_lookup_findings(
     display_name: str, responses: Sequence[DnsResponse], failed: Sequence[DnsResponse], answer: DnsResponse
 ) -> Iterator[Finding]:
     """Yield a warning for a slow nameserver, and for a dead nameserver that the resolver tries first."""
@@ -261,12 +261,12 @@ def _slow_lookup_steps(
         )
 
 
-def untrusted_resolver_steps(status: RouterStatus, display_name: str, conf: ResolvConf) -> list[Finding]:
+def untrusted_resolver_findings(status: RouterStatus, display_name: str, conf: ResolvConf) -> list[Finding]:
     """Return a warning if a container with domain name rules queries a server from which policy learns no IPs.
 
     Policy trusts weave DNS, servers on the container's host, and the cluster DNS, whose search list a pod has.
     """
-    shared = [] if status.dns is None else status.dns.shared_ips
+    shared = [] if status.dns is None else status.dns.shared_server_ips
     trusted = {*shared, *map(str, status.bridge.ips), *map(str, local_underlay_ips(status).values())}
     if not conf.servers or any(domain.startswith("svc.") for domain in conf.search):
         return []
@@ -304,12 +304,14 @@ def stale_record_findings(status: RouterStatus, service_ips: Collection[str]) ->
     used = {*service_ips, *(ip for endpoint in status.endpoints for ip in endpoint.ips)}
     live_names = {record.hostname for record in status.dns_records if record.ip in used}
     for record in status.dns_records:
-        is_suspect = record.peer == status.name and record.hostname in live_names and record.ip not in used
+        is_suspect = record.peer == status.peer_name and record.hostname in live_names and record.ip not in used
         if is_suspect and any(ip_address(record.ip) in ipam.range for ipam in status.allocators):
             yield codes.DNS_RECORD_STALE.finding(status.nickname, name=record.hostname.rstrip("."), address=record.ip)
 
 
-def _compare_answer(display_name: str, name: str, response: DnsResponse, known: Collection[str]) -> list[Finding]:
+def _compare_answer_to_records(
+    display_name: str, name: str, response: DnsResponse, known: Collection[str]
+) -> list[Finding]:
     """Compare a DNS answer with the addresses that are registered in weave DNS."""
     conflicting = sorted(set(response.addresses) - set(known))
     if conflicting and known:

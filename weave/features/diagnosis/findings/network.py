@@ -7,13 +7,13 @@ from weave.api import codes
 from weave.api.check import pluralise
 from weave.api.findings import Finding
 from weave.api.flows import FlowReport
-from weave.features.diagnosis.findings.mesh import known_peers
+from weave.features.diagnosis.findings.mesh import peers_not_removed
 from weave.features.diagnosis.status import RouterStatus
 
 
 def summarise_mesh_size(status: RouterStatus, hosts: int) -> str:
     """Summarise the size of the mesh as its number of hosts and containers."""
-    peers = {peer.name for peer in known_peers(status)}
+    peers = {peer.name for peer in peers_not_removed(status)}
     containers = {
         (endpoint.peer, endpoint.container_id)
         for endpoint in status.endpoints
@@ -31,7 +31,7 @@ def unique_peer_display_names(nicknames: Mapping[str, str]) -> dict[str, str]:
     }
 
 
-def denial_findings(flows: Sequence[FlowReport]) -> Iterator[Finding]:
+def policy_denial_findings(flows: Sequence[FlowReport]) -> Iterator[Finding]:
     """Yield a note if network policy has denied connections."""
     denied = [flow for flow in flows if flow["Verdict"] == "denied"]
     if not denied:

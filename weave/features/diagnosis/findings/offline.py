@@ -23,7 +23,7 @@ class CpuUsage:
     """The CPU use of a process while `weave check` waited for its response, in seconds."""
 
     on_cpu_s: float = 0.0
-    runnable_s: float = 0.0
+    run_queue_wait_s: float = 0.0
     """The time that the process spent runnable in the run queue."""
     elapsed_s: float = 0.0
     """The length of the measurement."""
@@ -31,7 +31,7 @@ class CpuUsage:
     @property
     def is_busy(self) -> bool:
         """Return whether the process was running or runnable for a significant time."""
-        return self.on_cpu_s + self.runnable_s > BUSY_SHARE * self.elapsed_s
+        return self.on_cpu_s + self.run_queue_wait_s > BUSY_SHARE * self.elapsed_s
 
 
 def unresponsive_router_finding(
@@ -56,7 +56,7 @@ def unresponsive_router_finding(
         return replace(next(process_and_disk_findings(HostFacts(router_process=process))), host=host)
     seen = (
         f"in {use.elapsed_s:.0f} s, the process ran for {use.on_cpu_s:.1f} s "
-        f"and waited for a CPU for {use.runnable_s:.1f} s"
+        f"and waited for a CPU for {use.run_queue_wait_s:.1f} s"
         if use.elapsed_s
         else ""
     )
@@ -67,8 +67,8 @@ def unresponsive_router_finding(
 
 def router_down_finding(host: str, facts: HostFacts) -> Finding:
     """Return a warning that the router is down, with the number of containers whose traffic is still forwarded."""
-    containers = sum(name.startswith("vethwe") for name in facts.network.bridge_ports)
-    if not facts.network.bridge_ports:
+    containers = sum(name.startswith("vethwe") for name in facts.host_netns.bridge_ports)
+    if not facts.host_netns.bridge_ports:
         return codes.BRIDGE_MISSING.finding(host)
     return codes.FORWARDING_WITHOUT_ROUTER.finding(host, containers=pluralise(containers, "container"))
 

@@ -101,12 +101,12 @@ def evaluate_probes(
     return _locate_loss(flow, sent, names, hops, remote_host)
 
 
-def explain_lan_probes(packets: ProbeResult, address: IPAddress, owner: str, *, is_overlay: bool) -> Finding | None:
+def explain_lan_probe_loss(packets: ProbeResult, address: IPAddress, owner: str, *, is_overlay: bool) -> Finding | None:
     """Return a trace step that explains why LAN probes did not reach `address`; None if no cause is found.
 
     If `address` is a VIP, `owner` is the host that owns the VIP.
     """
-    (local, *remote), flow = packets.hops, packets.protocol_and_port
+    (local, *remote), flow = packets.hops, packets.flow_name
     if any(hop.probe_count for hop in remote) or packets.verdict.severity == WARNING:
         return None
     if owner and not local.probe_count:
@@ -118,13 +118,13 @@ def explain_lan_probes(packets: ProbeResult, address: IPAddress, owner: str, *, 
     return None
 
 
-def confirm_vip_fault(fault: Finding, flow: str, host: str, owner: str, neighbours: VipArpReplies) -> Finding:
-    """Return a fault of `explain_lan_probes` if the MACs on the LAN confirm it; otherwise a warning.
+def confirm_vip_fault_by_arp(fault: Finding, flow: str, host: str, owner: str, neighbours: VipArpReplies) -> Finding:
+    """Return a fault of `explain_lan_probe_loss` if the MACs on the LAN confirm it; otherwise a warning.
 
     A host that cannot resolve the owner's own address proves nothing about the VIP. Neither does an empty capture.
     """
     address = neighbours.vip
-    if fault.has_code(codes.VIP_NO_ARP_REPLY) and (neighbours.vip_macs or not neighbours.is_lan_resolvable):
+    if fault.has_code(codes.VIP_NO_ARP_REPLY) and (neighbours.vip_macs or not neighbours.is_owner_on_link):
         return codes.VIP_ARP_NOT_TESTED.finding(
             flow=flow, address=address, host=host, owner=owner, device=neighbours.device
         )
@@ -134,7 +134,7 @@ def confirm_vip_fault(fault: Finding, flow: str, host: str, owner: str, neighbou
     return fault
 
 
-def dnat_verdict(
+def foreign_dnat_finding(
     status: RouterStatus, flow: str, destination: TraceEndpoint, host: str, target: IPAddress, port: int
 ) -> Finding | None:
     """Return the verdict on probes that another program's NAT rule on `host` sent to `target`; None if harmless.
@@ -145,8 +145,8 @@ def dnat_verdict(
     endpoint, name = endpoint_at(status, target), destination.display_name
     if target.is_loopback or (endpoint.is_host and endpoint.host == host):
         return codes.REDIRECTED_BY_HOST.finding(flow=flow, host=host, port=port, destination=name)
-    is_container = destination.record is not None and not destination.is_host
-    if endpoint.record is not None and not is_container:
+    is_container = destination.overlay_endpoint is not None and not destination.is_host
+    if endpoint.overlay_endpoint is not None and not is_container:
         return None
     return codes.DNAT_BY_HOST.finding(
         severity=BROKEN if is_container else WARNING, flow=flow, host=host, target=target, port=port, destination=name
@@ -180,7 +180,7 @@ def _locate_loss(flow: str, sent: int, names: tuple[str, str], hops: Sequence[Ho
     last = None
     for hop in hops:
         if not hop.probe_count:
-            return _explain_loss_between(flow, sent, "packets", source, last, hop)
+            return _explain_loss_between_hops(flow, sent, "packets", source, last, hop)
         last = hop
     if last is None:
         return codes.PROBES_BYPASS_WEAVE.finding(flow=flow, sent=sent, source=source)
@@ -195,12 +195,12 @@ def _locate_loss(flow: str, sent: int, names: tuple[str, str], hops: Sequence[Ho
         return codes.PROBES_UNANSWERED.finding(flow=flow, destination=destination, sent=sent)
     for hop in reversed(hops):
         if not hop.reply_count:
-            return _explain_loss_between(flow, sent, "replies", destination, last, hop)
+            return _explain_loss_between_hops(flow, sent, "replies", destination, last, hop)
         last = hop
     return codes.REPLIES_DROPPED_BY_CLIENT.finding(flow=flow, source=source, sent=sent)
 
 
-def _explain_loss_between(flow: str, sent: int, packets: str, sender: str, last: Hop | None, hop: Hop) -> Finding:
+def _explain_loss_between_hops(flow: str, sent: int, packets: str, sender: str, last: Hop | None, hop: Hop) -> Finding:
     """Return the verdict on `packets` (probes or replies) that passed the interface `last`, but not `hop`."""
     if last is None:
         return codes.PROBES_LOST_IN_SENDER.finding(flow=flow, packets=packets, sender=sender, hop=hop, sent=sent)

@@ -20,13 +20,13 @@ SLOW_BITS_PER_S = 3e6
 LARGE_FIX = "the path MTU is too small: raise it, or start one router with a smaller --mtu"
 
 
-def quality_findings(burst: ProbeBurstResult, pair: str) -> Iterator[Finding]:
+def path_quality_findings(burst: ProbeBurstResult, pair: str) -> Iterator[Finding]:
     """Yield a path's problems, or nothing if no probe was answered. `pair` is its name, such as "h1 and h2"."""
     if not burst.has_replies:
         return
-    lost = burst.small_probe_count - burst.small_replies
+    lost = burst.small_probe_count - burst.small_reply_count
     share = lost / burst.small_probe_count
-    small = f"{burst.small_replies} of {burst.small_probe_count} small packets"
+    small = f"{burst.small_reply_count} of {burst.small_probe_count} small packets"
     if burst.is_flapping:
         yield codes.PATH_FLAPPING.finding(pair=pair, percent=round(100 * share), answered=small)
         return
@@ -34,35 +34,36 @@ def quality_findings(burst: ProbeBurstResult, pair: str) -> Iterator[Finding]:
         yield codes.PACKET_LOSS.finding(
             severity=BROKEN if share >= BROKEN_LOSS else WARNING, percent=round(100 * share), pair=pair, answered=small
         )
-    elif burst.large_probes and not burst.large_replies and not burst.burst_replies:
+    elif burst.large_probe_count and not burst.large_reply_count and not burst.back_to_back_reply_count:
         yield codes.LARGE_PINGS_LOST.finding(
-            pair=pair, answered=small, large=burst.large_probes + burst.back_to_back_probes
+            pair=pair, answered=small, large=burst.large_probe_count + burst.back_to_back_probe_count
         )
     elif (
-        burst.back_to_back_probes
-        and burst.back_to_back_probes - burst.burst_replies >= WARNING_BURST_LOSS * burst.back_to_back_probes
+        burst.back_to_back_probe_count
+        and burst.back_to_back_probe_count - burst.back_to_back_reply_count
+        >= WARNING_BURST_LOSS * burst.back_to_back_probe_count
     ):
         yield codes.BURST_LOSS.finding(
             pair=pair,
-            burst_replies=burst.burst_replies,
-            burst=burst.back_to_back_probes,
-            small_replies=burst.small_replies,
+            burst_replies=burst.back_to_back_reply_count,
+            burst=burst.back_to_back_probe_count,
+            small_replies=burst.small_reply_count,
             small=burst.small_probe_count,
         )
-    elif 0 < burst.bits_per_s < SLOW_BITS_PER_S:
+    elif 0 < burst.reply_bits_per_s < SLOW_BITS_PER_S:
         yield codes.LOW_BANDWIDTH.finding(
-            pair=pair, mbit_per_s=burst.bits_per_s / 1000000.0, burst_replies=burst.burst_replies
+            pair=pair, mbit_per_s=burst.reply_bits_per_s / 1000000.0, burst_replies=burst.back_to_back_reply_count
         )
-    if burst.rtt_s >= SLOW_S:
+    if burst.min_rtt_s >= SLOW_S:
         yield codes.HIGH_LATENCY.finding(
-            pair=pair, rtt=format_milliseconds(burst.rtt_s), small_replies=burst.small_replies
+            pair=pair, rtt=format_milliseconds(burst.min_rtt_s), small_replies=burst.small_reply_count
         )
 
 
-def link_findings(host: str, measured: Mapping[str, ProbeBurstResult]) -> Iterator[Finding]:
+def link_quality_findings(host: str, measured: Mapping[str, ProbeBurstResult]) -> Iterator[Finding]:
     """Yield the problems of a host's links."""
     for other, burst in measured.items():
-        for finding in quality_findings(burst, f"{host} and {other}"):
+        for finding in path_quality_findings(burst, f"{host} and {other}"):
             yield replace(finding, host=host, other_host=other)
 
 

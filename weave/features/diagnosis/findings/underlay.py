@@ -12,20 +12,20 @@ FILTER, MTU, QUEUE = "filter", "mtu", "queue"
 """The finding categories that are common on healthy hosts, and reported only as the cause of another finding."""
 
 
-def loss_cause_findings(host: str, causes: TcAndXfrmState) -> Iterator[Finding]:
+def tc_and_xfrm_findings(host: str, causes: TcAndXfrmState) -> Iterator[Finding]:
     """Yield findings for the tc filters, qdiscs and IPsec policies that may drop or delay packets."""
     for device, direction in causes.tc_filters:
         yield codes.TC_FILTER.finding(host, device=device, direction=direction)
     for device, kind in causes.qdiscs:
-        if kind == "tbf" and device in causes.small_tbf_bursts:
-            yield codes.TBF_BURST_TOO_SMALL.finding(host, device=device, burst=causes.small_tbf_bursts[device])
+        if kind == "tbf" and device in causes.tbf_bursts_below_mtu:
+            yield codes.TBF_BURST_TOO_SMALL.finding(host, device=device, burst=causes.tbf_bursts_below_mtu[device])
         else:
             yield codes.QDISC.finding(host, kind=kind, device=device)
     for selector, direction, action in causes.ipsec_policies:
         yield codes.IPSEC_POLICY.finding(host, selector=selector, direction=direction, action=action)
 
 
-def neighbour_findings(
+def duplicate_address_findings(
     host: str,
     arp_replies: Mapping[str, ArpReplies],
     settings: Mapping[str, HostSettingsToCompare | None],
@@ -49,7 +49,7 @@ def neighbour_findings(
         if len(replies.macs) > 1 and unknown:
             yield codes.UNDERLAY_ADDRESS_CONFLICT.finding(
                 host,
-                severity=WARNING if unknown <= set(replies.proxy_macs) and name not in failing else BROKEN,
+                severity=WARNING if unknown <= set(replies.proxy_arp_macs) and name not in failing else BROKEN,
                 other_host="" if name == host else name,
                 count=len(replies.macs),
                 address=replies.address,
@@ -66,7 +66,7 @@ def proxy_arp_findings(
 ) -> Iterator[Finding]:
     """Yield a warning for each `failing` host for which only a proxy answers ARP. In a cloud, a proxy is normal."""
     for peer, replies in arp_replies.items():
-        proxies = set(replies.proxy_macs) - _all_macs(settings.get(peer))
+        proxies = set(replies.proxy_arp_macs) - _all_macs(settings.get(peer))
         if peer in failing and replies.macs and proxies.issuperset(replies.macs):
             mac = replies.macs[0]
             yield codes.PROXY_ARP.finding(host, mac=mac, peer=peer, address=replies.address)
@@ -77,9 +77,9 @@ def default_route_findings(
 ) -> Iterator[Finding]:
     """Yield a warning for each VIP whose owner has no default route, although another host has one."""
     routes = {
-        name: shared.default_route_versions
+        name: shared.default_route_ip_versions
         for name, shared in settings.items()
-        if shared and shared.default_route_versions is not None
+        if shared and shared.default_route_ip_versions is not None
     }
     for vip, owner in vip_owners.items():
         routed = sorted(name for name, versions in routes.items() if vip.version in versions)

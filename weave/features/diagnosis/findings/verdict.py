@@ -63,7 +63,7 @@ def _merge_symptoms_into_causes(findings: list[Finding]) -> list[Finding]:
             and finding.other_host
             and finding is not cause
             and finding.severity != NOTE
-            and bool(finding.evidence) in _explainable_link_problems(cause)
+            and bool(finding.evidence) in _link_problem_kinds_explained_by(cause)
             and cause.host in (finding.host, finding.other_host)
         ]
         if not symptoms:
@@ -76,7 +76,7 @@ def _merge_symptoms_into_causes(findings: list[Finding]) -> list[Finding]:
     return findings
 
 
-def _explainable_link_problems(cause: Finding) -> tuple[bool, ...]:
+def _link_problem_kinds_explained_by(cause: Finding) -> tuple[bool, ...]:
     """Return the kinds of link problem that `cause` can explain.
 
     The tuple contains True for problems that probes measured, and False for problems that a router reported.

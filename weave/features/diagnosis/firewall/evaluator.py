@@ -15,8 +15,8 @@ from weave.features.diagnosis.firewall.ruleset import (
     SOCKET_USER,
     SOURCE_MAC,
     FirewallChain,
+    FirewallRuleset,
     Json,
-    ListedRuleset,
 )
 
 MAX_DEPTH = 16
@@ -36,7 +36,7 @@ class TracedPacket:
 
     protocol: str
     """The IP protocol: tcp, udp or icmp."""
-    port: int
+    service_port: int
     """The port of the service; 0 if the protocol has none."""
     source: IPAddress
     destination: IPAddress
@@ -47,14 +47,14 @@ class TracedPacket:
     """The packet belongs to a flow that conntrack has seen in both directions."""
 
     @property
-    def reply(self) -> "TracedPacket":
+    def reply_packet(self) -> "TracedPacket":
         """Return the reply to this packet."""
-        return TracedPacket(self.protocol, self.port, self.destination, self.source, is_reply=not self.is_reply)
+        return TracedPacket(self.protocol, self.service_port, self.destination, self.source, is_reply=not self.is_reply)
 
     @property
     def display_name(self) -> str:
         """Return the protocol and port, such as `tcp/80` or `tcp/80 replies`."""
-        flow = self.protocol if self.protocol == "icmp" else f"{self.protocol}/{self.port}"
+        flow = self.protocol if self.protocol == "icmp" else f"{self.protocol}/{self.service_port}"
         return f"{flow} replies" if self.is_reply else flow
 
 
@@ -66,7 +66,7 @@ class HookPoint:
     hook: str
     iif: str = ""
     oif: str = ""
-    below_priority: int | None = None
+    weave_nat_priority: int | None = None
     """The priority of weave's NAT chain. If set, only earlier chains count, and their NAT rules capture the packet."""
 
 
@@ -81,19 +81,19 @@ class FirewallDrop:
     """`drop`, `reject`, `limit`, `notrack`, or one of `NAT_VERBS`."""
     is_certain: bool
     hook_point: HookPoint
-    limits_connections: bool = False
+    is_connection_limit: bool = False
     """The rule limits the rate or the number of new connections, so a few probes can trip it."""
 
 
 @dataclass(slots=True)
 class _ChainTraversal:
-    rules: ListedRuleset
+    rules: FirewallRuleset
     packet: TracedPacket
     hook_point: HookPoint
     table: tuple[str, str]
     """The family and name of the table in which named sets are looked up."""
     may_be_accepted: bool = False
-    rate_or_random_drop: FirewallDrop | None = None
+    partial_drop: FirewallDrop | None = None
     """The first rule that drops a fraction of the packets, by rate limit or at random."""
     rate_limited_accept: FirewallDrop | None = None
     """The first rule that accepts new connections up to a limit."""
@@ -106,12 +106,12 @@ class _ChainTraversal:
 
 
 def find_partial_and_full_drops(
-    rules: ListedRuleset, packet: TracedPacket, path: Sequence[HookPoint]
+    rules: FirewallRuleset, packet: TracedPacket, path: Sequence[HookPoint]
 ) -> tuple[FirewallDrop | None, FirewallDrop | None]:
     """Return the first rule that drops a fraction of the packets, and the first rule or policy that drops them all."""
     partial, total = None, None
     for walk, drop in _walk_base_chains(rules, packet, path):
-        partial = partial or walk.rate_or_random_drop
+        partial = partial or walk.partial_drop
         if drop is not None and walk.rate_limited_accept is not None:
             partial = partial or walk.rate_limited_accept  # the chain drops only the connections over the limit
         else:
@@ -119,7 +119,7 @@ def find_partial_and_full_drops(
     return partial, total
 
 
-def find_ping_limit(rules: ListedRuleset, ping: TracedPacket, path: Sequence[HookPoint]) -> FirewallDrop | None:
+def find_ping_limit_rule(rules: FirewallRuleset, ping: TracedPacket, path: Sequence[HookPoint]) -> FirewallDrop | None:
     """Return a rule that lets only some pings pass, by rate or by size, and that does not affect TCP."""
 
     def conditional_verdicts(packet: TracedPacket) -> list[FirewallDrop]:
@@ -134,8 +134,8 @@ def find_ping_limit(rules: ListedRuleset, ping: TracedPacket, path: Sequence[Hoo
     return next((verdict for verdict in conditional_verdicts(ping) if verdict.rule not in for_tcp), None)
 
 
-def find_deciding_rule(
-    rules: ListedRuleset, packet: TracedPacket, path: Sequence[HookPoint], is_wanted: Callable[[Json], bool]
+def find_unevaluated_rule(
+    rules: FirewallRuleset, packet: TracedPacket, path: Sequence[HookPoint], is_wanted: Callable[[Json], bool]
 ) -> FirewallDrop | None:
     """Return a rule with a wanted match that cannot be evaluated, and that may decide whether the packet passes."""
     deciding = (
@@ -147,24 +147,24 @@ def find_deciding_rule(
     return next((candidate for candidate in deciding if any(map(is_wanted, candidate.rule or ()))), None)
 
 
-def matches_source_mac(expression: Json) -> bool:
+def is_source_mac_match(expression: Json) -> bool:
     """Return whether an expression matches the source MAC."""
     return bool(expression.get("match", {}).get("left") == SOURCE_MAC)
 
 
-def matches_socket_owner(expression: Json) -> bool:
+def is_socket_owner_match(expression: Json) -> bool:
     """Return whether an expression matches the user, the group or the cgroup of the sending socket."""
     is_extension = expression.get("xt", {}).get("name") in ("owner", "cgroup")
     return is_extension or expression.get("match", {}).get("left") in _SOCKET_OWNER
 
 
 def _walk_base_chains(
-    rules: ListedRuleset, packet: TracedPacket, path: Sequence[HookPoint]
+    rules: FirewallRuleset, packet: TracedPacket, path: Sequence[HookPoint]
 ) -> Iterator[tuple[_ChainTraversal, FirewallDrop | None]]:
     """Evaluate each base chain on the path; yield its final state, and the rule or policy that drops the packet."""
     is_untracked = False
     for stage in path:
-        for chain in rules.base_chains(stage.families, stage.hook, stage.iif, stage.below_priority):
+        for chain in rules.base_chains(stage.families, stage.hook, stage.iif, stage.weave_nat_priority):
             walk = _ChainTraversal(rules, packet, stage, (chain.family, chain.table), is_untracked=is_untracked)
             verdict = _evaluate_chain(walk, chain, 0)
             if verdict == "" and chain.policy == "drop":
@@ -210,11 +210,11 @@ def _record_possible_verdict(
         drop = _evaluate_chain(walk, called, depth + 1)
         verb = drop.verdict if isinstance(drop, FirewallDrop) else verb  # as in `ufw limit`
     is_request = walk.packet.protocol == "tcp" and not walk.packet.is_reply
-    limits_connections = is_sampled and is_request and any(map(_counts_connections, rule))
+    limits_connections = is_sampled and is_request and any(map(_is_connection_limit_match, rule))
     if verb in ("drop", "reject"):
         walk.conditional_verdicts.append(FirewallDrop(chain, rule, verb, False, walk.hook_point, limits_connections))
         if is_sampled:
-            walk.rate_or_random_drop = walk.rate_or_random_drop or walk.conditional_verdicts[-1]
+            walk.partial_drop = walk.partial_drop or walk.conditional_verdicts[-1]
         return
     if is_sampled and verb in ("accept", "return"):
         walk.conditional_verdicts.append(FirewallDrop(chain, rule, "limit", False, walk.hook_point, limits_connections))
@@ -242,7 +242,7 @@ def _rule_verdicts(walk: _ChainTraversal, rule: Sequence[Json]) -> Iterator[tupl
 def _vmap_verdicts(walk: _ChainTraversal, vmap: Json) -> Iterator[tuple[str, str]]:
     """Yield the verdict that a verdict map has for the packet, or all its verdicts if the key cannot be evaluated."""
     data = vmap["data"]
-    for key, verdict in _set_elements(walk, data) if isinstance(data, str) else data.get("set", ()):
+    for key, verdict in _resolve_set_elements(walk, data) if isinstance(data, str) else data.get("set", ()):
         is_match = _evaluate_match(walk, vmap["key"], "==", key)
         if is_match is not False:
             yield from _rule_verdicts(walk, [verdict])
@@ -279,7 +279,7 @@ def _is_limit_statement(expression: Json) -> bool:
     return any(kind in statement for statement in (expression, *statements) for kind in ("limit", "quota", "ct count"))
 
 
-def _counts_connections(expression: Json) -> bool:
+def _is_connection_limit_match(expression: Json) -> bool:
     """Return whether an expression makes a limit apply to new connections, or to each client."""
     match = expression.get("match", {})
     return (
@@ -309,7 +309,7 @@ def _evaluate_match(walk: _ChainTraversal, left: Json, operator: str, right: Jso
         return False
     if right == "*":
         return True
-    is_member = any(_matches_element(value, element) for element in _set_elements(walk, right))
+    is_member = any(_matches_element(value, element) for element in _resolve_set_elements(walk, right))
     return is_member if operator != "!=" else not is_member
 
 
@@ -318,7 +318,7 @@ def _evaluate_packet_field(walk: _ChainTraversal, left: Json) -> str | int | boo
     if not isinstance(left, dict):
         return None
     if "ct" in left:
-        return _connection_state(walk) if left["ct"].get("key") == "state" else None
+        return _conntrack_state(walk) if left["ct"].get("key") == "state" else None
     if left.get("fib") == DESTINATION_TYPE["fib"]:
         return "local" if walk.hook_point.hook == "input" and "bridge" not in walk.hook_point.families else None
     if "meta" in left:
@@ -332,16 +332,16 @@ def _evaluate_packet_field(walk: _ChainTraversal, left: Json) -> str | int | boo
             "nfproto": f"ipv{version}",
             "protocol": "ip" if version == 4 else "ip6",
         }.get(left["meta"].get("key"))
-    return _payload_value(walk.packet, left["payload"]) if "payload" in left else None
+    return _header_field_value(walk.packet, left["payload"]) if "payload" in left else None
 
 
-def _connection_state(walk: _ChainTraversal) -> str:
+def _conntrack_state(walk: _ChainTraversal) -> str:
     if walk.is_untracked:
         return "untracked"
     return "established" if walk.packet.is_reply or walk.packet.is_established else "new"
 
 
-def _payload_value(packet: TracedPacket, field: Json) -> str | int | bool | None:
+def _header_field_value(packet: TracedPacket, field: Json) -> str | int | bool | None:
     protocol, name = field.get("protocol"), field.get("field")
     family = "ip" if packet.destination.version == 4 else "ip6"
     if protocol == "ether":
@@ -357,13 +357,13 @@ def _payload_value(packet: TracedPacket, field: Json) -> str | int | bool | None
     if protocol not in (packet.protocol, "th") and not (protocol == "icmpv6" and packet.protocol == "icmp"):
         return False
     if name == ("sport" if packet.is_reply else "dport"):
-        return packet.port
+        return packet.service_port
     if name == "type":
         return "echo-reply" if packet.is_reply else "echo-request"
     return None
 
 
-def _set_elements(walk: _ChainTraversal, right: Json) -> Sequence[Json]:
+def _resolve_set_elements(walk: _ChainTraversal, right: Json) -> Sequence[Json]:
     if isinstance(right, str) and right.startswith("@"):
         return walk.rules.sets.get((*walk.table, right[1:]), ())
     if isinstance(right, dict) and "set" in right:

@@ -35,20 +35,22 @@ def _quote_rule(drop: FirewallDrop) -> str:
     return "".join(filter(str.isprintable, drop.chain.quote_rule(rule) or format_rule(rule)))
 
 
-def accept_command(drop: FirewallDrop, packet: TracedPacket, iif: str = "", oif: str = "", last_port: int = 0) -> str:
+def build_accept_command(
+    drop: FirewallDrop, packet: TracedPacket, iif: str = "", oif: str = "", last_port: int = 0
+) -> str:
     """Return the command that inserts an accept rule for the packet, for all ports up to `last_port`."""
     protocol = "ipv6-icmp" if packet.protocol == "icmp" and packet.source.version == 6 else packet.protocol
     field = "sport" if packet.is_reply else "dport"
-    ports = f"{packet.port}-{last_port}" if last_port > packet.port else f"{packet.port}"
-    iptables = f"-p {protocol}" + (f" --{field} {ports.replace('-', ':')}" if packet.port else "")
-    nft = f"{protocol} {field} {ports}" if packet.port else f"meta l4proto {protocol}"
+    ports = f"{packet.service_port}-{last_port}" if last_port > packet.service_port else f"{packet.service_port}"
+    iptables = f"-p {protocol}" + (f" --{field} {ports.replace('-', ':')}" if packet.service_port else "")
+    nft = f"{protocol} {field} {ports}" if packet.service_port else f"meta l4proto {protocol}"
     if packet.is_reply and drop.chain.family in ("ip", "ip6", "inet") and drop.chain.priority > CONNTRACK_PRIORITY:
         iptables += " -m conntrack --ctstate ESTABLISHED"  # any client can send from the server's port
         nft += " ct state established"
     return _accept_rule_command(drop, iif, oif, iptables, nft)
 
 
-def accept_subnet_command(drop: FirewallDrop, subnet: IPNetwork, iif: str, oif: str) -> str:
+def build_subnet_accept_command(drop: FirewallDrop, subnet: IPNetwork, iif: str, oif: str) -> str:
     """Return the command that inserts an accept rule for all packets within a subnet."""
     family = "ip" if subnet.version == 4 else "ip6"
     return _accept_rule_command(

@@ -6,7 +6,7 @@ from dataclasses import dataclass, replace
 from weave.addresses import IPAddress, IPNetwork, int_to_address
 from weave.api import codes
 from weave.api.findings import BROKEN, WARNING, Finding, Severity
-from weave.api.report import MODE_SLEEVE, MODE_VXLAN, PLAIN, LinkCode
+from weave.api.report import MODE_SLEEVE, MODE_VXLAN, PLAIN, LinkCondition
 from weave.features.diagnosis.facts import RouteLookup
 from weave.features.diagnosis.firewall import explanation
 from weave.features.diagnosis.firewall.evaluator import (
@@ -16,7 +16,7 @@ from weave.features.diagnosis.firewall.evaluator import (
     TracedPacket,
     find_partial_and_full_drops,
 )
-from weave.features.diagnosis.firewall.ruleset import ListedRuleset
+from weave.features.diagnosis.firewall.ruleset import FirewallRuleset
 from weave.features.diagnosis.status import Link
 
 LIMIT = "limit"
@@ -47,15 +47,15 @@ class RequiredFlow:
     """The container whose firewall the packet passes; empty for the host's firewall."""
     has_non_container_source: bool = False
     """The source is an external client or a host, which the firewall may exclude on purpose."""
-    subnet: IPNetwork | None = None
+    bridged_subnet: IPNetwork | None = None
     """The subnet of both addresses, if the packet is bridged between containers."""
     is_routed: bool = False
     """The host routes the packet between the bridge and its uplink."""
-    is_known_to_pass: bool = False
+    is_observed_to_pass: bool = False
     """The router sees this traffic pass, which refutes a drop that depends on rules that cannot be evaluated."""
 
 
-def firewall_findings(rules: ListedRuleset, flows: Iterable[RequiredFlow]) -> Iterator[Finding]:
+def firewall_findings(rules: FirewallRuleset, flows: Iterable[RequiredFlow]) -> Iterator[Finding]:
     """Yield a finding for each firewall rule that drops a flow that weave requires. Each rule is reported once."""
     dropped: dict[tuple[str, str, bool], list[tuple[FirewallDrop, RequiredFlow]]] = {}
     for flow in flows:
@@ -71,29 +71,29 @@ def _firewall_accept_commands(victims: Sequence[tuple[FirewallDrop, RequiredFlow
 
     A rule that drops both directions between containers does not depend on the port, so its fix accepts the subnet.
     """
-    directions = {(flow.subnet, flow.packet.is_reply) for _, flow in victims}
+    directions = {(flow.bridged_subnet, flow.packet.is_reply) for _, flow in victims}
     commands = [
-        explanation.accept_subnet_command(drop, flow.subnet, flow.iif, flow.oif)
-        if flow.subnet is not None and (flow.subnet, not flow.packet.is_reply) in directions
-        else explanation.accept_command(drop, flow.packet, flow.iif, flow.oif, flow.last_port)
+        explanation.build_subnet_accept_command(drop, flow.bridged_subnet, flow.iif, flow.oif)
+        if flow.bridged_subnet is not None and (flow.bridged_subnet, not flow.packet.is_reply) in directions
+        else explanation.build_accept_command(drop, flow.packet, flow.iif, flow.oif, flow.last_port)
         for drop, flow in victims
     ]
     return "; ".join(list(dict.fromkeys(commands))[:MAX_COMMANDS])
 
 
 def _drop_to_finding(
-    rules: ListedRuleset, drop: FirewallDrop, flow: RequiredFlow, command: str, *, is_partial: bool
+    rules: FirewallRuleset, drop: FirewallDrop, flow: RequiredFlow, command: str, *, is_partial: bool
 ) -> Finding:
     what = f"a share of {flow.description}" if is_partial else flow.description
     cause = (f"in {flow.container}, " if flow.container else "") + explanation.describe_drop(drop, what)
-    if drop.limits_connections:
+    if drop.is_connection_limit:
         return codes.CONNECTION_LIMIT.finding(cause=cause)
     if is_partial:
         return codes.FIREWALL_LIMIT.finding(other_host=flow.other_host, cause=cause, command=command)
     cause += flow.impact
     if not drop.is_certain:
         return codes.FIREWALL_MAY_DROP.finding(
-            subject=LIMIT if flow.is_known_to_pass else "", other_host=flow.other_host, cause=cause, command=command
+            subject=LIMIT if flow.is_observed_to_pass else "", other_host=flow.other_host, cause=cause, command=command
         )
     state: Severity = BROKEN if flow.is_critical else WARNING
     if drop.verdict == "notrack":
@@ -115,7 +115,7 @@ def _drop_to_finding(
     return codes.FIREWALL_DROPS.finding(severity=state, other_host=flow.other_host, cause=cause, command=command)
 
 
-def _may_accept_other_source(rules: ListedRuleset, flow: RequiredFlow) -> bool:
+def _may_accept_other_source(rules: FirewallRuleset, flow: RequiredFlow) -> bool:
     """Return whether the firewall may accept the same packet from another source address."""
     from_any_source = replace(flow.packet, source=int_to_address(flow.packet.source.version, 0))
     return not any(drop and drop.is_certain for drop in find_partial_and_full_drops(rules, from_any_source, flow.hooks))
@@ -151,7 +151,7 @@ def tunnel_flows(
     is_sleeve, peer = link.mode == MODE_SLEEVE, link.nickname
     local = route.source or int_to_address(remote.version, 0)
     tunnels = [(MODE_SLEEVE, port)] if is_sleeve else []
-    if link.mode in PLAIN or (is_sleeve and LinkCode.VXLAN_FAILED in link.condition_codes):
+    if link.mode in PLAIN or (is_sleeve and LinkCondition.VXLAN_FAILED in link.condition_codes):
         tunnels.append((MODE_VXLAN, vxlan_port))
     for name, number in tunnels:
         is_in_use = not is_sleeve or name == MODE_SLEEVE
@@ -170,5 +170,5 @@ def tunnel_flows(
                 is_in_use,
                 last_port=vxlan_port + 1,
                 other_host=peer,
-                is_known_to_pass=is_in_use and link.is_tunnel_up,
+                is_observed_to_pass=is_in_use and link.is_tunnel_up,
             )

@@ -79,7 +79,7 @@ class FirewallChain:
 
 
 @dataclass(frozen=True, slots=True)
-class ListedRuleset:
+class FirewallRuleset:
     """All chains of a network namespace."""
 
     chains: Mapping[ObjectKey, FirewallChain] = field(default_factory=dict)
@@ -97,14 +97,14 @@ class ListedRuleset:
         ]
         return sorted(chains, key=lambda chain: chain.priority)
 
-    def merge(self, others: "ListedRuleset") -> "ListedRuleset":
+    def merge(self, others: "FirewallRuleset") -> "FirewallRuleset":
         """Return the union of both rulesets. A chain in `others` replaces a chain with the same name."""
-        return ListedRuleset({**self.chains, **others.chains}, {**self.sets, **others.sets})
+        return FirewallRuleset({**self.chains, **others.chains}, {**self.sets, **others.sets})
 
 
 def parse_nft_ruleset(
     listing: Json, list_table: Callable[[str, str], str] = lambda _family, _table: ""
-) -> ListedRuleset:
+) -> FirewallRuleset:
     """Parse the output of `nft -j list ruleset`, skipping weave's tables.
 
     `list_table` returns the output of `nft -a list table`, from which findings quote the rules.
@@ -114,7 +114,7 @@ def parse_nft_ruleset(
         rules: dict[ObjectKey, list[Sequence[Json]]] = {}
         texts: dict[ObjectKey, list[str]] = {}
         list_table = cache(list_table)
-        by_handle = cache(lambda family, table: _texts_by_handle(list_table(family, table)))
+        by_handle = cache(lambda family, table: _nft_texts_by_handle(list_table(family, table)))
         for rule in _nft_objects_of_kind(items, "rule"):
             family, table = rule["family"], rule["table"]
             if not _iptables_command(family, table):
@@ -138,15 +138,15 @@ def parse_nft_ruleset(
         }
     except (KeyError, TypeError, AttributeError) as exc:
         raise EnvironmentFailure("cannot parse the ruleset that nft lists; install nftables 0.9.8 or newer") from exc
-    return ListedRuleset(chains, sets)
+    return FirewallRuleset(chains, sets)
 
 
-def _texts_by_handle(listing: str) -> dict[int, str]:
+def _nft_texts_by_handle(listing: str) -> dict[int, str]:
     """Return the text of each object in the output of `nft -a list table`, by its handle."""
     return {int(handle): text for text, handle in re.findall(r"^\s*(.+) # handle (\d+)$", listing, re.MULTILINE)}
 
 
-def iptables_families(ruleset: ListedRuleset) -> list[str]:
+def iptables_nft_families(ruleset: FirewallRuleset) -> list[str]:
     """Return the address families that have rules of iptables-nft. nft can neither list nor quote those completely."""
     return sorted({chain.family for chain in ruleset.chains.values() if chain.iptables_command and chain.rules})
 
@@ -185,7 +185,7 @@ def _parse_nft_chain(chain: Json, rules: Iterable[Sequence[Json]], texts: Iterab
 # -- iptables ----------------------------------------------------------------------------------------------------------
 
 
-def parse_iptables_save(text: str, version: int, *, legacy: bool = False) -> ListedRuleset:
+def parse_iptables_save(text: str, version: int, *, legacy: bool = False) -> FirewallRuleset:
     """Parse the output of `iptables-save` (version 4) or `ip6tables-save` (6), without NAT."""
     family, table, suffix = ("ip" if version == 4 else "ip6"), "", (LEGACY if legacy else "")
     heads: dict[ObjectKey, str] = {}
@@ -198,7 +198,9 @@ def parse_iptables_save(text: str, version: int, *, legacy: bool = False) -> Lis
             heads[family, table + suffix, name] = policy
         elif line.startswith("-A ") and table in IPTABLES_TABLES:
             rules.setdefault((family, table + suffix, line.split()[1]), []).append(line)
-    return ListedRuleset({key: _parse_iptables_chain(key, policy, rules.get(key, ())) for key, policy in heads.items()})
+    return FirewallRuleset(
+        {key: _parse_iptables_chain(key, policy, rules.get(key, ())) for key, policy in heads.items()}
+    )
 
 
 def _parse_iptables_chain(key: ObjectKey, policy: str, lines: Sequence[str]) -> FirewallChain:

@@ -71,10 +71,10 @@ class EchoBurst:
         if source is not None:
             self._socket.bind((str(source), 0))
         self._is_v4 = is_v4
-        self._size = max(0, mtu - HEADERS[targets[0].version])
-        self._mark = 1 + randbelow(0xFFFF)
+        self._large_payload_bytes = max(0, mtu - HEADERS[targets[0].version])
+        self._echo_id = 1 + randbelow(0xFFFF)
         self._all_replied = trio.Event()
-        self._burst = max(MIN_BURST, min(BURST, BURSTS // len(targets)))
+        self._back_to_back_probe_count = max(MIN_BURST, min(BURST, BURSTS // len(targets)))
         self._targets = {str(address): _PingTarget(address) for address in targets[:MAX_TARGETS]}
 
     async def measure(self) -> dict[IPAddress, ProbeBurstResult]:
@@ -86,7 +86,7 @@ class EchoBurst:
                 if number % (SMALL // LARGE) == 0:
                     self._send_echo(SMALL + number // (SMALL // LARGE), is_large=True)
                 await trio.sleep(INTERVAL_S)
-            for number in range(SMALL + LARGE, SMALL + LARGE + self._burst):
+            for number in range(SMALL + LARGE, SMALL + LARGE + self._back_to_back_probe_count):
                 self._send_echo(number, is_large=True)
             with trio.move_on_after(WAIT_S):
                 await self._all_replied.wait()
@@ -105,7 +105,9 @@ class EchoBurst:
         self._socket.close()
 
     def _send_echo(self, number: int, *, is_large: bool, targets: Collection[_PingTarget] | None = None) -> None:
-        packet = build_echo_request(self._mark, self._size if is_large else 0, number=number, is_v4=self._is_v4)
+        packet = build_echo_request(
+            self._echo_id, self._large_payload_bytes if is_large else 0, number=number, is_v4=self._is_v4
+        )
         for target in self._targets.values() if targets is None else targets:
             target.send_times[number] = trio.current_time()
             with suppress(OSError):  # a packet that the kernel refuses counts as lost
@@ -127,31 +129,34 @@ class EchoBurst:
     ) -> None:
         body = reply[(reply[0] & 15) * 4 :] if self._is_v4 else reply
         target = self._targets.get(sender[0])
-        if target is None or body[0] not in (0, 129) or int.from_bytes(body[4:6]) != self._mark:
+        if target is None or body[0] not in (0, 129) or int.from_bytes(body[4:6]) != self._echo_id:
             return
         number = int.from_bytes(body[6:8])
         stamp = next((_TIME.unpack(data[: _TIME.size]) for _, kind, data in ancillary if kind == SO_TIMESTAMPNS), None)
         target.reply_times.setdefault(number, trio.current_time())
         if stamp is not None and SMALL + LARGE <= number < FIRST_LATE:
             target.reply_times[number] = stamp[0] + stamp[1] / 1e9
-        if all(len(target.reply_times) == SMALL + LARGE + self._burst for target in self._targets.values()):
+        if all(
+            len(target.reply_times) == SMALL + LARGE + self._back_to_back_probe_count
+            for target in self._targets.values()
+        ):
             self._all_replied.set()
 
     def _summarise_target(self, target: _PingTarget) -> ProbeBurstResult:
         small, large, burst = (
             sorted(number for number in target.reply_times if first <= number < first + count)
-            for first, count in ((0, SMALL), (SMALL, LARGE), (SMALL + LARGE, self._burst))
+            for first, count in ((0, SMALL), (SMALL, LARGE), (SMALL + LARGE, self._back_to_back_probe_count))
         )
         rtts = [target.reply_times[number] - target.send_times[number] for number in small]
         gaps = sorted(target.reply_times[later] - target.reply_times[sooner] for sooner, later in pairwise(burst))
-        median = gaps[len(gaps) // 2] if len(gaps) >= self._burst // 2 else 0.0
-        rate = 8 * (self._size + HEADERS[target.address.version]) / median if median > 0 else 0.0
+        median = gaps[len(gaps) // 2] if len(gaps) >= self._back_to_back_probe_count // 2 else 0.0
+        rate = 8 * (self._large_payload_bytes + HEADERS[target.address.version]) / median if median > 0 else 0.0
         return ProbeBurstResult(
             SMALL,
             len(small),
             LARGE,
             len(large),
-            self._burst,
+            self._back_to_back_probe_count,
             len(burst),
             min(rtts, default=0.0),
             rate,

@@ -50,7 +50,7 @@ class PacketCounter:
 
     def __init__(self, probe: ProbeFilter, devices: Mapping[CapturePoint, str]) -> None:
         """Start counting. `devices` has the interface of each capture point; the name "" means all interfaces."""
-        self._probe = probe
+        self._probe_filter = probe
         self.probe_outcomes: dict[int, str] = {}
         """After `counts_per_hop`: the outcome of each answered probe, by mark. A TCP reset is `refused`."""
         self._sockets: dict[CapturePoint, socket.socket] = {}
@@ -76,15 +76,17 @@ class PacketCounter:
         with suppress(OSError):  # no more frames, or ENETDOWN: the interface is down, such as an unused sleeve
             while True:
                 frame = self._sockets[point].recv(MAX_BYTES)
-                if (parsed := parse_probe_id(frame, self._probe)) is None:
+                if (parsed := parse_probe_id(frame, self._probe_filter)) is None:
                     continue
                 probe_id, is_reply = parsed
                 if not is_reply:
                     probes.add(probe_id)
                 # The LAN's capture is on all interfaces, so it also sees a local backend's replies to the VIP's owner.
-                elif point.kind is not HopKind.LAN or _is_from_destination(frame, self._probe):
+                elif point.kind is not HopKind.LAN or _is_from_destination(frame, self._probe_filter):
                     replies.add(probe_id)
-                    self.probe_outcomes.setdefault(probe_id, REFUSED if _is_tcp_reset(frame, self._probe) else ANSWERED)
+                    self.probe_outcomes.setdefault(
+                        probe_id, REFUSED if _is_tcp_reset(frame, self._probe_filter) else ANSWERED
+                    )
         return Hop(host, point, len(probes), len(replies))
 
 

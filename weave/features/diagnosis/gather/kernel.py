@@ -16,16 +16,16 @@ from weave.features.diagnosis.facts import (
     BridgePort,
     HostNetnsFacts,
     InterfaceState,
-    Listener,
+    ListeningSocket,
     NetnsPathFacts,
     PermanentNeighbour,
     RouteLookup,
 )
 from weave.features.diagnosis.firewall.ruleset import (
     WEAVE_PREFIX,
+    FirewallRuleset,
     Json,
-    ListedRuleset,
-    iptables_families,
+    iptables_nft_families,
     parse_iptables_save,
     parse_nft_ruleset,
 )
@@ -63,7 +63,7 @@ _LEGACY_TABLES = {4: ("ip_tables_names", "iptables-legacy-save"), 6: ("ip6_table
 _NFT_SAVE = {"ip": (4, "iptables-nft-save"), "ip6": (6, "ip6tables-nft-save")}
 
 
-def read_namespace_state(
+def read_netns_path_facts(
     destination: IPAddress, protocol: str, port: int, *, reads_rules: bool, reads_sockets: bool
 ) -> NetnsPathFacts:
     """Return the state of this network namespace that affects packets to an address and port (0: any port)."""
@@ -73,7 +73,7 @@ def read_namespace_state(
         )
         return NetnsPathFacts(
             route,
-            read_ruleset() if reads_rules else ListedRuleset(),
+            read_ruleset() if reads_rules else FirewallRuleset(),
             read_listeners() if reads_sockets else (),
             permanent_neighbours(netlink),
             int(read_text(_SETTINGS / "ipv4/ip_default_ttl") or 0),
@@ -92,7 +92,7 @@ def find_egress_route(destination: IPAddress, egress_ip: IPAddress) -> RouteLook
     with Netlink() as netlink:
         on_link = (
             local.interface.ip
-            for local in inspection.addresses(netlink)
+            for local in inspection.list_addresses(netlink)
             if egress_ip in local.interface.network and not local.is_vip
         )
         # With DHCPv6, the host's address is a /128. Only IPv6 looks up a route from an address that is not local.
@@ -102,7 +102,7 @@ def find_egress_route(destination: IPAddress, egress_ip: IPAddress) -> RouteLook
 def find_routes(addresses: Iterable[IPAddress]) -> Mapping[IPAddress, RouteLookup]:
     """Return the route to each address, together with the interface on which the address is on-link."""
     with Netlink() as netlink:
-        links = inspection.links(netlink)
+        links = inspection.list_links(netlink)
         return {address: _route_with_on_link_device(netlink, address, links) for address in addresses}
 
 
@@ -132,10 +132,10 @@ def dnat_target(connection: conntrack.FiveTuple) -> tuple[IPAddress, int] | None
 def device_mtus() -> Mapping[str, int]:
     """Return the MTU of each network device."""
     with Netlink() as netlink:
-        return {link.name: link.mtu for link in inspection.links(netlink)}
+        return {link.name: link.mtu for link in inspection.list_links(netlink)}
 
 
-def read_host_network(
+def read_host_netns_facts(
     bridge: str,
     source: IPAddress | None = None,
     underlay: IPAddress | None = None,
@@ -146,7 +146,7 @@ def read_host_network(
 ) -> HostNetnsFacts:
     """Read the host's firewall, sysctls and bridge ports, and its routes to a peer's IP and to an external IP."""
     with Netlink() as netlink:
-        links = inspection.links(netlink)
+        links = inspection.list_links(netlink)
         index = next((link.index for link in links if link.name == bridge), 0)
         egress = None if external is None else query_route(netlink, external, source, index if source else 0)
         devices = (bridge, *([egress.device] if egress and egress.device not in ("", "lo") else []))
@@ -157,7 +157,7 @@ def read_host_network(
             if link.kind == "bridge" and link.index != index
         }
         return HostNetnsFacts(
-            read_ruleset() if reads_rules else ListedRuleset(),
+            read_ruleset() if reads_rules else FirewallRuleset(),
             read_sysctls(names),
             {link.name: _parse_bridge_port(link) for link in links if index and link.master == index},
             None if underlay is None else _route_with_on_link_device(netlink, underlay, links),
@@ -179,7 +179,7 @@ def _on_link_devices(netlink: Netlink, address: IPAddress, links: Iterable[Netwo
     """Return the interfaces with a carrier that have another address in a subnet that contains `address`."""
     on_link = {
         local.ifindex
-        for local in inspection.addresses(netlink)
+        for local in inspection.list_addresses(netlink)
         if address in local.interface.network and address != local.interface.ip
     }
     return [link.name for link in links if link.index in on_link and link.has_carrier and not link.is_loopback]
@@ -225,7 +225,7 @@ def is_neighbour_unresolved(address: IPAddress) -> bool:
 
 def neighbours_on(netlink: Netlink, ifindex: int) -> list[Neighbour]:
     """Return the neighbour entries of one interface."""
-    return [entry for entry in _list_neighbours(netlink) if entry.device == ifindex]
+    return [entry for entry in _list_neighbours(netlink) if entry.ifindex == ifindex]
 
 
 def _list_neighbours(netlink: Netlink) -> list[Neighbour]:
@@ -240,14 +240,16 @@ def permanent_neighbours(netlink: Netlink) -> tuple[PermanentNeighbour, ...]:
         for entry in _list_neighbours(netlink)
         if entry.state & NUD_PERMANENT and entry.protocol != messages.PROTOCOL
     ]
-    return tuple(PermanentNeighbour(device_name(netlink, entry.device), entry.address, entry.mac) for entry in entries)
+    return tuple(PermanentNeighbour(device_name(netlink, entry.ifindex), entry.address, entry.mac) for entry in entries)
 
 
 def read_interface_state(interface: str, *, reads_sockets: bool = False) -> InterfaceState | None:
     """Return an interface's state, with its namespace's stuck sockets if `reads_sockets`; None if it does not exist."""
     with Netlink() as netlink:
-        links = inspection.links(netlink)
-        usable = [assigned for assigned in inspection.addresses(netlink) if not assigned.interface.ip.is_link_local]
+        links = inspection.list_links(netlink)
+        usable = [
+            assigned for assigned in inspection.list_addresses(netlink) if not assigned.interface.ip.is_link_local
+        ]
     if (link := next((link for link in links if link.name == interface), None)) is None:
         return None
     local = {assigned.interface for assigned in usable if assigned.ifindex == link.index}
@@ -276,17 +278,17 @@ def read_interface_state(interface: str, *, reads_sockets: bool = False) -> Inte
 # -- firewalls --------------------------------------------------------------------------------------------------------
 
 
-def read_ruleset() -> ListedRuleset:
+def read_ruleset() -> FirewallRuleset:
     """Return the rules of nftables, iptables-nft and iptables-legacy."""
     try:
         ruleset = parse_nft_ruleset(
-            {"nftables": _list_foreign_tables()}, partial(run_command, "nft", "-a", "-s", "list", "table")
+            {"nftables": _list_non_weave_nft_tables()}, partial(run_command, "nft", "-a", "-s", "list", "table")
         )
     except ValueError as exc:
         raise EnvironmentFailure(
             f"cannot parse the output of `nft -j list ruleset` ({exc}); install nftables 0.9.8 or newer"
         ) from exc
-    for family in iptables_families(ruleset):
+    for family in iptables_nft_families(ruleset):
         version, command = _NFT_SAVE[family]
         ruleset = ruleset.merge(parse_iptables_save(run_command(command, must_finish=True), version))
     for version, (names, command) in _LEGACY_TABLES.items():
@@ -295,7 +297,7 @@ def read_ruleset() -> ListedRuleset:
     return ruleset
 
 
-def _list_foreign_tables() -> list[Json]:
+def _list_non_weave_nft_tables() -> list[Json]:
     """List the tables of other programs. weave's own tables are large, and are not evaluated."""
     tables = [
         f"list {line};"
@@ -326,7 +328,7 @@ def _list_nft_objects(*commands: str) -> list[Json]:
 # -- sockets and settings ---------------------------------------------------------------------------------------------
 
 
-def read_listeners() -> tuple[Listener, ...]:
+def read_listeners() -> tuple[ListeningSocket, ...]:
     """Return the listening TCP sockets and the unconnected UDP sockets.
 
     If a socket has a long receive queue, the sockets are read again after `STUCK_S`. This distinguishes a busy server
@@ -343,18 +345,21 @@ def read_listeners() -> tuple[Listener, ...]:
         return listeners
     time.sleep(STUCK_S)
     later = {
-        (listener.protocol, listener.address, listener.port): listener.queue_length for listener in _read_proc_sockets()
+        (listener.protocol, listener.address, listener.port): listener.recv_queue_length
+        for listener in _read_proc_sockets()
     }
     return tuple(
         replace(
             listener,
-            queue_length=min(listener.queue_length, later.get((listener.protocol, listener.address, listener.port), 0)),
+            recv_queue_length=min(
+                listener.recv_queue_length, later.get((listener.protocol, listener.address, listener.port), 0)
+            ),
         )
         for listener in listeners
     )
 
 
-def _read_proc_sockets() -> tuple[Listener, ...]:
+def _read_proc_sockets() -> tuple[ListeningSocket, ...]:
     return tuple(
         listener
         for name, state in (("tcp", _TCP_LISTEN), ("udp", _UDP_UNCONNECTED))
@@ -363,12 +368,12 @@ def _read_proc_sockets() -> tuple[Listener, ...]:
     )
 
 
-def parse_socket_table(table: str, protocol: str, state: str) -> Iterable[Listener]:
+def parse_socket_table(table: str, protocol: str, state: str) -> Iterable[ListeningSocket]:
     """Yield the sockets in a state, from a file such as `/proc/net/tcp` (proc(5))."""
     for line in table.splitlines()[1:]:
         _, local, _, socket_state, queues, *_ = line.split()
         if socket_state == state:
-            yield Listener(protocol, *parse_socket_address(local), int(queues.partition(":")[2], 16))
+            yield ListeningSocket(protocol, *parse_socket_address(local), int(queues.partition(":")[2], 16))
 
 
 def parse_v6_only_ports(listed: str) -> Collection[tuple[str, int]]:

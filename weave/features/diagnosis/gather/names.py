@@ -15,9 +15,9 @@ from weave.features.diagnosis.findings.names import (
     ResolvConf,
     ResolverFiles,
     expand_search_list,
+    is_dns_enabled_in_nsswitch,
     parse_hosts_file,
     parse_resolv_conf,
-    uses_dns,
 )
 from weave.features.diagnosis.gather.process import read_text
 
@@ -40,7 +40,9 @@ def find_resolver_files(namespace: Path, names: Sequence[str]) -> ResolverFiles 
         with suppress(OSError):
             conf = parse_resolv_conf((root / "resolv.conf").read_text(errors="replace"))
             return ResolverFiles(
-                conf, parse_hosts_file(read_text(root / "hosts"), names), uses_dns(read_text(root / "nsswitch.conf"))
+                conf,
+                parse_hosts_file(read_text(root / "hosts"), names),
+                is_dns_enabled_in_nsswitch(read_text(root / "nsswitch.conf")),
             )
     return None
 
@@ -70,11 +72,11 @@ def query_nameserver(
             return query_search_list(server, sock, names, version, uses_edns="edns0" in options)
     except OSError as exc:
         return DnsResponse(
-            server, names[0], failure=exc.strerror or str(exc), is_unroutable=exc.errno == errno.ENETUNREACH
+            server, names[0], failure=exc.strerror or str(exc), is_server_unroutable=exc.errno == errno.ENETUNREACH
         )
 
 
-def resolve_as_client(server: str, conf: ResolvConf, name: str, version: int) -> DnsResponse:
+def resolve_as_stub_resolver(server: str, conf: ResolvConf, name: str, version: int) -> DnsResponse:
     """Resolve a name with one nameserver as a stub resolver does: repeat a truncated query over TCP."""
     response = query_nameserver(server, expand_search_list(conf, name), version, options=conf.options)
     if response.is_truncated:
@@ -93,7 +95,7 @@ def query_search_list(
     for name in names:
         response = _send_query(server, sock, name, version, uses_edns=uses_edns)
         if response.addresses or response.is_truncated:
-            return replace(response, duration_s=time.monotonic() - started, denied_names=denied)
+            return replace(response, duration_s=time.monotonic() - started, names_without_address=denied)
         if response.failure == "SERVFAIL":
             servfail = servfail or response
             sock.settimeout(AFTER_SERVFAIL_S)
@@ -101,10 +103,10 @@ def query_search_list(
             break
         else:
             denied += (name,)
-    return replace(servfail or response, denied_names=denied)
+    return replace(servfail or response, names_without_address=denied)
 
 
-def _exchange(sock: socket.socket, query: bytes) -> Iterator[bytes]:
+def _exchange_dns_messages(sock: socket.socket, query: bytes) -> Iterator[bytes]:
     """Send a DNS message over UDP or TCP, and yield the messages that arrive."""
     if sock.type == socket.SOCK_DGRAM:
         sock.send(query)
@@ -124,7 +126,7 @@ def _send_query(server: str, sock: socket.socket, name: str, version: int, *, us
     if uses_edns:
         request.add_ar(EDNS0(udp_len=EDNS_BYTES))
     try:
-        replies = map(DNSRecord.parse, _exchange(sock, request.pack()))
+        replies = map(DNSRecord.parse, _exchange_dns_messages(sock, request.pack()))
         reply = next(reply for reply in replies if reply.header.id == request.header.id)
     except TimeoutError:
         return DnsResponse(server, name, failure=f"timed out after {TIMEOUT_S:g} s")
@@ -143,7 +145,7 @@ def probe_upstream(server: str, name: str) -> DnsResponse | None:
     Return None if the host has no route to the server, which is normal in an isolated network.
     """
     response = query_nameserver(server, [name], 4)
-    if response.is_unroutable:
+    if response.is_server_unroutable:
         return None
     return replace(response, failure="") if response.failure == "NXDOMAIN" else response
 

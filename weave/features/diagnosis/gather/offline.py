@@ -5,7 +5,7 @@ from pathlib import Path
 from weave.features.diagnosis.facts import HostFacts
 from weave.features.diagnosis.findings.offline import status_without_router
 from weave.features.diagnosis.gather import kernel
-from weave.features.diagnosis.gather.process import read_disk
+from weave.features.diagnosis.gather.process import read_disk_facts
 from weave.features.diagnosis.status import Bridge, RouterStatus
 from weave.net.host import inspection
 from weave.netlink import messages
@@ -19,7 +19,7 @@ TUNNEL = "vxlan-"
 def read_host_state(host: str, state_directory: Path) -> tuple[RouterStatus, HostFacts]:
     """Read the kernel's state; return a substitute for the router's status report, and the facts about this host."""
     with Netlink() as netlink:
-        links = inspection.links(netlink)
+        links = inspection.list_links(netlink)
         tunnels = [link for link in links if link.name.startswith(TUNNEL) and link.master]
         bridge = next((link for link in links if tunnels and link.index == tunnels[0].master), None)
         entries = [
@@ -30,5 +30,9 @@ def read_host_state(host: str, state_directory: Path) -> tuple[RouterStatus, Hos
         addresses = [] if bridge is None else [*inspection.interface_addresses(netlink, bridge.index)]
     hosts = sorted({entry.vtep for entry in entries if entry.vtep is not None and not entry.vtep.is_loopback}, key=str)
     name = "weave" if bridge is None else bridge.name
-    facts = HostFacts(kernel.read_host_network(name), disk=read_disk(state_directory), routes=kernel.find_routes(hosts))
+    facts = HostFacts(
+        kernel.read_host_netns_facts(name),
+        disk=read_disk_facts(state_directory),
+        routes_by_destination=kernel.find_routes(hosts),
+    )
     return status_without_router(host, Bridge(name, addresses=addresses), hosts), facts

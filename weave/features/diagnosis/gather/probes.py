@@ -63,8 +63,8 @@ class Probe:
         self.socket.bind((str(source or ""), 0))
         self._source = source
         self.destination = destination
-        self._target = (str(destination), port)
-        self.mark: int = 1 + randbelow(0xFFFF) if kind == socket.SOCK_RAW else self.socket.getsockname()[1]
+        self._destination_sockaddr = (str(destination), port)
+        self.probe_id: int = 1 + randbelow(0xFFFF) if kind == socket.SOCK_RAW else self.socket.getsockname()[1]
         """The source port, or the identifier of the echo request."""
 
     def bypass_load_balancer(self, device: str) -> None:
@@ -90,7 +90,7 @@ class Probe:
             self.five_tuple(),
         )
 
-    async def confirm_handshake(self, outcome: ProbeOutcome) -> ProbeOutcome:
+    async def close_and_detect_stall(self, outcome: ProbeOutcome) -> ProbeOutcome:
         """Close an open TCP connection. Return `outcome`, as `stalled` if the server does not react to the FIN.
 
         `connect` succeeds on the SYN-ACK. A stateful firewall that has not seen the SYN-ACK drops all later segments.
@@ -114,10 +114,10 @@ class Probe:
         if self._source is None or self.socket.type == socket.SOCK_RAW:
             return None
         protocol = socket.IPPROTO_TCP if self.socket.type == socket.SOCK_STREAM else socket.IPPROTO_UDP
-        return self._source.packed, self.destination.packed, protocol, self.mark, self._target[1]
+        return self._source.packed, self.destination.packed, protocol, self.probe_id, self._destination_sockaddr[1]
 
     async def _connect(self) -> int:
-        code = self.socket.connect_ex(self._target)
+        code = self.socket.connect_ex(self._destination_sockaddr)
         self._source = ip_address(self.socket.getsockname()[0])  # a refused socket forgets its address
         if code == errno.EINPROGRESS:
             await trio.lowlevel.wait_writable(self.socket)
@@ -129,12 +129,18 @@ class Probe:
         return self.socket.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
 
     async def _ping(self, padding: int) -> int:
-        self.socket.sendto(build_echo_request(self.mark, padding, is_v4=self._is_v4), (self._target[0], 0))
+        self.socket.sendto(
+            build_echo_request(self.probe_id, padding, is_v4=self._is_v4), (self._destination_sockaddr[0], 0)
+        )
         while True:
             await trio.lowlevel.wait_readable(self.socket)
             answer, sender = self.socket.recvfrom(64)
             body = _strip_ip_header(answer, self.destination.version)
-            if sender[0] == self._target[0] and body[0] in (0, 129) and int.from_bytes(body[4:6]) == self.mark:
+            if (
+                sender[0] == self._destination_sockaddr[0]
+                and body[0] in (0, 129)
+                and int.from_bytes(body[4:6]) == self.probe_id
+            ):
                 return 0
 
 

@@ -39,7 +39,7 @@ def read_text(path: Path) -> str:
         return ""
 
 
-def read_process(pid: int) -> ProcessFacts:
+def read_process_facts(pid: int) -> ProcessFacts:
     """Return a process's state. Report uninterruptible sleep (state D) only if several polls observe it."""
     try:
         state = _read_process_state(pid)
@@ -71,11 +71,11 @@ def find_process(*arguments: str) -> ProcessFacts | None:
         with suppress(OSError):
             command = Path(f"/proc/{name}/cmdline").read_bytes().split(b"\0")
             if all(argument.encode() in command for argument in arguments):
-                return read_process(int(name))
+                return read_process_facts(int(name))
     return None
 
 
-def read_disk(path: Path) -> DiskFacts | None:
+def read_disk_facts(path: Path) -> DiskFacts | None:
     """Return the free space of a file system; None if the path does not exist."""
     try:
         usage = os.statvfs(path)

@@ -31,15 +31,15 @@ _TBF_BURST = re.compile(r'"kind":"tbf".*?"burst":(\d+)')
 _DIRECTION = re.compile(r"^\s+dir (in|out|fwd)\b(?: action (\w+))?")
 
 
-def underlay_macs(hosts: Collection[IPAddress]) -> tuple[str, ...]:
+def local_underlay_macs(hosts: Collection[IPAddress]) -> tuple[str, ...]:
     """Return the MACs of the local interfaces that have a route to another host or share its subnet.
 
     With two NICs on one LAN, Linux answers ARP for each local address on both NICs. That is no address conflict.
     """
     with Netlink() as netlink:
         devices = {query_route(netlink, host).device for host in hosts}
-        addresses = inspection.addresses(netlink)
-        links = inspection.links(netlink)
+        addresses = inspection.list_addresses(netlink)
+        links = inspection.list_links(netlink)
     on_link = {
         local.ifindex
         for local in addresses
@@ -52,7 +52,7 @@ def underlay_macs(hosts: Collection[IPAddress]) -> tuple[str, ...]:
 def nic_macs() -> tuple[str, ...]:
     """Return the MACs of the interfaces that can answer ARP requests: those with a carrier, except bridge ports."""
     with Netlink() as netlink:
-        links = inspection.links(netlink)
+        links = inspection.list_links(netlink)
     return tuple(
         link.mac for link in links if link.mac and link.has_carrier and not link.master and not link.is_loopback
     )
@@ -65,8 +65,8 @@ def arp_scan(hosts: Mapping[str, IPAddress], me: str, unused: IPAddress) -> dict
     """
     replies_by_host: dict[str, ArpReplies] = {}
     with Netlink() as netlink:
-        addresses = inspection.addresses(netlink)
-        links = {link.index: link for link in inspection.links(netlink)}
+        addresses = inspection.list_addresses(netlink)
+        links = {link.index: link for link in inspection.list_links(netlink)}
     for local in addresses:
         if local.interface.version != 4 or local.ifindex not in links:
             continue
@@ -78,7 +78,7 @@ def arp_scan(hosts: Mapping[str, IPAddress], me: str, unused: IPAddress) -> dict
         link = links[local.ifindex]
         if on_link and link.has_carrier and not link.is_loopback:
             targets = {*on_link.values(), local.interface.ip, unused}
-            replies = _send_arp(link.name, mac_bytes(link.mac), local.interface.ip, targets)
+            replies = _resolve_macs_by_arp(link.name, mac_bytes(link.mac), local.interface.ip, targets)
             proxies = () if unused in local.interface.network else replies[unused]
             replies_by_host |= {
                 name: ArpReplies(address, replies[address], proxies) for name, address in on_link.items()
@@ -88,17 +88,17 @@ def arp_scan(hosts: Mapping[str, IPAddress], me: str, unused: IPAddress) -> dict
     return replies_by_host
 
 
-def resolve_vip_and_owner(vip: IPAddress, owner: IPAddress | None, hosts: Collection[IPAddress]) -> VipArpReplies:
+def resolve_vip_and_owner_macs(vip: IPAddress, owner: IPAddress | None, hosts: Collection[IPAddress]) -> VipArpReplies:
     """Resolve a VIP, its owner's underlay IP and the other `hosts` on the interface that has the route to the VIP.
 
     IPv4 addresses are resolved by ARP requests, and IPv6 addresses from the neighbour cache.
     """
     with Netlink() as netlink:
         device = query_route(netlink, vip).device
-        link = next((link for link in inspection.links(netlink) if link.name == device), None)
+        link = next((link for link in inspection.list_links(netlink) if link.name == device), None)
         if link is None:
             return VipArpReplies(vip, device)
-        sources = [local.interface.ip for local in inspection.addresses(netlink) if local.ifindex == link.index]
+        sources = [local.interface.ip for local in inspection.list_addresses(netlink) if local.ifindex == link.index]
         cached = {
             entry.address: entry
             for entry in neighbours_on(netlink, link.index)
@@ -110,12 +110,12 @@ def resolve_vip_and_owner(vip: IPAddress, owner: IPAddress | None, hosts: Collec
     }
     if source := next((address for address in sources if address.version == 4), None):
         ipv4_targets = [address for address in targets if address.version == 4]
-        macs.update(_send_arp(device, mac_bytes(link.mac), source, ipv4_targets).items())
+        macs.update(_resolve_macs_by_arp(device, mac_bytes(link.mac), source, ipv4_targets).items())
     is_resolvable = bool(macs.get(owner)) or (owner in cached and any(macs.get(host) for host in hosts))
     return VipArpReplies(vip, device, frozenset(macs.get(vip, ())), frozenset(macs.get(owner, ())), is_resolvable)
 
 
-def _send_arp(
+def _resolve_macs_by_arp(
     device: str, mac: bytes, local: IPAddress, targets: Collection[IPAddress]
 ) -> dict[IPAddress, tuple[str, ...]]:
     replies: dict[IPAddress, set[str]] = {address: set() for address in targets}
@@ -147,18 +147,18 @@ def read_tc_and_xfrm_state(
         devices = [*sorted({query_route(netlink, host).device for host in hosts} - {"", "lo"}), *devices]
     controls = read_traffic_control(devices)
     filters = tuple(
-        (device, direction) for device, control in controls.items() for direction in control.filtered_directions
+        (device, direction) for device, control in controls.items() for direction in control.directions_with_filters
     )
     shapers = tuple(
         (device, kind) for device, control in controls.items() for kind in control.qdiscs if kind not in DEFAULT_QDISCS
     )
     policies = tuple(parse_xfrm_policies(run_command("ip", "xfrm", "policy"), [*hosts, *addresses]))
     return TcAndXfrmState(
-        filters, shapers, policies, _read_small_tbf_bursts(device for device, kind in shapers if kind == "tbf")
+        filters, shapers, policies, _read_tbf_bursts_below_mtu(device for device, kind in shapers if kind == "tbf")
     )
 
 
-def _read_small_tbf_bursts(devices: Iterable[str]) -> dict[str, int]:
+def _read_tbf_bursts_below_mtu(devices: Iterable[str]) -> dict[str, int]:
     """Return the burst of each device whose root qdisc is a tbf with a burst below the MTU."""
     matches = {
         device: _TBF_BURST.search(run_command("tc", "-j", "qdisc", "show", "dev", device, "root")) for device in devices

@@ -17,7 +17,7 @@ from weave.api.trace import TraceEndpointReport
 from weave.api.virtual_servers import VirtualServer
 from weave.api.workloads import identify_workload
 from weave.errors import LocalError
-from weave.features.diagnosis.findings.containers import container_name, sort_aliases_last
+from weave.features.diagnosis.findings.containers import container_display_name, sort_aliases_last
 from weave.features.diagnosis.findings.host import hosts_by_underlay_ip
 from weave.features.diagnosis.status import DnsStatus, EgressIp, Endpoint, Link, RouterStatus
 from weave.labels import namespace_and_pod_name
@@ -37,7 +37,7 @@ class TraceEndpoint:
 
     user_argument: str
     address: IPAddress
-    record: Endpoint | None
+    overlay_endpoint: Endpoint | None
     """The container or host endpoint with this address; None if there is no such endpoint."""
     virtual_server: VirtualServer | None = None
     """The service IP or VIP with this address, if `weave check` probes the address itself instead of a backend."""
@@ -45,7 +45,7 @@ class TraceEndpoint:
     @property
     def host(self) -> str:
         """Return the nickname of the endpoint's host; empty if there is no endpoint."""
-        return "" if self.record is None else self.record.nickname or self.record.peer
+        return "" if self.overlay_endpoint is None else self.overlay_endpoint.nickname or self.overlay_endpoint.peer
 
     @property
     def is_load_balanced(self) -> bool:
@@ -53,37 +53,37 @@ class TraceEndpoint:
         return self.virtual_server is not None and len(self.virtual_server.backends) > 1
 
     @property
-    def network(self) -> IPNetwork | None:
+    def subnet(self) -> IPNetwork | None:
         """Return the subnet of the address, as configured on the interface."""
-        if self.record is None:
+        if self.overlay_endpoint is None:
             return None
-        return next(address.network for address in self.record.addresses if address.ip == self.address)
+        return next(address.network for address in self.overlay_endpoint.addresses if address.ip == self.address)
 
     @property
     def is_host(self) -> bool:
         """Return whether the address belongs to a host rather than a container."""
-        return self.record is not None and self.record.is_host
+        return self.overlay_endpoint is not None and self.overlay_endpoint.is_host
 
     @property
     def is_local(self) -> bool:
         """Return whether the address is on this host."""
-        return self.record is not None and self.record.is_local
+        return self.overlay_endpoint is not None and self.overlay_endpoint.is_local
 
     @property
     def display_name(self) -> str:
         """Return the display name for messages."""
         if self.is_host:
             return self.host
-        return self.user_argument if self.record or self.virtual_server else str(self.address)
+        return self.user_argument if self.overlay_endpoint or self.virtual_server else str(self.address)
 
     @property
     def peer(self) -> str:
         """Return the peer name of the endpoint's host; empty if there is no endpoint."""
-        return "" if self.record is None else self.record.peer
+        return "" if self.overlay_endpoint is None else self.overlay_endpoint.peer
 
     def to_json(self) -> TraceEndpointReport:
         """Render the endpoint for the API."""
-        record = self.record or _NO_ENDPOINT
+        record = self.overlay_endpoint or _NO_ENDPOINT
         return {
             "Word": self.user_argument,
             "Address": str(self.address),
@@ -97,7 +97,9 @@ class TraceEndpoint:
 
 def find_endpoints(status: RouterStatus, source: str, destination: str) -> tuple[TraceEndpoint, TraceEndpoint]:
     """Resolve source and destination. Raise `LocalError` if no address pair is usable or the source is unknown."""
-    return _choose_pairs(_find_source_endpoints(status, source), _find_matching_endpoints(status, destination))[0]
+    return _choose_endpoint_pairs(
+        _find_source_endpoints(status, source), _find_matching_endpoints(status, destination)
+    )[0]
 
 
 def find_endpoint_pairs(
@@ -107,7 +109,7 @@ def find_endpoint_pairs(
     args = [endpoint_at(status, parse_address(source))] if is_address(source) else []
     is_external_client = is_external(status, args[0]) if args else source == LAN and not is_known_endpoint(status, LAN)
     senders = args or [TraceEndpoint(LAN, ip_address(text), None) for text in ("0.0.0.0", "::")]  # noqa: S104 - not bound
-    service = find_service_by_arg(status, destination)
+    service = find_service_by_name_or_ip(status, destination)
     named = [server for server in servers if server.name == (destination if service is None else service["Name"])]
     matching_servers = (
         [server for server in servers if server.address == parse_address(destination)]
@@ -118,7 +120,7 @@ def find_endpoint_pairs(
     receivers = [
         TraceEndpoint(destination, server.address, None, server) for server in matching_servers
     ] or _find_matching_endpoints(status, destination)
-    if is_external_client and receivers[0].record is None and not matching_servers:
+    if is_external_client and receivers[0].overlay_endpoint is None and not matching_servers:
         if not is_external(status, receivers[0]):
             raise NotFound(
                 f"no container, host or service has the address {receivers[0].address}; to list the "
@@ -128,22 +130,26 @@ def find_endpoint_pairs(
             f"neither {source} nor {destination} is on the weave network; specify a container, a host, a "
             "service or a VIP"
         )
-    pairs = _choose_pairs(senders if is_external_client else _find_source_endpoints(status, source), receivers)
+    pairs = _choose_endpoint_pairs(senders if is_external_client else _find_source_endpoints(status, source), receivers)
     if matching_servers or is_external_client:
         return pairs
     # Clients also get the name's addresses that no endpoint has, such as that of a stale record.
     by_version = {src.address.version: src for src, _ in pairs}
     unassigned = [
         (by_version[dst.address.version], dst)
-        for dst in _match_dns_name(status, destination)
-        if dst.record is None and dst.address.version in by_version and all(dst != other for _, other in pairs)
+        for dst in _endpoints_by_dns_name(status, destination)
+        if dst.overlay_endpoint is None
+        and dst.address.version in by_version
+        and all(dst != other for _, other in pairs)
     ]
     return sorted([pairs[0], *unassigned, *pairs[1:]], key=lambda pair: pair[0].address.version)
 
 
 def _find_source_endpoints(status: RouterStatus, source: str) -> list[TraceEndpoint]:
     if not (
-        senders := [endpoint for endpoint in _find_matching_endpoints(status, source) if endpoint.record is not None]
+        senders := [
+            endpoint for endpoint in _find_matching_endpoints(status, source) if endpoint.overlay_endpoint is not None
+        ]
     ):
         raise NotFound(
             f"no container or host has the source address {source}; to list the addresses, run: `weave "
@@ -152,7 +158,7 @@ def _find_source_endpoints(status: RouterStatus, source: str) -> list[TraceEndpo
     return senders
 
 
-def _choose_pairs(
+def _choose_endpoint_pairs(
     senders: Sequence[TraceEndpoint], receivers: Sequence[TraceEndpoint]
 ) -> list[tuple[TraceEndpoint, TraceEndpoint]]:
     """Choose a sender for each receiver and address family. If some pairs share a subnet, return only those pairs."""
@@ -169,17 +175,17 @@ def _choose_pairs(
         raise LocalError(f"{names} have no address family in common, so they cannot communicate")
     best: dict[object, tuple[TraceEndpoint, TraceEndpoint]] = {}
     same_subnet = sorted(
-        (pair for pair in pairs if pair[1].address in (pair[0].network or ())),  # subnets may be nested
-        key=lambda pair: -(pair[0].network.prefixlen if pair[0].network else 0),
+        (pair for pair in pairs if pair[1].address in (pair[0].subnet or ())),  # subnets may be nested
+        key=lambda pair: -(pair[0].subnet.prefixlen if pair[0].subnet else 0),
     )
-    for src, dst in [(src, dst) for src, dst in same_subnet if dst.network == src.network] or same_subnet or pairs:
-        best.setdefault((dst.address.version, dst.record.mac) if dst.record else dst, (src, dst))
+    for src, dst in [(src, dst) for src, dst in same_subnet if dst.subnet == src.subnet] or same_subnet or pairs:
+        best.setdefault((dst.address.version, dst.overlay_endpoint.mac) if dst.overlay_endpoint else dst, (src, dst))
     return sorted(best.values(), key=lambda pair: pair[0].address.version)
 
 
 def is_external(status: RouterStatus, endpoint: TraceEndpoint) -> bool:
     """Return whether an address is outside the IPAM ranges and outside the subnets of all endpoints."""
-    if endpoint.record is not None or any(endpoint.address in ipam.range for ipam in status.allocators):
+    if endpoint.overlay_endpoint is not None or any(endpoint.address in ipam.range for ipam in status.allocators):
         return False
     return not any(endpoint.address in address.network for other in status.endpoints for address in other.addresses)
 
@@ -192,7 +198,7 @@ def is_weave_dns_name(status: RouterStatus, name: str) -> bool:
     return any(f".{name.lower().rstrip('.')}.".endswith(f".{domain}") for domain in domains)
 
 
-def name_variants(dns: DnsStatus, name: str) -> set[str]:
+def bare_and_qualified_names(dns: DnsStatus, name: str) -> set[str]:
     """Return a name as given and with the weave domain, in lower case and without a trailing dot."""
     bare = name.lower().rstrip(".")
     return {bare, f"{bare}.{dns.domain.rstrip('.')}"}
@@ -205,7 +211,7 @@ def endpoint_at(status: RouterStatus, address: IPAddress, arg: str = "") -> Trac
     return TraceEndpoint(arg or str(address), address, next(endpoints, None))
 
 
-def named_endpoint_at(status: RouterStatus, address: IPAddress) -> TraceEndpoint:
+def endpoint_with_display_name(status: RouterStatus, address: IPAddress) -> TraceEndpoint:
     """Return the trace endpoint with this address, titled with a DNS name of its own, or else with its short id."""
     rows = status.dns_records
     own = sort_aliases_last(record for record in rows if record.ip == str(address))
@@ -213,7 +219,7 @@ def named_endpoint_at(status: RouterStatus, address: IPAddress) -> TraceEndpoint
     names = [record.hostname.partition(".")[0] for record in own if record.hostname not in shared]
     if names:
         return endpoint_at(status, address, names[0])
-    return endpoint_at(status, address, container_name(own[0].container_id, {}) if own else "")
+    return endpoint_at(status, address, container_display_name(own[0].container_id, {}) if own else "")
 
 
 def refers_to_container(arg: str, container: ContainerRef) -> bool:
@@ -238,14 +244,17 @@ def find_bridge_endpoint(status: RouterStatus, host: str, neighbour: TraceEndpoi
     return max(candidates, key=lambda candidate: candidate[0])[1] if candidates else None
 
 
-def link_to(status: RouterStatus, endpoint: TraceEndpoint) -> Link | None:
+def link_to_host_of(status: RouterStatus, endpoint: TraceEndpoint) -> Link | None:
     """Return the link from this host to the host of an endpoint; None if there is none, as for a local endpoint."""
-    return next((link for link in status.links if endpoint.record and link.peer == endpoint.record.peer), None)
+    return next(
+        (link for link in status.links if endpoint.overlay_endpoint and link.peer == endpoint.overlay_endpoint.peer),
+        None,
+    )
 
 
 def underlay_ip_of(status: RouterStatus, endpoint: TraceEndpoint) -> IPAddress | None:
     """Return the underlay IP of the host of an endpoint; None if the endpoint is local or the IP is unknown."""
-    link = link_to(status, endpoint)
+    link = link_to_host_of(status, endpoint)
     return None if link is None else link.remote_ip
 
 
@@ -269,13 +278,13 @@ def is_known_endpoint(status: RouterStatus, arg: str) -> bool:
 def _find_matching_endpoints(status: RouterStatus, arg: str) -> list[TraceEndpoint]:
     """Return all matches for an argument, the best first. Raise `NotFound` if there is no match."""
     for candidates in (
-        _match_service,
-        _match_address,
-        _match_host,
-        _match_pod,
-        _match_container,
-        _match_dns_name,
-        _match_workload,
+        _endpoints_by_service,
+        _endpoints_by_address,
+        _endpoints_by_host,
+        _endpoints_by_pod,
+        _endpoints_by_container_id,
+        _endpoints_by_dns_name,
+        _endpoints_by_workload,
     ):
         matches = list(candidates(status, arg))
         if not matches and arg.endswith("."):
@@ -292,7 +301,7 @@ def _find_matching_endpoints(status: RouterStatus, arg: str) -> list[TraceEndpoi
     )
 
 
-def find_service_by_arg(status: RouterStatus, arg: str) -> ServiceReport | None:
+def find_service_by_name_or_ip(status: RouterStatus, arg: str) -> ServiceReport | None:
     """Return the service that an argument refers to, by name or by address."""
     services = [] if status.report is None else status.report["Services"]
     return find_service(services, arg, "" if status.dns is None else status.dns.domain) or next(
@@ -300,9 +309,9 @@ def find_service_by_arg(status: RouterStatus, arg: str) -> ServiceReport | None:
     )
 
 
-def _match_service(status: RouterStatus, arg: str) -> Iterator[TraceEndpoint]:
+def _endpoints_by_service(status: RouterStatus, arg: str) -> Iterator[TraceEndpoint]:
     """Yield the backends of a service, healthy backends first."""
-    service = find_service_by_arg(status, arg)
+    service = find_service_by_name_or_ip(status, arg)
     if service is None:
         return
     if not service["Backends"]:
@@ -311,12 +320,12 @@ def _match_service(status: RouterStatus, arg: str) -> Iterator[TraceEndpoint]:
         yield endpoint_at(status, parse_address(row["Address"]), arg)
 
 
-def _match_address(status: RouterStatus, arg: str) -> Iterator[TraceEndpoint]:
+def _endpoints_by_address(status: RouterStatus, arg: str) -> Iterator[TraceEndpoint]:
     if is_address(arg.strip()):
         yield endpoint_at(status, parse_address(arg), arg)
 
 
-def _match_host(status: RouterStatus, arg: str) -> Iterator[TraceEndpoint]:
+def _endpoints_by_host(status: RouterStatus, arg: str) -> Iterator[TraceEndpoint]:
     for endpoint in status.endpoints:
         is_meant = endpoint.is_local if arg == THIS_HOST else arg in (endpoint.peer, endpoint.nickname)
         if endpoint.is_host and is_meant:
@@ -326,7 +335,7 @@ def _match_host(status: RouterStatus, arg: str) -> Iterator[TraceEndpoint]:
         raise NotFound("this host has no address on the weave network; run `weave expose`")
 
 
-def _match_pod(status: RouterStatus, arg: str) -> Iterator[TraceEndpoint]:
+def _endpoints_by_pod(status: RouterStatus, arg: str) -> Iterator[TraceEndpoint]:
     namespace, slash, name = arg.partition("/")
     if slash:
         for endpoint in status.endpoints:
@@ -334,7 +343,7 @@ def _match_pod(status: RouterStatus, arg: str) -> Iterator[TraceEndpoint]:
                 yield from _endpoint_per_address(arg, endpoint)
 
 
-def _match_container(status: RouterStatus, arg: str) -> Iterator[TraceEndpoint]:
+def _endpoints_by_container_id(status: RouterStatus, arg: str) -> Iterator[TraceEndpoint]:
     rows = [row for row in status.endpoints if row.container_id == arg] or [
         row for row in status.endpoints if len(arg) >= MIN_PREFIX_CHARACTERS and row.container_id.startswith(arg)
     ]
@@ -347,25 +356,25 @@ def _match_container(status: RouterStatus, arg: str) -> Iterator[TraceEndpoint]:
         yield from _endpoint_per_address(arg, endpoint)
 
 
-def _match_dns_name(status: RouterStatus, arg: str) -> Iterator[TraceEndpoint]:
+def _endpoints_by_dns_name(status: RouterStatus, arg: str) -> Iterator[TraceEndpoint]:
     if status.dns is None:
         return
-    names = name_variants(status.dns, arg)
+    names = bare_and_qualified_names(status.dns, arg)
     records = [record for record in status.dns.records if record.hostname.lower().rstrip(".") in names]
     for record in [record for record in records if record.is_reachable] or records:  # as weave DNS answers
         named = endpoint_at(status, ip_address(record.ip), arg)
         yield named
-        if named.record is None or named.is_host:
+        if named.overlay_endpoint is None or named.is_host:
             continue
         for other in status.endpoints:  # the container's interfaces in other networks
-            if other is not named.record and (other.peer, other.container_id) == (
+            if other is not named.overlay_endpoint and (other.peer, other.container_id) == (
                 named.peer,
-                named.record.container_id,
+                named.overlay_endpoint.container_id,
             ):
                 yield from _endpoint_per_address(arg, other)
 
 
-def _match_workload(status: RouterStatus, arg: str) -> Iterator[TraceEndpoint]:
+def _endpoints_by_workload(status: RouterStatus, arg: str) -> Iterator[TraceEndpoint]:
     """Yield the containers of a workload such as `shop/web`, those on reachable hosts first."""
     names: dict[str, list[str]] = {}
     if status.dns is not None:

@@ -15,9 +15,9 @@ from weave.features.diagnosis.findings.host import BRIDGE_NF_CALL, bridge_port_f
 from weave.features.diagnosis.firewall.evaluator import (
     HookPoint,
     TracedPacket,
-    find_deciding_rule,
-    matches_socket_owner,
-    matches_source_mac,
+    find_unevaluated_rule,
+    is_socket_owner_match,
+    is_source_mac_match,
 )
 from weave.features.diagnosis.firewall.explanation import describe_rule
 from weave.features.diagnosis.firewall.required_flows import (
@@ -29,7 +29,7 @@ from weave.features.diagnosis.firewall.required_flows import (
     output_hooks,
     tunnel_flows,
 )
-from weave.features.diagnosis.firewall.ruleset import ListedRuleset
+from weave.features.diagnosis.firewall.ruleset import FirewallRuleset
 from weave.features.diagnosis.trace.endpoints import underlay_ip_of
 from weave.features.diagnosis.trace.path import TracePath
 from weave.nft.hooks import EGRESS, VIP_DNAT, priority_of
@@ -40,29 +40,38 @@ ABOVE_ALL_PRIORITIES = 1 << 31
 def packet_filter_steps(path: TracePath) -> Iterator[Finding]:
     """Yield a step for each rule or port setting that drops the packet, or one `ok` step if there is none."""
     kernel = path.kernel
-    if kernel.host is None or (kernel.netns is None and not path.src.is_host):
+    if kernel.host_netns_facts is None or (kernel.sender_netns_facts is None and not path.src.is_host):
         yield codes.FIREWALL_NOT_CHECKED.finding()
         return
-    steps = [*_bridge_port_steps(path, kernel.host)]
-    if kernel.netns is not None and not path.src.is_host:
-        steps += _socket_owner_steps(path, kernel.netns.rules)
-        if not path.flow.has_passed_probes:
-            steps += map(path.with_nsenter_command, firewall_findings(kernel.netns.rules, _endpoint_flows(path)))
-    uplink = (kernel.host.egress_route or RouteLookup()).device
+    steps = [*_bridge_port_steps(path, kernel.host_netns_facts)]
+    if kernel.sender_netns_facts is not None and not path.src.is_host:
+        steps += _socket_owner_steps(path, kernel.sender_netns_facts.firewall_ruleset)
+        if not path.flow.all_probes_succeeded:
+            steps += map(
+                path.prefix_command_with_nsenter,
+                firewall_findings(kernel.sender_netns_facts.firewall_ruleset, _sender_netns_flows(path)),
+            )
+    uplink = (kernel.host_netns_facts.egress_route or RouteLookup()).device
     flows: list[RequiredFlow] = []
-    if path.dst.record:
-        flows = [*_bridged_flows(path, kernel.host)]
+    if path.dst.overlay_endpoint:
+        flows = [*_bridged_flows(path, kernel.host_netns_facts)]
     elif uplink:
         flows = [*_external_flows(path, uplink)]
-    steps += firewall_findings(kernel.host.rules, [*flows, *_underlay_flows(path, kernel.host)])
-    steps += _source_mac_steps(kernel.host.rules, flows)
+    steps += firewall_findings(
+        kernel.host_netns_facts.firewall_ruleset, [*flows, *_underlay_flows(path, kernel.host_netns_facts)]
+    )
+    steps += _source_mac_steps(kernel.host_netns_facts.firewall_ruleset, flows)
     yield from steps or [codes.FIREWALL_OK.finding(source=path.src.display_name)]
 
 
-def _socket_owner_steps(path: TracePath, rules: ListedRuleset) -> list[Finding]:
+def _socket_owner_steps(path: TracePath, rules: FirewallRuleset) -> list[Finding]:
     """Return a warning if a filter or NAT rule of the client may treat its processes and the probes differently."""
-    hook = HookPoint(IP[path.src.address.version], "output", oif=path.interface, below_priority=ABOVE_ALL_PRIORITIES)
-    if path.flow.is_return_path or not (rule := find_deciding_rule(rules, path.packet, [hook], matches_socket_owner)):
+    hook = HookPoint(
+        IP[path.src.address.version], "output", oif=path.sender_interface, weave_nat_priority=ABOVE_ALL_PRIORITIES
+    )
+    if path.flow.is_return_path or not (
+        rule := find_unevaluated_rule(rules, path.packet, [hook], is_socket_owner_match)
+    ):
         return []
     return [
         codes.FIREWALL_MATCHES_USER.finding(
@@ -71,35 +80,36 @@ def _socket_owner_steps(path: TracePath, rules: ListedRuleset) -> list[Finding]:
     ]
 
 
-def _source_mac_steps(rules: ListedRuleset, flows: Iterable[RequiredFlow]) -> list[Finding]:
+def _source_mac_steps(rules: FirewallRuleset, flows: Iterable[RequiredFlow]) -> list[Finding]:
     """Return a warning if the host filters the requests of external clients by source MAC."""
     for flow in flows:
         if flow.has_non_container_source and (
-            rule := find_deciding_rule(rules, flow.packet, flow.hooks, matches_source_mac)
+            rule := find_unevaluated_rule(rules, flow.packet, flow.hooks, is_source_mac_match)
         ):
             return [codes.FIREWALL_FILTERS_MAC.finding(rule=describe_rule(rule))]
     return []
 
 
-def _endpoint_flows(path: TracePath) -> list[RequiredFlow]:
+def _sender_netns_flows(path: TracePath) -> list[RequiredFlow]:
     """Return the packet that leaves the container or host, and the reply that enters it."""
     packet, version, peer = path.packet, path.src.address.version, path.dst.display_name
     device, container = (path.bridge, "") if path.src.is_host else ("", path.src.display_name)
     return [
         RequiredFlow(
             packet,
-            output_hooks(version, path.interface),
+            output_hooks(version, path.sender_interface),
             f"{packet.display_name} to {peer}",
             oif=device,
             container=container,
         ),
         RequiredFlow(
-            packet.reply,
-            input_hooks(version, path.interface),
-            f"{packet.reply.display_name} from {peer}",
+            packet.reply_packet,
+            input_hooks(version, path.sender_interface),
+            f"{packet.reply_packet.display_name} from {peer}",
             iif=device,
             container=container,
-            has_non_container_source=path.flow.is_return_path and (path.dst.is_host or path.dst.record is None),
+            has_non_container_source=path.flow.is_return_path
+            and (path.dst.is_host or path.dst.overlay_endpoint is None),
         ),
     ]
 
@@ -111,9 +121,9 @@ def _bridged_flows(path: TracePath, host: HostNetnsFacts) -> Iterator[RequiredFl
     """Yield the simulated request and reply packets that traverse this host's bridge."""
     iif_port = path.bridge if path.kernel.container_link is None else path.kernel.container_link.host_interface
     oif_port, version = path.kernel.egress_bridge_port, path.src.address.version
-    subnet = path.src.network if path.dst.address in (path.src.network or ()) else None
-    yield from _endpoint_flows(path) if path.src.is_host else ()
-    for packet, iif, oif in ((path.packet, iif_port, oif_port), (path.packet.reply, oif_port, iif_port)):
+    subnet = path.src.subnet if path.dst.address in (path.src.subnet or ()) else None
+    yield from _sender_netns_flows(path) if path.src.is_host else ()
+    for packet, iif, oif in ((path.packet, iif_port, oif_port), (path.packet.reply_packet, oif_port, iif_port)):
         what = f"{packet.display_name} between containers"
         hook = "input" if oif == path.bridge else "forward"
         if iif == path.bridge:
@@ -127,7 +137,7 @@ def _bridged_flows(path: TracePath, host: HostNetnsFacts) -> Iterator[RequiredFl
                 HookPoint(("bridge",), "postrouting", oif=oif),
             ),
             what,
-            subnet=subnet,
+            bridged_subnet=subnet,
         )
         if not path.src.is_host and host.is_sysctl_enabled(BRIDGE_NF_CALL[version]):
             yield RequiredFlow(
@@ -137,7 +147,7 @@ def _bridged_flows(path: TracePath, host: HostNetnsFacts) -> Iterator[RequiredFl
                 f", and {BRIDGE_NF_CALL[version].partition('.')[2]} is 1",
                 iif=path.bridge,
                 oif=path.bridge,
-                subnet=subnet,
+                bridged_subnet=subnet,
             )
 
 
@@ -149,7 +159,7 @@ def _external_flows(path: TracePath, uplink: str) -> Iterator[RequiredFlow]:
         request = TracedPacket(flow.protocol, flow.frontend[1], path.dst.address, flow.frontend[0])
         before_dnat = (
             HookPoint(("netdev",), "ingress", uplink),
-            HookPoint(IP[version], "prerouting", uplink, below_priority=priority_of(VIP_DNAT, "dnat_prerouting")),
+            HookPoint(IP[version], "prerouting", uplink, weave_nat_priority=priority_of(VIP_DNAT, "dnat_prerouting")),
         )
         yield RequiredFlow(
             request,
@@ -159,7 +169,9 @@ def _external_flows(path: TracePath, uplink: str) -> Iterator[RequiredFlow]:
             has_non_container_source=True,
         )
     elif flow.forwarded_container_ip is not None:
-        hooks = (HookPoint(IP[version], "postrouting", oif=uplink, below_priority=priority_of(EGRESS, "snat_egress")),)
+        hooks = (
+            HookPoint(IP[version], "postrouting", oif=uplink, weave_nat_priority=priority_of(EGRESS, "snat_egress")),
+        )
         yield RequiredFlow(outbound, hooks, f"{outbound.display_name} from {flow.forwarded_container_ip}", oif=uplink)
     if uplink == "lo" and not path.src.is_host:
         yield RequiredFlow(
@@ -169,7 +181,7 @@ def _external_flows(path: TracePath, uplink: str) -> Iterator[RequiredFlow]:
             iif=bridge,
         )
     elif flow.forwarded_container_ip or not path.src.is_host or (flow.is_return_path and not flow.frontend):
-        for packet, iif, oif in ((outbound, bridge, uplink), (outbound.reply, uplink, bridge)):
+        for packet, iif, oif in ((outbound, bridge, uplink), (outbound.reply_packet, uplink, bridge)):
             yield RequiredFlow(
                 packet,
                 forward_hooks(version, iif, oif),

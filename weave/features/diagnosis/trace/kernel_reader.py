@@ -15,7 +15,7 @@ from weave.api.control import ContainerAttachment
 from weave.api.findings import Finding
 from weave.api.report import MODE_SLEEVE
 from weave.config.settings import Settings
-from weave.controllers.containers.lifecycle import Containers
+from weave.controllers.containers.lifecycle import AttachmentManager
 from weave.errors import EnvironmentFailure, WeaveError
 from weave.features.diagnosis.facts import (
     ContainerFacts,
@@ -25,7 +25,7 @@ from weave.features.diagnosis.facts import (
     TcAndXfrmState,
     nsenter_prefix,
 )
-from weave.features.diagnosis.findings.containers import container_name, dns_names
+from weave.features.diagnosis.findings.containers import container_display_name, dns_names_by_container
 from weave.features.diagnosis.findings.names import ResolvConf
 from weave.features.diagnosis.gather import kernel
 from weave.features.diagnosis.gather.names import find_resolver_files
@@ -33,7 +33,7 @@ from weave.features.diagnosis.gather.process import find_process
 from weave.features.diagnosis.gather.underlay import read_tc_and_xfrm_state
 from weave.features.diagnosis.results import CapturePoint
 from weave.features.diagnosis.status import RouterStatus
-from weave.features.diagnosis.trace.endpoints import TraceEndpoint, link_to, underlay_ip_of
+from weave.features.diagnosis.trace.endpoints import TraceEndpoint, link_to_host_of, underlay_ip_of
 from weave.features.diagnosis.trace.path import Flow, PathKernelState
 from weave.net import Datapath
 from weave.net.host.namespace import namespace, run_in_netns, run_in_netns_async
@@ -47,38 +47,42 @@ class KernelReader:
     """Reads the kernel, and runs jobs in the network namespaces of containers."""
 
     def __init__(
-        self, settings: Settings, datapath: Datapath, containers: Containers, status: Callable[[], RouterStatus]
+        self, settings: Settings, datapath: Datapath, containers: AttachmentManager, status: Callable[[], RouterStatus]
     ) -> None:
         self._settings = settings
         self._datapath = datapath
         self._containers = containers
-        self._status = status
+        self._get_status = status
 
     async def read_path_state(self, src: TraceEndpoint, dst: TraceEndpoint, flow: Flow) -> PathKernelState:
         """Return the kernel state that affects packets between two endpoints."""
-        entries = None if dst.record is None else await self._datapath.next_hop(dst.address, dst.record.mac)
+        entries = (
+            None
+            if dst.overlay_endpoint is None
+            else await self._datapath.next_hop(dst.address, dst.overlay_endpoint.mac)
+        )
         device = "" if entries is None or entries.device is None else entries.device
         read_error, inside, netns, where = "", None, None, ""
         facts, inner_causes = None, TcAndXfrmState()
         try:
             if not src.is_host:
-                where = str(self.namespace_of(src))
+                where = str(self.netns_path_of(src))
                 inside = await self._datapath.inspect(*_attachment_key(src), Path(where))
             netns = await self.run_in_endpoint_netns(
                 src,
                 partial(
-                    kernel.read_namespace_state,
+                    kernel.read_netns_path_facts,
                     dst.address,
                     flow.protocol,
                     0 if flow.is_return_path else flow.port,
                     # A client's rules may exempt the probes, which come from root.
-                    reads_rules=not (flow.has_passed_probes and (flow.is_return_path or src.is_host)),
+                    reads_rules=not (flow.all_probes_succeeded and (flow.is_return_path or src.is_host)),
                     reads_sockets=flow.requires_listening_socket,
                 ),
             )
             if not src.is_host:
-                facts = await self._read_container(src)
-            if facts is not None and not flow.has_passed_probes:
+                facts = await self._read_container_facts(src)
+            if facts is not None and not flow.all_probes_succeeded:
                 inner_causes = await self.run_in_endpoint_netns(
                     src, partial(read_tc_and_xfrm_state, (), [facts.interface], [src.address, dst.address])
                 )
@@ -91,7 +95,7 @@ class KernelReader:
             src.is_host or self._datapath.are_admitted([src.address]),
             self._settings.route_subnets,
             netns,
-            await self._read_host_network(src, dst, flow),
+            await self._read_host_netns_facts(src, dst, flow),
             self.bridge_port_of(dst) if dst.is_local else device,
             self._settings.vxlan_port,
             where,
@@ -99,16 +103,16 @@ class KernelReader:
             not self._settings.no_source_guard,
             inner_causes,
             await self._read_sleeve_process(dst),
-            TcAndXfrmState() if flow.has_passed_probes else await self._read_loss_causes(src, dst),
+            TcAndXfrmState() if flow.all_probes_succeeded else await self._read_host_tc_and_xfrm(src, dst),
         )
 
     async def _read_sleeve_process(self, dst: TraceEndpoint) -> ProcessFacts | None:
         """Return the state of the sleeve process, if the link to the remote host is in sleeve mode."""
-        if (link := link_to(self._status(), dst)) is None or link.mode != MODE_SLEEVE:
+        if (link := link_to_host_of(self._get_status(), dst)) is None or link.mode != MODE_SLEEVE:
             return None
         return await trio.to_thread.run_sync(find_process, str(self._settings.sleeve_socket))
 
-    async def _read_container(self, endpoint: TraceEndpoint) -> ContainerFacts | None:
+    async def _read_container_facts(self, endpoint: TraceEndpoint) -> ContainerFacts | None:
         if (attached := self._find_attachment(endpoint)) is None:
             return None
         inside = await self.run_in_endpoint_netns(endpoint, partial(kernel.read_interface_state, attached.interface))
@@ -118,9 +122,9 @@ class KernelReader:
             else self._build_container_facts(attached, endpoint.display_name, inside, kernel.device_mtus())
         )
 
-    async def _read_loss_causes(self, src: TraceEndpoint, dst: TraceEndpoint) -> TcAndXfrmState:
+    async def _read_host_tc_and_xfrm(self, src: TraceEndpoint, dst: TraceEndpoint) -> TcAndXfrmState:
         """Return causes of packet loss on this host."""
-        underlay_ip = underlay_ip_of(self._status(), dst)
+        underlay_ip = underlay_ip_of(self._get_status(), dst)
         ports, addresses = ([], []) if src.is_host else ([self.bridge_port_of(src)], [src.address])
         return await trio.to_thread.run_sync(
             read_tc_and_xfrm_state, [] if underlay_ip is None else [underlay_ip], ports, addresses
@@ -130,26 +134,26 @@ class KernelReader:
         """Run a job in the network namespace of an endpoint."""
         if endpoint.is_host:
             return await trio.to_thread.run_sync(job)
-        with namespace(self.namespace_of(endpoint)) as descriptor:
+        with namespace(self.netns_path_of(endpoint)) as descriptor:
             return await run_in_netns_async(descriptor, lambda _: job())
 
     async def resolv_conf(self, endpoint: TraceEndpoint) -> ResolvConf:
         """Return the resolver settings of a local container; they are empty if they cannot be read."""
         with suppress(WeaveError):
-            if files := await trio.to_thread.run_sync(find_resolver_files, self.namespace_of(endpoint), ()):
+            if files := await trio.to_thread.run_sync(find_resolver_files, self.netns_path_of(endpoint), ()):
                 return files.resolv_conf
         return ResolvConf()
 
-    async def read_containers(self) -> list[ContainerFacts]:
+    async def read_all_container_facts(self) -> list[ContainerFacts]:
         """Return the state of the containers of this host whose network namespaces are known."""
-        names = dns_names(self._status(), self._status().name)
+        names = dns_names_by_container(self._get_status(), self._get_status().peer_name)
         attached = [attachment for attachment in self._containers.attachments() if attachment.netns is not None][
             :MAX_CONTAINERS
         ]
-        inspected = await trio.to_thread.run_sync(_inspect_containers, attached)
+        inspected = await trio.to_thread.run_sync(_read_interface_states, attached)
         mtus = kernel.device_mtus()
         return [
-            self._build_container_facts(attachment, container_name(attachment.container, names), inside, mtus)
+            self._build_container_facts(attachment, container_display_name(attachment.container, names), inside, mtus)
             for attachment, inside in inspected
         ]
 
@@ -168,17 +172,17 @@ class KernelReader:
             (port, mtus.get(port, 0)),
         )
 
-    def container_ports(self) -> dict[str, str]:
+    def container_names_by_veth(self) -> dict[str, str]:
         """Return the container's name for each port of the bridge."""
-        names = dns_names(self._status(), self._status().name)
+        names = dns_names_by_container(self._get_status(), self._get_status().peer_name)
         return {
-            self._datapath.host_veth_name_and_mac(attachment.container, attachment.interface)[0]: container_name(
-                attachment.container, names
-            )
+            self._datapath.host_veth_name_and_mac(attachment.container, attachment.interface)[
+                0
+            ]: container_display_name(attachment.container, names)
             for attachment in self._containers.attachments()
         }
 
-    def addresses_by_port(self) -> dict[str, tuple[str, frozenset[IPAddress]]]:
+    def mac_and_ips_by_bridge_port(self) -> dict[str, tuple[str, frozenset[IPAddress]]]:
         """Return the assigned MAC and addresses for each port of the bridge."""
         return {
             self._datapath.host_veth_name_and_mac(attachment.container, attachment.interface)[0]: (
@@ -188,14 +192,14 @@ class KernelReader:
             for attachment in self._containers.attachments()
         }
 
-    def recent_repairs(self) -> list[Finding]:
+    def recent_repair_steps(self) -> list[Finding]:
         """Return a trace step for each recent repair of datapath drift on this host."""
         now = trio.current_time()
         return [
             codes.REPAIRED.finding(
-                component=repair.changed_component, seconds=now - repair.repaired_at, text=repair.text
+                component=repair.changed_component, seconds=now - repair.repaired_at, text=repair.description
             )
-            for repair in self._datapath.repairs.recent(now)
+            for repair in self._datapath.repairs.recent_repairs(now)
         ]
 
     async def repair_datapath(self) -> None:
@@ -206,17 +210,17 @@ class KernelReader:
     def bridge_port_of(self, endpoint: TraceEndpoint) -> str:
         """Return the bridge port of a local endpoint. For the host itself, return the bridge."""
         return (
-            self._status().bridge.name
+            self._get_status().bridge.name
             if endpoint.is_host
             else self._datapath.host_veth_name_and_mac(*_attachment_key(endpoint))[0]
         )
 
-    def capture_point(self, endpoint: TraceEndpoint) -> dict[CapturePoint, str]:
+    def port_by_capture_point(self, endpoint: TraceEndpoint) -> dict[CapturePoint, str]:
         """Return the capture point of a local endpoint, with the name of its bridge port."""
         point = CapturePoint(HopKind.BRIDGE) if endpoint.is_host else CapturePoint(HopKind.VETH, endpoint.display_name)
         return {point: self.bridge_port_of(endpoint)}
 
-    def namespace_of(self, endpoint: TraceEndpoint) -> Path:
+    def netns_path_of(self, endpoint: TraceEndpoint) -> Path:
         """Return the path of the network namespace of a container on this host."""
         attached = self._find_attachment(endpoint)
         if attached is None or attached.netns is None:
@@ -241,16 +245,16 @@ class KernelReader:
             None,
         )
 
-    async def _read_host_network(self, src: TraceEndpoint, dst: TraceEndpoint, flow: Flow) -> HostNetnsFacts | None:
-        status = self._status()
+    async def _read_host_netns_facts(self, src: TraceEndpoint, dst: TraceEndpoint, flow: Flow) -> HostNetnsFacts | None:
+        status = self._get_status()
         job = partial(
-            kernel.read_host_network,
+            kernel.read_host_netns_facts,
             status.bridge.name,
             flow.forwarded_container_ip if src.is_host else src.address,
             underlay_ip_of(status, dst),
-            dst.address if dst.record is None else None,
+            dst.address if dst.overlay_endpoint is None else None,
             vip=None if flow.frontend is None else flow.frontend[0],
-            reads_rules=not flow.has_passed_probes,
+            reads_rules=not flow.all_probes_succeeded,
         )
         with suppress(WeaveError):
             return await trio.to_thread.run_sync(job)
@@ -258,11 +262,11 @@ class KernelReader:
 
 
 def _attachment_key(endpoint: TraceEndpoint) -> tuple[str, str]:
-    assert endpoint.record is not None
-    return endpoint.record.container_id, endpoint.record.interface
+    assert endpoint.overlay_endpoint is not None
+    return endpoint.overlay_endpoint.container_id, endpoint.overlay_endpoint.interface
 
 
-def _inspect_containers(items: Sequence[ContainerAttachment]) -> list[tuple[ContainerAttachment, InterfaceState]]:
+def _read_interface_states(items: Sequence[ContainerAttachment]) -> list[tuple[ContainerAttachment, InterfaceState]]:
     """Read the interface state of each container. Skip containers that exit or are replaced during the scan."""
     inspected = []
     for attachment in items:

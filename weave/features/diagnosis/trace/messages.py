@@ -18,7 +18,13 @@ from typing import TypeVar
 from weave.addresses import IPAddress, ip_address
 from weave.api.check import LABELS
 from weave.api.findings import OK, ContainerRef, Finding
-from weave.api.legacy_text import HOP_LABELS, add_finding_code, parse_finding_text, parse_hop_label, parse_step_text
+from weave.api.legacy_text import (
+    HOP_LABELS,
+    parse_hop_label,
+    parse_legacy_finding,
+    parse_legacy_trace_step,
+    upgrade_legacy_finding,
+)
 from weave.api.trace import SYMBOLS
 from weave.defaults import MAX_PORT
 from weave.features.diagnosis.facts import HostSettingsToCompare
@@ -63,9 +69,9 @@ def encode_request(request: TraceRequest) -> Mapping[str, Plain]:
         "n": flow.port,
         "c": flow.is_explicit_port,
         "b": flow.is_return_path,
-        "r": flow.reconciles_before_report,
+        "r": flow.should_repair_datapath,
         "d": flow.includes_dns_lookup,
-        "h": flow.has_passed_probes,
+        "h": flow.all_probes_succeeded,
         "k": flow.forwarded_container_ip.packed if flow.forwarded_container_ip else None,
         "e": frontend and [frontend[0].packed, frontend[1]],
         "w": [arg[:MAX_TEXT] for arg in request.endpoint_args],
@@ -108,7 +114,7 @@ def _encode_step(step: Finding) -> Plain:
 def _encode_step_fix(step: Finding) -> Plain:
     if not step.has_fix:
         return []
-    return [text[:MAX_TEXT] for text in (step.cause, step.remedy, step.command, step.evidence)]
+    return [text[:MAX_TEXT] for text in (step.cause, step.remedy, step.fix_command, step.evidence)]
 
 
 def decode_steps(body: Mapping[str, object]) -> list[Finding]:
@@ -131,7 +137,7 @@ def encode_probe_results(packets: Sequence[ProbeResult]) -> Mapping[str, Plain]:
     return {
         "v": [
             [
-                probes.protocol_and_port,
+                probes.flow_name,
                 probes.sent_count,
                 probes.answered_count,
                 None if probes.rtt_ms is None else int(probes.rtt_ms * 1000),
@@ -165,7 +171,7 @@ def encode_findings(findings: Sequence[Finding], *, structured: bool) -> Mapping
         return {"f": [[finding.severity, finding.subject, finding.host, finding.text[:MAX_TEXT]] for finding in known]}
     rows: list[list[str]] = []
     for finding in known:
-        texts = (finding.cause, finding.remedy, finding.command, finding.evidence, finding.other_host)
+        texts = (finding.cause, finding.remedy, finding.fix_command, finding.evidence, finding.other_host)
         rows.append([finding.severity, finding.subject, *(text[:MAX_TEXT] for text in texts)])
         if sum(len(text) for row in rows for text in row) > MAX_FINDINGS_CHARACTERS:
             rows.pop()
@@ -184,7 +190,9 @@ def encode_findings(findings: Sequence[Finding], *, structured: bool) -> Mapping
 def decode_findings(body: Mapping[str, object], host: str) -> list[Finding]:
     """Decode the findings of another host; raise `WireError` if they are invalid."""
     if "g" not in body:
-        return [_decode_text_finding(row, host) for row in expect_list(body.get("f"), "findings", max_len=MAX_FINDINGS)]
+        return [
+            _decode_legacy_finding(row, host) for row in expect_list(body.get("f"), "findings", max_len=MAX_FINDINGS)
+        ]
     rows = expect_list(body["g"], "findings", max_len=MAX_FINDINGS)
     findings = [
         _decode_finding(row, host, code) for row, code in zip(rows, _decode_finding_codes(body, len(rows)), strict=True)
@@ -206,12 +214,12 @@ def _decode_finding(value: object, host: str, code: str) -> Finding:
     )
     subject = expect_str(raw_subject, "a subject", max_len=MAX_NAME)
     severity = _expect_choice(_FINDING_SEVERITIES, raw, "finding severity")
-    return add_finding_code(Finding(code, severity, subject, cause, remedy, command, seen, host, other))
+    return upgrade_legacy_finding(Finding(code, severity, subject, cause, remedy, command, seen, host, other))
 
 
-def _decode_text_finding(value: object, host: str) -> Finding:
+def _decode_legacy_finding(value: object, host: str) -> Finding:
     raw, subject, _, text = expect_list(value, "a finding", size=4)
-    return parse_finding_text(
+    return parse_legacy_finding(
         _expect_choice(_FINDING_SEVERITIES, raw, "finding severity"),
         expect_str(subject, "a subject", max_len=MAX_NAME),
         expect_str(text, "the text of a finding", max_len=MAX_TEXT),
@@ -237,16 +245,16 @@ def _decode_probe_result(value: object, fields: object, code: str) -> ProbeResul
     )
 
 
-def encode_settings(settings: HostSettingsToCompare) -> Mapping[str, Plain]:
+def encode_host_settings(settings: HostSettingsToCompare) -> Mapping[str, Plain]:
     """Encode settings. "i": `[VXLAN port, DNS domain, MACs]`; "m": all NICs' MACs; "r": default routes' IP versions."""
     return {
         "i": [settings.vxlan_port, settings.dns_domain, list(settings.underlay_macs[:MAX_MACS])],
         "m": list(settings.nic_macs[:MAX_NICS]),
-        "r": None if settings.default_route_versions is None else [*sorted(settings.default_route_versions)],
+        "r": None if settings.default_route_ip_versions is None else [*sorted(settings.default_route_ip_versions)],
     }
 
 
-def decode_settings(body: Mapping[str, object]) -> HostSettingsToCompare | None:
+def decode_host_settings(body: Mapping[str, object]) -> HostSettingsToCompare | None:
     """Decode the settings of another host; None if its version does not send them."""
     if body.get("i") is None:
         return None
@@ -269,7 +277,7 @@ def _decode_macs(value: object, max_count: int) -> tuple[str, ...]:
     return tuple(expect_str(mac, "a MAC", max_len=17) for mac in expect_list(value, "MACs", max_len=max_count))
 
 
-def decode_ports(value: object) -> list[tuple[str, int]]:
+def decode_listening_ports(value: object) -> list[tuple[str, int]]:
     """Decode the open ports of another host as protocol and port; raise `WireError` if they are invalid."""
     pairs = [expect_list(row, "a port", size=2) for row in expect_list(value, "ports", max_len=MAX_PORTS)]
     return [
@@ -308,9 +316,9 @@ def _decode_step(value: object, fields: object, code: str) -> Finding:
     subject = expect_str(raw_subject, "the name of a step", max_len=MAX_NAME)
     text = expect_str(raw_text, "the text of a step", max_len=MAX_TEXT)
     if fields == []:
-        return Finding(code, severity, subject, text) if code else parse_step_text(severity, subject, text)
+        return Finding(code, severity, subject, text) if code else parse_legacy_trace_step(severity, subject, text)
     cause, remedy, command, evidence = (
         expect_str(part, "a part of a step", max_len=MAX_TEXT)
         for part in expect_list(fields, "the parts of a step", size=4)
     )
-    return add_finding_code(Finding(code, severity, subject, cause, remedy, command, evidence))
+    return upgrade_legacy_finding(Finding(code, severity, subject, cause, remedy, command, evidence))

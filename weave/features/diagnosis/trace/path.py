@@ -22,9 +22,9 @@ from weave.features.diagnosis.trace.endpoints import (
     TraceEndpoint,
     egress_ip_of,
     find_bridge_endpoint,
-    find_service_by_arg,
+    find_service_by_name_or_ip,
     is_external,
-    link_to,
+    link_to_host_of,
 )
 from weave.net import ContainerLinkState, NextHop
 
@@ -41,11 +41,11 @@ class Flow:
     """The user or a service definition specified the port, so a server should listen on it."""
     is_return_path: bool = False
     """The trace follows the return path, so the server is on this host."""
-    reconciles_before_report: bool = False
+    should_repair_datapath: bool = False
     """The router reconciles the kernel state before it reports a broken step."""
     includes_dns_lookup: bool = True
     """The source also resolves the name of the destination."""
-    has_passed_probes: bool = False
+    all_probes_succeeded: bool = False
     """All probes have passed, so the trace skips what is slow to read: most firewalls, tc filters, qdiscs and IPsec."""
     forwarded_container_ip: IPAddress | None = None
     """The container whose packets the traced host forwards, as the owner of a VIP or an egress IP."""
@@ -86,16 +86,16 @@ def parse_flow(port: str | None) -> Flow:
     return Flow(protocol or "tcp", int(number), is_explicit_port=True)
 
 
-def backend_flow(status: RouterStatus, arg: str, flow: Flow) -> Flow:
+def with_service_target_port(status: RouterStatus, arg: str, flow: Flow) -> Flow:
     """Return the flow with the backends' target port if the argument `arg` names a service, otherwise unchanged."""
-    service = find_service_by_arg(status, arg)
+    service = find_service_by_name_or_ip(status, arg)
     if service is None or (flow.is_explicit_port and not flow.port):
         return flow
     port = find_port(service, flow.protocol, flow.port if flow.is_explicit_port else 0)
     return replace(flow, protocol=port.protocol, port=port.target_port, is_explicit_port=True)
 
 
-def gateway_trace_directions(
+def traces_to_run_on_gateway(
     status: RouterStatus, src: TraceEndpoint, dst: TraceEndpoint, flow: Flow
 ) -> list[tuple[TraceEndpoint, TraceEndpoint, Flow]]:
     """Return what to trace on the owner of `src`'s egress IP, or on the other host whose LAN address is `dst`."""
@@ -130,23 +130,23 @@ class PathKernelState:
     read_error: str = ""
     is_admitted_by_npc: bool = True
     """The policy controller has admitted the container's addresses, or there is no controller."""
-    routes_subnets: bool = False
+    is_subnet_routing_enabled: bool = False
     """This host routes packets between subnets (`--route-subnets`)."""
-    netns: NetnsPathFacts | None = None
+    sender_netns_facts: NetnsPathFacts | None = None
     """The state of the sender's network namespace; None if it could not be read."""
-    host: HostNetnsFacts | None = None
+    host_netns_facts: HostNetnsFacts | None = None
     egress_bridge_port: str = ""
     """The bridge port by which the packet leaves this host, or reaches the other container."""
     vxlan_port: int = VXLAN_PORT
-    namespace: str = ""
+    netns_path: str = ""
     """The path of the container's network namespace; empty if it is unknown."""
-    container: ContainerFacts | None = None
+    container_facts: ContainerFacts | None = None
     has_source_guard: bool = True
-    container_loss_causes: TcAndXfrmState = field(default_factory=TcAndXfrmState)
+    container_tc_and_xfrm: TcAndXfrmState = field(default_factory=TcAndXfrmState)
     """Causes of packet loss in the container, other than firewalls."""
-    sleeve: ProcessFacts | None = None
+    sleeve_process: ProcessFacts | None = None
     """The sleeve process; None if the link to the remote host does not use the sleeve."""
-    loss_causes: TcAndXfrmState = field(default_factory=TcAndXfrmState)
+    host_tc_and_xfrm: TcAndXfrmState = field(default_factory=TcAndXfrmState)
     """Causes of packet loss on this host, other than firewalls."""
 
 
@@ -166,9 +166,13 @@ class TracePath:
         return self.status.bridge.name
 
     @property
-    def interface(self) -> str:
+    def sender_interface(self) -> str:
         """Return the interface that connects the sender to the weave network."""
-        return self.bridge if self.src.is_host or self.src.record is None else self.src.record.interface
+        return (
+            self.bridge
+            if self.src.is_host or self.src.overlay_endpoint is None
+            else self.src.overlay_endpoint.interface
+        )
 
     @property
     def is_interface_down(self) -> bool:
@@ -178,11 +182,11 @@ class TracePath:
     @property
     def nsenter_prefix(self) -> str:
         """Return the prefix that runs a host command in the sender's network namespace; empty for the host."""
-        return nsenter_prefix(self.kernel.namespace) if self.kernel.namespace else ""
+        return nsenter_prefix(self.kernel.netns_path) if self.kernel.netns_path else ""
 
-    def with_nsenter_command(self, problem: Finding) -> Finding:
+    def prefix_command_with_nsenter(self, problem: Finding) -> Finding:
         """Convert a finding about the sender's network namespace to a step whose command runs on the host."""
-        return replace(problem, command=problem.command and self.nsenter_prefix + problem.command)
+        return replace(problem, fix_command=problem.fix_command and self.nsenter_prefix + problem.fix_command)
 
     @property
     def packet(self) -> TracedPacket:
@@ -194,7 +198,7 @@ class TracePath:
     @property
     def link(self) -> Link | None:
         """Return the link from this host to the host of the other endpoint."""
-        return link_to(self.status, self.dst)
+        return link_to_host_of(self.status, self.dst)
 
     @property
     def bridge_addresses(self) -> list[IPAddress]:

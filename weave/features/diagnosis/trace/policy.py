@@ -12,12 +12,12 @@ from weave.api import codes
 from weave.api.client import Client, NotRunning, Unreachable
 from weave.api.findings import Finding
 from weave.errors import EnvironmentFailure, WeaveError
-from weave.features.diagnosis.findings.names import ResolvConf, untrusted_resolver_steps
-from weave.features.diagnosis.gather.process import read_process
+from weave.features.diagnosis.findings.names import ResolvConf, untrusted_resolver_findings
+from weave.features.diagnosis.gather.process import read_process_facts
 from weave.features.diagnosis.status import RouterStatus
 from weave.features.diagnosis.trace.endpoints import TraceEndpoint
 from weave.features.diagnosis.trace.path import Flow
-from weave.nft.admission import has_policy_table
+from weave.nft.admission import has_admission_table
 
 TIMEOUT_S = 1.0
 MAX_UNMATCHED = 3
@@ -44,11 +44,17 @@ class NpcClient:
         addresses = (dst.address, src.address) if flow.is_return_path else (src.address, dst.address)
         verdict = await self._query_verdict(*addresses, flow.protocol, flow.port)
         if verdict is None:
-            return [codes.NPC_STOPPED.finding() if await self.is_stopped() else codes.NPC_TIMED_OUT.finding()]
+            return [
+                codes.NPC_STOPPED.finding() if await self.has_rules_but_is_stopped() else codes.NPC_TIMED_OUT.finding()
+            ]
         steps = [_verdict_to_step(verdict, flow, addresses)]
         if not flow.is_return_path:
-            if dst.record is None and verdict.get("domain_rules") and _denying_rules(verdict, "egress") is not None:
-                steps += untrusted_resolver_steps(status, src.display_name, await read_resolv_conf())
+            if (
+                dst.overlay_endpoint is None
+                and verdict.get("domain_rules")
+                and _deny_reason(verdict, "egress") is not None
+            ):
+                steps += untrusted_resolver_findings(status, src.display_name, await read_resolv_conf())
             steps += await self.find_unmatched_selectors(*addresses)
             if (denial := await self.find_dns_denial(status, src)) is not None:
                 steps.append(denial)
@@ -57,16 +63,16 @@ class NpcClient:
     async def find_dns_denial(self, status: RouterStatus, src: TraceEndpoint) -> Finding | None:
         """Return a finding if policy blocks a container's queries to weave DNS. IPv4 is preferred."""
         servers = [] if status.dns is None else status.bridge.ips
-        addresses = sorted(src.record.addresses if src.record else (), key=lambda address: address.version)
+        addresses = sorted(
+            src.overlay_endpoint.addresses if src.overlay_endpoint else (), key=lambda address: address.version
+        )
         pairs = [(own.ip, ip) for own in addresses for ip in servers if ip in own.network]
-        if not pairs or not (
-            policies := _denying_rules(await self._query_verdict(*pairs[0], "udp", 53) or {}, "egress")
-        ):
+        if not pairs or not (policies := _deny_reason(await self._query_verdict(*pairs[0], "udp", 53) or {}, "egress")):
             return None
         client, server = pairs[0]
         return codes.POLICY_BLOCKS_DNS.finding(client=client, server=server, policies=policies)
 
-    async def is_stopped(self) -> bool:
+    async def has_rules_but_is_stopped(self) -> bool:
         """Return whether weave-npc's rules are loaded although weave-npc has exited or is suspended."""
         if not await trio.to_thread.run_sync(_has_policy_rules):
             return False
@@ -74,11 +80,11 @@ class NpcClient:
             pid = await trio.to_thread.run_sync(self._client.server_pid)
         except Unreachable as exc:
             return isinstance(exc, NotRunning)
-        return read_process(pid).state in ("T", "t")
+        return read_process_facts(pid).state in ("T", "t")
 
     async def list_policy_findings(self) -> list[Finding]:
         """Return the unmatched selectors, or a warning if weave-npc runs but does not respond."""
-        is_running = await trio.to_thread.run_sync(_has_policy_rules) and not await self.is_stopped()
+        is_running = await trio.to_thread.run_sync(_has_policy_rules) and not await self.has_rules_but_is_stopped()
         if is_running and await self._query("status") is None:
             return [codes.NPC_TIMED_OUT.finding()]
         return await self.find_unmatched_selectors()
@@ -128,20 +134,20 @@ class NpcClient:
 
 def _has_policy_rules() -> bool:
     with suppress(WeaveError):
-        return has_policy_table()
+        return has_admission_table()
     return False
 
 
 def _verdict_to_step(verdict: Mapping[str, object], flow: Flow, addresses: tuple[IPAddress, IPAddress]) -> Finding:
     direction = "ingress" if flow.is_return_path else "egress"
-    error = _denying_rules(verdict, direction)
+    error = _deny_reason(verdict, direction)
     if error is None:
         return codes.POLICY_ALLOWS.finding(flow=flow.display_name, direction=direction)
     request = " ".join(filter(None, (*map(str, addresses), flow.display_name if flow.port else "")))
     return codes.POLICY_DENIES.finding(flow=flow.display_name, direction=direction, error=error, request=request)
 
 
-def _denying_rules(verdict: Mapping[str, object], direction: str) -> str | None:
+def _deny_reason(verdict: Mapping[str, object], direction: str) -> str | None:
     """Return the rules that deny a packet; None if it is allowed."""
     decision = verdict.get(direction)
     if not isinstance(decision, dict) or decision.get("allowed"):

@@ -18,8 +18,12 @@ from weave.features.diagnosis.trace.path import TracePath
 
 def route_steps(path: TracePath) -> Iterator[Finding]:
     """Yield the route in the sender's network namespace, and the host's route if the destination is external."""
-    host, underlay_ip = path.kernel.host, underlay_ip_of(path.status, path.dst)
-    lookup = None if path.kernel.netns is None or path.is_interface_down else path.kernel.netns.route
+    host, underlay_ip = path.kernel.host_netns_facts, underlay_ip_of(path.status, path.dst)
+    lookup = (
+        None
+        if path.kernel.sender_netns_facts is None or path.is_interface_down
+        else path.kernel.sender_netns_facts.route
+    )
     if lookup is not None:
         yield _sender_route_step(path, lookup)
         yield from _ttl_steps(path, lookup)
@@ -31,7 +35,7 @@ def route_steps(path: TracePath) -> Iterator[Finding]:
     if (
         host is not None
         and lookup is not None
-        and path.dst.record is None
+        and path.dst.overlay_endpoint is None
         and (path.flow.forwarded_container_ip or lookup.gateway in path.bridge_addresses)
     ):
         yield from _egress_steps(path, host)
@@ -40,13 +44,13 @@ def route_steps(path: TracePath) -> Iterator[Finding]:
 def _sender_route_step(path: TracePath, lookup: RouteLookup) -> Finding:
     """Return the trace step for the route that the sender's kernel selects for the packet."""
     address, display_name, flow = path.dst.address, path.src.display_name, path.flow
-    is_on_link = address in (path.src.network or ())
-    if lookup.device == path.interface and lookup.gateway is None:
-        in_subnet = f" in {path.src.network}" if is_on_link else ""
+    is_on_link = address in (path.src.subnet or ())
+    if lookup.device == path.sender_interface and lookup.gateway is None:
+        in_subnet = f" in {path.src.subnet}" if is_on_link else ""
         return codes.ROUTE_ON_LINK.finding(address=address, in_subnet=in_subnet)
     # Only the gateway's host needs --route-subnets, and this host does not know the options of another gateway.
     has_other_gateway = lookup.gateway not in path.bridge_addresses
-    is_routed = lookup.device == path.interface and (path.kernel.routes_subnets or has_other_gateway)
+    is_routed = lookup.device == path.sender_interface and (path.kernel.is_subnet_routing_enabled or has_other_gateway)
     if not (is_on_link or is_routed or is_external(path.status, path.dst)):
         remedy = (
             "attach both containers to one subnet, or start the router on each container's gateway host with "
@@ -55,13 +59,13 @@ def _sender_route_step(path: TracePath, lookup: RouteLookup) -> Finding:
         if path.src.is_host:
             remedy = "add an address in that subnet: `weave expose net:SUBNET`"
         return codes.SUBNET_ISOLATED.finding(
-            address=address, container=display_name, network=path.src.network, remedy=remedy
+            address=address, container=display_name, network=path.src.subnet, remedy=remedy
         )
     match = f" ipproto {flow.protocol} dport {flow.port}" if flow.port and not flow.is_return_path else ""
     command = f"{path.nsenter_prefix}ip route get {address}{match}"
     if not lookup.device and not (is_on_link or path.src.is_host) and lookup.errno == errno.ENETUNREACH:
         gateway = next(
-            (address for address in path.bridge_addresses if address in (path.src.network or ())), "BRIDGE_IP"
+            (address for address in path.bridge_addresses if address in (path.src.subnet or ())), "BRIDGE_IP"
         )
         return codes.DEFAULT_ROUTE_MISSING.finding(
             container=display_name, address=address, nsenter=path.nsenter_prefix, gateway=gateway
@@ -70,19 +74,19 @@ def _sender_route_step(path: TracePath, lookup: RouteLookup) -> Finding:
         return codes.ROUTE_REJECTS.finding(
             container=display_name, flow=flow.display_name, address=address, error=lookup.error, command=command
         )
-    if lookup.device not in (path.interface, "lo") and is_on_link:
+    if lookup.device not in (path.sender_interface, "lo") and is_on_link:
         rule = f", because an ip rule selects table {lookup.table}" if lookup.is_policy_routed else ""
         culprit = "rule" if rule else "route"
         return codes.ROUTE_CONFLICT.finding(
             container=display_name,
             address=address,
             device=lookup.device,
-            interface=path.interface,
+            interface=path.sender_interface,
             rule=rule,
             culprit=culprit,
             command=command,
         )
-    if lookup.device != path.interface:
+    if lookup.device != path.sender_interface:
         return codes.ROUTE_OUTSIDE_WEAVE.finding(container=display_name, address=address, device=lookup.device)
     if has_other_gateway:
         return codes.ROUTE_VIA_OTHER_GATEWAY.finding(address=address, gateway=lookup.gateway)
@@ -91,7 +95,9 @@ def _sender_route_step(path: TracePath, lookup: RouteLookup) -> Finding:
 
 def _ttl_steps(path: TracePath, lookup: RouteLookup) -> Iterator[Finding]:
     """Yield a failed step if the sender's packets expire at their first gateway."""
-    ttl = 0 if path.kernel.netns is None or path.src.is_host else path.kernel.netns.default_ttl
+    ttl = (
+        0 if path.kernel.sender_netns_facts is None or path.src.is_host else path.kernel.sender_netns_facts.default_ttl
+    )
     is_routed = lookup.gateway is not None and path.dst.address not in hosts_by_underlay_ip(path.status)
     if ttl == 1 and is_routed and path.dst.address.version == 4:
         yield codes.TTL_TOO_LOW.finding(container=path.src.display_name, gateway=lookup.gateway)
@@ -128,10 +134,12 @@ def _host_route_step(path: TracePath, host: HostNetnsFacts, route: RouteLookup) 
     if device in host.devices_without_carrier:
         packets = "replies" if path.flow.is_return_path else "packets"
         return codes.HOST_ROUTE_DEAD.finding(packets=packets, address=address, device=device)
-    if device in host.container_bridges and path.flow.is_return_path and route.gateway is None:
+    if device in host.third_party_veth_bridges and path.flow.is_return_path and route.gateway is None:
         return codes.RETURN_ROUTE_OVERLAPS.finding(address=address, device=device)
-    if host.vip_devices and device not in host.vip_devices:
-        return codes.RETURN_ROUTE_ASYMMETRIC.finding(address=address, device=device, vip_device=min(host.vip_devices))
+    if host.vip_on_link_devices and device not in host.vip_on_link_devices:
+        return codes.RETURN_ROUTE_ASYMMETRIC.finding(
+            address=address, device=device, vip_device=min(host.vip_on_link_devices)
+        )
     return codes.HOST_ROUTE_OK.finding(address=address, device=device)
 
 

@@ -13,12 +13,12 @@ from shlex import quote
 from weave.addresses import ip_network
 from weave.api import codes
 from weave.api.findings import BROKEN, WARNING, Finding, Severity
-from weave.api.report import MODE_NONE, MODE_SLEEVE, PLAIN, LinkCode
+from weave.api.report import MODE_NONE, MODE_SLEEVE, PLAIN, LinkCondition
 from weave.features.diagnosis.facts import TCP_IDLE_TIMEOUT, HostFacts, NetnsPathFacts
 from weave.features.diagnosis.findings.containers import container_findings, containers_by_ip, stuck_listener_finding
 from weave.features.diagnosis.findings.host import idle_timeout_findings, process_and_disk_findings
-from weave.features.diagnosis.findings.mesh import WARNING_LOSS_PERCENT, unanswered_link_finding
-from weave.features.diagnosis.findings.underlay import loss_cause_findings
+from weave.features.diagnosis.findings.mesh import WARNING_LOSS_PERCENT, sleeve_no_reply_finding
+from weave.features.diagnosis.findings.underlay import tc_and_xfrm_findings
 from weave.features.diagnosis.status import Link
 from weave.features.diagnosis.trace.endpoints import underlay_ip_of
 from weave.features.diagnosis.trace.filters import packet_filter_steps
@@ -36,10 +36,10 @@ def trace_steps(path: TracePath) -> Iterator[Finding]:
     if not kernel.is_admitted_by_npc:
         yield codes.NOT_ADMITTED.finding(source=src.display_name)
     yield from route_steps(path)
-    if dst.record is None:
+    if dst.overlay_endpoint is None:
         yield unassigned_address_step(path)
     elif kernel.next_hop is not None:
-        mac = dst.record.mac
+        mac = dst.overlay_endpoint.mac
         yield from _static_neighbour_steps(path, mac)
         if dst.is_local:
             yield codes.SAME_HOST.finding(destination=dst.display_name)
@@ -50,31 +50,33 @@ def trace_steps(path: TracePath) -> Iterator[Finding]:
                 _link_step(path),
             )
     yield from packet_filter_steps(path)
-    yield from _loss_cause_steps(path)
+    yield from _non_firewall_loss_steps(path)
     yield from _idle_timeout_steps(path) if path.flow.protocol == "tcp" else ()
-    if kernel.netns is not None and path.flow.requires_listening_socket:
-        yield _listener_step(path, kernel.netns)
+    if kernel.sender_netns_facts is not None and path.flow.requires_listening_socket:
+        yield _listener_step(path, kernel.sender_netns_facts)
 
 
 def _idle_timeout_steps(path: TracePath) -> Iterator[Finding]:
     """Yield a step for a short conntrack timeout on the host, which NATs external traffic, or in the container."""
-    host, netns = path.kernel.host, path.kernel.netns
+    host, netns = path.kernel.host_netns_facts, path.kernel.sender_netns_facts
     if host is not None:
         uses_nat = host.egress_route is not None and host.egress_route.device not in ("", "lo", path.bridge)
         yield from idle_timeout_findings(int(host.sysctls.get(TCP_IDLE_TIMEOUT, 0)), "this host", uses_nat=uses_nat)
     if netns is not None and not path.src.is_host:
         where = f"the interface of {path.src.display_name}"
         yield from map(
-            path.with_nsenter_command, idle_timeout_findings(netns.tcp_idle_timeout_s, where, uses_nat=False)
+            path.prefix_command_with_nsenter, idle_timeout_findings(netns.tcp_idle_timeout_s, where, uses_nat=False)
         )
 
 
-def _loss_cause_steps(path: TracePath) -> Iterator[Finding]:
+def _non_firewall_loss_steps(path: TracePath) -> Iterator[Finding]:
     """Yield the causes of packet loss other than firewalls: a stopped sleeve, tc filters, qdiscs and IPsec."""
     kernel, host = path.kernel, path.status.nickname
-    yield from process_and_disk_findings(HostFacts(sleeve_process=kernel.sleeve))
-    yield from map(path.with_nsenter_command, loss_cause_findings(path.src.display_name, kernel.container_loss_causes))
-    yield from loss_cause_findings(host, kernel.loss_causes)
+    yield from process_and_disk_findings(HostFacts(sleeve_process=kernel.sleeve_process))
+    yield from map(
+        path.prefix_command_with_nsenter, tc_and_xfrm_findings(path.src.display_name, kernel.container_tc_and_xfrm)
+    )
+    yield from tc_and_xfrm_findings(host, kernel.host_tc_and_xfrm)
 
 
 # -- the interface ----------------------------------------------------------------------------------------------------
@@ -85,13 +87,13 @@ def _bridge_step(path: TracePath) -> Finding:
     if address in path.bridge_addresses:
         return codes.BRIDGE_OK.finding(bridge=bridge.name, address=address, mtu=bridge.mtu)
     return codes.BRIDGE_ADDRESS_MISSING.finding(
-        bridge=bridge.name, address=address, prefix_length=(path.src.network or ip_network(address)).prefixlen
+        bridge=bridge.name, address=address, prefix_length=(path.src.subnet or ip_network(address)).prefixlen
     )
 
 
 def _container_steps(path: TracePath) -> Iterator[Finding]:
-    src, inside, name = path.src, path.kernel.container_link, path.interface
-    container_id = quote(src.record.container_id if src.record else "")
+    src, inside, name = path.src, path.kernel.container_link, path.sender_interface
+    container_id = quote(src.overlay_endpoint.container_id if src.overlay_endpoint else "")
     if inside is None and path.kernel.read_error:
         yield codes.CONTAINER_NOT_INSPECTED.finding(source=src.display_name, read_error=path.kernel.read_error)
     elif inside is None:
@@ -107,30 +109,30 @@ def _interface_misconfiguration_steps(path: TracePath, inside: ContainerLinkStat
     kernel, mtu = path.kernel, path.status.bridge.mtu
     if not inside.on_bridge:
         yield codes.VETH_NOT_ON_BRIDGE.finding(host_interface=inside.host_interface, source=path.src.display_name)
-    if kernel.container is None or kernel.netns is None:
+    if kernel.container_facts is None or kernel.sender_netns_facts is None:
         return
     same_family = frozenset(
-        address for address in kernel.container.addresses if address.version == path.src.address.version
+        address for address in kernel.container_facts.addresses if address.version == path.src.address.version
     )
     state = replace(
-        kernel.container.interface_state,
+        kernel.container_facts.interface_state,
         addresses=frozenset(
             address
-            for address in kernel.container.interface_state.addresses
+            for address in kernel.container_facts.interface_state.addresses
             if address.version == path.src.address.version
         ),
     )
     yield from container_findings(
         "",
-        [replace(kernel.container, addresses=same_family, interface_state=state)],
+        [replace(kernel.container_facts, addresses=same_family, interface_state=state)],
         containers_by_ip(path.status),
         mtu=mtu,
         is_guarded=kernel.has_source_guard,
-        source=kernel.netns.route.source,
+        source=kernel.sender_netns_facts.route.source,
     )
-    if inside.mtu < min(mtu, kernel.container.host_veth_name_and_mtu[1]):
+    if inside.mtu < min(mtu, kernel.container_facts.host_veth_name_and_mtu[1]):
         yield codes.MTU_TOO_SMALL.finding(
-            interface=path.interface, actual_mtu=inside.mtu, mtu=mtu, nsenter=path.nsenter_prefix
+            interface=path.sender_interface, actual_mtu=inside.mtu, mtu=mtu, nsenter=path.nsenter_prefix
         )
 
 
@@ -139,7 +141,7 @@ def _interface_misconfiguration_steps(path: TracePath, inside: ContainerLinkStat
 
 def _static_neighbour_steps(path: TracePath, mac: str) -> Iterator[Finding]:
     """Yield a step for each permanent neighbour entry of the sender that has a wrong MAC."""
-    for neighbour in path.kernel.netns.neighbours if path.kernel.netns is not None else ():
+    for neighbour in path.kernel.sender_netns_facts.neighbours if path.kernel.sender_netns_facts is not None else ():
         if neighbour.address == path.dst.address and neighbour.mac != mac:
             yield codes.STATIC_NEIGHBOUR_WRONG.finding(
                 source=path.src.display_name,
@@ -183,10 +185,10 @@ def _link_step(path: TracePath) -> Finding:
     if link is None:
         return codes.PEER_LEFT.finding(host=host)
     if link.mode == MODE_NONE:
-        return codes.NO_LINK.finding(host=host, reason=link.reason)
+        return codes.NO_LINK.finding(host=host, reason=link.mode_reason)
     if link.mode == MODE_SLEEVE and link.rtt_ms is None:
-        severity: Severity = WARNING if LinkCode.SLEEVE_STARTING in link.condition_codes else BROKEN
-        return replace(unanswered_link_finding(link, path.status.port), severity=severity, evidence=link.reason)
+        severity: Severity = WARNING if LinkCondition.SLEEVE_STARTING in link.condition_codes else BROKEN
+        return replace(sleeve_no_reply_finding(link, path.status.port), severity=severity, evidence=link.mode_reason)
     summary = _summarise_link(link)
     if not path.status.is_reachable(link.peer):
         return codes.LINK_WITHOUT_ROUTER.finding(host=host, summary=summary)
@@ -196,10 +198,10 @@ def _link_step(path: TracePath) -> Finding:
 
 
 def _summarise_link(link: Link) -> str:
-    towards = link.address if LinkCode.RELAYED in link.condition_codes else f"to {link.address}"
+    towards = link.address if LinkCondition.RELAYED in link.condition_codes else f"to {link.address}"
     rtt = "" if link.rtt_ms is None else f", RTT {link.rtt_ms:g} ms"
     loss = "" if link.loss_percent is None else f", loss {link.loss_percent:g}%"
-    reason = f"; {link.reason}" if link.reason else ""
+    reason = f"; {link.mode_reason}" if link.mode_reason else ""
     return f"{link.mode} {towards}, MTU {link.mtu}{rtt}{loss}{reason}"
 
 

@@ -13,7 +13,7 @@ from weave.api import codes
 from weave.api.findings import OK, Finding
 from weave.controllers.rpc import MAX_CONCURRENT, TRACE, Body, RpcChannel
 from weave.errors import EnvironmentFailure, RemoteError
-from weave.features.diagnosis.results import DirectionTrace, Trace
+from weave.features.diagnosis.results import OneWayTrace, Trace
 from weave.features.diagnosis.status import RouterStatus
 from weave.features.diagnosis.trace.endpoints import TraceEndpoint, egress_ip_of, endpoint_at
 from weave.features.diagnosis.trace.kernel_reader import KernelReader
@@ -24,7 +24,7 @@ from weave.features.diagnosis.trace.messages import (
     encode_request,
     encode_steps,
 )
-from weave.features.diagnosis.trace.path import Flow, TracePath, gateway_trace_directions
+from weave.features.diagnosis.trace.path import Flow, TracePath, traces_to_run_on_gateway
 from weave.features.diagnosis.trace.policy import NpcClient
 from weave.features.diagnosis.trace.steps import trace_steps
 from weave.mesh.service import MeshService
@@ -47,62 +47,64 @@ class Tracer:
     def __init__(
         self, *, mesh: MeshService, reader: KernelReader, policy: NpcClient, status: CachedResult[RouterStatus]
     ) -> None:
-        self.calls = RpcChannel(mesh, TRACE, self._respond, 2 * MAX_CONCURRENT)
+        self.rpc = RpcChannel(mesh, TRACE, self._handle_trace_request, 2 * MAX_CONCURRENT)
         self._mesh = mesh
         self._reader = reader
-        self.policy = policy
+        self.npc_client = policy
         self._status = status
 
     async def trace_both_directions(
         self, status: RouterStatus, src: TraceEndpoint, dst: TraceEndpoint, flow: Flow
     ) -> Trace:
         """Trace the forward and return paths between two endpoints."""
-        sides = [(src, dst, flow), *([(dst, src, replace(flow, is_return_path=True))] if dst.record else [])]
+        sides = [(src, dst, flow), *([(dst, src, replace(flow, is_return_path=True))] if dst.overlay_endpoint else [])]
         # Replies do not prove that the packets had the egress IP as their source, so its owner is always traced.
-        needs_lan_host = not flow.has_passed_probes or egress_ip_of(status, src, dst) is not None
+        needs_lan_host = not flow.all_probes_succeeded or egress_ip_of(status, src, dst) is not None
         extra = (
-            gateway_trace_directions(status, src, dst, replace(flow, has_passed_probes=False)) if needs_lan_host else []
+            traces_to_run_on_gateway(status, src, dst, replace(flow, all_probes_succeeded=False))
+            if needs_lan_host
+            else []
         )
         directions = await gather(lambda side: self.trace_direction(status, *side), [*sides, *extra])
         if extra:  # show that host only if it blocks the packet
             blocks = [step for step in directions[1].steps if step.subject in HOST_STEPS and step.severity != OK]
-            if flow.has_passed_probes:
+            if flow.all_probes_succeeded:
                 blocks = [step for step in blocks if step.has_code(codes.EGRESS_FOREIGN_SNAT)]
             directions[1] = replace(directions[1], steps=blocks)
         return Trace(src, dst, directions if directions[-1].steps else directions[:1])
 
     async def trace_direction(
         self, status: RouterStatus, src: TraceEndpoint, dst: TraceEndpoint, flow: Flow
-    ) -> DirectionTrace:
+    ) -> OneWayTrace:
         """Trace the packets that one endpoint sends, on the host of that endpoint."""
-        assert src.record is not None
-        peer, nickname = src.record.peer, src.record.nickname
+        assert src.overlay_endpoint is not None
+        peer, nickname = src.overlay_endpoint.peer, src.overlay_endpoint.nickname
         request = TraceRequest(src.address, dst.address, flow, (src.user_argument, dst.user_argument))
         steps = (
             await self._trace_locally(status, src, dst, flow)
             if src.is_local
             else await self._trace_remotely(PeerName(peer), nickname, request)
         )
-        return DirectionTrace(peer, nickname, steps)
+        return OneWayTrace(peer, nickname, steps)
 
     async def _trace_locally(
         self, status: RouterStatus, src: TraceEndpoint, dst: TraceEndpoint, flow: Flow
     ) -> list[Finding]:
-        """Return the trace steps for a local sender. With `flow.reconciles_before_report`, repair faults first."""
-        steps = await self._compare_with_kernel(status, src, dst, flow)
-        if flow.reconciles_before_report and any(map(_is_repairable, steps)):
+        """Return the trace steps for a local sender. With `flow.should_repair_datapath`, repair faults first."""
+        steps = await self._build_local_steps(status, src, dst, flow)
+        if flow.should_repair_datapath and any(map(_is_repairable, steps)):
             await self._reader.repair_datapath()
-            steps = await self._compare_with_kernel(self._status(), src, dst, flow)
-        return [*steps, *self._reader.recent_repairs()]
+            steps = await self._build_local_steps(self._status(), src, dst, flow)
+        return [*steps, *self._reader.recent_repair_steps()]
 
-    async def _compare_with_kernel(
+    async def _build_local_steps(
         self, status: RouterStatus, src: TraceEndpoint, dst: TraceEndpoint, flow: Flow
     ) -> list[Finding]:
         path = TracePath(status, await self._reader.read_path_state(src, dst, flow), src, dst, flow)
         if src.is_host or (flow.is_return_path and dst.is_host and dst.is_local):  # a host may call its own containers
             return list(trace_steps(path))
         read_resolv_conf = partial(self._reader.resolv_conf, src)
-        return [*trace_steps(path), *await self.policy.trace_policy(status, src, dst, flow, read_resolv_conf)]
+        return [*trace_steps(path), *await self.npc_client.trace_policy(status, src, dst, flow, read_resolv_conf)]
 
     async def _trace_remotely(self, peer: PeerName, nickname: str, request: TraceRequest) -> list[Finding]:
         """Request the steps of one direction from a remote router."""
@@ -110,20 +112,20 @@ class Tracer:
             return [codes.TRACE_HOST_UNREACHABLE.finding(nickname=nickname)]
         with trio.move_on_after(TIMEOUT_S):
             try:
-                return decode_steps(await self.calls.call(peer, encode_request(request)))
+                return decode_steps(await self.rpc.call(peer, encode_request(request)))
             except RemoteError as exc:
                 return [codes.TRACE_RESPONSE_INVALID.finding(nickname=nickname, error=exc)]
         return [codes.ROUTER_UNRESPONSIVE.finding(host=nickname)]
 
-    async def _respond(self, request: Body) -> Mapping[str, Plain]:
+    async def _handle_trace_request(self, request: Body) -> Mapping[str, Plain]:
         decoded = decode_request(request)
-        if not (decoded.flow.has_passed_probes and endpoint_at(self._status(), decoded.source).is_local):
+        if not (decoded.flow.all_probes_succeeded and endpoint_at(self._status(), decoded.source).is_local):
             self._status.invalidate()  # a stale report must not become a finding
         status = self._status()
         src = endpoint_at(status, decoded.source, decoded.endpoint_args[0])
         dst = endpoint_at(status, decoded.destination, decoded.endpoint_args[1])
         if not src.is_local:
-            where = f", but on {src.record.nickname}" if src.record is not None else ""
+            where = f", but on {src.overlay_endpoint.nickname}" if src.overlay_endpoint is not None else ""
             return encode_steps([codes.ENDPOINT_MOVED.finding(address=src.address, where=where)])
         try:
             return encode_steps(await self._trace_locally(status, src, dst, decoded.flow))

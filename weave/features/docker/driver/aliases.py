@@ -30,7 +30,7 @@ def socket_path(plugins: Path, name: str) -> Path:
 
 
 @contextmanager
-def link_legacy_names(plugins: Path) -> Iterator[None]:
+def symlink_legacy_driver_names(plugins: Path) -> Iterator[None]:
     """Create the symlinks for the legacy driver names. The driver's socket must already be served."""
     made = []
     try:

@@ -21,12 +21,12 @@ import trio
 
 from weave.addresses import IPNetwork
 from weave.controllers.containers.rollback import run_concurrently
-from weave.controllers.networks.controller import Networks
+from weave.controllers.networks.controller import NetworkController
 from weave.controllers.networks.registry import NetworkEntry
 from weave.controllers.networks.spec import NetworkSpec, parse_options
 from weave.controllers.networks.subnet_allocator import build_overlap_error
 from weave.errors import EnvironmentFailure, LocalError
-from weave.features.docker.daemon import DockerDaemon, ListedContainer, ListedNetwork, read_network
+from weave.features.docker.daemon import DockerDaemon, ListedContainer, ListedNetwork, parse_listed_network
 from weave.features.docker.driver.aliases import DRIVER
 from weave.features.docker.engine import START_DEADLINE_S, NoSuchObject, translate_parse_errors
 from weave.logs import fields
@@ -51,20 +51,20 @@ DELETE_DELAYS_S = (0.01, 0.05, 0.2, 1.0)
 class _NetworkRecreation:
     """The progress of deleting and recreating one network."""
 
-    is_name_free: bool = False
-    may_create: trio.Event = field(default_factory=trio.Event)
+    is_old_network_deleted: bool = False
+    deletion_finished: trio.Event = field(default_factory=trio.Event)
     """Set when the name is free, or when the deletion has failed."""
-    ended: trio.Event = field(default_factory=trio.Event)
+    recreation_finished: trio.Event = field(default_factory=trio.Event)
 
 
 class NetworkProvisioner:
     """Validates new networks, and recreates a network that needs a different subnet."""
 
-    def __init__(self, daemon: DockerDaemon, networks: Networks) -> None:
+    def __init__(self, daemon: DockerDaemon, networks: NetworkController) -> None:
         self._daemon = daemon
-        self._registry = networks.registry
-        self._subnets = networks.subnets
-        self.pending_network_ids: set[str] = set()
+        self._network_registry = networks.registry
+        self._subnet_allocator = networks.subnet_allocator
+        self.provisioning_network_ids: set[str] = set()
         """The ids of the networks that Docker may not list yet, or that may still be recreated."""
         self._recreations: dict[str, _NetworkRecreation] = {}
         """The running recreations, by the id of the old network."""
@@ -73,13 +73,13 @@ class NetworkProvisioner:
         """Wait until the running recreations have ended."""
         with trio.move_on_after(RECREATION_TIMEOUT_S):
             for recreation in list(self._recreations.values()):
-                await recreation.ended.wait()
+                await recreation.recreation_finished.wait()
 
-    def handle_deletion(self, network_id: str) -> None:
+    def handle_network_deleted(self, network_id: str) -> None:
         """Handle Docker's `DeleteNetwork`, which means that the name of the network is free."""
         if network_id in self._recreations:
-            self._recreations[network_id].is_name_free = True
-            self._recreations[network_id].may_create.set()
+            self._recreations[network_id].is_old_network_deleted = True
+            self._recreations[network_id].deletion_finished.set()
 
     async def provision_after_recreations(self, network_id: str) -> None:
         """Provision a network that has its final subnets, and so can wait."""
@@ -93,76 +93,80 @@ class NetworkProvisioner:
         subnet outside Docker's address pools is assumed to be the user's choice.
         """
         for subnet in subnets:
-            self._subnets.check_ip_version(subnet.version)
-        foreign = [subnet for subnet in subnets if not self._subnets.is_in_range(subnet)]
+            self._subnet_allocator.check_ip_version(subnet.version)
+        foreign = [subnet for subnet in subnets if not self._subnet_allocator.is_in_ipam_range(subnet)]
         pools = await self._daemon.list_address_pools() if foreign else ()
         for subnet in foreign if pools else ():
             if not any(pool.can_allocate(subnet) for pool in pools):
-                self._subnets.check_subnet(subnet)
+                self._subnet_allocator.check_subnet_in_range(subnet)
 
     def check_subnets_unused(self, network_id: str, subnets: Sequence[IPNetwork]) -> None:
         """Raise `LocalError` if a new network's subnets conflict with another network or with an address in use.
 
         Docker does not pass the name. So the same subnet on another host is taken for the same network, until
-        `provision` or `admit_container` has read the name.
+        `provision` or `check_subnets_and_publish` has read the name.
         """
-        if self._subnets.find_reserving_network(self._subnets.filter_dedicated_subnets(subnets)):
+        if self._subnet_allocator.find_reservation_owner(self._subnet_allocator.filter_dedicated_subnets(subnets)):
             return  # the router is recreating the network; an error would leave the user without it
-        for other_id, other in self._registry.docker_entries.items():
+        for other_id, other in self._network_registry.local_docker_networks.items():
             for subnet in subnets:
                 if subnet in other.subnets and other_id != network_id:
                     raise build_overlap_error(subnet, other.name, subnet)
-        self._subnets.check_subnets_unused(subnets, None)
+        self._subnet_allocator.check_subnets_unused(subnets, None)
 
-    async def admit_container(self, network_id: str, subnets: Sequence[IPNetwork]) -> None:
+    async def check_subnets_and_publish(self, network_id: str, subnets: Sequence[IPNetwork]) -> None:
         """Raise `LocalError` if a container's subnets belong to another network; otherwise gossip its network.
 
         A container can start before its network is provisioned, or after the other network was removed.
         """
-        entry = self._registry.docker_entries.get(network_id)
-        if (entry is not None and entry.name) or not self._subnets.filter_dedicated_subnets(subnets):
+        entry = self._network_registry.local_docker_networks.get(network_id)
+        if (entry is not None and entry.name) or not self._subnet_allocator.filter_dedicated_subnets(subnets):
             return
         if network := await self._daemon.inspect_network(network_id):
-            self._subnets.check_subnet_owner(subnets, self._cluster_wide_name(network))
-            await self.publish(network)
+            self._subnet_allocator.check_not_owned_by_other(subnets, self._cluster_wide_name(network))
+            await self.publish_network(network)
 
     async def provision(self, network_id: str) -> None:
         """Recreate a new Docker network if it needs weave's IPAM driver or another subnet; otherwise gossip it."""
-        self.pending_network_ids.add(network_id)
+        self.provisioning_network_ids.add(network_id)
         try:
             await self._provision(network_id)
         finally:
-            self.pending_network_ids.discard(network_id)
+            self.provisioning_network_ids.discard(network_id)
 
     async def _provision(self, network_id: str) -> None:
         network = await self._wait_until_listed(network_id)
         if network is None or await self._withdraw_if_conflicting(network):
             return
         spec = self._network_to_spec(network)
-        desired = self._subnets.choose_subnets(spec)
-        if network.uses_weave_ipam and (network.subnets or not self._subnets.filter_dedicated_subnets(desired)):
-            await self.publish(network)
+        desired = self._subnet_allocator.choose_subnets(spec)
+        if network.uses_weave_ipam and (
+            network.subnets or not self._subnet_allocator.filter_dedicated_subnets(desired)
+        ):
+            await self.publish_network(network)
             return
         chosen = () if network.uses_weave_ipam or _has_automatic_subnets(network) else network.subnets
-        if any(not self._subnets.is_in_range(subnet) for subnet in chosen):
+        if any(not self._subnet_allocator.is_in_ipam_range(subnet) for subnet in chosen):
             log.warning(
                 "a Docker network has a subnet outside weave's range, so no container can join it",
                 extra=fields(network=network.name, subnets=",".join(map(str, chosen))),
             )
             return
-        with self._subnets.reserve_subnets(spec, desired):
+        with self._subnet_allocator.reserve_subnets(spec, desired):
             await self._recreate_network(network, desired)
 
-    async def publish(self, network: ListedNetwork, containers: Collection[ListedContainer] = ()) -> None:
+    async def publish_network(self, network: ListedNetwork, containers: Collection[ListedContainer] = ()) -> None:
         """Gossip the name, dedicated subnets and Compose services of a network that uses the weave IPAM driver."""
         if await self._withdraw_if_conflicting(network):
             return
-        services = {container.compose_service for container in containers if network.name in container.networks}
-        await self._registry.put(
+        services = {
+            container.compose_service_and_hash for container in containers if network.name in container.network_names
+        }
+        await self._network_registry.put(
             network.network_id,
             NetworkEntry(
                 self._cluster_wide_name(network),
-                self._subnets.filter_dedicated_subnets(network.subnets),
+                self._subnet_allocator.filter_dedicated_subnets(network.subnets),
                 compose_service_digests=tuple(sorted(service for service in services if service is not None)),
             ),
         )
@@ -170,21 +174,21 @@ class NetworkProvisioner:
     async def _withdraw_if_conflicting(self, network: ListedNetwork) -> bool:
         """Return whether a new network has the subnet of another network, and if so, stop gossiping that subnet."""
         try:
-            self._subnets.check_subnet_owner(network.subnets, self._cluster_wide_name(network))
+            self._subnet_allocator.check_not_owned_by_other(network.subnets, self._cluster_wide_name(network))
         except LocalError as exc:
             log.warning("no container can join a Docker network", extra=fields(reason=exc))
-            await self._registry.remove(network.network_id)
+            await self._network_registry.remove(network.network_id)
             return True
         return False
 
     def _cluster_wide_name(self, network: ListedNetwork) -> str:
-        return self._registry.cluster_wide_network_name(network.name, parse_options(network.options))
+        return self._network_registry.cluster_wide_network_name(network.name, parse_options(network.options))
 
     def _network_to_spec(self, network: ListedNetwork) -> NetworkSpec:
         return NetworkSpec(
             name=network.name,
             ip_versions=network.ip_versions,
-            requested_subnets=tuple(filter(self._subnets.is_in_range, network.subnets)),
+            requested_subnets=tuple(filter(self._subnet_allocator.is_in_ipam_range, network.subnets)),
             options=parse_options(network.options),
             is_internal=network.is_internal,
             is_from_compose=network.is_from_compose,
@@ -197,7 +201,7 @@ class NetworkProvisioner:
                 description = await self._daemon.engine.call("GET", "networks", network_id)
                 if isinstance(description, dict):
                     with translate_parse_errors("networks"):
-                        return read_network(description)
+                        return parse_listed_network(description)
         return None
 
     async def _recreate_network(self, network: ListedNetwork, subnets: Sequence[IPNetwork]) -> None:
@@ -206,21 +210,21 @@ class NetworkProvisioner:
 
         async def delete() -> None:
             try:
-                await self._delete_network(network.network_id)
-                recreation.is_name_free = True
+                await self._delete_network_with_retry(network.network_id)
+                recreation.is_old_network_deleted = True
             finally:
-                recreation.may_create.set()
+                recreation.deletion_finished.set()
 
         async def create() -> None:
-            await recreation.may_create.wait()
-            if recreation.is_name_free:
+            await recreation.deletion_finished.wait()
+            if recreation.is_old_network_deleted:
                 await self._create_network(network, subnets)
 
         try:
             await run_concurrently(delete, create)
         finally:
             self._recreations.pop(network.network_id, None)
-            recreation.ended.set()
+            recreation.recreation_finished.set()
 
     async def _create_network(self, network: ListedNetwork, subnets: Sequence[IPNetwork]) -> None:
         configured = {str(pool.get("Subnet")): pool for pool in network.ipam_pools}
@@ -242,7 +246,7 @@ class NetworkProvisioner:
             extra=fields(network=network.name, subnets=",".join(map(str, subnets))),
         )
 
-    async def _delete_network(self, network_id: str) -> None:
+    async def _delete_network_with_retry(self, network_id: str) -> None:
         for delay_s in DELETE_DELAYS_S:
             try:
                 await self._daemon.engine.call("DELETE", "networks", network_id)

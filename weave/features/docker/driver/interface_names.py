@@ -10,7 +10,7 @@ import logging
 from weave.api.control import DEFAULT_INTERFACE
 from weave.logs import fields
 from weave.net.containers.veth import find_link
-from weave.net.host.inspection import links
+from weave.net.host.inspection import list_links
 from weave.netlink import messages
 from weave.netlink.connection import Netlink, NetlinkFailure
 
@@ -41,7 +41,7 @@ def interface_exists(name: str) -> bool:
 def rename_interface(mac: str, name: str) -> None:
     """Rename the interface with this MAC in the thread's network namespace, if Docker has already brought it up."""
     with Netlink() as inside:
-        link = next((link for link in links(inside) if link.mac == mac.lower() and link.is_up), None)
+        link = next((link for link in list_links(inside) if link.mac == mac.lower() and link.is_up), None)
         if link is None or find_link(inside, name) is not None:
             return
         try:

@@ -26,13 +26,13 @@ from weave.addresses import (
     IPNetwork,
     is_subnet_of,
     parse_address,
-    parse_interface,
+    parse_ip_interface,
     parse_network,
 )
-from weave.api.address_request import AnyInSubnet, SpecificAddress
+from weave.api.address_request import DynamicIpRequest, StaticIpRequest
 from weave.api.errors import NotFound
 from weave.controllers.containers.addresses import AddressManager
-from weave.controllers.networks.controller import Networks
+from weave.controllers.networks.controller import NetworkController
 from weave.controllers.networks.registry import STATIC_IPS, NetworkEntry
 from weave.errors import LocalError
 from weave.features.docker.daemon import DockerDaemon, ListedContainer
@@ -75,18 +75,18 @@ class DockerIpamDriver:
         self,
         *,
         address_manager: AddressManager,
-        networks: Networks,
+        networks: NetworkController,
         daemon: DockerDaemon,
         in_use: Callable[[], Collection[IPAddress]] = tuple,
     ) -> None:
         """`in_use` returns the addresses of attached containers."""
-        self._in_use = in_use
+        self._attached_ips = in_use
         self._address_manager = address_manager
-        self._registry = networks.registry
-        self._subnets = networks.subnets
+        self._network_registry = networks.registry
+        self._subnet_allocator = networks.subnet_allocator
         self._previous_addresses = networks.previous_addresses
         self._daemon = daemon
-        self._awaiting_join: dict[str, float] = {}
+        self._awaiting_join_since: dict[str, float] = {}
         self._containers_with_static_ip: frozenset[str] = frozenset()
         """The names of the containers that have a static IP."""
         self._starting_container_name = ""
@@ -111,7 +111,7 @@ class DockerIpamDriver:
         chosen = str(request.get("Pool") or "")
         part = str(request.get("SubPool") or "")
         subnet = parse_network(chosen) if chosen else default
-        self._subnets.check_subnet(subnet)
+        self._subnet_allocator.check_subnet_in_range(subnet)
         if part and not is_subnet_of(parse_network(part), subnet):
             raise LocalError(f"--ip-range {part} is not part of the subnet {subnet}")
         pool = f"{subnet} {part}".strip()
@@ -149,14 +149,15 @@ class DockerIpamDriver:
             return {
                 "Address": f"{self._reserve_auxiliary_address(parse_address(requested), subnet)}/{subnet.prefixlen}"
             }
-        start = await self._identify_starting_container(subnet, is_static=bool(requested))
+        start = await self._infer_container_ip_config(subnet, is_static=bool(requested))
         allocated = (
             await self._allocate_static(parse_address(requested), subnet)
             if requested
             else await self._claim_previous_address(start.previous_address, subnet)
-            or await self._address_manager.allocate(_new_provisional_owner(), AnyInSubnet(part))
+            or await self._address_manager.allocate(_new_provisional_owner_id(), DynamicIpRequest(part))
         )
-        return {"Address": f"{allocated.ip}/{allocated.max_prefixlen if start.uses_host_prefix else subnet.prefixlen}"}
+        prefix_length = allocated.max_prefixlen if start.uses_host_prefix else subnet.prefixlen
+        return {"Address": f"{allocated.ip}/{prefix_length}"}
 
     def _reserve_auxiliary_address(self, address: IPAddress, subnet: IPNetwork) -> IPAddress:
         """Reserve a gateway or an `--aux-address`, so that it is not allocated to a container."""
@@ -166,9 +167,9 @@ class DockerIpamDriver:
         return address
 
     async def _allocate_static(self, address: IPAddress, subnet: IPNetwork) -> IPInterface:
-        self._subnets.check_static_ip(address, subnet)
+        self._subnet_allocator.check_static_ip(address, subnet)
         return await self._address_manager.allocate(
-            _new_provisional_owner(), SpecificAddress(parse_interface(f"{address}/{subnet.prefixlen}"))
+            _new_provisional_owner_id(), StaticIpRequest(parse_ip_interface(f"{address}/{subnet.prefixlen}"))
         )
 
     async def _claim_previous_address(
@@ -177,21 +178,21 @@ class DockerIpamDriver:
         """Allocate a container's previous address again, unless that address is in use."""
         if previous_address is None:
             return None
-        return await self._previous_addresses.claim_address(_new_provisional_owner(), previous_address, subnet)
+        return await self._previous_addresses.claim_address(_new_provisional_owner_id(), previous_address, subnet)
 
-    async def _identify_starting_container(self, subnet: IPNetwork, *, is_static: bool) -> StartingContainerIpConfig:
+    async def _infer_container_ip_config(self, subnet: IPNetwork, *, is_static: bool) -> StartingContainerIpConfig:
         """Identify the container for which Docker requests an address."""
-        used = {*self._in_use(), *(held.ip for _, held in self.provisional_allocations())}
+        used = {*self._attached_ips(), *(held.ip for _, held in self.provisional_allocations())}
         last = {
             name: address
             for name, addresses in self._previous_addresses.reserved_addresses.items()
             for address in reversed(addresses)
-            if self._subnets.find_subnet(address) == subnet and address not in used
+            if self._subnet_allocator.find_subnet(address) == subnet and address not in used
         }
         is_common = subnet in self._address_manager.default_subnets
         containers = await self._daemon.list_containers()
         if containers is None:
-            if len(last) > 1 and not is_static and not self._daemon.is_serving():
+            if len(last) > 1 and not is_static and not self._daemon.has_finished_starting():
                 raise LocalError(DEFERRED)
             uses_host_prefix = is_common and any(
                 len(addresses) > 1 for addresses in self._previous_addresses.reserved_addresses.values()
@@ -200,11 +201,13 @@ class DockerIpamDriver:
                 next(iter(last.values())) if len(last) == 1 else last.get(self._starting_container_name),
                 uses_host_prefix,
             )
-        await self.sync_containers(containers)
+        await self.sync_ip_reservations(containers)
         stopped = {container.name for container in containers if not container.is_running}
-        preferred = self._previous_addresses.find_preferred(subnet, stopped)
+        preferred = self._previous_addresses.find_preferred_addresses(subnet, stopped)
         last = {name: address for name, address in preferred.items() if address not in used} | last
-        several = {container.name for container in containers if len(container.networks) > 1 and is_common} & stopped
+        several = {
+            container.name for container in containers if len(container.network_names) > 1 and is_common
+        } & stopped
         candidates = last.keys() & stopped | several
         starting = candidates & {self._starting_container_name} or (
             await self._daemon.find_starting_containers(candidates) if candidates else set()
@@ -224,12 +227,12 @@ class DockerIpamDriver:
                 with suppress(NotFound):
                     await self._address_manager.release(owner, held.ip)
 
-    async def release_unjoined_addresses(self, now: float) -> None:
+    async def release_ips_on_join_timeout(self, now: float) -> None:
         """Release the IPs of containers for which Docker never called `Join`."""
         held = self.provisional_allocations()
-        self._awaiting_join = {owner: self._awaiting_join.get(owner, now) for owner, _ in held}
+        self._awaiting_join_since = {owner: self._awaiting_join_since.get(owner, now) for owner, _ in held}
         for owner, interface in held:
-            if now - self._awaiting_join[owner] >= UNUSED_S:
+            if now - self._awaiting_join_since[owner] >= UNUSED_S:
                 log.info(
                     "releasing an address whose container never joined the Docker network",
                     extra=fields(address=interface),
@@ -249,34 +252,34 @@ class DockerIpamDriver:
 
     # -- previous addresses and static IPs ----------------------------------------------------------------------------
 
-    def restorable_addresses(self, name: str, interface: Collection[IPInterface]) -> list[IPInterface]:
+    def reusable_previous_addresses(self, name: str, interface: Collection[IPInterface]) -> list[IPInterface]:
         """Return the container's previous IPs that are still unused and can be added to this interface.
 
         If many containers start concurrently, the driver cannot tell which container an address request is for, and
         allocates a new IP. The previous IP is then added as a second address, because clients may still use it. A
         container with a static IP gets only that IP.
         """
-        used = self._in_use()
-        prefixes = {self._subnets.find_subnet(address.ip): address.network.prefixlen for address in interface}
+        used = self._attached_ips()
+        prefixes = {self._subnet_allocator.find_subnet(address.ip): address.network.prefixlen for address in interface}
         return [
-            parse_interface(f"{address}/{prefixes[self._subnets.find_subnet(address)]}")
+            parse_ip_interface(f"{address}/{prefixes[self._subnet_allocator.find_subnet(address)]}")
             for address in self._previous_addresses.reserved_addresses.get(name, ())
             if name not in self._containers_with_static_ip
-            and self._subnets.find_subnet(address) in prefixes
+            and self._subnet_allocator.find_subnet(address) in prefixes
             and address not in used
         ]
 
-    async def store_addresses(self, name: str, interfaces: Sequence[Collection[IPInterface]]) -> None:
+    async def save_addresses_for_restart(self, name: str, interfaces: Sequence[Collection[IPInterface]]) -> None:
         """Store a container's IPs, one per subnet, so that it gets the same IPs at its next start."""
         known = self._previous_addresses.reserved_addresses.get(name, ())
         requested: list[IPAddress] = []
         for addresses in interfaces:
-            for subnet in {self._subnets.find_subnet(address.ip) for address in addresses}:
+            for subnet in {self._subnet_allocator.find_subnet(address.ip) for address in addresses}:
                 candidates = sorted(
                     (
                         address.ip
                         for address in addresses
-                        if self._subnets.find_subnet(address.ip) == subnet and address.ip not in requested
+                        if self._subnet_allocator.find_subnet(address.ip) == subnet and address.ip not in requested
                     ),
                     key=lambda address: (address not in known, address.version, address),
                 )
@@ -285,11 +288,11 @@ class DockerIpamDriver:
 
     def restore_prefix_length(self, interface: IPInterface) -> IPInterface:
         """Return an address with its network's prefix length, even if Docker was given a /32 or /128."""
-        subnet = self._subnets.find_subnet(interface.ip)
+        subnet = self._subnet_allocator.find_subnet(interface.ip)
         uses_host_prefix = interface.network.prefixlen == interface.max_prefixlen
         if subnet is None or not uses_host_prefix:
             return interface
-        return parse_interface(f"{interface.ip}/{subnet.prefixlen}")
+        return parse_ip_interface(f"{interface.ip}/{subnet.prefixlen}")
 
     def replace_auxiliary_addresses(
         self, outdated: frozenset[IPAddress], current: Iterable[Iterable[IPAddress]]
@@ -297,7 +300,7 @@ class DockerIpamDriver:
         """Replace the `outdated` reserved addresses by those of the networks that Docker lists now."""
         self.auxiliary_addresses = (self.auxiliary_addresses - outdated).union(*current)
 
-    async def sync_containers(self, containers: Collection[ListedContainer]) -> None:
+    async def sync_ip_reservations(self, containers: Collection[ListedContainer]) -> None:
         """Publish the static IPs of the containers, and release the reserved addresses of removed containers."""
         names = {container.name for container in containers}
         for name in sorted(self._previous_addresses.reserved_addresses.keys() - names):
@@ -306,18 +309,20 @@ class DockerIpamDriver:
         static_ips = {address for container in containers for address in container.static_ips}
         in_range = tuple(
             sorted(
-                (address for address in {*static_ips, *self.auxiliary_addresses} if self._is_in_range(address)),
+                (address for address in {*static_ips, *self.auxiliary_addresses} if self._is_in_ipam_range(address)),
                 key=lambda address: (address.version, address),
             )
         )
-        if in_range or STATIC_IPS in self._registry.docker_entries:
-            await self._registry.put(STATIC_IPS, NetworkEntry("", (), in_range))
+        if in_range or STATIC_IPS in self._network_registry.local_docker_networks:
+            await self._network_registry.put(STATIC_IPS, NetworkEntry("", (), in_range))
 
-    def _is_in_range(self, address: IPAddress) -> bool:
-        return any(address.version == range_.version and address in range_ for range_ in self._subnets.ranges)
+    def _is_in_ipam_range(self, address: IPAddress) -> bool:
+        return any(
+            address.version == range_.version and address in range_ for range_ in self._subnet_allocator.ipam_ranges
+        )
 
 
-def _new_provisional_owner() -> str:
+def _new_provisional_owner_id() -> str:
     return OWNER_PREFIX + secrets.token_hex(8)
 
 

@@ -19,12 +19,12 @@ from dataclasses import dataclass, replace
 
 import trio
 
-from weave.addresses import IPInterface, parse_interface, parse_network
-from weave.api.address_request import SpecificAddress
+from weave.addresses import IPInterface, parse_ip_interface, parse_network
+from weave.api.address_request import StaticIpRequest
 from weave.api.control import DEFAULT_INTERFACE, AttachSpec, DetachSpec
 from weave.controllers.containers.addresses import AddressManager
-from weave.controllers.containers.lifecycle import Containers
-from weave.controllers.networks.controller import Networks
+from weave.controllers.containers.lifecycle import AttachmentManager
+from weave.controllers.networks.controller import NetworkController
 from weave.controllers.networks.registry import STATIC_IPS, NetworkEntry
 from weave.controllers.networks.spec import parse_options
 from weave.errors import EnvironmentFailure, LocalError, WeaveError
@@ -34,10 +34,10 @@ from weave.features.docker.driver.creation import NetworkProvisioner
 from weave.features.docker.driver.interface_names import NAME_OPTION, choose_interface_name
 from weave.features.docker.driver.ipam import UNUSED_S, DockerIpamDriver
 from weave.features.docker.driver.protocol import Handler, Request
-from weave.features.docker.driver.sandboxes import SandboxTracker, policy_labels
+from weave.features.docker.driver.sandboxes import SandboxTracker, labels_for_policy_selectors
 from weave.features.docker.engine import ConnectingContainer
 from weave.features.docker.hairpin import HairpinRule
-from weave.features.docker.names import NETWORK, DockerNames
+from weave.features.docker.names import NETWORK, DockerDnsController
 from weave.labels import LABELS_UNKNOWN
 from weave.logs import fields
 from weave.names import PeerName
@@ -81,10 +81,10 @@ class DockerDriver:
         local_peer: PeerName,
         daemon: DockerDaemon,
         address_manager: AddressManager,
-        containers: Containers,
+        containers: AttachmentManager,
         datapath: Datapath,
-        names: DockerNames,
-        networks: Networks,
+        names: DockerDnsController,
+        networks: NetworkController,
         addresses: DockerIpamDriver,
         provisioner: NetworkProvisioner,
         hairpin: HairpinRule,
@@ -94,13 +94,13 @@ class DockerDriver:
         self._local_peer = local_peer
         self._daemon = daemon
         self._address_manager = address_manager
-        self._containers = containers
-        self._names = names
-        self._networks = networks
-        self._addresses = addresses
+        self._attachment_manager = containers
+        self._dns_controller = names
+        self._network_controller = networks
+        self._ipam_driver = addresses
         self._provisioner = provisioner
-        self._hairpin = hairpin
-        self._gateways = gateways
+        self._hairpin_rule = hairpin
+        self._get_gateway_addresses = gateways
         self._endpoints: dict[str, DockerEndpoint] = {}
         """The created endpoints by id, until Docker deletes them."""
         self._sandboxes = SandboxTracker(
@@ -132,10 +132,10 @@ class DockerDriver:
             "IpamDriver.GetDefaultAddressSpaces": _constant_handler(
                 {"LocalDefaultAddressSpace": DRIVER, "GlobalDefaultAddressSpace": DRIVER}
             ),
-            "IpamDriver.RequestPool": self._addresses.request_pool,
-            "IpamDriver.ReleasePool": self._addresses.release_pool,
-            "IpamDriver.RequestAddress": self._addresses.request_address,
-            "IpamDriver.ReleaseAddress": self._addresses.release_address,
+            "IpamDriver.RequestPool": self._ipam_driver.request_pool,
+            "IpamDriver.ReleasePool": self._ipam_driver.release_pool,
+            "IpamDriver.RequestAddress": self._ipam_driver.request_address,
+            "IpamDriver.ReleaseAddress": self._ipam_driver.release_address,
         }
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
@@ -148,7 +148,7 @@ class DockerDriver:
             await self._reconciler.run()
 
     async def _reconcile(self) -> None:
-        await self._addresses.release_unjoined_addresses(trio.current_time())
+        await self._ipam_driver.release_ips_on_join_timeout(trio.current_time())
         try:
             await self._resync_with_docker()
         except (WeaveError, trio.TooSlowError):
@@ -159,26 +159,30 @@ class DockerDriver:
 
     async def _resync_with_docker(self) -> None:
         """Resync with Docker, to detect network and container changes about which Docker does not notify plugins."""
-        settled = self._networks.registry.docker_entries.keys() - self._provisioner.pending_network_ids
-        is_creating = self._provisioner.pending_network_ids or self._addresses.is_creating_network
+        settled = (
+            self._network_controller.registry.local_docker_networks.keys() - self._provisioner.provisioning_network_ids
+        )
+        is_creating = self._provisioner.provisioning_network_ids or self._ipam_driver.is_creating_network
         replaced = (
-            frozenset() if is_creating else self._addresses.auxiliary_addresses
+            frozenset() if is_creating else self._ipam_driver.auxiliary_addresses
         )  # Docker may not list a new network yet
         networks = await self._daemon.list_networks()
         containers = await self._daemon.list_containers()
         if networks is None or containers is None:
             return
         for removed in settled - {STATIC_IPS, *(network.network_id for network in networks)}:
-            await self._networks.registry.remove(removed)
+            await self._network_controller.registry.remove(removed)
         for network in networks:
-            if network.network_id in self._provisioner.pending_network_ids:
+            if network.network_id in self._provisioner.provisioning_network_ids:
                 continue
             if network.uses_weave_ipam:
-                await self._provisioner.publish(network, containers)
+                await self._provisioner.publish_network(network, containers)
             else:
                 await self._provisioner.provision(network.network_id)
-        self._addresses.replace_auxiliary_addresses(replaced, (network.reserved_addresses for network in networks))
-        await self._addresses.sync_containers(containers)
+        self._ipam_driver.replace_auxiliary_addresses(
+            replaced, (network.gateway_and_aux_addresses for network in networks)
+        )
+        await self._ipam_driver.sync_ip_reservations(containers)
 
     # -- networks -----------------------------------------------------------------------------------------------------
 
@@ -190,33 +194,35 @@ class DockerDriver:
             raise LocalError("Docker's request to create a network has no NetworkID")
         pools = [
             (pool.get("AddressSpace") == DRIVER, parse_network(str(pool.get("Pool"))))
-            for pool in [*_read_objects(request, "IPv4Data"), *_read_objects(request, "IPv6Data")]
+            for pool in [*_read_object_list(request, "IPv4Data"), *_read_object_list(request, "IPv6Data")]
             if pool.get("Pool")
         ]
         chosen = options.get(DRIVER_OPTIONS) if isinstance(options, dict) else None
         driver_options = parse_options(chosen if isinstance(chosen, dict) else {})
         await self._provisioner.check_default_ipam_subnets([pool for is_managed, pool in pools if not is_managed])
-        self._networks.subnets.check_host_scope(driver_options, [pool for _, pool in pools])
+        self._network_controller.subnet_allocator.check_host_subnets_dedicated(
+            driver_options, [pool for _, pool in pools]
+        )
         self._provisioner.check_subnets_unused(identity, [pool for _, pool in pools])
         managed = [pool for is_managed, pool in pools if is_managed]
-        self._addresses.mark_network_created(managed)
-        dedicated = self._networks.subnets.filter_dedicated_subnets(managed)
+        self._ipam_driver.mark_network_created(managed)
+        dedicated = self._network_controller.subnet_allocator.filter_dedicated_subnets(managed)
         if dedicated:
             # Docker does not pass the name. Without it, other hosts would take the subnets for another network's.
-            name = self._networks.subnets.find_reserving_network(dedicated)
-            self._networks.registry.publish_without_persisting(identity, NetworkEntry(name, dedicated))
+            name = self._network_controller.subnet_allocator.find_reservation_owner(dedicated)
+            self._network_controller.registry.publish_without_persisting(identity, NetworkEntry(name, dedicated))
         is_final = any(pool.prefixlen for pool in managed)
         if not is_final:
             await self._provisioner.wait_for_recreations()
-        self._provisioner.pending_network_ids.add(identity)
+        self._provisioner.provisioning_network_ids.add(identity)
         provision = self._provisioner.provision_after_recreations if is_final else self._provisioner.provision
         self._run_in_background(provision, identity)
         return {}
 
     async def _delete_network(self, request: Request) -> Mapping[str, object]:
-        self._provisioner.handle_deletion(_read_string(request, "NetworkID"))
-        await self._networks.registry.remove(_read_string(request, "NetworkID"))
-        self._resync_soon()  # a concurrent resync may have published the network again
+        self._provisioner.handle_network_deleted(_read_string(request, "NetworkID"))
+        await self._network_controller.registry.remove(_read_string(request, "NetworkID"))
+        self._schedule_resync()  # a concurrent resync may have published the network again
         return {}
 
     # -- containers ---------------------------------------------------------------------------------------------------
@@ -224,10 +230,12 @@ class DockerDriver:
     async def _create_endpoint(self, request: Request) -> Mapping[str, object]:
         interface = request.get("Interface")
         requested = interface if isinstance(interface, dict) else {}
-        addresses = [parse_interface(str(requested[key])) for key in ("Address", "AddressIPv6") if requested.get(key)]
+        addresses = [
+            parse_ip_interface(str(requested[key])) for key in ("Address", "AddressIPv6") if requested.get(key)
+        ]
         for address in addresses:
-            if not self._networks.subnets.is_in_range(address.network):
-                if _read_string(request, "NetworkID") in self._provisioner.pending_network_ids:
+            if not self._network_controller.subnet_allocator.is_in_ipam_range(address.network):
+                if _read_string(request, "NetworkID") in self._provisioner.provisioning_network_ids:
                     raise LocalError("the network is being recreated with the weave IPAM driver; repeat the command")
                 raise LocalError(
                     f"{address} is not in weave's range; remove the network and recreate it with "
@@ -240,12 +248,12 @@ class DockerDriver:
         if name:
             validate_interface_name(name)
         created = DockerEndpoint(
-            tuple(map(self._addresses.restore_prefix_length, addresses)),
+            tuple(map(self._ipam_driver.restore_prefix_length, addresses)),
             mac or container_mac(endpoint, DEFAULT_INTERFACE, self._local_peer),
             name,
         )
         subnets = [address.network for address in created.addresses]
-        await self._provisioner.admit_container(_read_string(request, "NetworkID"), subnets)
+        await self._provisioner.check_subnets_and_publish(_read_string(request, "NetworkID"), subnets)
         self._endpoints[endpoint] = created
         return {"Interface": {} if mac else {"MacAddress": created.mac}}
 
@@ -261,22 +269,24 @@ class DockerDriver:
         created = self._endpoints.get(endpoint) or self._recover_endpoint(joining)
         sandbox = self._sandboxes.find_or_register(path, joining)
         present = [
-            attachment for attachment in self._containers.attachments() if attachment.container == sandbox.container
+            attachment
+            for attachment in self._attachment_manager.attachments()
+            if attachment.container == sandbox.container_id
         ]
         name, prefix = choose_interface_name(
             created.interface, endpoint, len(present), is_running=joining is not None and joining.is_running
         )
         if created.interface:
             await self._sandboxes.reserve_interface_name(sandbox, endpoint, name)
-        await self._addresses.release_provisional_addresses([address.ip for address in created.addresses])
+        await self._ipam_driver.release_provisional_addresses([address.ip for address in created.addresses])
         spec = AttachSpec(
-            container=sandbox.container,
+            container=sandbox.container_id,
             netns=sandbox.netns,
             interface=name,
             mac=created.mac,
-            address_requests=tuple(map(SpecificAddress, created.addresses)),
-            fqdns=() if joining is None else self._networks.dns_views.names_to_fqdns([joining.name]),
-            labels={LABELS_UNKNOWN: "true"} if joining is None else policy_labels(joining.labels),
+            address_requests=tuple(map(StaticIpRequest, created.addresses)),
+            fqdns=() if joining is None else self._network_controller.dns_interceptor.names_to_fqdns([joining.name]),
+            labels={LABELS_UNKNOWN: "true"} if joining is None else labels_for_policy_selectors(joining.labels),
             network=NETWORK + endpoint,
             multicast_route=False,
         )
@@ -284,13 +294,15 @@ class DockerDriver:
         options = request.get("Options")
         is_publishing = isinstance(options, dict) and bool(options.get(PORTS))
         if is_publishing:
-            await self._hairpin.ensure()
-        await self._networks.isolation.isolate()
-        attachment = await self._containers.attach(replace(spec, temporary_ifname=waits_as, fail_if_exists=True))
+            await self._hairpin_rule.ensure()
+        await self._network_controller.isolation.ensure_rules_loaded()
+        attachment = await self._attachment_manager.attach(
+            replace(spec, temporary_ifname=waits_as, fail_if_exists=True)
+        )
         await self._sandboxes.hide_overlapping_routes(sandbox, endpoint, spec)
-        self._run_in_background(self._names.intercept_dns, NETWORK + endpoint, attachment.mac, spec.netns)
+        self._run_in_background(self._dns_controller.intercept_dns, NETWORK + endpoint, attachment.mac, spec.netns)
         self._run_in_background(self._sandboxes.complete_attachment, sandbox, endpoint)
-        self._resync_soon()
+        self._schedule_resync()
         needs_gateway = joining is not None and not (joining.is_network_internal or joining.is_running or is_publishing)
         return {
             "InterfaceName": {"SrcName": waits_as, "DstPrefix": prefix},
@@ -304,16 +316,16 @@ class DockerDriver:
             raise EnvironmentFailure(
                 "the router restarted while Docker was starting this container; start the container again"
             )
-        addresses = map(parse_interface, joining.addresses)
-        return DockerEndpoint(tuple(map(self._addresses.restore_prefix_length, addresses)), joining.mac or "")
+        addresses = map(parse_ip_interface, joining.addresses)
+        return DockerEndpoint(tuple(map(self._ipam_driver.restore_prefix_length, addresses)), joining.mac or "")
 
     def _build_gateway_fields(self, addresses: Sequence[IPInterface]) -> Mapping[str, object]:
         """Return the `Join` response fields that make the bridge the default gateway; empty if it cannot be one."""
         subnets = {address.network for address in addresses}
-        usable = {gateway.version: gateway for gateway in self._gateways() if gateway.network in subnets}
+        usable = {gateway.version: gateway for gateway in self._get_gateway_addresses() if gateway.network in subnets}
         if 4 not in usable:
             return {}
-        bridge = self._address_manager.bridge  # unlike an exposed address, this address stays after `weave hide`
+        bridge = self._address_manager.bridge_ip  # unlike an exposed address, this address stays after `weave hide`
         ipv4 = bridge if bridge is not None and bridge.network == usable[4].network else usable[4]
         return {
             "Gateway": str(ipv4.ip),
@@ -323,16 +335,16 @@ class DockerDriver:
 
     async def _leave(self, request: Request) -> Mapping[str, object]:
         endpoint = _read_string(request, "EndpointID")
-        self._names.stop_intercepting(NETWORK + endpoint)
+        self._dns_controller.stop_intercepting_dns(NETWORK + endpoint)
         self._sandboxes.remove_endpoint(endpoint)
-        self._containers.deleted_interfaces.forget(network=NETWORK + endpoint)
-        for attachment in self._containers.attachments():
+        self._attachment_manager.deleted_interface_tracker.stop_reporting(network=NETWORK + endpoint)
+        for attachment in self._attachment_manager.attachments():
             if attachment.network == NETWORK + endpoint:
-                await self._containers.detach(DetachSpec(attachment.container, attachment.interface))
-        self._resync_soon()
+                await self._attachment_manager.detach(DetachSpec(attachment.container, attachment.interface))
+        self._schedule_resync()
         return {}
 
-    def _resync_soon(self) -> None:
+    def _schedule_resync(self) -> None:
         self._reconciler.trigger_at(trio.current_time() + PUBLISH_DELAY_S)
 
     def _run_in_background(self, job: Callable[..., Awaitable[None]], *arguments: object) -> None:
@@ -362,6 +374,6 @@ def _read_string(request: Request, key: str) -> str:
     return value if isinstance(value, str) else ""
 
 
-def _read_objects(request: Request, key: str) -> list[dict[str, object]]:
+def _read_object_list(request: Request, key: str) -> list[dict[str, object]]:
     value = request.get(key)
     return [element for element in value if isinstance(element, dict)] if isinstance(value, list) else []

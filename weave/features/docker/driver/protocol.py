@@ -11,7 +11,7 @@ import trio
 from starlette.responses import Response
 from starlette.types import Receive, Scope, Send
 
-from weave.api.server.body_limit import BodyLimit
+from weave.api.server.body_limit import RequestLimitMiddleware
 from weave.errors import WeaveError
 from weave.logs import fields
 
@@ -25,7 +25,7 @@ Request = Mapping[str, object]
 Handler = Callable[[Request], Awaitable[Mapping[str, object]]]
 
 
-def build_plugin(handlers: Mapping[str, Handler]) -> BodyLimit:
+def build_plugin_app(handlers: Mapping[str, Handler]) -> RequestLimitMiddleware:
     """Return the ASGI application that dispatches requests to `handlers` by method, such as `NetworkDriver.Join`."""
 
     async def dispatch(scope: Scope, receive: Receive, send: Send, body: bytes) -> None:
@@ -38,7 +38,7 @@ def build_plugin(handlers: Mapping[str, Handler]) -> BodyLimit:
         status = failed if "Err" in response else 200
         await Response(json.dumps(response), status_code=status, media_type=MEDIA_TYPE)(scope, receive, send)
 
-    return BodyLimit(dispatch)
+    return RequestLimitMiddleware(dispatch)
 
 
 async def _call_handler(method: str, handler: Handler, body: bytes) -> Mapping[str, object]:

@@ -17,18 +17,18 @@ from pathlib import Path
 
 import trio
 
-from weave.api.address_request import SpecificAddress
+from weave.api.address_request import StaticIpRequest
 from weave.api.control import AttachSpec
 from weave.api.errors import Conflict
 from weave.api.services import LABEL as SERVICE_LABEL
-from weave.controllers.containers.leases import read_netns_identity
-from weave.controllers.containers.lifecycle import Containers
+from weave.controllers.containers.leases import read_netns_inode
+from weave.controllers.containers.lifecycle import AttachmentManager
 from weave.errors import EnvironmentFailure, LocalError
 from weave.features.docker.daemon import DockerDaemon, ListedContainer
 from weave.features.docker.driver import interface_names
 from weave.features.docker.driver.ipam import DockerIpamDriver
 from weave.features.docker.engine import START_DEADLINE_S, ConnectingContainer
-from weave.features.docker.names import DockerNames
+from weave.features.docker.names import DockerDnsController
 from weave.labels import is_label_key, is_label_value
 from weave.logs import fields
 from weave.net import Datapath
@@ -52,15 +52,15 @@ class Sandbox:
 
     netns: Path
     """The path of the namespace in the router's mount namespace."""
-    container: str
+    container_id: str
     """The container's id, which may be provisional."""
-    name: str
+    container_name: str
     """The container's name; empty while the container id is provisional."""
     attach_specs: dict[str, AttachSpec] = field(default_factory=dict)
     """The attachments, by endpoint id."""
     endpoints_with_custom_ifname: set[str] = field(default_factory=set)
     """The endpoints for which the user requested an interface name."""
-    lock: trio.Lock = field(default_factory=trio.Lock)
+    container_id_lock: trio.Lock = field(default_factory=trio.Lock)
     """The lock for replacing the provisional container id with the real id."""
     routing_lock: trio.Lock = field(default_factory=trio.Lock)
     """The lock for temporarily removing and restoring the container's routes."""
@@ -73,16 +73,16 @@ class SandboxTracker:
         self,
         *,
         daemon: DockerDaemon,
-        containers: Containers,
+        containers: AttachmentManager,
         datapath: Datapath,
-        names: DockerNames,
+        names: DockerDnsController,
         addresses: DockerIpamDriver,
     ) -> None:
         self._daemon = daemon
-        self._containers = containers
+        self._attachment_manager = containers
         self._datapath = datapath
-        self._names = names
-        self._addresses = addresses
+        self._dns_controller = names
+        self._ipam_driver = addresses
         self._sandboxes_by_path: dict[str, Sandbox] = {}
         """The sandboxes, by their path in Docker."""
 
@@ -91,7 +91,7 @@ class SandboxTracker:
 
         If Docker has not identified the container (`joining` is None), a new sandbox gets a provisional container id.
         """
-        netns = Path(f"/proc/{self._daemon.engine.pid}/root{path}")
+        netns = Path(f"/proc/{self._daemon.engine.daemon_pid}/root{path}")
         return self._sandboxes_by_path.setdefault(
             path,
             Sandbox(
@@ -99,7 +99,7 @@ class SandboxTracker:
                 *(
                     (PROVISIONAL + path.rpartition("/")[2], "")
                     if joining is None
-                    else (joining.container, joining.name)
+                    else (joining.container_id, joining.name)
                 ),
             ),
         )
@@ -115,9 +115,7 @@ class SandboxTracker:
 
     async def hide_overlapping_routes(self, sandbox: Sandbox, endpoint: str, spec: AttachSpec) -> None:
         """Temporarily remove routes that overlap a new interface's subnets, so that Docker accepts the interface."""
-        subnets = [
-            request.interface.network for request in spec.address_requests if isinstance(request, SpecificAddress)
-        ]
+        subnets = [request.cidr.network for request in spec.address_requests if isinstance(request, StaticIpRequest)]
         async with sandbox.routing_lock:
             sandbox.attach_specs[endpoint] = spec
             await _run_in_netns(sandbox.netns, partial(stash_overlapping_routes, subnets))
@@ -137,24 +135,24 @@ class SandboxTracker:
                 await trio.sleep(NAMESPACE_INTERVAL_S)
         if endpoint not in sandbox.attach_specs:
             return
-        async with sandbox.lock:
-            if not sandbox.name:
+        async with sandbox.container_id_lock:
+            if not sandbox.container_name:
                 await self._identify_container(sandbox, endpoint)
-        process, fqdns = await self._names.inspect_started_container(sandbox.container, endpoint)
+        process, fqdns = await self._dns_controller.wait_for_pid_and_fqdns(sandbox.container_id, endpoint)
         netns = Path(f"/proc/{process}/ns/net")
         if (
-            endpoint in sandbox.attach_specs and process and read_netns_identity(str(netns))
+            endpoint in sandbox.attach_specs and process and read_netns_inode(str(netns))
         ):  # otherwise the container exited
             spec = replace(sandbox.attach_specs[endpoint], netns=netns, fqdns=fqdns)
-            attached = await self._containers.attach(spec)
-            for last in self._addresses.restorable_addresses(sandbox.name, attached.addresses):
+            attached = await self._attachment_manager.attach(spec)
+            for last in self._ipam_driver.reusable_previous_addresses(sandbox.container_name, attached.addresses):
                 with suppress(Conflict):  # another host has assigned the address
-                    await self._containers.attach(replace(spec, address_requests=(SpecificAddress(last),)))
-            await self._addresses.store_addresses(
-                sandbox.name,
+                    await self._attachment_manager.attach(replace(spec, address_requests=(StaticIpRequest(last),)))
+            await self._ipam_driver.save_addresses_for_restart(
+                sandbox.container_name,
                 [
                     attachment.addresses
-                    for attachment in self._containers.attachments()
+                    for attachment in self._attachment_manager.attachments()
                     if attachment.container == spec.container
                 ],
             )
@@ -165,7 +163,7 @@ class SandboxTracker:
             if not await self._are_interfaces_up_in_netns(sandbox):
                 return False
             if endpoint in sandbox.attach_specs:
-                await self._containers.attach(replace(sandbox.attach_specs[endpoint], fqdns=()))
+                await self._attachment_manager.attach(replace(sandbox.attach_specs[endpoint], fqdns=()))
             await _run_in_netns(sandbox.netns, restore_routes)
             return True
 
@@ -191,22 +189,22 @@ class SandboxTracker:
             while True:
                 for container in await self._daemon.list_containers() or ():
                     if endpoint in container.endpoint_ids:
-                        await self._replace_provisional_id(sandbox, container)
+                        await self._set_real_container_id(sandbox, container)
                         return
                 await trio.sleep(IDENTITY_INTERVAL_S)
 
-    async def _replace_provisional_id(self, sandbox: Sandbox, container: ListedContainer) -> None:
-        before = sandbox.container
-        sandbox.container = container.container_id
-        labels = policy_labels(container.labels)
+    async def _set_real_container_id(self, sandbox: Sandbox, container: ListedContainer) -> None:
+        before = sandbox.container_id
+        sandbox.container_id = container.container_id
+        labels = labels_for_policy_selectors(container.labels)
         for endpoint, spec in sandbox.attach_specs.items():
             sandbox.attach_specs[endpoint] = replace(spec, container=container.container_id, labels=labels)
         for spec in list(sandbox.attach_specs.values()):
-            await self._containers.rename(before, spec.interface, container.container_id, labels)
-        sandbox.name = container.name
+            await self._attachment_manager.change_container_id(before, spec.interface, container.container_id, labels)
+        sandbox.container_name = container.name
 
 
-def policy_labels(labels: Mapping[str, str]) -> dict[str, str]:
+def labels_for_policy_selectors(labels: Mapping[str, str]) -> dict[str, str]:
     """Return the container labels that network policies can select on. Omit the labels that Docker's tools add.
 
     Of the label `weave.service`, only the first word (the service name) is kept.

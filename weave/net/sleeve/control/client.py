@@ -29,9 +29,9 @@ from weave.net.sleeve.control.messages import (
     ProcessInfo,
     Quit,
     SleeveStatus,
+    build_mac_update_messages,
     build_peer_list_messages,
     encode_with_length,
-    macs_messages,
 )
 from weave.net.sleeve.model import PeerConfig, PeerStatus
 
@@ -63,7 +63,7 @@ class RunningSleeveConfig:
     """The configuration that a running sleeve process received from the previous router process."""
 
     peers: tuple[PeerConfig, ...] = ()
-    macs: Mapping[bytes, str] = field(default_factory=dict)
+    peer_by_mac: Mapping[bytes, str] = field(default_factory=dict)
 
 
 class SleeveClient:
@@ -81,11 +81,11 @@ class SleeveClient:
         """Called when a path was established, was lost, or changed its address."""
         self._config = config
         self._peers: tuple[PeerConfig, ...] = ()
-        self._macs: dict[bytes, str] = {}
+        self._peer_by_mac: dict[bytes, str] = {}
         self._has_peers = trio.Event()
         self._supervisor_scope = trio.CancelScope()
         self._outbox: list[Message] = []
-        self._has_messages = trio.Event()
+        self._outbox_nonempty = trio.Event()
         self._is_connected = False
         self._process: trio.Process | None = None
         """The sleeve process that this client started. A second one is never started while it runs."""
@@ -101,11 +101,11 @@ class SleeveClient:
         if desired != self._peers:
             self._peers = desired
             self._send(build_peer_list_messages(desired))
-        dropped = dict.fromkeys(self._macs.keys() - macs.keys(), "")
-        fresh = {mac: name for mac, name in macs.items() if self._macs.get(mac) != name}
+        dropped = dict.fromkeys(self._peer_by_mac.keys() - macs.keys(), "")
+        fresh = {mac: name for mac, name in macs.items() if self._peer_by_mac.get(mac) != name}
         if dropped or fresh:
-            self._macs = dict(macs)
-            self._send(macs_messages({**dropped, **fresh}, is_full_sync=False))
+            self._peer_by_mac = dict(macs)
+            self._send(build_mac_update_messages({**dropped, **fresh}, is_full_sync=False))
         if desired:
             self._has_peers.set()
 
@@ -122,7 +122,7 @@ class SleeveClient:
             with trio.fail_after(limits.HELLO_DEADLINE_S):
                 stream = await trio.open_unix_socket(str(self._config.socket))
                 async with stream:
-                    return (await self._read_greeting(stream, MessageReader()))[1]
+                    return (await self._read_initial_sync(stream, MessageReader()))[1]
         except (OSError, RemoteError, trio.TooSlowError, trio.BrokenResourceError):
             return RunningSleeveConfig()
 
@@ -175,7 +175,7 @@ class SleeveClient:
             self.failure = None
             self._outbox = [
                 self._config.keys,
-                *macs_messages(self._macs, is_full_sync=True),
+                *build_mac_update_messages(self._peer_by_mac, is_full_sync=True),
                 *build_peer_list_messages(self._peers),
             ]
             self._is_connected = True
@@ -188,10 +188,10 @@ class SleeveClient:
 
     async def _connect(self) -> tuple[trio.SocketStream, MessageReader]:
         """Return a connection to a sleeve process of the router's version, starting the process if necessary."""
-        stream = await self._wait_for_standalone() if self._config.is_apart else None
+        stream = await self._connect_to_standalone() if self._config.is_apart else None
         with trio.fail_after(2 * limits.HELLO_DEADLINE_S):
             while True:
-                await self._kill_unresponsive()
+                await self._kill_if_unresponsive()
                 stream = stream or await _try_connect(self._config.socket)
                 if stream is None:
                     await self._start_if_needed()
@@ -199,7 +199,7 @@ class SleeveClient:
                     continue
                 reader = MessageReader()
                 try:
-                    hello, _ = await self._read_greeting(stream, reader)
+                    hello, _ = await self._read_initial_sync(stream, reader)
                 except BaseException:
                     await trio.aclose_forcefully(stream)
                     raise
@@ -215,7 +215,7 @@ class SleeveClient:
                 await _quit_and_wait(stream)
                 stream = None
 
-    async def _wait_for_standalone(self) -> trio.SocketStream:
+    async def _connect_to_standalone(self) -> trio.SocketStream:
         """Wait until the standalone sleeve process is listening, and return a connection to it."""
         while True:
             stream = await _try_connect(self._config.socket)
@@ -243,7 +243,7 @@ class SleeveClient:
         self._is_starting = True
         self._starting_since = trio.current_time()
 
-    async def _kill_unresponsive(self) -> None:
+    async def _kill_if_unresponsive(self) -> None:
         """Kill the started sleeve process if it did not respond in time."""
         process = self._process
         if process is None or process.poll() is not None:
@@ -261,7 +261,7 @@ class SleeveClient:
         # A new session: a signal to the router's process group must not end the sleeve.
         return await trio.lowlevel.open_process(argv, stdin=subprocess.DEVNULL, start_new_session=True)
 
-    async def _read_greeting(
+    async def _read_initial_sync(
         self, stream: trio.SocketStream, reader: MessageReader
     ) -> tuple[ProcessInfo, RunningSleeveConfig]:
         peers: list[PeerConfig] = []
@@ -276,7 +276,7 @@ class SleeveClient:
                         case PeerListChunk():
                             peers += message.peers
                         case MacUpdate():
-                            macs.update(message.macs)
+                            macs.update(message.mac_peer_pairs)
                         case ProcessInfo():
                             return message, RunningSleeveConfig(tuple(peers), macs)
                         case Keys() | Quit() | SleeveStatus():
@@ -286,14 +286,14 @@ class SleeveClient:
         while True:
             messages = self._outbox
             self._outbox = []
-            self._has_messages = trio.Event()
+            self._outbox_nonempty = trio.Event()
             try:
                 for message in messages:
                     await stream.send_all(encode_with_length(message))
             except trio.BrokenResourceError:
                 return  # `_read_messages` reports it
             if not self._outbox:
-                await self._has_messages.wait()
+                await self._outbox_nonempty.wait()
 
     async def _read_messages(self, stream: trio.SocketStream, reader: MessageReader) -> RemoteError:
         """Read messages from the sleeve process until the connection ends; return the reason for the disconnect."""
@@ -329,7 +329,7 @@ class SleeveClient:
     def _send(self, messages: Sequence[Message]) -> None:
         if self._is_connected:
             self._outbox += messages
-            self._has_messages.set()
+            self._outbox_nonempty.set()
 
 
 async def end_sleeve(socket: Path) -> None:

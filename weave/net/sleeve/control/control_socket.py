@@ -29,7 +29,7 @@ class RouterConnection:
     def __init__(self, sock: socket.socket) -> None:
         self.sock = sock
         self.reader = MessageReader()
-        self.unsent = bytearray()
+        self.send_buffer = bytearray()
 
 
 class ControlSocket:
@@ -38,7 +38,7 @@ class ControlSocket:
     def __init__(self, path: Path, hello: Callable[[], list[Message]]) -> None:
         self.clients: dict[int, RouterConnection] = {}
         self._socket_path = path
-        self._greeting = hello
+        self._build_initial_sync = hello
         self._server = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK | socket.SOCK_CLOEXEC)
         fresh = path.with_name(f"{path.name}.{os.getpid()}")
         try:
@@ -69,8 +69,8 @@ class ControlSocket:
             sock.close()
             return None
         client = self.clients[sock.fileno()] = RouterConnection(sock)
-        for message in self._greeting():
-            client.unsent += encode_with_length(message)
+        for message in self._build_initial_sync():
+            client.send_buffer += encode_with_length(message)
         self._flush(client)
         return sock.fileno()
 
@@ -93,20 +93,20 @@ class ControlSocket:
         data = encode_with_length(message)
         before = len(self.clients)
         for descriptor, client in list(self.clients.items()):
-            client.unsent += data
-            if not self._flush(client) or len(client.unsent) > _MAX_UNSENT:
+            client.send_buffer += data
+            if not self._flush(client) or len(client.send_buffer) > _MAX_UNSENT:
                 self._close_connection(descriptor)
         return len(self.clients) == before
 
     @property
     def has_unsent_data(self) -> bool:
         """Return whether any router connection has unsent data."""
-        return any(client.unsent for client in self.clients.values())
+        return any(client.send_buffer for client in self.clients.values())
 
     def flush(self) -> None:
         """Flush the send buffers of the router connections."""
         for client in self.clients.values():
-            if client.unsent:
+            if client.send_buffer:
                 self._flush(client)
 
     def close(self) -> None:
@@ -118,8 +118,8 @@ class ControlSocket:
 
     def _flush(self, client: RouterConnection) -> bool:
         try:
-            while client.unsent:
-                del client.unsent[: client.sock.send(client.unsent)]
+            while client.send_buffer:
+                del client.send_buffer[: client.sock.send(client.send_buffer)]
         except BlockingIOError:
             pass
         except OSError:

@@ -66,7 +66,7 @@ class MacUpdate:
     An empty peer name deletes an entry; `is_full_sync` clears the table first.
     """
 
-    macs: tuple[tuple[bytes, str], ...]
+    mac_peer_pairs: tuple[tuple[bytes, str], ...]
     is_full_sync: bool
 
 
@@ -128,7 +128,7 @@ def build_peer_list_messages(configs: Sequence[PeerConfig]) -> list[Message]:
     return [PeerListChunk(part, is_last_chunk=number == len(parts) - 1) for number, part in enumerate(parts)]
 
 
-def macs_messages(macs: Mapping[bytes, str], *, is_full_sync: bool) -> list[Message]:
+def build_mac_update_messages(macs: Mapping[bytes, str], *, is_full_sync: bool) -> list[Message]:
     """Return the messages that update the MAC-to-peer table."""
     items = sorted(macs.items())
     parts = [tuple(items[at : at + MACS_PER_MESSAGE]) for at in range(0, len(items), MACS_PER_MESSAGE)]
@@ -265,7 +265,7 @@ def _decode_status(row: object) -> PeerStatus:
 def _encode_path_quality(quality: PathQuality | None) -> Plain:
     if quality is None:
         return None
-    return [round(quality.loss * _MICRO), -1 if quality.rtt_s is None else round(quality.rtt_s * _MICRO)]
+    return [round(quality.loss_ratio * _MICRO), -1 if quality.rtt_s is None else round(quality.rtt_s * _MICRO)]
 
 
 def _read_path_quality(row: object) -> PathQuality | None:

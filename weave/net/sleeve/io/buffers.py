@@ -45,24 +45,24 @@ class SocketAddress:
 class GsoSender:
     """Sends the fragments of an encrypted frame batch, with as few system calls as possible."""
 
-    __slots__ = ("_address", "_control", "_iovecs_per_fragment", "_message")
+    __slots__ = ("_cmsg_buffer", "_iovecs_per_fragment", "_msghdr", "_msghdr_pointer")
 
     def __init__(self, vectors: int) -> None:
         self._iovecs_per_fragment = vectors
         """Number of iovec entries for each fragment."""
-        self._control = bytearray(CONTROL_BYTES)
-        self._message = Msghdr()
-        self._message.control = ctypes.addressof((ctypes.c_char * CONTROL_BYTES).from_buffer(self._control))
-        self._address = ctypes.addressof(self._message)
+        self._cmsg_buffer = bytearray(CONTROL_BYTES)
+        self._msghdr = Msghdr()
+        self._msghdr.control = ctypes.addressof((ctypes.c_char * CONTROL_BYTES).from_buffer(self._cmsg_buffer))
+        self._msghdr_pointer = ctypes.addressof(self._msghdr)
 
     def send(
         self, descriptor: int, socket_address: SocketAddress, iovec_pointer: int, count: int, size: int, length: int
     ) -> int:
         """Send `length` bytes as fragments of `size` bytes; the last may be shorter. Return 0 or an error number."""
-        message = self._message
+        message = self._msghdr
         message.name = socket_address.pointer
         message.namelen = socket_address.length
-        _SEGMENT.pack_into(self._control, 0, 18, SOL_UDP, UDP_SEGMENT, size)
+        _SEGMENT.pack_into(self._cmsg_buffer, 0, 18, SOL_UDP, UDP_SEGMENT, size)
         if count <= limits.MAX_SEGMENTS and length <= limits.MAX_DATAGRAM:
             return self._send(descriptor, iovec_pointer, count)
         max_payload = min(limits.MAX_SEGMENTS, limits.MAX_DATAGRAM // size)
@@ -73,21 +73,21 @@ class GsoSender:
         return 0
 
     def _send(self, descriptor: int, iovec_pointer: int, count: int) -> int:
-        message = self._message
+        message = self._msghdr
         message.iov = iovec_pointer
         message.iovlen = self._iovecs_per_fragment * count
         message.controllen = CONTROL_BYTES if count > 1 else 0
-        return ctypes.get_errno() if _sendmsg(descriptor, self._address, MSG_DONTWAIT) < 0 else 0
+        return ctypes.get_errno() if _sendmsg(descriptor, self._msghdr_pointer, MSG_DONTWAIT) < 0 else 0
 
 
 class FragmentBuffer:
     """The send buffer for the fragments of one frame batch, with the iovec that describes them."""
 
     __slots__ = (
-        "_allocations",
         "_gso_sender",
         "_laid_out",
-        "_payload_bytes",
+        "_payload_capacity_bytes",
+        "_pinned_buffers",
         "headers",
         "headers_pointer",
         "iovec",
@@ -104,9 +104,9 @@ class FragmentBuffer:
         self.headers = memoryview(headers)
         self.payload = memoryview(payload)
         iovec = (ctypes.c_uint64 * (PAIR_WORDS * limits.MAX_FRAGMENTS))()
-        self._allocations = [(ctypes.c_char * len(area)).from_buffer(area) for area in (headers, payload)]
-        self.headers_pointer, self.payload_pointer = map(ctypes.addressof, self._allocations)
-        self._payload_bytes = payload_bytes
+        self._pinned_buffers = [(ctypes.c_char * len(area)).from_buffer(area) for area in (headers, payload)]
+        self.headers_pointer, self.payload_pointer = map(ctypes.addressof, self._pinned_buffers)
+        self._payload_capacity_bytes = payload_bytes
         self._gso_sender = GsoSender(PAIR_BYTES // IOVEC_BYTES)
         self.iovec = memoryview(iovec).cast("B").cast("Q")
         """The iovec as 64-bit words; valid for the number of fragments that `build_iovec` was called with."""
@@ -125,12 +125,12 @@ class FragmentBuffer:
             return
         words: list[int] = []
         for index in range(self._laid_out, count):
-            pointer = min(index * self.room, self._payload_bytes)
+            pointer = min(index * self.room, self._payload_capacity_bytes)
             words += (
                 self.headers_pointer + index * HEADER_BYTES,
                 HEADER_BYTES,
                 self.payload_pointer + pointer,
-                min(self.room, self._payload_bytes - pointer),
+                min(self.room, self._payload_capacity_bytes - pointer),
             )
         first = self._laid_out * PAIR_WORDS
         self.iovec[first : first + len(words)] = array("Q", words)
@@ -154,49 +154,61 @@ class FragmentBuffer:
                 before + HEADER_BYTES + last_bytes,
             )
         finally:
-            self.iovec[word] = min(self.room, self._payload_bytes - (end - 1) * self.room)
+            self.iovec[word] = min(self.room, self._payload_capacity_bytes - (end - 1) * self.room)
 
 
 class BatchSendBuffer(FragmentBuffer):
     """The buffer for one frame batch to send."""
 
-    __slots__ = ("_counters", "_first_words", "_receivers", "_written_header_values", "key", "length", "total")
+    __slots__ = (
+        "_header_counters",
+        "_header_prefixes",
+        "_header_session_indexes",
+        "_written_header_values",
+        "ciphertext_length",
+        "fragment_count",
+        "retransmit_key",
+    )
 
     def __init__(self, size: int) -> None:
         super().__init__(size, limits.MAX_BATCH)
         words = self.headers.cast("I")
-        self._first_words = words[0::4]
-        self._receivers = words[1::4]
-        self._counters = self.headers.cast("Q")[1::2]
+        self._header_prefixes = words[0::4]
+        self._header_session_indexes = words[1::4]
+        self._header_counters = self.headers.cast("Q")[1::2]
         self._written_header_values = 0, 0
         """The fragment count and the receiver index currently written in the headers."""
-        self.key: tuple[int, int] | None = None
+        self.retransmit_key: tuple[int, int] | None = None
         """The receiver and counter of the stored frame batch."""
-        self.length = 0
-        self.total = 0
+        self.ciphertext_length = 0
+        self.fragment_count = 0
 
     def write_headers(self, receiver: int, counter: int, length: int, total: int) -> None:
         """Write the headers for an encrypted frame batch of `length` bytes."""
         self.build_iovec(total)
         if self._written_header_values != (total, receiver):
             self._written_header_values = total, receiver
-            self._first_words[:total] = _fragment_header_prefixes(total)
-            self._receivers[:total] = array("I", (receiver,)) * total
-        self._counters[:total] = array("Q", (counter,)) * total
-        self.length = length
-        self.total = total
+            self._header_prefixes[:total] = _fragment_header_prefixes(total)
+            self._header_session_indexes[:total] = array("I", (receiver,)) * total
+        self._header_counters[:total] = array("Q", (counter,)) * total
+        self.ciphertext_length = length
+        self.fragment_count = total
 
     def send(self, descriptor: int, socket_address: SocketAddress) -> int:
         """Send the frame batch as fragments; return 0 or an error number."""
         return self.send_fragments(
-            descriptor, socket_address, 0, self.total, self.length - (self.total - 1) * self.room
+            descriptor,
+            socket_address,
+            0,
+            self.fragment_count,
+            self.ciphertext_length - (self.fragment_count - 1) * self.room,
         )
 
     def fragment(self, index: int) -> bytes:
         """Return one fragment as a datagram."""
         pointer = index * self.room
         return bytes(self.headers[index * HEADER_BYTES : (index + 1) * HEADER_BYTES]) + bytes(
-            self.payload[pointer : min(pointer + self.room, self.length)]
+            self.payload[pointer : min(pointer + self.room, self.ciphertext_length)]
         )
 
 
@@ -238,7 +250,7 @@ class RelaySender:
 
         Return 0 or an errno.
         """
-        total = slot.total
+        total = slot.fragment_count
         words = self._iovec
         source = slot.iovec
         end = total * _RELAY_WORDS
@@ -247,12 +259,12 @@ class RelaySender:
         words[2:end:_RELAY_WORDS] = source[0:source_end:PAIR_WORDS]
         words[4:end:_RELAY_WORDS] = source[2:source_end:PAIR_WORDS]
         words[5:end:_RELAY_WORDS] = source[3:source_end:PAIR_WORDS]
-        words[end - 1] = slot.length - (total - 1) * slot.room
+        words[end - 1] = slot.ciphertext_length - (total - 1) * slot.room
         return self._gso_sender.send(
             descriptor,
             socket_address,
             self._iovec_pointer,
             total,
             RELAY_BYTES + slot.size,
-            slot.length + total * (RELAY_BYTES + HEADER_BYTES),
+            slot.ciphertext_length + total * (RELAY_BYTES + HEADER_BYTES),
         )

@@ -90,11 +90,11 @@ class _PeerTrafficCounters(ctypes.Structure):
 class _PeerSlot:
     """The session and address for which a peer's fast-path cache entry was created."""
 
-    pointer: int
+    slot_index: int
     receive_state: ReceiveState
     address: Address
     datagram_size: int
-    descriptor: int
+    socket_fd: int
     """The socket that the peer slot uses."""
 
 
@@ -133,31 +133,31 @@ class FastPath:
         self.paused_until = 0.0
         """The time until which `Sender` and `Receiver` forward all frames."""
         self._library = library
-        self._native_state = path
+        self._c_state_pointer = path
         self._core = core
         self._sockets = sockets
         self._sender = sender
         self._receivers = receivers
         self._peer_slots: dict[Peer, _PeerSlot] = {}
-        self._blocked_slots = 0
+        self._blocked_slot_mask = 0
         """A bitmask of the peer slots that wait for a missing frame batch."""
-        self._routes: dict[tuple[bytes, Address], Address] = {}
+        self._relay_routes: dict[tuple[bytes, Address], Address] = {}
         """The next hop of each cached route, by relay header (with the inner datagram type) and source address."""
-        self._routes_until = 0.0
+        self._relay_routes_expire_at = 0.0
         self._slow_path_event = _SlowPathEvent.from_address(path)
         self._traffic_counters = _PeerTrafficCounters()
-        sender.find_in_fast_path = self._find_sent_datagrams
+        sender.find_fast_path_datagrams = self._find_sent_datagrams
         for descriptor in receivers:
             library.add_socket(path, descriptor)
 
-    def forward(self, until: float) -> bool:
+    def forward_until(self, until: float) -> bool:
         """Forward frames in C until the time `until`, or until an event needs Python.
 
         Return True if forwarding stopped for a ready file descriptor that the C code does not handle.
         """
         self._evict_stale_peer_slots()
         self._flush_stale_relay_routes(time.monotonic())
-        left = self._library.forward(self._native_state, until)
+        left = self._library.forward(self._c_state_pointer, until)
         self._run_slow_path(left, time.monotonic())
         return bool(left == _SlowPathReason.OTHER)
 
@@ -167,16 +167,16 @@ class FastPath:
         while left != _SlowPathReason.NOTHING:
             self._evict_stale_peer_slots()
             self._flush_stale_relay_routes(now)
-            left = self._library.forward_burst(self._native_state, now)
+            left = self._library.forward_burst(self._c_state_pointer, now)
             self._run_slow_path(left, now)
 
     def flush_macs(self) -> None:
         """Flush the C fast path's MAC-to-peer cache."""
-        self._library.flush_macs(self._native_state)
+        self._library.flush_macs(self._c_state_pointer)
 
     def close(self) -> None:
         """Free the memory of the C fast path, and wipe its session keys."""
-        self._library.destroy(self._native_state)
+        self._library.destroy(self._c_state_pointer)
 
     # -- slow path -------------------------------------------------------------------------------------------------
 
@@ -185,34 +185,34 @@ class FastPath:
         active = self._slow_path_event.active
         if active:
             for peer, peer_slot in self._peer_slots.items():
-                if active >> peer_slot.pointer & 1:
+                if active >> peer_slot.slot_index & 1:
                     self._collect_peer_counters(peer, peer_slot, now)
         match event:
             case _SlowPathReason.FRAME:
-                self._send_deferred_frame(self._deferred_payload(), now)
+                self._send_slow_path_frame(self._slow_path_payload(), now)
             case _SlowPathReason.TAP_ERROR:
-                self._sender.process_queued(now)
+                self._sender.forward_tap_frames(now)
             case _SlowPathReason.BATCH:
-                self._decrypt_deferred(now)
+                self._decrypt_slow_path_batch(now)
             case _SlowPathReason.DATAGRAMS:
-                self._split_deferred_gro_batch(now)
+                self._split_slow_path_gro_batch(now)
             case _SlowPathReason.FRAMES:
-                self._receivers[self._slow_path_event.descriptor].deliver(memoryview(self._deferred_payload()))
+                self._receivers[self._slow_path_event.descriptor].deliver_batch(memoryview(self._slow_path_payload()))
 
-    def _deferred_payload(self) -> bytes:
+    def _slow_path_payload(self) -> bytes:
         return ctypes.string_at(self._slow_path_event.data, self._slow_path_event.length)
 
-    def _deferred_sockaddr(self) -> bytes:
+    def _slow_path_sockaddr(self) -> bytes:
         return bytes(self._slow_path_event.name)[: self._sockets.sockaddr_length(self._slow_path_event.descriptor)]
 
-    def _send_deferred_frame(self, frame: bytes, now: float) -> None:
-        self._sender.process_queued(now, frame)
-        peer = self._core.peers.get(self._sender.macs.get(frame[_MAC], ""))
+    def _send_slow_path_frame(self, frame: bytes, now: float) -> None:
+        self._sender.forward_tap_frames(now, frame)
+        peer = self._core.peers.get(self._sender.peer_by_mac.get(frame[_MAC], ""))
         peer_slot = None if peer is None else self._peer_slot_for(peer)
         if peer_slot is not None:
-            self._library.map_mac_to_slot(self._native_state, frame[_MAC], peer_slot.pointer)
+            self._library.map_mac_to_slot(self._c_state_pointer, frame[_MAC], peer_slot.slot_index)
 
-    def _decrypt_deferred(self, now: float) -> None:
+    def _decrypt_slow_path_batch(self, now: float) -> None:
         """Decrypt a frame batch that the C code deferred; if authentication fails, process each fragment singly."""
         receiver = self._receivers[self._slow_path_event.descriptor]
         header = ctypes.string_at(self._slow_path_event.header, HEADER_BYTES)
@@ -220,20 +220,22 @@ class FastPath:
         if receive_state is None:
             receiver.counters["units of no session"] += 1
         elif not receiver.decrypt_batch(
-            receive_state, header, self._deferred_payload(), self._deferred_sockaddr(), now
+            receive_state, header, self._slow_path_payload(), self._slow_path_sockaddr(), now
         ):
-            self._library.split_batch(self._native_state)
-            self._split_deferred_gro_batch(now)
-        elif receive_state is receive_state.peer.current:
+            self._library.split_batch(self._c_state_pointer)
+            self._split_slow_path_gro_batch(now)
+        elif receive_state is receive_state.peer.current_session:
             self._peer_slot_for(receive_state.peer)
 
-    def _split_deferred_gro_batch(self, now: float) -> None:
+    def _split_slow_path_gro_batch(self, now: float) -> None:
         receiver = self._receivers[self._slow_path_event.descriptor]
-        data = self._deferred_payload()
-        sender = self._deferred_sockaddr()
+        data = self._slow_path_payload()
+        sender = self._slow_path_sockaddr()
         receiver.split_gro_batch(data, self._slow_path_event.size, sender, now)
-        # Unknown sources and probes do not set `relayed_at`.
-        if receiver.relayed_at == now and not self._cache_relay_route(data[: RELAY_BYTES + 1], sender, now):
+        # Unknown sources and probes do not set `last_relayed_fragment_at`.
+        if receiver.last_relayed_fragment_at == now and not self._cache_relay_route(
+            data[: RELAY_BYTES + 1], sender, now
+        ):
             self.paused_until = now + _RELAYED_BYPASS_S
 
     def _find_sent_datagrams(self, receiver: int, counter: int) -> list[bytes]:
@@ -241,7 +243,7 @@ class FastPath:
         length = ctypes.c_uint32()
         size = ctypes.c_uint32()
         count = self._library.find_sent_batch(
-            self._native_state, receiver, counter, ctypes.byref(length), ctypes.byref(size)
+            self._c_state_pointer, receiver, counter, ctypes.byref(length), ctypes.byref(size)
         )
         data = ctypes.string_at(count, length.value) if count else b""
         return [data[at : at + size.value] for at in range(0, len(data), size.value or 1)]
@@ -254,37 +256,37 @@ class FastPath:
         `relay_header` is the relay header and the inner datagram type. `sender` is the raw source sockaddr.
         """
         source = self._sockets.decode_address(sender)
-        if len(relay_header) <= RELAY_BYTES or (relay_header, source) in self._routes:
+        if len(relay_header) <= RELAY_BYTES or (relay_header, source) in self._relay_routes:
             return False
         if relay_header != RELAY_HEAD.pack(DatagramType.RELAYED, *RELAY_HEAD.unpack_from(relay_header)[1:]) + bytes(
             (DatagramType.DATA,)
         ):
             return False  # another datagram type, or a reserved byte is set
-        next_hop = self._core.relay_router.route(relay_header, source, count=0)
+        next_hop = self._core.relay_router.next_hop(relay_header, source, count=0)
         destination = None if next_hop is None else self._sockets.destination(next_hop)
         if next_hop is None or destination is None:
             return False
         name = destination.socket_address.raw.raw
         if not self._library.add_route(
-            self._native_state, relay_header, sender, len(sender), destination.descriptor, name, len(name)
+            self._c_state_pointer, relay_header, sender, len(sender), destination.descriptor, name, len(name)
         ):
             return False
-        if not self._routes:
-            self._routes_until = now + _ROUTES_KEPT_S
-        self._routes[relay_header, source] = next_hop
+        if not self._relay_routes:
+            self._relay_routes_expire_at = now + _ROUTES_KEPT_S
+        self._relay_routes[relay_header, source] = next_hop
         return True
 
     def _flush_stale_relay_routes(self, now: float) -> None:
         """Flush the route cache if it has expired, or if `SleeveRelayRouter` no longer chooses one of its routes."""
-        if self._routes and (
-            now >= self._routes_until
+        if self._relay_routes and (
+            now >= self._relay_routes_expire_at
             or any(
-                self._core.relay_router.route(relay_header, source, count=0) != next_hop
-                for (relay_header, source), next_hop in self._routes.items()
+                self._core.relay_router.next_hop(relay_header, source, count=0) != next_hop
+                for (relay_header, source), next_hop in self._relay_routes.items()
             )
         ):
-            self._routes.clear()
-            self._library.flush_routes(self._native_state)
+            self._relay_routes.clear()
+            self._library.flush_routes(self._c_state_pointer)
 
     # -- lanes ----------------------------------------------------------------------------------------------------
 
@@ -293,7 +295,7 @@ class FastPath:
         peer_slot = self._peer_slots.get(peer)
         if (
             peer_slot is not None
-            or peer.current is None
+            or peer.current_session is None
             or peer.address is None
             or relay_name_of(peer.address) is not None
         ):
@@ -304,67 +306,67 @@ class FastPath:
         if len(self._peer_slots) == PEER_SLOTS:
             for other in list(self._peer_slots):
                 self._close_peer_slot(other)
-        at = min(set(range(PEER_SLOTS)) - {peer_slot.pointer for peer_slot in self._peer_slots.values()})
-        session = peer.current.session
+        at = min(set(range(PEER_SLOTS)) - {peer_slot.slot_index for peer_slot in self._peer_slots.values()})
+        session = peer.current_session.session
         name = destination.socket_address.raw.raw
         if not self._library.open_slot(
-            self._native_state,
+            self._c_state_pointer,
             at,
-            ctypes.byref(session.counters),
-            session.local,
-            session.remote,
-            *session.keys,
+            ctypes.byref(session.batch_counters),
+            session.local_index,
+            session.remote_index,
+            *session.send_and_receive_keys,
             destination.descriptor,
             name,
             len(name),
-            peer.mtu_search.size,
+            peer.mtu_search.datagram_size,
         ):
             return None
         peer_slot = self._peer_slots[peer] = _PeerSlot(
-            at, peer.current, peer.address, peer.mtu_search.size, destination.descriptor
+            at, peer.current_session, peer.address, peer.mtu_search.datagram_size, destination.descriptor
         )
         return peer_slot
 
     def _evict_stale_peer_slots(self) -> None:
         """Remove a peer's fast-path cache entry if the peer's session, address or datagram size has changed."""
         receive_states = self._core.receive_states
-        incomplete = self._core.incomplete_sessions
+        incomplete = self._core.sessions_awaiting_batches
         held = 0
         for peer, peer_slot in list(self._peer_slots.items()):
-            number = peer_slot.receive_state.session.local
+            number = peer_slot.receive_state.session.local_index
             if (
-                peer.current is not peer_slot.receive_state
+                peer.current_session is not peer_slot.receive_state
                 or receive_states.get(number) is not peer_slot.receive_state
                 or peer.address != peer_slot.address
-                or peer.mtu_search.size != peer_slot.datagram_size
+                or peer.mtu_search.datagram_size != peer_slot.datagram_size
             ):
                 self._close_peer_slot(peer)
             elif number in incomplete and (
                 peer_slot.receive_state.recovery.gaps or peer_slot.receive_state.reorder_buffer.waiting_batches
             ):
-                held |= 1 << peer_slot.pointer
-        if held != self._blocked_slots:
-            self._blocked_slots = held
-            self._library.set_reordering_slots(self._native_state, held)
+                held |= 1 << peer_slot.slot_index
+        if held != self._blocked_slot_mask:
+            self._blocked_slot_mask = held
+            self._library.set_reordering_slots(self._c_state_pointer, held)
 
     def _close_peer_slot(self, peer: Peer) -> None:
-        self._library.close_slot(self._native_state, self._peer_slots.pop(peer).pointer)
+        self._library.close_slot(self._c_state_pointer, self._peer_slots.pop(peer).slot_index)
 
     def _collect_peer_counters(self, peer: Peer, peer_slot: _PeerSlot, now: float) -> None:
         activity = self._traffic_counters
-        self._library.collect_activity(self._native_state, peer_slot.pointer, ctypes.byref(activity))
-        peer.sent += activity.sent
-        peer.received += activity.received
+        self._library.collect_activity(self._c_state_pointer, peer_slot.slot_index, ctypes.byref(activity))
+        peer.sent_bytes += activity.sent
+        peer.received_bytes += activity.received
         peer.last_frame_at = max(peer.last_frame_at, activity.last_frame_at)
         if activity.received_at:
-            peer.received_at = activity.received_at
+            peer.last_received_at = activity.received_at
             peer.unanswered_since = activity.unanswered_since or None
         elif peer.unanswered_since is None:
             peer.unanswered_since = activity.unanswered_since or None
         if activity.unsent:
             self._sender.record_send_error(peer, activity.unsent_error, now, activity.unsent)
         if activity.undelivered:
-            self._receivers[peer_slot.descriptor].count_undelivered_frames(
+            self._receivers[peer_slot.socket_fd].count_undelivered_frames(
                 activity.undelivered_error, activity.undelivered
             )
         self._core.schedule_timer(peer, now)

@@ -36,17 +36,17 @@ _WHOLE = (b"\0\0", b"\x40\0")
 class _UdpLayout:
     """The header layout of a UDP frame for one IP version, used to detect frames of the same flow.
 
-    `fields` unpacks these parts, in order: the record length, the virtio header, the bytes before the IP length, the IP
-    length, the bytes up to the IP addresses, the addresses and ports, and the UDP length.
+    `header_struct` unpacks these parts, in order: the record length, the virtio header, the bytes before the IP length,
+    the IP length, the bytes up to the IP addresses, the addresses and ports, and the UDP length.
     """
 
     def __init__(self, fields: Struct, ip_bytes: int, ethertype: bytes) -> None:
-        self.fields = fields
-        self.ip_bytes = ip_bytes
+        self.header_struct = fields
+        self.ip_header_bytes = ip_bytes
         self.ethertype = ethertype
         self.udp_offset = _ETHERNET_BYTES + ip_bytes
         self.payload_offset = RECORD_HEAD + TAP_HEADER + self.udp_offset + _UDP_BYTES
-        self.single_frame_header = _VIRTIO.pack(_NEEDS_CHECKSUM, 0, 0, 0, self.udp_offset, _CHECKSUM_AT)
+        self.non_gso_virtio_header = _VIRTIO.pack(_NEEDS_CHECKSUM, 0, 0, 0, self.udp_offset, _CHECKSUM_AT)
         """The virtio header of a single frame with an offloaded checksum."""
 
 
@@ -79,25 +79,25 @@ def coalesced_frames(batch: memoryview) -> Iterator[Sequence[bytes | memoryview]
 def _count_coalescible_frames(batch: memoryview, start: int, stride: int) -> tuple[int, _UdpLayout | None]:
     """Return how many consecutive UDP frames can be coalesced, and their header layout."""
     virtio = batch[start + RECORD_HEAD : start + RECORD_HEAD + TAP_HEADER]
-    if virtio == _V4.single_frame_header:
+    if virtio == _V4.non_gso_virtio_header:
         family = _V4
-    elif virtio == _V6.single_frame_header:
+    elif virtio == _V6.non_gso_virtio_header:
         family = _V6
     else:
         return 1, None
     if stride <= family.payload_offset:
         return 1, None
-    unpack = family.fields.unpack_from
+    unpack = family.header_struct.unpack_from
     first = unpack(batch, start)
     end = min(len(batch), start + stride * min(MAX_SEGMENTS, _MAX_MERGED_BYTES // (stride - family.payload_offset)))
     at = start + stride
     while at + stride <= end and unpack(batch, at) == first:
         at += stride
     count = (at - start) // stride
-    return count, family if count > 1 and _is_plain_udp(family, first, stride - family.payload_offset) else None
+    return count, family if count > 1 and _is_coalescible_udp(family, first, stride - family.payload_offset) else None
 
 
-def _is_plain_udp(family: _UdpLayout, fields: tuple[bytes, ...], size: int) -> bool:
+def _is_coalescible_udp(family: _UdpLayout, fields: tuple[bytes, ...], size: int) -> bool:
     """Return whether a frame is unfragmented UDP with `size` payload bytes, and no IP options or extension headers."""
     _, _, first, length, second, _, udp_length = fields
     if first[_TYPE] != family.ethertype or udp_length != _pack_u16(size + _UDP_BYTES):
@@ -105,7 +105,7 @@ def _is_plain_udp(family: _UdpLayout, fields: tuple[bytes, ...], size: int) -> b
     if family is _V6:
         return length == udp_length and second[0] == _UDP
     return (
-        length == _pack_u16(size + _UDP_BYTES + family.ip_bytes)
+        length == _pack_u16(size + _UDP_BYTES + family.ip_header_bytes)
         and first[_ETHERNET_BYTES] == _V4_PLAIN
         and second[:2] in _WHOLE
         and second[3] == _UDP
@@ -114,7 +114,7 @@ def _is_plain_udp(family: _UdpLayout, fields: tuple[bytes, ...], size: int) -> b
 
 def _coalesced_header(family: _UdpLayout, header: memoryview, size: int, count: int) -> bytes:
     """Return the headers of the coalesced frame."""
-    _, _, first, _, second, ends, _ = family.fields.unpack_from(header)
+    _, _, first, _, second, ends, _ = family.header_struct.unpack_from(header)
     data = _UDP_BYTES + size * count
     length = _pack_u16(data)
     virtio = _VIRTIO.pack(
@@ -123,7 +123,7 @@ def _coalesced_header(family: _UdpLayout, header: memoryview, size: int, count: 
     udp = ends + length + _pack_u16(ones_complement_sum(ends[:-4] + b"\0\x11" + length))
     if family is _V6:
         return b"".join((virtio, first, length, second, udp))
-    before: bytes = first + _pack_u16(data + family.ip_bytes) + bytes(header[_ID]) + second
+    before: bytes = first + _pack_u16(data + family.ip_header_bytes) + bytes(header[_ID]) + second
     return b"".join((virtio, before, _pack_u16(checksum(before[_ETHERNET_BYTES:] + ends[:8])), udp))
 
 

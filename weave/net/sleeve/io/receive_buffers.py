@@ -46,30 +46,30 @@ class ReceiveBuffers(FragmentBuffer):
     __slots__ = (
         "_control_lengths",
         "_control_messages",
-        "_gro_message",
-        "_gro_pointer",
-        "_gro_words",
-        "_initial_headers",
+        "_datagram_lengths",
+        "_gro_msghdr",
+        "_gro_msghdr_pointer",
+        "_gro_msghdr_words",
+        "_initial_mmsghdr_words",
         "_iovecs",
         "_iovecs_pointer",
-        "_lengths",
         "_mmsghdr_pointer",
         "_mmsghdr_words",
-        "_name_bytes",
         "_names",
         "_overflow",
         "_overflow_pointer",
-        "_sender",
-        "_used_header_count",
-        "max_datagrams",
+        "_sockaddr_bytes",
+        "_unpack_sockaddr",
+        "_used_mmsghdr_count",
+        "max_datagrams_per_read",
         "max_payload",
     )
 
     def __init__(self, size: int, name_bytes: int) -> None:
-        self._name_bytes = name_bytes
-        self.max_datagrams = limits.MAX_FRAGMENTS
+        self._sockaddr_bytes = name_bytes
+        self.max_datagrams_per_read = limits.MAX_FRAGMENTS
         """The number of datagrams for one `recvmmsg`; low while GRO may coalesce datagrams."""
-        self._sender = Struct(f"{name_bytes}s").unpack_from
+        self._unpack_sockaddr = Struct(f"{name_bytes}s").unpack_from
         self._iovecs, self._iovecs_pointer = allocate_pinned_buffer(8 * _TRIPLE_WORDS * limits.MAX_FRAGMENTS)
         self._overflow, self._overflow_pointer = allocate_pinned_buffer(limits.SPILLS * limits.MAX_DATAGRAM)
         controls, controls_at = allocate_pinned_buffer(CONTROL_BYTES * limits.MAX_FRAGMENTS)
@@ -88,20 +88,20 @@ class ReceiveBuffers(FragmentBuffer):
             )
         self._mmsghdr_words = memoryview(messages).cast("B").cast("I")
         self._mmsghdr_pointer = ctypes.addressof(messages)
-        self._initial_headers = memoryview(self._mmsghdr_words.tobytes()).cast("I")
-        self._lengths = self._mmsghdr_words[LENGTH_WORD :: MMSGHDR_BYTES // 4]
+        self._initial_mmsghdr_words = memoryview(self._mmsghdr_words.tobytes()).cast("I")
+        self._datagram_lengths = self._mmsghdr_words[LENGTH_WORD :: MMSGHDR_BYTES // 4]
         self._control_lengths = self._mmsghdr_words[_CONTROLLEN_WORD :: MMSGHDR_BYTES // 4]
-        self._used_header_count = 0
+        self._used_mmsghdr_count = 0
         """Number of message headers that the kernel has written since they were last reset."""
-        self._gro_message = Msghdr(names_at, name_bytes, 0, 0, controls_at, CONTROL_BYTES, 0)
-        self._gro_pointer = ctypes.addressof(self._gro_message)
-        self._gro_words = memoryview(self._gro_message).cast("B").cast("Q")
+        self._gro_msghdr = Msghdr(names_at, name_bytes, 0, 0, controls_at, CONTROL_BYTES, 0)
+        self._gro_msghdr_pointer = ctypes.addressof(self._gro_msghdr)
+        self._gro_msghdr_words = memoryview(self._gro_msghdr).cast("B").cast("Q")
         super().__init__(size, limits.MAX_DATAGRAM + limits.MAX_BATCH)
 
     def set_datagram_size(self, size: int) -> None:
         """Set the expected datagram size, and rebuild the iovecs for that size."""
         super().set_datagram_size(size)
-        self.max_payload = min(limits.MAX_FRAGMENTS, self._payload_bytes // self.room)
+        self.max_payload = min(limits.MAX_FRAGMENTS, self._payload_capacity_bytes // self.room)
         """The number of fragments that fit."""
         self.build_iovec(self.max_payload)
         words = self._iovecs.cast("Q")
@@ -125,20 +125,20 @@ class ReceiveBuffers(FragmentBuffer):
 
         The datagrams are stored in the buffer slots starting at `first`. The length is -1 if nothing was queued. If the
         datagram size differs from the size set by `set_datagram_size`, the caller must read the data with
-        `contiguous_data`.
+        `contiguous_gro_data`.
         """
-        words = self._gro_words
-        words[1] = self._name_bytes
+        words = self._gro_msghdr_words
+        words[1] = self._sockaddr_bytes
         words[5] = CONTROL_BYTES
         words[2] = self.iovec_pointer + first * PAIR_BYTES
         words[3] = 2 * (self.max_payload - first)
-        length = _recvmsg(descriptor, self._gro_pointer, MSG_DONTWAIT)
+        length = _recvmsg(descriptor, self._gro_msghdr_pointer, MSG_DONTWAIT)
         if length < 0:
             return -1, 0
         has_size = words[5] >= _MIN_CONTROL_BYTES and self._control_messages[3] == UDP_GRO
         return length, self._control_messages[4] if has_size else length
 
-    def contiguous_data(self, first: int, length: int) -> bytes:
+    def contiguous_gro_data(self, first: int, length: int) -> bytes:
         """Return the data of the last `receive_gro` as one contiguous buffer."""
         parts = []
         for index in range(first, self.max_payload):
@@ -154,26 +154,26 @@ class ReceiveBuffers(FragmentBuffer):
 
     # -- many datagrams, each by itself --------------------------------------------------------------------------
 
-    def receive_many(self, descriptor: int, first: int) -> int:
-        """Receive up to `max_datagrams` datagrams into the buffer slots, starting at slot `first`; return the count."""
-        room = min(self.max_payload - first, self.max_datagrams)
-        dirty = self._used_header_count * MMSGHDR_BYTES // 4
+    def receive_mmsg(self, descriptor: int, first: int) -> int:
+        """Receive up to `max_datagrams_per_read` datagrams into the slots from `first` on; return the count."""
+        room = min(self.max_payload - first, self.max_datagrams_per_read)
+        dirty = self._used_mmsghdr_count * MMSGHDR_BYTES // 4
         slot = first * MMSGHDR_BYTES
-        self._mmsghdr_words[:dirty] = self._initial_headers[:dirty]
+        self._mmsghdr_words[:dirty] = self._initial_mmsghdr_words[:dirty]
         came = recvmmsg(descriptor, self._mmsghdr_pointer + slot, room, MSG_DONTWAIT, None)
         if came <= 0:
-            self._used_header_count = 0
+            self._used_mmsghdr_count = 0
             return 0
-        self._used_header_count = first + came
+        self._used_mmsghdr_count = first + came
         return int(came)
 
-    def length(self, slot: int) -> int:
+    def datagram_length(self, slot: int) -> int:
         """Return the length of a datagram."""
-        return self._lengths[slot]
+        return self._datagram_lengths[slot]
 
     def are_full_size(self, first: int, end: int) -> bool:
         """Return whether all datagrams in the slots from `first` up to `end` have the expected datagram size."""
-        return self._lengths[first:end].tolist().count(self.size) == end - first
+        return self._datagram_lengths[first:end].tolist().count(self.size) == end - first
 
     def are_consecutive_fragments(self, first: int, count: int) -> bool:
         """Return whether `count` buffered datagrams, from slot `first` on, have the same source and the expected size.
@@ -181,7 +181,7 @@ class ReceiveBuffers(FragmentBuffer):
         The last datagram may be shorter. The result is False if GRO coalesced any of them.
         """
         last = first + count - 1
-        if not self.are_full_size(first, last) or self._lengths[last] > self.size:
+        if not self.are_full_size(first, last) or self._datagram_lengths[last] > self.size:
             return False
         if any(self._control_lengths[first : last + 1].tolist()):
             return False
@@ -192,7 +192,7 @@ class ReceiveBuffers(FragmentBuffer):
         """Return the GRO segment size of the data in receive buffer `slot`; the full length for a single datagram."""
         control = slot * CONTROL_BYTES // 4
         has_size = self._control_lengths[slot] >= _MIN_CONTROL_BYTES and self._control_messages[control + 3] == UDP_GRO
-        return self._control_messages[control + 4] if has_size else self._lengths[slot]
+        return self._control_messages[control + 4] if has_size else self._datagram_lengths[slot]
 
     def datagram(self, slot: int) -> bytes:
         """Return the datagram in a buffer slot.
@@ -200,7 +200,7 @@ class ReceiveBuffers(FragmentBuffer):
         The end of an oversized datagram is in a shared overflow buffer, where a later datagram may have overwritten it.
         Check that with `is_oversized_datagram_intact`.
         """
-        length = self._lengths[slot]
+        length = self._datagram_lengths[slot]
         place = slot * self.room
         spill = slot % limits.SPILLS * limits.MAX_DATAGRAM
         return (
@@ -214,7 +214,9 @@ class ReceiveBuffers(FragmentBuffer):
 
         Its excess bytes are in a shared overflow buffer, which a later datagram before slot `end` may have overwritten.
         """
-        return not any(self._lengths[later] > self.size for later in range(slot + limits.SPILLS, end, limits.SPILLS))
+        return not any(
+            self._datagram_lengths[later] > self.size for later in range(slot + limits.SPILLS, end, limits.SPILLS)
+        )
 
     def move_to_front(self, slot: int, count: int) -> None:
         """Move `count` datagrams from buffer slot `slot` to the start of the receive buffers."""
@@ -224,7 +226,7 @@ class ReceiveBuffers(FragmentBuffer):
 
     # -- both modes ----------------------------------------------------------------------------------------------
 
-    def header(self, slot: int) -> tuple[int, int, int, int, int]:
+    def unpack_header(self, slot: int) -> tuple[int, int, int, int, int]:
         """Return a datagram's header fields: type, fragment count, fragment index, session index and counter."""
         return _header(self.headers, slot * HEADER_BYTES)
 
@@ -233,5 +235,5 @@ class ReceiveBuffers(FragmentBuffer):
 
         For a GRO batch, only slot 0 has the source address.
         """
-        name: bytes = self._sender(self._names, slot * NAME_BYTES)[0]
+        name: bytes = self._unpack_sockaddr(self._names, slot * NAME_BYTES)[0]
         return name

@@ -48,9 +48,9 @@ class Receiver:
         self, core: SleeveCore, sockets: UdpSockets, descriptor: int, tap: int, size: int, *, supports_udp_gso: bool
     ) -> None:
         self.counters: Counter[str] = Counter()
-        self.partial_deadline = FAR
+        self.partial_batch_deadline = FAR
         """When to stop waiting for the rest of an incomplete frame batch."""
-        self.relayed_at = 0.0
+        self.last_relayed_fragment_at = 0.0
         """When `split_gro_batch` last accepted a relayed fragment of a frame batch."""
         self._core = core
         self._receive_states = core.receive_states
@@ -62,60 +62,62 @@ class Receiver:
         self._relay_forwarder = RelayForwarder(
             core, sockets, self._buffers, self.counters, self._decrypt_and_deliver, self._handle_fragment
         )
-        self._buffered_fragments = 0
+        self._buffered_fragment_count = 0
         """The number of fragments of an incomplete frame batch that occupy the first buffer slots."""
         self._plaintext = memoryview(bytearray(limits.MAX_BATCH))
         self._uses_gro = False
         """Whether the kernel currently coalesces datagrams (UDP GRO)."""
-        self._single_datagram_count = 0
-        self._size_mismatch_count = self._last_mismatched_size = 0
+        self._single_datagram_reads = 0
+        self._wrong_size_datagram_count = self._last_wrong_datagram_size = 0
 
-    def process_queued(self, now: float) -> None:
+    def receive_datagrams(self, now: float) -> None:
         """Receive queued datagrams, up to the burst limit."""
-        if self._size_mismatch_count >= limits.LAYOUT_MISSES and not self._buffered_fragments:
-            self._buffers.set_datagram_size(self._last_mismatched_size)
-            self._size_mismatch_count = 0
+        if self._wrong_size_datagram_count >= limits.LAYOUT_MISSES and not self._buffered_fragment_count:
+            self._buffers.set_datagram_size(self._last_wrong_datagram_size)
+            self._wrong_size_datagram_count = 0
         for _ in range(limits.BURST):
-            if not (self._receive_gro(now) if self._uses_gro else self._receive_many(now)):
+            if not (self._receive_gro(now) if self._uses_gro else self._receive_mmsg(now)):
                 return
 
     def flush_partial_batches(self, now: float) -> None:
         """Move the fragments of incomplete frame batches to the reassembly buffer, which requests retransmissions."""
         self._relay_forwarder.flush_partial_batches(now)
         buffers = self._buffers
-        held = self._buffered_fragments
-        self._buffered_fragments = 0
-        self.partial_deadline = FAR
+        held = self._buffered_fragment_count
+        self._buffered_fragment_count = 0
+        self.partial_batch_deadline = FAR
         if not held:
             return
-        _, total, _, receiver, counter = buffers.header(0)
+        _, total, _, receiver, counter = buffers.unpack_header(0)
         receive_state = self._receive_states.get(receiver)
         if receive_state is None:
             return
         for index in range(held):
             piece = bytes(buffers.payload[index * buffers.room : (index + 1) * buffers.room])
             receive_state.reassembly.add(counter, total, index, piece, now)
-        self._core.incomplete_sessions[receiver] = receive_state
+        self._core.sessions_awaiting_batches[receiver] = receive_state
 
     # -- common case --------------------------------------------------------------------------------------------
 
-    def _receive_many(self, now: float) -> bool:
+    def _receive_mmsg(self, now: float) -> bool:
         """Receive separate datagrams with `recvmmsg`; return whether more may be queued."""
         buffers = self._buffers
-        slot = self._buffered_fragments
+        slot = self._buffered_fragment_count
         room = buffers.room
         size = buffers.size
-        came = buffers.receive_many(self._descriptor, slot)
+        came = buffers.receive_mmsg(self._descriptor, slot)
         end = slot + came
-        has_room = came < buffers.max_datagrams and end < buffers.max_payload
+        has_room = came < buffers.max_datagrams_per_read and end < buffers.max_payload
         if slot and came:
             slot = self._receive_fragments(0, end, now)
         while slot < end:
-            length = buffers.length(slot)
-            kind, total, index, receiver, counter = buffers.header(slot)
+            length = buffers.datagram_length(slot)
+            kind, total, index, receiver, counter = buffers.unpack_header(slot)
             if kind != _FRAGMENT or index or not HEADER_BYTES < length <= size:
                 run = self._relay_forwarder.count_consecutive_relayed(slot, end) if kind == _RELAYED else 0
-                if not run or not self._handle_relayed_burst(slot, run, buffers.length(slot + run - 1), slot, now):
+                if not run or not self._handle_relayed_burst(
+                    slot, run, buffers.datagram_length(slot + run - 1), slot, now
+                ):
                     self._receive_single(slot, end, now)
                     run = 1
                 slot += run
@@ -145,13 +147,13 @@ class Receiver:
     def _receive_fragments(self, start: int, end: int, now: float) -> int:
         """Reassemble the frame batch whose fragments begin at buffer slot `start`; return the next slot index."""
         buffers = self._buffers
-        held = self._buffered_fragments
-        received_count = min(buffers.header(start)[1], end - start)
+        held = self._buffered_fragment_count
+        received_count = min(buffers.unpack_header(start)[1], end - start)
         last = start + received_count - 1
         if (
             received_count > 0
             and buffers.are_full_size(max(start, held), last)
-            and self._decrypt_buffered(start, received_count, buffers.length(last), last, now)
+            and self._decrypt_buffered_batch(start, received_count, buffers.datagram_length(last), last, now)
         ):
             return start + received_count
         if held and not start:
@@ -163,7 +165,7 @@ class Receiver:
     def _receive_gro(self, now: float) -> bool:
         """Receive datagrams that GRO may have coalesced; return whether any were received."""
         buffers = self._buffers
-        held = self._buffered_fragments
+        held = self._buffered_fragment_count
         length, size = buffers.receive_gro(self._descriptor, held)
         if length < 0:
             return False
@@ -171,18 +173,18 @@ class Receiver:
             self.counters["datagrams too short"] += 1
             return True
         count = -(-length // size)
-        self._single_datagram_count = 0 if count > 1 else self._single_datagram_count + 1
-        if self._single_datagram_count >= limits.SINGLES:
+        self._single_datagram_reads = 0 if count > 1 else self._single_datagram_reads + 1
+        if self._single_datagram_reads >= limits.SINGLES:
             self._uses_gro = False
-            self._single_datagram_count = 0
+            self._single_datagram_reads = 0
         fits = size == buffers.size or (count == 1 and length < buffers.size)
         last = length - (count - 1) * size
         if fits and (
-            self._decrypt_buffered(0, held + count, last, 0, now)
+            self._decrypt_buffered_batch(0, held + count, last, 0, now)
             or self._handle_relayed_burst(held, count, last, 0, now)
         ):
             return True
-        arrived = buffers.contiguous_data(held, length)
+        arrived = buffers.contiguous_gro_data(held, length)
         sender = buffers.source_sockaddr(0)
         self.flush_partial_batches(now)
         self.split_gro_batch(arrived, size, sender, now)
@@ -194,15 +196,15 @@ class Receiver:
         if not relay_forwarder.forward_or_decrypt(first, count, last_bytes, sender_index, now):
             return False
         if count > 1:
-            self._size_mismatch_count = 0
-        self.partial_deadline = (
-            min(self.partial_deadline, relay_forwarder.partial_deadline)
-            if self._buffered_fragments
-            else relay_forwarder.partial_deadline
+            self._wrong_size_datagram_count = 0
+        self.partial_batch_deadline = (
+            min(self.partial_batch_deadline, relay_forwarder.partial_batch_deadline)
+            if self._buffered_fragment_count
+            else relay_forwarder.partial_batch_deadline
         )
         return True
 
-    def _decrypt_buffered(
+    def _decrypt_buffered_batch(
         self, start: int, received_count: int, last_bytes: int, sender_index: int, now: float
     ) -> bool:
         """Decrypt consecutive buffered fragments as one frame batch, or hold them until the rest of the batch arrives.
@@ -211,7 +213,7 @@ class Receiver:
         contains the source address.
         """
         buffers = self._buffers
-        kind, total, index, receiver, counter = buffers.header(start)
+        kind, total, index, receiver, counter = buffers.unpack_header(start)
         if (
             kind != _FRAGMENT
             or index
@@ -219,7 +221,7 @@ class Receiver:
             or (received_count < total and last_bytes != buffers.size)
         ):
             return False
-        if received_count > 1 and buffers.header(start + received_count - 1) != (
+        if received_count > 1 and buffers.unpack_header(start + received_count - 1) != (
             kind,
             total,
             received_count - 1,
@@ -229,8 +231,8 @@ class Receiver:
             return False
         if received_count < total:
             buffers.move_to_front(start, received_count)
-            self._buffered_fragments = received_count
-            self.partial_deadline = min(now + limits.NACK_TAIL_S, self._relay_forwarder.partial_deadline)
+            self._buffered_fragment_count = received_count
+            self.partial_batch_deadline = min(now + limits.NACK_TAIL_S, self._relay_forwarder.partial_batch_deadline)
             return True
         offset = start * buffers.room
         ciphertext = buffers.payload[offset : offset + (received_count - 1) * buffers.room + last_bytes - HEADER_BYTES]
@@ -238,9 +240,9 @@ class Receiver:
         address = self._sockets.decode_address(buffers.source_sockaddr(sender_index))
         if not self._decrypt_and_deliver(self._receive_states.get(receiver), counter, ciphertext, header, address, now):
             return False
-        self._buffered_fragments = 0
-        self._size_mismatch_count = 0
-        self.partial_deadline = self._relay_forwarder.partial_deadline
+        self._buffered_fragment_count = 0
+        self._wrong_size_datagram_count = 0
+        self.partial_batch_deadline = self._relay_forwarder.partial_batch_deadline
         return True
 
     def _decrypt_and_deliver(
@@ -272,13 +274,13 @@ class Receiver:
         except InvalidTag:
             return False
         seen.mark_seen(counter)
-        receive_state.peer.received += length
+        receive_state.peer.received_bytes += length
         self._core.on_batch_authenticated(receive_state, counter, before, address, now)
         if receive_state.recovery.gaps or receive_state.reorder_buffer.waiting_batches:
             receive_state.reorder_buffer.add(counter, bytes(plain), now, receive_state.peer.probe_stats.rtt_s or 0.0)
             self.deliver_reordered(receive_state, now)
         else:
-            self.deliver(plain)
+            self.deliver_batch(plain)
         return True
 
     def decrypt_batch(
@@ -294,9 +296,9 @@ class Receiver:
         for batch in receive_state.reorder_buffer.pop_deliverable_batches(
             receive_state.recovery.oldest_missing_above(receive_state.reorder_buffer.last_skipped_counter), now
         ):
-            self.deliver(memoryview(batch))
+            self.deliver_batch(memoryview(batch))
 
-    def deliver(self, plaintext: memoryview) -> None:
+    def deliver_batch(self, plaintext: memoryview) -> None:
         """Write the frames of a frame batch to the bridge."""
         length = len(plaintext)
         if length < RECORD_HEAD or _record_length(plaintext)[0] != length - RECORD_HEAD:
@@ -330,13 +332,13 @@ class Receiver:
     def _receive_single(self, slot: int, end: int, now: float) -> None:
         """Check the length of one buffered datagram, and dispatch it. `end` is the number of filled slots."""
         buffers = self._buffers
-        length = buffers.length(slot)
+        length = buffers.datagram_length(slot)
         size = buffers.gro_segment_size(slot)
         if length <= HEADER_BYTES or size <= HEADER_BYTES:
             self.counters["datagrams too short"] += 1
             return
         if length > buffers.size:
-            buffers.max_datagrams = limits.SPILLS
+            buffers.max_datagrams_per_read = limits.SPILLS
             if not buffers.is_oversized_datagram_intact(slot, end):
                 self.counters["datagrams in each other's way"] += 1
                 return
@@ -355,8 +357,8 @@ class Receiver:
             if kind == _RELAYED and len(datagram) > RELAY_BYTES + HEADER_BYTES:
                 kind, total, index = datagram[RELAY_BYTES : RELAY_BYTES + 3]
             if kind == _FRAGMENT and index + 1 < total and len(datagram) != self._buffers.size:
-                self._size_mismatch_count = self._size_mismatch_count + 1
-                self._last_mismatched_size = len(datagram)
+                self._wrong_size_datagram_count = self._wrong_size_datagram_count + 1
+                self._last_wrong_datagram_size = len(datagram)
             self._dispatch(datagram, address, now)
 
     def _dispatch(self, datagram: bytes, address: Address, now: float) -> None:
@@ -370,7 +372,7 @@ class Receiver:
     def _handle_relayed(self, datagram: bytes, address: Address, now: float) -> None:
         taken = self._core.relay_router.handle_relayed(datagram, address)
         if taken is not None and datagram[RELAY_BYTES] == _FRAGMENT:
-            self.relayed_at = now
+            self.last_relayed_fragment_at = now
         if isinstance(taken, SendDatagram):
             self._sockets.send(taken.datagram, taken.address)
         elif taken is not None:
@@ -396,7 +398,7 @@ class Receiver:
     ) -> bytes | None:
         if total == 1 and index == 0:
             return fragment
-        self._core.incomplete_sessions[receive_state.session.local] = receive_state
+        self._core.sessions_awaiting_batches[receive_state.session.local_index] = receive_state
         return receive_state.reassembly.add(counter, total, index, fragment, now)
 
     def _record_auth_failure(self, receive_state: ReceiveState | None, counter: int, now: float) -> None:

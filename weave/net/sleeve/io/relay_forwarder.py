@@ -60,7 +60,7 @@ class RelayForwarder:
         decrypt_batch: Open,
         fragment: Callable[[bytes, Address, float], None],
     ) -> None:
-        self.partial_deadline = FAR
+        self.partial_batch_deadline = FAR
         """When to stop waiting for the rest of an incomplete frame batch."""
         self._core = core
         self._sockets = sockets
@@ -69,8 +69,8 @@ class RelayForwarder:
         self._decrypt_batch = decrypt_batch
         self._handle_fragment = fragment
         self._partial_batch: _PartialRelayedBatch | None = None
-        self._prepared_payload_size = 0
-        self._full_payloads: list[memoryview] = []
+        self._payload_view_slot_bytes = 0
+        self._payload_views: list[memoryview] = []
         """The payload of a full fragment in each buffer slot, for the prepared datagram size."""
 
     def count_consecutive_relayed(self, slot: int, end: int) -> int:
@@ -80,10 +80,10 @@ class RelayForwarder:
         """
         buffers = self._buffers
         size = self._buffers.size
-        length = buffers.length(slot)
+        length = buffers.datagram_length(slot)
         if length > size or buffers.gro_segment_size(slot) != length:
             return 0
-        kind, total, index, _, _ = self._inner_header(slot) if length > _BOTH_BYTES else (_RELAYED, 0, 0, 0, 0)
+        kind, total, index, _, _ = self._unpack_inner_header(slot) if length > _BOTH_BYTES else (_RELAYED, 0, 0, 0, 0)
         if kind != _FRAGMENT or index + 1 >= total:
             return 1
         if length < size:
@@ -99,10 +99,10 @@ class RelayForwarder:
         buffers = self._buffers
         if last_bytes <= RELAY_BYTES or buffers.headers[first * HEADER_BYTES] != _RELAYED:
             return False
-        relay_header = self._common_header(first, count)
+        relay_header = self._common_relay_header(first, count)
         if relay_header is None:
             return False
-        where = self._core.relay_router.route(
+        where = self._core.relay_router.next_hop(
             relay_header, self._sockets.decode_address(buffers.source_sockaddr(sender_index)), count
         )
         if where is None:
@@ -115,7 +115,7 @@ class RelayForwarder:
         """Move the fragments of an incomplete frame batch to the reassembly buffer, which requests retransmissions."""
         partial = self._partial_batch
         self._partial_batch = None
-        self.partial_deadline = FAR
+        self.partial_batch_deadline = FAR
         if partial is None:
             return
         for index in range(partial.received_count):
@@ -126,7 +126,7 @@ class RelayForwarder:
                 now,
             )
 
-    def _common_header(self, first: int, count: int) -> bytes | None:
+    def _common_relay_header(self, first: int, count: int) -> bytes | None:
         """Return the relay header and inner datagram type of `count` buffered datagrams; None unless all are equal.
 
         Also return None if a reserved byte is set, so that unknown formats are not forwarded.
@@ -169,7 +169,7 @@ class RelayForwarder:
         buffers = self._buffers
         partial = self._partial_batch
         kind, total, index, receiver, counter = (
-            self._inner_header(first) if last_bytes > _BOTH_BYTES else (0, 0, 0, 0, 0)
+            self._unpack_inner_header(first) if last_bytes > _BOTH_BYTES else (0, 0, 0, 0, 0)
         )
         received_count = index + count
         size = buffers.size - _BOTH_BYTES
@@ -179,7 +179,13 @@ class RelayForwarder:
             or (received_count < total and last_bytes != buffers.size)
         ):
             return False
-        if count > 1 and self._inner_header(first + count - 1) != (kind, total, received_count - 1, receiver, counter):
+        if count > 1 and self._unpack_inner_header(first + count - 1) != (
+            kind,
+            total,
+            received_count - 1,
+            receiver,
+            counter,
+        ):
             return False
         pieces = self._fragment_payloads(first, count, last_bytes)
         if index:
@@ -200,7 +206,7 @@ class RelayForwarder:
             self._partial_batch = _PartialRelayedBatch(
                 receiver, counter, total, received_count, size, address, ciphertext
             )
-            self.partial_deadline = now + limits.NACK_TAIL_S
+            self.partial_batch_deadline = now + limits.NACK_TAIL_S
             return True
         header = batch_header(receiver, counter, total)
         if not self._decrypt_batch(self._core.receive_states.get(receiver), counter, ciphertext, header, address, now):
@@ -208,10 +214,10 @@ class RelayForwarder:
             return False
         if index:
             self._partial_batch = None
-            self.partial_deadline = FAR
+            self.partial_batch_deadline = FAR
         return True
 
-    def _inner_header(self, slot: int) -> tuple[int, int, int, int, int]:
+    def _unpack_inner_header(self, slot: int) -> tuple[int, int, int, int, int]:
         return _header(self._buffers.payload, slot * self._buffers.room + _REST)
 
     def _fragment_payloads(self, first: int, count: int, last_bytes: int) -> list[memoryview | bytes]:
@@ -219,12 +225,12 @@ class RelayForwarder:
         payload = self._buffers.payload
         room = self._buffers.room
         max_payload = self._buffers.max_payload
-        if self._prepared_payload_size != room:
-            self._prepared_payload_size = room
-            self._full_payloads = [
+        if self._payload_view_slot_bytes != room:
+            self._payload_view_slot_bytes = room
+            self._payload_views = [
                 payload[slot + RELAY_BYTES : slot + room] for slot in range(0, max_payload * room, room)
             ]
-        pieces: list[memoryview | bytes] = [*self._full_payloads[first : first + count - 1]]
+        pieces: list[memoryview | bytes] = [*self._payload_views[first : first + count - 1]]
         slot = (first + count - 1) * room + RELAY_BYTES
         pieces.append(payload[slot : slot + last_bytes - _BOTH_BYTES])
         return pieces

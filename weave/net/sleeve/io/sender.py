@@ -46,7 +46,7 @@ class Sender:
     """Encrypts the frames of local containers and sends them to peers."""
 
     def __init__(self, core: SleeveCore, sockets: UdpSockets, tap: int) -> None:
-        self.macs: dict[bytes, str] = {}
+        self.peer_by_mac: dict[bytes, str] = {}
         """The peer behind each MAC."""
         self.counters: Counter[str] = Counter()
         self._core = core
@@ -60,15 +60,15 @@ class Sender:
         self._is_tap_quiet = True
         """Whether at most one frame was waiting at the last read."""
         self._send_buffers: list[BatchSendBuffer] = []
-        self._next_index = 0
-        self.sent_slots: dict[tuple[int, int], BatchSendBuffer] = {}
+        self._next_send_buffer_index = 0
+        self.retransmit_buffers: dict[tuple[int, int], BatchSendBuffer] = {}
         """The retransmission buffer for large frame batches, by receiver index and counter."""
-        self._sent_datagrams: deque[bytes] = deque(maxlen=limits.RESEND_SMALL)
+        self._single_datagram_history: deque[bytes] = deque(maxlen=limits.RESEND_SMALL)
         """The retransmission buffer for single-datagram frame batches. Requests are usually for the newest unit."""
-        self.find_in_fast_path: Callable[[int, int], Sequence[bytes]] = lambda _receiver, _counter: ()
+        self.find_fast_path_datagrams: Callable[[int, int], Sequence[bytes]] = lambda _receiver, _counter: ()
         """Return the datagrams of a frame batch that the fast path has sent."""
 
-    def process_queued(self, now: float, first: bytes = b"") -> None:
+    def forward_tap_frames(self, now: float, first: bytes = b"") -> None:
         """Read frames from the TAP device and send them to peers, up to the burst limit.
 
         `first` is a frame that the caller has already read. It is sent first.
@@ -76,7 +76,7 @@ class Sender:
         plain = self._plaintext
         tap = self._tap
         peers = self._peers
-        macs = self.macs
+        macs = self.peer_by_mac
         readv = os.readv
         filled = 0
         target = ALL_PEERS
@@ -106,7 +106,7 @@ class Sender:
             _record_length(plain, filled, length)
             end = filled + RECORD_HEAD + length
             if filled and (destination is not target or end > _MAX_PLAIN_BYTES):
-                self._dispatch(target, plain[:filled], now)
+                self._unicast_or_flood(target, plain[:filled], now)
                 batches += 1
                 plain[: end - filled] = plain[filled:end]
                 end -= filled
@@ -115,21 +115,21 @@ class Sender:
             if filled < enough:
                 room = plain[filled + RECORD_HEAD :]
                 continue
-            self._dispatch(target, plain[:filled], now)
+            self._unicast_or_flood(target, plain[:filled], now)
             batches = batches + 1
             filled = 0
             room = self._first_frame_buffer
             enough = limits.AGGREGATE
         self._is_tap_quiet = frames < 2
         if filled:
-            self._dispatch(target, plain[:filled], now)
+            self._unicast_or_flood(target, plain[:filled], now)
 
-    def send_queued(self, queued: SendQueuedBatches, now: float) -> None:
+    def send_queued_batches(self, queued: SendQueuedBatches, now: float) -> None:
         """Send the frame batches that were queued while an idle link was waking."""
         for batch in queued.batches:
             self._send(queued.peer, memoryview(batch), now)
 
-    def resend(self, request: RetransmitBatches) -> None:
+    def retransmit_batches(self, request: RetransmitBatches) -> None:
         """Retransmit the frame batches that a peer's NACK requests, if they are still buffered.
 
         They are sent over the path on which the NACK arrived.
@@ -138,14 +138,14 @@ class Sender:
         if destination is None:
             return
         for batch in request.batches:
-            slot = self.sent_slots.get((request.session_index, batch.counter))
+            slot = self.retransmit_buffers.get((request.session_index, batch.counter))
             if slot is not None:
                 self.counters["units sent again"] += 1
-                self._retransmit(slot, batch.missing_mask, relay_header, destination)
+                self._retransmit_fragments(slot, batch.missing_mask, relay_header, destination)
                 continue
-            datagrams = self._find_sent_datagrams(request.session_index, batch.counter) or self.find_in_fast_path(
+            datagrams = self._find_sent_datagrams(
                 request.session_index, batch.counter
-            )
+            ) or self.find_fast_path_datagrams(request.session_index, batch.counter)
             self.counters["units sent again" if datagrams else "asked for too late"] += 1
             for index, datagram in enumerate(datagrams):
                 if not batch.missing_mask or batch.missing_mask >> index & 1:
@@ -153,15 +153,15 @@ class Sender:
 
     def _find_sent_datagrams(self, receiver: int, counter: int) -> Sequence[bytes]:
         header = _header(_FRAGMENT, 1, 0, receiver, counter)
-        return [datagram for datagram in self._sent_datagrams if datagram.startswith(header)]
+        return [datagram for datagram in self._single_datagram_history if datagram.startswith(header)]
 
-    def _retransmit(
+    def _retransmit_fragments(
         self, slot: BatchSendBuffer, missing: int, relay_header: bytes, destination: UdpDestination
     ) -> None:
         if not missing:
             self._send_batch_buffer(slot, relay_header, destination)
             return
-        for index in range(slot.total):
+        for index in range(slot.fragment_count):
             if missing >> index & 1:
                 destination.send(relay_header + slot.fragment(index))
 
@@ -176,7 +176,7 @@ class Sender:
             relay_header, address = through
         return relay_header, self._destinations.get(address) or self._sockets.destination(address)
 
-    def _dispatch(self, target: Peer | None, plaintext: memoryview, now: float) -> None:
+    def _unicast_or_flood(self, target: Peer | None, plaintext: memoryview, now: float) -> None:
         if target is not ALL_PEERS:
             self._send(target, plaintext, now)
             return
@@ -186,7 +186,7 @@ class Sender:
                 self._send(peer, plaintext, now)
 
     def _send(self, peer: Peer, plaintext: memoryview, now: float) -> None:
-        receive_state = peer.current
+        receive_state = peer.current_session
         address = peer.address
         if receive_state is None or address is None:
             if not self._core.idle_links.enqueue(peer, plaintext, now):
@@ -199,8 +199,8 @@ class Sender:
             if destination is None and relay_name_of(address) is None:
                 self.counters["frames for addresses of another family"] += 1
                 return
-        peer.sent += len(plaintext)
-        if len(plaintext) + TAG_BYTES + HEADER_BYTES <= peer.mtu_search.size:
+        peer.sent_bytes += len(plaintext)
+        if len(plaintext) + TAG_BYTES + HEADER_BYTES <= peer.mtu_search.datagram_size:
             self._send_unfragmented(receive_state.session, plaintext, relay_header, destination)
         else:
             self._send_fragmented(peer, receive_state.session, plaintext, relay_header, destination, now)
@@ -210,12 +210,12 @@ class Sender:
     def _send_unfragmented(
         self, session: SleeveSession, plaintext: memoryview, relay_header: bytes, destination: UdpDestination | None
     ) -> None:
-        counter = session.next_counter()
-        header = _header(_FRAGMENT, 1, 0, session.remote, counter)
+        counter = session.allocate_counter()
+        header = _header(_FRAGMENT, 1, 0, session.remote_index, counter)
         datagram = header + session.encryptor.encrypt(_nonce(DATA, counter), plaintext, header)
         if destination is not None:
             destination.send(relay_header + datagram if relay_header else datagram)
-        self._sent_datagrams.append(datagram)
+        self._single_datagram_history.append(datagram)
 
     def _send_fragmented(
         self,
@@ -226,15 +226,15 @@ class Sender:
         destination: UdpDestination | None,
         now: float,
     ) -> None:
-        counter = session.next_counter()
+        counter = session.allocate_counter()
         length = len(plaintext) + TAG_BYTES
-        slot = self._next_send_buffer(peer.mtu_search.size)
-        slot.write_headers(session.remote, counter, length, -(-length // slot.room))
+        slot = self._next_send_buffer(peer.mtu_search.datagram_size)
+        slot.write_headers(session.remote_index, counter, length, -(-length // slot.room))
         session.encryptor.encrypt_into(
             _nonce(DATA, counter), plaintext, slot.headers[:HEADER_BYTES], slot.payload[:length]
         )
-        slot.key = session.remote, counter
-        self.sent_slots[slot.key] = slot
+        slot.retransmit_key = session.remote_index, counter
+        self.retransmit_buffers[slot.retransmit_key] = slot
         if destination is not None and (error := self._send_batch_buffer(slot, relay_header, destination)):
             self.record_send_error(peer, error, now)
 
@@ -247,7 +247,7 @@ class Sender:
         """Count the frame batches that the kernel refused to send. After EMSGSIZE, reduce the datagram size."""
         self.counters[f"units not sent: {os.strerror(error)}"] += count
         if error in (errno.EMSGSIZE, errno.EINVAL):
-            peer.mtu_search.max_payload = min(peer.mtu_search.max_payload, peer.mtu_search.size - 1)
+            peer.mtu_search.max_payload = min(peer.mtu_search.max_payload, peer.mtu_search.datagram_size - 1)
             peer.mtu_search.fall_back_to_smaller_size(now)
 
     def _next_send_buffer(self, size: int) -> BatchSendBuffer:
@@ -255,10 +255,10 @@ class Sender:
             slot = BatchSendBuffer(size)
             self._send_buffers.append(slot)
             return slot
-        slot = self._send_buffers[self._next_index]
-        self._next_index = (self._next_index + 1) % limits.RESEND_RING
-        if slot.key is not None:
-            self.sent_slots.pop(slot.key, None)
+        slot = self._send_buffers[self._next_send_buffer_index]
+        self._next_send_buffer_index = (self._next_send_buffer_index + 1) % limits.RESEND_RING
+        if slot.retransmit_key is not None:
+            self.retransmit_buffers.pop(slot.retransmit_key, None)
         if slot.size != size:
             slot.set_datagram_size(size)
         return slot

@@ -47,7 +47,7 @@ class UdpSockets:
     """Owns the sleeve's UDP sockets, and caches converted socket addresses."""
 
     def __init__(self, listen: IPAddress | None, port: int) -> None:
-        self.by_family: dict[int, socket.socket] = {}
+        self.sockets_by_family: dict[int, socket.socket] = {}
         binds: Sequence[tuple[int, str]] = (
             ((socket.AF_INET, "0.0.0.0"), (socket.AF_INET6, "::"))  # noqa: S104 - peers are anywhere
             if listen is None
@@ -55,7 +55,7 @@ class UdpSockets:
         )
         for family, where in binds:
             try:
-                self.by_family[family] = _open(family, where, port)
+                self.sockets_by_family[family] = _open(family, where, port)
             except OSError as exc:
                 if exc.errno in (errno.EAFNOSUPPORT, errno.EADDRNOTAVAIL) and len(binds) > 1:
                     continue
@@ -65,7 +65,7 @@ class UdpSockets:
                 ) from exc
         self.destinations: dict[Address, UdpDestination] = {}
         """The known destinations; `destination` adds new ones."""
-        self._addresses: dict[bytes, Address] = {}
+        self._address_by_sockaddr: dict[bytes, Address] = {}
 
     def destination(self, address: Address) -> UdpDestination | None:
         """Return the cached `UdpDestination` (UDP socket and remote address) for sending to `address`.
@@ -75,7 +75,7 @@ class UdpSockets:
         destination = self.destinations.get(address)
         if destination is not None or relay_name_of(address) is not None:
             return destination
-        sock = self.by_family.get(socket.AF_INET if host_ip(address).version == 4 else socket.AF_INET6)
+        sock = self.sockets_by_family.get(socket.AF_INET if host_ip(address).version == 4 else socket.AF_INET6)
         if sock is None:
             return None
         if len(self.destinations) >= _DESTINATIONS_KEPT:
@@ -85,11 +85,11 @@ class UdpSockets:
 
     def decode_address(self, raw: bytes) -> Address:
         """Decode a raw sockaddr into an address."""
-        address = self._addresses.get(raw)
+        address = self._address_by_sockaddr.get(raw)
         if address is None:
-            if len(self._addresses) >= _DESTINATIONS_KEPT:
-                self._addresses.clear()
-            address = self._addresses[raw] = unpack_address(raw)
+            if len(self._address_by_sockaddr) >= _DESTINATIONS_KEPT:
+                self._address_by_sockaddr.clear()
+            address = self._address_by_sockaddr[raw] = unpack_address(raw)
         return address
 
     def send(self, datagram: bytes, address: Address) -> None:
@@ -100,11 +100,13 @@ class UdpSockets:
 
     def sockaddr_length(self, descriptor: int) -> int:
         """Return the sockaddr length for a socket's address family."""
-        return _NAME_BYTES[next(family for family, sock in self.by_family.items() if sock.fileno() == descriptor)]
+        return _NAME_BYTES[
+            next(family for family, sock in self.sockets_by_family.items() if sock.fileno() == descriptor)
+        ]
 
     def close(self) -> None:
         """Close the sockets."""
-        for sock in self.by_family.values():
+        for sock in self.sockets_by_family.values():
             sock.close()
 
 

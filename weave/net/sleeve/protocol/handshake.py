@@ -7,7 +7,7 @@ replies with the same password. That allows changing the password without an out
 
 from dataclasses import dataclass
 
-from weave.net.sleeve.protocol.keys import compute_auth_tag, tag_key
+from weave.net.sleeve.protocol.keys import compute_auth_tag, derive_auth_tag_key
 from weave.net.sleeve.protocol.session import SleeveSession
 from weave.net.sleeve.protocol.wire import (
     INITIATION_BYTES,
@@ -36,10 +36,10 @@ class Initiation:
     """A locally initiated handshake that has no response yet."""
 
     local_index: int
-    state: HandshakeState
+    noise_state: HandshakeState
     datagram: bytes
     auth_tag: bytes
-    tag_key: bytes
+    auth_tag_key: bytes
     started_at: float
 
 
@@ -48,8 +48,8 @@ class ReceivedInitiation:
     """A received and authenticated handshake initiation. The pre-shared key is not mixed in yet."""
 
     remote_index: int
-    initiator: Key
-    state: HandshakeState
+    initiator_public_key: Key
+    noise_state: HandshakeState
 
 
 def initiate(
@@ -66,7 +66,7 @@ def initiate(
         remote_static=receiver,
     )
     body = INITIATION_HEAD.pack(DatagramType.INITIATION, local_index) + state.write_message()
-    key = tag_key(psk, receiver)
+    key = derive_auth_tag_key(psk, receiver)
     first = compute_auth_tag(key, body)
     second = bytes(TAG_BYTES) if cookie is None else compute_auth_tag(cookie, body + first)
     return Initiation(local_index, state, body + first + second, first, key, now)
@@ -98,16 +98,16 @@ def respond_to_initiation(
     """
     body = (
         RESPONSE_HEAD.pack(DatagramType.RESPONSE, local_index, initiation.remote_index)
-        + initiation.state.write_message()
+        + initiation.noise_state.write_message()
     )
     session = SleeveSession(
         local_index=local_index,
         remote_index=initiation.remote_index,
-        keys=initiation.state.split_keys(),
+        keys=initiation.noise_state.split_keys(),
         is_initiator=False,
         now=now,
     )
-    return body + compute_auth_tag(tag_key(psk, initiation.initiator), body), session
+    return body + compute_auth_tag(derive_auth_tag_key(psk, initiation.initiator_public_key), body), session
 
 
 def response_session_index(datagram: bytes) -> int:
@@ -125,11 +125,11 @@ def complete_handshake(initiation: Initiation, datagram: bytes, now: float) -> S
     """
     _, remote, _ = RESPONSE_HEAD.unpack_from(datagram)
     at = RESPONSE_HEAD.size
-    initiation.state.read_message(datagram[at : at + NOISE_2_BYTES])
+    initiation.noise_state.read_message(datagram[at : at + NOISE_2_BYTES])
     return SleeveSession(
         local_index=initiation.local_index,
         remote_index=remote,
-        keys=initiation.state.split_keys(),
+        keys=initiation.noise_state.split_keys(),
         is_initiator=True,
         now=now,
         initiated_at=initiation.started_at,

@@ -53,8 +53,8 @@ class HandshakeLimiter:
 
     def __init__(self, random_bytes: Callable[[int], bytes]) -> None:
         self._random_bytes = random_bytes
-        self._unverified_bucket = TokenBucket(limits.HANDSHAKES_PER_S, limits.HANDSHAKES_BURST)
-        self._verified_bucket = TokenBucket(limits.HANDSHAKES_HARD_PER_S, limits.HANDSHAKES_HARD_PER_S)
+        self._cookieless_handshake_bucket = TokenBucket(limits.HANDSHAKES_PER_S, limits.HANDSHAKES_BURST)
+        self._cookie_handshake_bucket = TokenBucket(limits.HANDSHAKES_HARD_PER_S, limits.HANDSHAKES_HARD_PER_S)
         self._cookie_reply_bucket = TokenBucket(limits.HANDSHAKES_HARD_PER_S, limits.HANDSHAKES_HARD_PER_S)
         self._seen_initiations: OrderedDict[bytes, None] = OrderedDict()
         self._cookie_secrets = (random_bytes(_SECRET_BYTES), random_bytes(_SECRET_BYTES))
@@ -66,7 +66,9 @@ class HandshakeLimiter:
         """Decide whether to accept a handshake initiation, drop it, or reply with a cookie challenge."""
         if first_tag in self._seen_initiations:
             return HandshakeVerdict.REFUSE
-        if not self._unverified_bucket.take(now) and not self._has_valid_cookie(signed, second_tag, address, now):
+        if not self._cookieless_handshake_bucket.take(now) and not self._has_valid_cookie(
+            signed, second_tag, address, now
+        ):
             return HandshakeVerdict.COOKIE if self._cookie_reply_bucket.take(now) else HandshakeVerdict.REFUSE
         self._seen_initiations[first_tag] = None
         if len(self._seen_initiations) > limits.SEEN_INITIATIONS:
@@ -85,7 +87,7 @@ class HandshakeLimiter:
         return any(
             compare_digest(compute_auth_tag(_cookie(secret, address), signed), second_tag)
             for secret in self._cookie_secrets
-        ) and self._verified_bucket.take(now)
+        ) and self._cookie_handshake_bucket.take(now)
 
     def _rotate_secret(self, now: float) -> None:
         if now - self._secret_rotated_at >= limits.COOKIE_LIFE_S:

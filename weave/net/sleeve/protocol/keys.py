@@ -24,7 +24,7 @@ def sleeve_psk(mesh_psk: bytes) -> bytes:
     return HKDF(SHA256(), PSK_BYTES, salt=b"weave 3 sleeve", info=b"psk").derive(mesh_psk)
 
 
-def tag_key(psk: bytes, receiver: Key) -> bytes:
+def derive_auth_tag_key(psk: bytes, receiver: Key) -> bytes:
     """Return the key for the authentication tags of handshake datagrams to the peer with static key `receiver`."""
     return blake2s(receiver, key=psk, person=_PERSON).digest()
 

@@ -30,7 +30,7 @@ class BatchReassembler:
         self.partial_batches: dict[int, PartialBatch] = {}
         self.dropped_count = 0
         """Fragments and frame batches that were discarded."""
-        self.announced_batch_count = 0
+        self.peer_sent_batch_count = 0
         """The number of frame batches that the peer reports having sent; lower counters are valid."""
         self._replay_window = replay_window
         self._queued_bytes = 0
@@ -39,7 +39,7 @@ class BatchReassembler:
         """Add a fragment; return the encrypted frame batch once it is complete."""
         batch = self.partial_batches.get(counter)
         if batch is None:
-            if not self._is_acceptable(counter, total):
+            if not self._is_fragment_acceptable(counter, total):
                 self.dropped_count += 1
                 return None
             batch = self.partial_batches[counter] = PartialBatch(
@@ -68,10 +68,10 @@ class BatchReassembler:
         if batch is not None:
             self._queued_bytes -= batch.length
 
-    def _is_acceptable(self, counter: int, total: int) -> bool:
+    def _is_fragment_acceptable(self, counter: int, total: int) -> bool:
         return (
             0 < total <= limits.MAX_FRAGMENTS
-            and counter <= max(self._replay_window.highest_counter, self.announced_batch_count) + limits.MAX_AHEAD
+            and counter <= max(self._replay_window.highest_counter, self.peer_sent_batch_count) + limits.MAX_AHEAD
             and self._replay_window.is_new(counter)
         )
 

@@ -26,7 +26,7 @@ class LossRecovery:
     """Track the missing frame batches of one session."""
 
     def __init__(self, replay_window: ReplayWindow, reassembly: BatchReassembler) -> None:
-        self.requested_batch_count = 0
+        self.nacked_batch_count = 0
         """Number of frame batches requested."""
         self.lost_batch_count = 0
         """The number of frame batches that were not recovered."""
@@ -36,7 +36,7 @@ class LossRecovery:
         """The missing frame batches, by counter."""
 
     @property
-    def is_idle(self) -> bool:
+    def has_no_missing_batches(self) -> bool:
         """Return whether no frame batch is waiting for retransmission."""
         return not self.gaps and not self._reassembly.partial_batches
 
@@ -87,7 +87,7 @@ class LossRecovery:
             gap.nack_count += 1
             gap.next_nack_at = now + 1.5 * rtt_s + gap.nack_count * limits.NACK_TAIL_S
             requested.append(request)
-        self.requested_batch_count += len(requested)
+        self.nacked_batch_count += len(requested)
         return requested
 
     def deadline(self) -> float:

@@ -25,17 +25,17 @@ class SleeveSession:
 
     __slots__ = (
         "_control_message_count",
+        "batch_counters",
         "control_replay_window",
-        "counters",
         "created_at",
         "decryptor",
         "encryptor",
         "initiated_at",
         "is_initiator",
-        "keys",
-        "local",
-        "remote",
+        "local_index",
+        "remote_index",
         "replay_window",
+        "send_and_receive_keys",
     )
 
     def __init__(
@@ -48,26 +48,26 @@ class SleeveSession:
         now: float,
         initiated_at: float | None = None,
     ) -> None:
-        self.local = local_index
+        self.local_index = local_index
         """The session index in datagrams to this host."""
-        self.remote = remote_index
+        self.remote_index = remote_index
         self.is_initiator = is_initiator
         self.created_at = now
         self.initiated_at = now if initiated_at is None else initiated_at
         """When the initiation was sent or received."""
-        self.keys = keys
+        self.send_and_receive_keys = keys
         """The sending key and the receiving key."""
         self.encryptor = AESGCM(keys[0])
         self.decryptor = AESGCM(keys[1])
-        self.counters = BatchCounters(0, -1)
-        self.replay_window = ReplayWindow(self.counters)
+        self.batch_counters = BatchCounters(0, -1)
+        self.replay_window = ReplayWindow(self.batch_counters)
         self.control_replay_window = ReplayWindow()
         self._control_message_count = 0
 
     @property
     def batches_sent(self) -> int:
         """Return the number of frame batches encrypted so far."""
-        return self.counters.next_to_send
+        return self.batch_counters.next_to_send
 
     def is_usable(self, now: float) -> bool:
         """Return whether the session may still encrypt and decrypt."""
@@ -87,9 +87,9 @@ class SleeveSession:
         """Return whether the session must be rekeyed, because it is too old or has sent too many frame batches."""
         return now >= self.rekey_at or self.batches_sent >= limits.REKEY_AFTER_BATCHES
 
-    def next_counter(self) -> int:
+    def allocate_counter(self) -> int:
         """Return the sequence number for the next frame batch."""
-        counters = self.counters
+        counters = self.batch_counters
         counter = counters.next_to_send
         counters.next_to_send = counter + 1
         return counter
@@ -99,7 +99,7 @@ class SleeveSession:
         body = body.ljust(size - HEADER_BYTES - TAG_BYTES, b"\0")
         counter = self._control_message_count
         self._control_message_count += 1
-        header = HEADER.pack(DatagramType.CONTROL, 1, 0, self.remote, counter)
+        header = HEADER.pack(DatagramType.CONTROL, 1, 0, self.remote_index, counter)
         return header + self.encryptor.encrypt(NONCE.pack(_CONTROL, counter), body, header)
 
     def decrypt_control(self, datagram: bytes) -> tuple[bytes, bool]:
@@ -120,20 +120,22 @@ class SleeveSession:
         self.control_replay_window.mark_seen(counter)
         return body, is_newest
 
-    def header(self, counter: int, total: int, index: int = 0) -> bytes:
+    def fragment_header(self, counter: int, total: int, index: int = 0) -> bytes:
         """Return a fragment's header. The first fragment's header is the associated data of the AEAD."""
-        return HEADER.pack(DatagramType.DATA, total, index, self.remote, counter)
+        return HEADER.pack(DatagramType.DATA, total, index, self.remote_index, counter)
 
     def encrypt_batch(self, counter: int, total: int, plaintext: bytes) -> bytes:
         """Encrypt a whole frame batch."""
-        return self.encryptor.encrypt(data_nonce(counter), plaintext, self.header(counter, total))
+        return self.encryptor.encrypt(data_nonce(counter), plaintext, self.fragment_header(counter, total))
 
     def decrypt_batch(self, counter: int, total: int, ciphertext: bytes) -> bytes:
         """Decrypt a frame batch; raise `SleeveError` if it is a duplicate, too old or not authentic."""
         if not self.replay_window.is_new(counter):
             raise SleeveError(DropReason.BATCH_REPLAYED)
         try:
-            plain = self.decryptor.decrypt(data_nonce(counter), ciphertext, batch_header(self.local, counter, total))
+            plain = self.decryptor.decrypt(
+                data_nonce(counter), ciphertext, batch_header(self.local_index, counter, total)
+            )
         except (InvalidTag, ValueError) as exc:
             raise SleeveError(DropReason.BATCH_MAC) from exc
         self.replay_window.mark_seen(counter)

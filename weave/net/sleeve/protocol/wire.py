@@ -28,7 +28,7 @@ from weave.net.sleeve import limits
 Key = NewType("Key", bytes)
 """The static public key of a peer, which identifies the peer in the sleeve."""
 Address = tuple[str, int]
-"""Host and UDP port, as sockets take them; or the result of `relay_address`, for a peer reached through a relay."""
+"""Host and UDP port, as sockets take them; or the result of `relay_pseudo_address`, for a relayed peer."""
 
 
 class DatagramType(IntEnum):
@@ -119,7 +119,7 @@ class Probe:
     """An echo request. The datagram is padded to `size` bytes."""
 
     size: int
-    number: int
+    sequence: int
     batches_sent: int
     """Number of frame batches sealed so far, so that the receiver accepts their counters after an outage."""
     is_quality_probe: bool = False
@@ -134,8 +134,8 @@ class Probe:
 class ProbeReply:
     """The reply to a probe, with the probe's observed source address."""
 
-    size: int
-    number: int
+    probe_size: int
+    sequence: int
     observed_address: Address | None
     is_quality_probe: bool = False
     supports_quality_probes: bool = True
@@ -162,14 +162,14 @@ class Nack:
 class PeerAddressRequest:
     """A control message that asks for the last observed address of a peer, for NAT hole punching."""
 
-    key: Key
+    peer_public_key: Key
 
 
 @dataclass(frozen=True, slots=True)
 class PeerAddressHint:
     """A control message that reports the last observed address of a peer, for NAT hole punching."""
 
-    key: Key
+    peer_public_key: Key
     address: Address
 
 
@@ -227,7 +227,7 @@ def decode_control(body: bytes) -> Control | None:
     return None
 
 
-def relay_address(relay: str) -> Address:
+def relay_pseudo_address(relay: str) -> Address:
     """Return the pseudo-address that represents the path through a relay."""
     return _VIA + relay, 0
 
