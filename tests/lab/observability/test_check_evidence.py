@@ -72,8 +72,8 @@ class Network:
             if row["State"] != "note" and row["Code"] not in ("burst-loss", "low-bandwidth", "cpu-starved")
         ]
 
-    def connects(self, destination: str, protocol: str = "tcp") -> bool:
-        return not self.net.lab.execute("web", *ECHO, self.addresses[destination], protocol).returncode
+    def connects(self, destination: str, protocol: str = "tcp", *, client: str = "web") -> bool:
+        return not self.net.lab.execute(client, *ECHO, self.addresses[destination], protocol).returncode
 
 
 @pytest.fixture(scope="module")
@@ -300,7 +300,8 @@ def test_a_masquerade_rule_that_precedes_the_egress_ip_is_a_fault(network: Netwo
 @pytest.mark.parametrize("fault", FAULTS, ids=lambda fault: fault.code)
 def test_the_printed_command_repairs_the_fault(shop: Network, fault: Fault) -> None:
     def has_traffic() -> bool:
-        return shop.connects(fault.destination, fault.protocol)
+        # Other hosts fall back from VXLAN if a suspended router does not answer their probes for long.
+        return shop.connects(fault.destination, fault.protocol, client=fault.place if fault.suspends_router else "web")
 
     net = shop.net
     suspension = net.suspended(fault.place) if fault.suspends_router else nullcontext()

@@ -27,12 +27,16 @@ def net() -> Iterator[World]:
         made.container("h1", "other", f"net:{RED}")
         made.container("h2", "client")
         made.agreed("h1", "h2")
-        made.until(
-            lambda: trace(made, "h2", "client", "web", code=None),
-            lambda hops: all(state == "ok" for hop in hops for state, _ in hop.values()),
-            "the trace between the containers fails",
-        )
+        wait_until_trace_passes(made)
         yield made
+
+
+def wait_until_trace_passes(net: World) -> None:
+    net.until(
+        lambda: trace(net, "h2", "client", "web", code=None),
+        lambda hops: all(state == "ok" for hop in hops for state, _ in hop.values()),
+        "the trace between the containers fails",
+    )
 
 
 def trace(net: World, host: str, source: str, destination: str, code: int | None = 0) -> Hops:
@@ -132,6 +136,7 @@ def test_an_unresponsive_router_is_reported(net: World) -> None:
     finally:
         os.kill(pid, signal.SIGCONT)
     net.connected("h1", "h2")
+    wait_until_trace_passes(net)  # h2 may have fallen back from VXLAN, because h1 did not answer its probes
 
 
 def test_containers_are_still_inspected_after_a_restart(net: World) -> None:
