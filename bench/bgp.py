@@ -39,7 +39,7 @@ def measure(given: argparse.Namespace) -> Result:
     hello = encode_open(OpenMessage(64512, 90, IPv4Address("192.0.2.9"))) + encode_message(MessageType.KEEPALIVE)
 
     def session(containers: Sequence["IPAddress"]) -> Session:
-        made = Session(us, prefixes_to_advertise([], containers).networks, 0.0, is_restarting=False)
+        made = Session(us, prefixes_to_advertise([], containers).prefixes, 0.0, is_restarting=False)
         made.receive(hello, 0.0)
         assert len(made.take_output()) > 5 * len(containers)
         return made
@@ -52,7 +52,7 @@ def measure(given: argparse.Namespace) -> Result:
     def change() -> float:
         made = session(containers[1:])
         start = time.process_time()
-        made.announce(prefixes_to_advertise([], containers).networks)
+        made.announce(prefixes_to_advertise([], containers).prefixes)
         assert made.take_output()
         return time.process_time() - start
 

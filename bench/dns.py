@@ -221,7 +221,7 @@ def serve() -> None:
     record_store.cluster = ClusterZone(DOMAIN, [])
     for name, address in NAMES.items():
         service, namespace, *_ = name.split(".")
-        record_store.cluster.put(name, ClusterService(namespace, service, (ip_address(address),)))
+        record_store.cluster.set_service_records(name, ClusterService(namespace, service, (ip_address(address),)))
     record_store.kubernetes_services_changed()
     server = DnsServer(record_store, DnsConfig(port=PORTS["weave"], resolv_conf=Path("/dev/null")))
     server.listen([ip_address(HOST)])

@@ -17,7 +17,7 @@ from statistics import median
 
 import trio
 
-from weave.npc.kernel.enforcer import Enforcer, EnforcerOptions, enable_bridge_netfilter
+from weave.npc.kernel.enforcer import RulesetEnforcer, RulesetEnforcerOptions, enable_bridge_netfilter
 from weave.npc.kernel.netlink import PolicyNetlink
 from weave.npc.policy.model import (
     CidrPeer,
@@ -108,7 +108,7 @@ async def load(names: int) -> None:
     )
     print(flush=True)
     with PolicyNetlink() as kernel:
-        enforcer = Enforcer(EnforcerOptions(), kernel)
+        enforcer = RulesetEnforcer(RulesetEnforcerOptions(), kernel)
         async for _ in trio.wrap_file(sys.stdin):
             start = time.perf_counter()
             enforcer.loaded_ruleset = None

@@ -19,7 +19,7 @@ import trio
 
 from weave.addresses import IPAddress
 from weave.npc.kernel import nft
-from weave.npc.kernel.enforcer import Enforcer, EnforcerOptions, enable_bridge_netfilter
+from weave.npc.kernel.enforcer import RulesetEnforcer, RulesetEnforcerOptions, enable_bridge_netfilter
 from weave.npc.kernel.netlink import PolicyNetlink
 from weave.npc.main import tune_gc
 from weave.npc.policy.model import (
@@ -97,7 +97,7 @@ class Host:
 
     cluster: ClusterSnapshot
     local: LocalPods
-    enforcer: Enforcer
+    enforcer: RulesetEnforcer
     compiler: RulesetCompiler = field(default_factory=RulesetCompiler)
 
     async def do(self, what: str) -> dict[str, float]:
@@ -165,7 +165,7 @@ async def main(words: list[str]) -> None:
     enable_bridge_netfilter()
     tune_gc()
     with PolicyNetlink() as kernel:
-        host = Host(cluster, local, Enforcer(EnforcerOptions(), kernel))
+        host = Host(cluster, local, RulesetEnforcer(RulesetEnforcerOptions(), kernel))
         async for line in trio.wrap_file(sys.stdin):
             print(json.dumps(await host.do(json.loads(line)["do"])), flush=True)
 

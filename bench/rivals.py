@@ -22,7 +22,7 @@ from bench.harness import CannotMeasure, need_program
 from bench.processes import cpu_seconds
 from weave.lab import kernel
 from weave.lab.names import host_name, underlay_address
-from weave.net.sleeve.main import raise_priority
+from weave.net.sleeve.main import raise_cpu_priority
 from weave.noise.keys import KeyPair
 
 SUITE = "trixie"
@@ -199,7 +199,7 @@ def _spawn(host: str, environment: dict[str, str], *words: str) -> "subprocess.P
         stderr=subprocess.DEVNULL,
         start_new_session=True,
     )
-    raise_priority(process.pid)
+    raise_cpu_priority(process.pid)
     return process
 
 

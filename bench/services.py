@@ -22,7 +22,7 @@ from bench.report import AT_MOST, Result, Row, Verdict
 from bench.stats import interleaved, median, paired_ratio
 from weave.addresses import parse_address
 from weave.features.balancing.pools import BackendAddress, Frontend, Pool
-from weave.features.balancing.slots import assign_slots
+from weave.features.balancing.slots import assign_hash_slots
 from weave.features.services.namespaces import ServiceClient
 from weave.features.services.tables import ContainerServiceTables
 from weave.lab import kernel
@@ -200,7 +200,9 @@ async def _change(count: int) -> tuple[list[float], list[float]]:
         await tables.track_clients(clients, is_complete=True)
         for turn in range(9):
             began, processor = time.perf_counter(), time.process_time()
-            await tables.apply({client: {frontend: assign_slots(Pool(webs[: 3 - turn % 2]))} for client in clients})
+            await tables.apply_frontend_changes(
+                {client: {frontend: assign_hash_slots(Pool(webs[: 3 - turn % 2]))} for client in clients}
+            )
             elapsed.append(MILLI * (time.perf_counter() - began))
             used.append(MILLI * (time.process_time() - processor))
     if tables.clients != clients:

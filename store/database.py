@@ -35,7 +35,7 @@ class Database:
         """Open the database, or create it if it is missing; raise a `StoreError` if it is corrupt or not weave's."""
         self._file = file
         with _translate_errors(file):
-            files.make_directory(Path(file.path).parent)
+            files.make_private_directory(Path(file.path).parent)
             self._lock_fd = files.acquire_lock(file)
         try:
             with _translate_errors(file):

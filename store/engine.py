@@ -114,14 +114,14 @@ class SqliteEngine:
 
     def _commit_transaction(self, changes: Sequence[Change]) -> None:
         if len(changes) <= ROWS_PER_STATEMENT:
-            self._apply(changes)  # SQLite makes a transaction of each statement outside one
+            self._write_changes(changes)  # SQLite makes a transaction of each statement outside one
             return
         self._connection.execute("BEGIN IMMEDIATE")
         for start in range(0, len(changes), ROWS_PER_STATEMENT):
-            self._apply(changes[start : start + ROWS_PER_STATEMENT])
+            self._write_changes(changes[start : start + ROWS_PER_STATEMENT])
         self._connection.execute("COMMIT")
 
-    def _apply(self, changes: Sequence[Change]) -> None:
+    def _write_changes(self, changes: Sequence[Change]) -> None:
         """Apply a batch of changes in order, with one SQL statement."""
         rows = ", ".join(["(?, ?, ?, ?)"] * len(changes))
         self._connection.execute(

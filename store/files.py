@@ -30,7 +30,7 @@ _ZEROS = 1 << 16
 _SIDE_FILES = ("", "-wal", "-shm", "-journal")
 
 
-def make_directory(directory: Path) -> None:
+def make_private_directory(directory: Path) -> None:
     """Create the directory with owner-only access, and any missing parents. An existing directory is left unchanged."""
     missing = [place for place in (directory, *directory.parents) if not place.exists()]
     for place in reversed(missing):

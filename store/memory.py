@@ -45,11 +45,11 @@ class MemoryDisk:
     def sync(self) -> None:
         """Make all written change sets durable."""
         self._raise_if_failed()
-        self._make_durable(len(self._unsynced_commits))
+        self._sync_oldest_commits(len(self._unsynced_commits))
 
     def crash(self, keep: int = 0) -> None:
         """Simulate a crash and restart: keep only the first `keep` unsynced change sets, and clear any disk failure."""
-        self._make_durable(keep)
+        self._sync_oldest_commits(keep)
         self._unsynced_commits.clear()
         self._failure_reason = None
 
@@ -58,13 +58,13 @@ class MemoryDisk:
         self._failure_reason = reason
         self._unsynced_commits.clear()
 
-    def _make_durable(self, count: int) -> None:
+    def _sync_oldest_commits(self, count: int) -> None:
         for changes in self._unsynced_commits[:count]:
             for change in changes:
-                self._apply(change)
+                self._apply_change(change)
         del self._unsynced_commits[:count]
 
-    def _apply(self, change: Change) -> None:
+    def _apply_change(self, change: Change) -> None:
         rows = self._tables.setdefault(change.table, {})
         if isinstance(change, Put):
             rows[change.key] = change.value

@@ -88,7 +88,7 @@ def apply_pragmas(connection: Connection) -> None:
 
 def enable_wal(connection: Connection, file: DatabaseFile) -> None:
     """Switch the database to write-ahead logging."""
-    mode = _query_value(connection, "PRAGMA journal_mode = WAL")
+    mode = _query_scalar(connection, "PRAGMA journal_mode = WAL")
     if mode != "wal":
         raise file.io_error(f"its file system does not support write-ahead logging (SQLite chose {mode})")
 
@@ -151,18 +151,18 @@ def _check_tables(connection: Connection, file: DatabaseFile, migration: Migrati
 
 
 def _check_page_integrity(connection: Connection, file: DatabaseFile) -> None:
-    verdict = _query_value(connection, "PRAGMA quick_check(1)")
+    verdict = _query_scalar(connection, "PRAGMA quick_check(1)")
     if verdict != "ok":
         raise file.corrupt_error(" ".join(str(verdict).split()))
 
 
-def _query_value(connection: Connection, sql: str) -> object:
+def _query_scalar(connection: Connection, sql: str) -> object:
     """Return the first column of a query's first row."""
     rows = list(connection.execute(sql))
     return rows[0][0] if rows else None
 
 
 def _query_integer(connection: Connection, sql: str) -> int:
-    value = _query_value(connection, sql)
+    value = _query_scalar(connection, sql)
     assert isinstance(value, int), f"{sql} is an integer in every version of SQLite"
     return value

@@ -82,7 +82,7 @@ class _DatabaseThread:
         self.open_result: _ReplyFuture[bool] = _ReplyFuture()
         self.close_result: _ReplyFuture[bool] = _ReplyFuture()
         self._file = file
-        self._queue_slots = trio.Semaphore(MAX_WAITING)
+        self._queue_semaphore = trio.Semaphore(MAX_WAITING)
         self._is_stopped = False
         self._queue: SimpleQueue[_Request | None] = SimpleQueue()
         self._trio_token = trio.lowlevel.current_trio_token()
@@ -93,11 +93,11 @@ class _DatabaseThread:
         await trio.lowlevel.checkpoint_if_cancelled()
         try:
             # No checkpoint here, so that requests of the same trio step share a write.
-            self._queue_slots.acquire_nowait()
+            self._queue_semaphore.acquire_nowait()
         except trio.WouldBlock:
-            await self._queue_slots.acquire()
+            await self._queue_semaphore.acquire()
         if self._is_stopped:
-            self._queue_slots.release()
+            self._queue_semaphore.release()
             raise trio.ClosedResourceError("the store is closed")
         self._queue.put(request)
 
@@ -142,7 +142,7 @@ class _DatabaseThread:
                 continue
             requests = [request for request in batch if request is not None]
             self._schedule_on_trio_thread(
-                [*_execute_requests(database, requests), *[self._queue_slots.release] * len(requests)]
+                [*_execute_requests(database, requests), *[self._queue_semaphore.release] * len(requests)]
             )
 
     def _dequeue_all(self, timeout_s: float | None) -> list[_Request | None]:
@@ -204,7 +204,7 @@ def _execute_requests(database: Database, requests: Sequence[_Request]) -> list[
     """Store all change sets in one transaction, then run the reads; return the callbacks that deliver the replies."""
     commits = [request for request in requests if isinstance(request, _CommitRequest)]
     reads = [request for request in requests if isinstance(request, _ReadRequest)]
-    outcomes = _commit_all(database, commits)
+    outcomes = _commit_batch(database, commits)
     rows = [_capture_outcome(partial(database.read, request.table)) for request in reads]
     return [
         *(partial(request.reply.set, outcome) for request, outcome in zip(commits, outcomes, strict=True)),
@@ -212,7 +212,7 @@ def _execute_requests(database: Database, requests: Sequence[_Request]) -> list[
     ]
 
 
-def _commit_all(database: Database, commits: Sequence[_CommitRequest]) -> Sequence[bool | Exception]:
+def _commit_batch(database: Database, commits: Sequence[_CommitRequest]) -> Sequence[bool | Exception]:
     errors = _capture_outcome(partial(database.commit, [commit.changes for commit in commits]))
     if isinstance(errors, Exception):
         return [errors] * len(commits)

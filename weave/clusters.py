@@ -40,7 +40,7 @@ class Cluster:
     def __str__(self) -> str:
         return " ".join([self.name, *map(str, self.ranges)])
 
-    def can_migrate_from(self, former: "Cluster") -> bool:
+    def has_compatible_ranges(self, former: "Cluster") -> bool:
         """Return whether `former` can have become this cluster without `weave reset`: no range has been replaced."""
         ranges = set(self.ranges)
         former_ranges = set(former.ranges)

@@ -29,7 +29,7 @@ class ConnectionFailure(NamedTuple):
     """What the refusing end adds to the cause, such as its nickname."""
 
     @property
-    def detailed_cause(self) -> str:
+    def cause_with_detail(self) -> str:
         """Return the cause with its detail, for a finding that shows the remedy separately."""
         return self._with_detail(self.cause)
 

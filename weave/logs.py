@@ -110,7 +110,7 @@ class RateLimit:
     """The maximum number of tracked event kinds (remote input can create kinds). Further kinds share one limit."""
     _windows_by_kind: dict[str, tuple[float, int]] = field(default_factory=dict)
 
-    def admit_event(self, kind: str, now: float) -> int | None:
+    def admit_log_event(self, kind: str, now: float) -> int | None:
         """Count a log event against the rate limit of its kind; return None if the event must be suppressed.
 
         Otherwise return how many events of this kind were suppressed since the last one that was logged.

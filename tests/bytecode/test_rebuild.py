@@ -10,7 +10,7 @@ import pytest
 
 from tests.lab.world import LAB
 from tests.programs import MACHINE_PATH, PROJECT
-from weave.features.flow_cache.kernel import BYTECODE, KernelFlowCache
+from weave.features.flow_cache.kernel import BYTECODE, BpfFlowCache
 
 pytestmark = LAB
 
@@ -25,7 +25,7 @@ def rebuilt(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 def test_the_kernel_accepts_the_rebuilt_programs(rebuilt: Path) -> None:
-    KernelFlowCache(rebuilt).close()
+    BpfFlowCache(rebuilt).close()
 
 
 def test_the_same_compiler_reproduces_the_shipped_bytecode(rebuilt: Path) -> None:

@@ -12,7 +12,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from tests.unit.npc.random_clusters import clusters
-from weave.npc.kernel.enforcer import Enforcer, EnforcerOptions
+from weave.npc.kernel.enforcer import RulesetEnforcer, RulesetEnforcerOptions
 from weave.npc.kernel.netlink import PolicyNetlink
 from weave.npc.policy.model import ClusterSnapshot
 from weave.npc.ruleset.compiler import LocalPods, RulesetCompiler
@@ -42,7 +42,7 @@ def listing() -> list[str]:
 
 async def enforce(rulesets: Sequence[PolicyRuleset]) -> None:
     with PolicyNetlink() as kernel:
-        enforcer = Enforcer(EnforcerOptions(), kernel)
+        enforcer = RulesetEnforcer(RulesetEnforcerOptions(), kernel)
         for rules in rulesets:
             await enforcer.enforce(rules)
         assert enforcer.update_counters.full_loads == 1, "a change was refused"

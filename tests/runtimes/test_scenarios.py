@@ -69,7 +69,7 @@ def test_a_compose_project_spans_hosts_and_is_isolated(site: Site) -> None:
         assert not client.reaches(server.address(network)), f"{client.name} reaches {server.name}"
     listed = {row["Name"]: row["Hosts"] for row in json.loads(site.net.weave("h1", "network", "ls", "--json"))}
     assert listed["shop_front"] == listed["shop_back"] == listed["mesh"] == ["h1", "h2"]
-    workloads = {member.workload for _, member in endpoints_with_workloads(site.net.report("h1"))}
+    workloads = {member.workload_name for _, member in endpoints_with_workloads(site.net.report("h1"))}
     assert {"shop/proxy", "shop/api", "shop/db"} <= workloads
 
 

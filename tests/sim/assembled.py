@@ -69,7 +69,7 @@ def _topology_of(node: Node) -> list[GossipEntryBatch]:
 def _hand_over(node: Node, delta: GossipDelta, now: float) -> None:
     core = node.core
     received = core._gossip.receive(-1, delta, lambda _owner, _source, _now: [], now)
-    core._membership.on_entries_changed("topology", received.changes, now)
+    core._membership.on_entries_changed("topology", received.channel_changes, now)
     for connection in core._connections:
         connection.outbox._queued_entries.clear()
     node._run(core.tick(now))

@@ -212,7 +212,7 @@ class Cluster:
 
 
 def _check_refused(node: Node, expected: set[str]) -> None:
-    odd = {reason: count for reason, count in node.core.rejection_counts.items() if reason not in expected}
+    odd = {reason: count for reason, count in node.core.message_rejection_counts.items() if reason not in expected}
     if odd:
         raise InvariantBroken(f"{node.ip} refused {odd}")
 

@@ -147,7 +147,7 @@ def departures(world: World, peers: int) -> dict[str, object]:
             raise InvariantBroken(f"{node.ip} has the configuration {node.core.gossip_entries(SERVICES)}")
         if _stored_peers(node) > tombstone_writers + min(peers // 2, MAX_NEEDED_PEERS):
             raise InvariantBroken(f"{node.ip} still stores {_stored_peers(node)} peers")
-        if node.core.rejection_counts["too many peers"]:
+        if node.core.message_rejection_counts["too many peers"]:
             raise InvariantBroken(f"{node.ip} has refused a peer")
     ring = _allocator(cluster.nodes[0]).core.view()
     if {owner.peer for owner in ring.owners} - {node.name for node in cluster.nodes}:

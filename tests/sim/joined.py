@@ -31,7 +31,7 @@ from weave.config.options import DEFAULT_CONNECTION_LIMIT
 from weave.controllers.containers.endpoint_table import EndpointTable
 from weave.controllers.containers.endpoints import CHANNEL as ENDPOINTS
 from weave.controllers.lww import VersionedValue
-from weave.features.clusters.exchange import ImportTargets, JoinedClusterImporter
+from weave.features.clusters.exchange import GossipImportSinks, JoinedClusterImporter
 from weave.features.clusters.gossip import REGISTRY, ClusterRegistration, cluster_from_features
 from weave.features.clusters.state import ClusterState
 from weave.mesh.dialing.neighbours import FULL_MESH_PEERS, INTER_CLUSTER_FULL_MESH_PEERS
@@ -105,7 +105,7 @@ class InterClusterApp:
             None
             if not is_observer
             else JoinedClusterImporter(
-                cast("MeshService", node), ImportTargets(self.endpoints, None, lambda _: None, lambda: None)
+                cast("MeshService", node), GossipImportSinks(self.endpoints, None, lambda _: None, lambda: None)
             )
         )
 
@@ -145,7 +145,7 @@ class InterClusterApp:
                     if (cluster := cluster_from_features(peer.features)) is not None
                 }
             )
-            self._importer.set_peers(self.state.joined_peers(), self.node.core.reachable_peers())
+            self._importer.set_joined_cluster_peers(self.state.joined_peers(), self.node.core.reachable_peers())
 
     def delivered(self, source: PeerName, kind: str, payload: bytes) -> None:
         raise InvariantBroken(f"{self.node.ip} got a message of kind {kind} through the inter-cluster mesh")

@@ -228,7 +228,7 @@ class Node:
         self._run(self.core.send(destination, kind, payload, self.world.now))
 
     def retire(self) -> None:
-        self._run(self.core.withdraw_entries(self.world.now))
+        self._run(self.core.withdraw_gossip_entries(self.world.now))
 
     def commit(self, changes: Sequence[Change], then: Callable[[], None] | None = None) -> None:
         """Write rows; `then` runs once they are durable, and never if the node crashes before."""

@@ -148,7 +148,7 @@ def two_versions(world: World, peers: int) -> Summary:
     world.run(16.0)
     took = cluster.reconcile(30.0)
     cluster.check_converged()
-    if not any(node.core.rejection_counts["message of a later version"] for node in cluster.nodes):
+    if not any(node.core.message_rejection_counts["message of a later version"] for node in cluster.nodes):
         raise InvariantBroken("the later version sent nothing new")
     return {"converged_s": round(took, 2)}
 

@@ -63,12 +63,12 @@ class Sleeves:
     def _receive(self, name: PeerName, datagram: bytes, source: Address) -> None:
         core = self.cores[name]
         taken = (
-            core.relay_router.handle_relayed(datagram, source)
+            core.relay_router.unwrap_or_forward_datagram(datagram, source)
             if datagram[0] == DatagramType.RELAYED
             else (datagram, source)
         )
         if isinstance(taken, SendDatagram):
-            core.effects.append(taken)
+            core.pending_effects.append(taken)
         elif taken is not None:
             core.handle_datagram(*taken, self._world.now)
         self._flush(name)
@@ -76,7 +76,7 @@ class Sleeves:
     def _flush(self, name: PeerName) -> None:
         """Send a host's datagrams, and set its timer."""
         core = self.cores[name]
-        effects, core.effects = core.effects, []
+        effects, core.pending_effects = core.pending_effects, []
         for effect in effects:
             if isinstance(effect, SendDatagram):
                 self.sent[name] += UDP_OVERHEAD + len(effect.datagram)

@@ -31,9 +31,9 @@ def test_json_is_one_object():
 
 def test_what_repeats_is_held_back_and_counted():
     limit = RateLimit(burst=2, interval_s=10)
-    assert [limit.admit_event("x", now) for now in (0, 1, 2, 3)] == [0, 0, None, None]
-    assert limit.admit_event("y", 3) == 0
-    assert limit.admit_event("x", 11) == 2
+    assert [limit.admit_log_event("x", now) for now in (0, 1, 2, 3)] == [0, 0, None, None]
+    assert limit.admit_log_event("y", 3) == 0
+    assert limit.admit_log_event("x", 11) == 2
 
 
 @pytest.mark.parametrize(

@@ -17,8 +17,8 @@ from weave.features.docker.reattach import decode_spec
 from weave.features.services.gossip import decode_definition
 from weave.mesh.dialing.dial_address import normalize_address, normalize_gossiped_address
 from weave.names import PeerName
-from weave.net.containers.dns_redirect import redirect_rules
-from weave.nft.hooks import quote_interface
+from weave.net.containers.dns_redirect import dns_redirect_nft_script
+from weave.nft.hooks import quote_ifname
 from weave.wire import WireError, pack
 
 ZONES = ["eth0", "1", "x } ; table inet other {"]
@@ -109,11 +109,11 @@ def test_a_stored_request_loses_its_zone() -> None:
 def test_a_link_local_name_server_is_usable_but_stays_out_of_rulesets() -> None:
     servers = parse_name_servers("nameserver fe80::1%eth0\nnameserver 192.0.2.1")
     assert servers == ("fe80::1%eth0", "192.0.2.1")
-    assert "%" not in redirect_rules(servers, IPv6Address("fd00::1"))
+    assert "%" not in dns_redirect_nft_script(servers, IPv6Address("fd00::1"))
 
 
 @pytest.mark.parametrize("name", ['a"b', "eth*", "a\\b", "a\nb"])
 def test_an_interface_name_cannot_be_nft_syntax(name: str) -> None:
-    assert quote_interface("2nd;nic") == '"2nd;nic"'
+    assert quote_ifname("2nd;nic") == '"2nd;nic"'
     with pytest.raises(EnvironmentFailure, match="rename the interface"):
-        quote_interface(name)
+        quote_ifname(name)

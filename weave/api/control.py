@@ -57,7 +57,7 @@ class AttachSpec:
     """Enable hairpin mode, so that a backend can reach itself through its own service."""
     routes: tuple[SpecRoute, ...] = ()
     """Routes in addition to the default route and the multicast route."""
-    optional_routes: tuple[SpecRoute, ...] = ()
+    routes_if_absent: tuple[SpecRoute, ...] = ()
     """Optional routes. Each is skipped if the container already routes its destination through another interface."""
     network: str | None = None
     """Name of the CNI network of this attachment."""
@@ -95,7 +95,7 @@ class ContainerAttachment:
     labels: Mapping[str, str] = field(default_factory=dict, hash=False)
     network: str | None = None
     """Name of the CNI network; None for `weave attach`."""
-    skipped_routes: tuple[IPNetwork, ...] = ()
+    already_routed_subnets: tuple[IPNetwork, ...] = ()
     """Destinations of the optional routes that were left out; set only in the result of `attach`."""
 
 
@@ -187,10 +187,10 @@ class SecondaryInterfacesApi(Protocol):
         """Return the secondary interfaces of this host's containers."""
 
 
-class PodInterfacesApi(Protocol):
+class PodNetworkSelectionsApi(Protocol):
     """Tracks the secondary networks that Kubernetes pods select."""
 
-    async def update(self, data: bytes) -> bool:
+    async def apply_agent_update(self, data: bytes) -> bool:
         """Apply a pod update from `weave-kube agent`; return whether all pods of the node have been reported."""
 
 
@@ -202,7 +202,7 @@ class HostExposureApi(Protocol):
     ) -> Sequence[IPInterface]:
         """Assign overlay addresses to the host; return the requested addresses, including those already assigned."""
 
-    async def hide(self, requests: Sequence[AddressRequest]) -> Sequence[IPInterface]:
+    async def unexpose(self, requests: Sequence[AddressRequest]) -> Sequence[IPInterface]:
         """Remove container-network IPs from the host (all if `requests` is empty); return the removed IPs."""
 
 
@@ -229,7 +229,7 @@ class NameRegistrarApi(Protocol):
 class KubeServiceDnsApi(Protocol):
     """Serves the DNS names of Kubernetes services."""
 
-    async def update(self, data: bytes) -> None:
+    async def apply_service_changes(self, data: bytes) -> None:
         """Apply a service update from `weave-kube agent`. `weave.dns.cluster.services` defines the format."""
 
 
@@ -259,14 +259,14 @@ class DiagnosisApi(Protocol):
         state.
         """
 
-    async def policies_selecting(self, address: str) -> Sequence[object] | None:
+    async def policies_selecting_ip(self, address: str) -> Sequence[object] | None:
         """Return the policies that select the container with this IP; None if weave-npc does not run on this host."""
 
 
 class NetworksApi(Protocol):
     """Lists the Docker and Podman networks of all hosts."""
 
-    def reports(self) -> Sequence[NetworkReport]:
+    def network_reports(self) -> Sequence[NetworkReport]:
         """Return the Docker and Podman networks of all hosts, with their subnets."""
 
 
@@ -293,7 +293,7 @@ class ApiComponents(Protocol):
         """Return the controller of secondary networks."""
 
     @property
-    def pod_interfaces(self) -> PodInterfacesApi:
+    def pod_interfaces(self) -> PodNetworkSelectionsApi:
         """Return the controller that tracks which secondary networks each Kubernetes pod requests."""
 
     @property
@@ -350,7 +350,7 @@ class Control(Protocol):
     async def forget_peer_targets(self, targets: Sequence[str]) -> None:
         """Remove peer addresses from the list to connect to; ignore addresses that are not listed."""
 
-    def invite(self) -> Invitation:
+    def create_invitation(self) -> Invitation:
         """Create a one-time invitation with which a new host can join the network. It expires after a few minutes."""
 
     async def take_over_ranges(self, peer: str) -> int:
@@ -394,13 +394,13 @@ class Control(Protocol):
     def local_cluster(self) -> LocalClusterReport | None:
         """Return the name and the IPAM ranges of the local cluster; None without `--cluster-name`."""
 
-    async def wait_for_joined_endpoints_change(self, after: int | None) -> int:
+    async def wait_for_joined_cluster_endpoints(self, after: int | None) -> int:
         """Wait for a change to the endpoints of other clusters; return their new generation number.
 
         `after` is the generation number that the caller already has.
         """
 
-    def joined_endpoints(self) -> Sequence[JoinedClusterEndpointReport]:
+    def joined_cluster_endpoints(self) -> Sequence[JoinedClusterEndpointReport]:
         """Return the container interfaces in the other clusters of the network."""
 
     async def release(self, owner_id: str, address: IPAddress | None) -> None:

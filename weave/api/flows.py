@@ -107,8 +107,8 @@ class FlowQuery:
         return (
             (not self.only_denied or flow["Verdict"] == "denied")
             and set(filter(None, self.port.lower().split("/"))) <= {str(flow["Port"]), flow["Protocol"]}
-            and _matches_backends_or_selector(self.source_backends, self.source, flow["From"])
-            and _matches_backends_or_selector(self.destination_backends, self.destination, flow["To"])
+            and _matches_service_or_endpoint(self.source_backends, self.source, flow["From"])
+            and _matches_service_or_endpoint(self.destination_backends, self.destination, flow["To"])
         )
 
 
@@ -117,7 +117,7 @@ def matches_client_or_server(flow: FlowReport, selectors: Collection[str]) -> bo
     return any(_matches_endpoint(word, end) for word in selectors if word for end in (flow["From"], flow["To"]))
 
 
-def _matches_backends_or_selector(
+def _matches_service_or_endpoint(
     containers: Collection[str] | None, selector: str, endpoint: FlowEndpointReport
 ) -> bool:
     if containers is None:

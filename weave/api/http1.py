@@ -109,7 +109,7 @@ class ResponseReader:
         return body
 
     def _read_fixed_length_body(self, text: str) -> bytes | None:
-        if not _is_number(text) or len(text) > 12 or int(text) > MAX_BODY:
+        if not _is_ascii_digits(text) or len(text) > 12 or int(text) > MAX_BODY:
             raise RemoteError(f"invalid Content-Length in the HTTP response: {text[:80]!r}")
         end = self._body_start + int(text)
         return bytes(self.buffer[self._body_start : end]) if len(self.buffer) >= end else None
@@ -144,5 +144,5 @@ def _chunk_size(line: bytes) -> int:
     return size
 
 
-def _is_number(text: str) -> bool:
+def _is_ascii_digits(text: str) -> bool:
     return text.isascii() and text.isdigit()

@@ -50,7 +50,7 @@ def _build_metric_family(name: str, metrics: Sequence[Metric]) -> MetricFamily:
         for metric in metrics:
             assert isinstance(metric, HistogramMetric)
             histogram.add_metric(
-                [value for _, value in metric.labels], _cumulative_buckets(metric.latencies), metric.latencies.sum_s
+                [value for _, value in metric.labels], _cumulative_buckets(metric.histogram), metric.histogram.sum_s
             )
         return histogram
     is_counter = first.kind is SampleKind.COUNTER

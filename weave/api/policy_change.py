@@ -32,7 +32,7 @@ class PolicyChange:
 
     manifests: Mapping[str, bytes]
     """The new manifests, keyed by file path or by Kubernetes API path."""
-    watch_s: int
+    confirm_timeout_s: int
     """The change is rolled back unless it is confirmed within this time."""
     kube_api_config: Mapping[str, str] | None = field(default=None, repr=False)
     """The API server and the user's credentials, as fields of `weave.kube.config.ApiConfig`; None for files."""
@@ -41,7 +41,7 @@ class PolicyChange:
 def encode_policy_change(change: PolicyChange) -> bytes:
     """Encode a policy change as a request body."""
     contents = {place: b64encode(content).decode() for place, content in change.manifests.items()}
-    return zlib.compress(json.dumps([contents, change.watch_s, change.kube_api_config]).encode())
+    return zlib.compress(json.dumps([contents, change.confirm_timeout_s, change.kube_api_config]).encode())
 
 
 def decode_policy_change(data: bytes) -> PolicyChange:
@@ -59,6 +59,6 @@ def decode_policy_change(data: bytes) -> PolicyChange:
         ) from exc
     if not change.manifests or not all(place.startswith("/") for place in change.manifests):
         raise LocalError("invalid policy change: expected file contents keyed by absolute path")
-    if not 1 <= change.watch_s <= MAX_WATCH_S:
+    if not 1 <= change.confirm_timeout_s <= MAX_WATCH_S:
         raise LocalError(f"the --watch period of a policy change must be 1 to {MAX_WATCH_S} seconds")
     return change

@@ -71,7 +71,7 @@ class ConnectionReport(TypedDict):
     """`encrypted`, `mode` (of the data link) and `mtu` among others."""
 
 
-class PeerConnectionReport(TypedDict):
+class TopologyConnectionReport(TypedDict):
     """One connection of any peer in the mesh, as published by that peer."""
 
     Name: str
@@ -89,7 +89,7 @@ class PeerReport(TypedDict):
     UID: int
     Version: int
     Reachable: bool
-    Connections: list[PeerConnectionReport]
+    Connections: list[TopologyConnectionReport]
 
 
 class UnicastRouteReport(TypedDict):

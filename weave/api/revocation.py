@@ -6,7 +6,7 @@ from typing import NotRequired, TypedDict
 from weave.api.text.formatting import align_columns
 
 
-class RevocationHost(TypedDict):
+class RevocationHostReport(TypedDict):
     """A host in the result of a revocation."""
 
     Name: str
@@ -16,14 +16,14 @@ class RevocationHost(TypedDict):
 class RevocationReport(TypedDict):
     """The effect of a revocation on each known host."""
 
-    Revoked: list[RevocationHost]
-    Remaining: list[RevocationHost]
+    Revoked: list[RevocationHostReport]
+    Remaining: list[RevocationHostReport]
     """The hosts that receive the new password."""
-    Offline: list[RevocationHost]
+    Offline: list[RevocationHostReport]
     """The hosts that are unreachable, or reachable only through a revoked host. They do not receive the password."""
-    Unconfirmed: list[RevocationHost]
+    Unconfirmed: list[RevocationHostReport]
     """The remaining hosts that have not confirmed the revocation in time."""
-    Unreachable: NotRequired[list[RevocationHost]]
+    Unreachable: NotRequired[list[RevocationHostReport]]
     """The offline hosts that rejoin by themselves if they issue a revocation on their side of a partition."""
     UnreachableClusters: NotRequired[list[str]]
     """The names of the joined clusters without a reachable host."""

@@ -55,7 +55,7 @@ class HistogramMetric:
 
     name: str
     help: str
-    latencies: LatencyHistogram
+    histogram: LatencyHistogram
     labels: tuple[tuple[str, str], ...] = ()
 
 

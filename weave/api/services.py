@@ -77,7 +77,7 @@ class ServicePort:
         first = max(self.port, other.port)
         return first if self.protocol == other.protocol and first <= min(self.last_port, other.last_port) else None
 
-    def mapping_for_port(self, port: int) -> "ServicePort | None":
+    def single_port_mapping(self, port: int) -> "ServicePort | None":
         """Return the mapping of `port` to its target port; None if `port` is outside this service port range."""
         if not self.port <= port <= self.last_port:
             return None
@@ -331,7 +331,7 @@ def find_port(service: ServiceReport, protocol: str, port: int) -> ServicePort:
     matching = [
         selected
         for service_port in ports
-        if service_port.protocol == protocol and (selected := service_port.mapping_for_port(number))
+        if service_port.protocol == protocol and (selected := service_port.single_port_mapping(number))
     ]
     if port and not matching:
         raise NotFound(

@@ -25,10 +25,10 @@ class VirtualServer:
     """The backends that get new connections."""
     masqueraded_backends: frozenset[IPAddress] = frozenset()
     """The backends for which the VIP's owner SNATs external clients."""
-    is_external: bool = False
+    is_external_ip: bool = False
     has_client_affinity: bool = False
     """One client uses only some of the backends, as with session affinity."""
-    has_source_ranges: bool = False
+    restricts_source_ranges: bool = False
     """Only certain source ranges may connect."""
     is_clusterset_ip: bool = False
     """The address is a ClusterSet IP. Other clusters' policies may deny any client, so it is probed only on request."""
@@ -38,7 +38,7 @@ class VirtualServer:
         is_in_range = any(protocol == name and port in ports for name, ports in self.port_ranges)
         return port if is_in_range else self.target_ports.get((protocol, port))
 
-    def port_range_probe_warnings(self) -> list[Finding]:
+    def untested_port_range_warnings(self) -> list[Finding]:
         """Return a warning for each port range, because probing `target_ports` tests only the first port of a range."""
         return [
             codes.PORT_RANGE_NOT_TESTED.finding(protocol=protocol, first_port=ports[0], last_port=ports[-1])

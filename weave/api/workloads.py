@@ -29,8 +29,8 @@ WORKLOAD_LABELS = (_COMPOSE_PROJECT, _COMPOSE_SERVICE, NAMESPACE, "app")
 class ContainerWorkload(NamedTuple):
     """The display name of a container, and the workload that the container belongs to."""
 
-    name: str
-    workload: str
+    container_name: str
+    workload_name: str
     project: str = ""
     """The Compose project or the namespace; empty if the container has neither."""
 
@@ -87,12 +87,14 @@ def endpoints_with_workloads(report: Report) -> Iterator[tuple[EndpointReport, C
             yield row, identify_workload(row["ContainerID"], own, row["Labels"])
 
 
-def find_endpoints(report: Report, name: str) -> list[EndpointReport]:
+def find_endpoints_by_name(report: Report, name: str) -> list[EndpointReport]:
     """Return the interfaces of the container or the workload that the web UI shows as `name`, reachable hosts first."""
     members = list(endpoints_with_workloads(report))
     endpoints = [
-        row for row, member in members if name in (member.name, row["ContainerID"], row["ContainerID"][:SHORT_ID])
-    ] or [row for row, member in members if name == member.workload]
+        row
+        for row, member in members
+        if name in (member.container_name, row["ContainerID"], row["ContainerID"][:SHORT_ID])
+    ] or [row for row, member in members if name == member.workload_name]
     reachable = {peer["Name"] for peer in report["Router"]["Peers"] if peer["Reachable"]}
     return sorted(endpoints, key=lambda row: row["Peer"] not in reachable)
 
@@ -105,7 +107,9 @@ def endpoint_ips(row: EndpointReport) -> list[str]:
 def workloads_by_address(report: Report) -> dict[str, str]:
     """Return the workload of each container IP in a report."""
     return {
-        address: member.workload for row, member in endpoints_with_workloads(report) for address in endpoint_ips(row)
+        address: member.workload_name
+        for row, member in endpoints_with_workloads(report)
+        for address in endpoint_ips(row)
     }
 
 

@@ -15,8 +15,8 @@ import click
 
 from weave import __version__
 from weave.api.client import Refused
-from weave.cli.common import CommandGroup, router_option_hint, trim_argument_whitespace
-from weave.cli.removed_commands import removed_command_message, removed_command_stdout, removed_option_message
+from weave.cli.common import GroupWithSuggestions, router_option_hint, trim_argument_whitespace
+from weave.cli.removed_commands import removed_command_message, removed_command_shell_output, removed_option_message
 from weave.errors import WeaveError
 
 # heading in the help: {command: (module, attribute, summary)}
@@ -94,7 +94,7 @@ class _OneLineError(click.ClickException):
         click.echo(f"weave: {self.format_message()}", err=True, file=file)
 
 
-class LazyGroup(CommandGroup):
+class LazyGroup(GroupWithSuggestions):
     """A command group that imports each command's module only when the command runs."""
 
     def list_commands(self, ctx: click.Context) -> list[str]:  # noqa: ARG002 - click's signature
@@ -132,7 +132,7 @@ class LazyGroup(CommandGroup):
         if advice is None or ctx.resilient_parsing:
             return super().resolve_command(ctx, args)
         if not sys.stdout.isatty():
-            click.echo(removed_command_stdout(args), nl=False)
+            click.echo(removed_command_shell_output(args), nl=False)
         raise _OneLineError(advice)
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
@@ -157,7 +157,7 @@ def _command_context(root: click.Context, path: Sequence[str]) -> click.Context:
     """Return the context of a command such as `dns add`; exit with status 2 if there is no such command."""
     ctx = root
     for name in path:
-        if not isinstance(ctx.command, CommandGroup):
+        if not isinstance(ctx.command, GroupWithSuggestions):
             ctx.fail(f"`{ctx.command_path}` has no subcommands")
         ctx = click.Context(ctx.command.require_command(ctx, name), parent=ctx, info_name=name)
     return ctx

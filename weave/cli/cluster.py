@@ -11,19 +11,21 @@ from typing import TYPE_CHECKING
 import click
 
 from weave.api.client import Unreachable
-from weave.cli.common import CommandGroup, print_json, router_client, with_output_options
+from weave.cli.common import GroupWithSuggestions, print_json, router_client, with_output_options
 from weave.errors import EnvironmentFailure, LocalError, WeaveError
 
 if TYPE_CHECKING:
     from weave.api.report import Report
-    from weave.install.clusters import JoinRequest, JoinSettings
+    from weave.install.clusters import ClusterJoinRequest, JoinSettings
 
 INVITE = "weave cluster invite"
 RESTART_TIMEOUT_S = 30.0
 RESTART_POLL_S = 0.5
 
 
-@click.group(cls=CommandGroup, epilog="Example: weave cluster invite | ssh east1 weave cluster join west1 --name east")
+@click.group(
+    cls=GroupWithSuggestions, epilog="Example: weave cluster invite | ssh east1 weave cluster join west1 --name east"
+)
 def cluster() -> None:
     """Join clusters and sites into one network."""
 
@@ -119,16 +121,16 @@ def join(hosts: Sequence[str], name: str | None, ranges: str | None, save_passwo
     validate_peer_arguments(hosts, INVITE)
     report = _fetch_report_if_running()
     if report is None and ranges is None:
-        ranges = _configured_ipalloc_range(root)
+        ranges = _ipalloc_range_from_options_file(root)
     request = clusters.join_request(hosts, name, ranges, report)
     _require_password_can_be_saved(save_password, root, is_running=report is not None)
 
-    def options_of(request: "JoinRequest", network: "JoinSettings") -> dict[str, str]:
-        is_explicit = ranges is not None or request.uses_offered_range
+    def options_of(request: "ClusterJoinRequest", network: "JoinSettings") -> dict[str, str]:
+        is_explicit = ranges is not None or request.uses_inviter_offered_range
         range_option = {"--ipalloc-range": clusters.format_cluster_ranges(request.local_cluster)} if is_explicit else {}
         return range_option | clusters.cluster_options(request, network)
 
-    def validate(request: "JoinRequest", network: "JoinSettings") -> None:
+    def validate(request: "ClusterJoinRequest", network: "JoinSettings") -> None:
         if save_password is None:
             validation.check_systemd_service_options(
                 root, (), _with_local_cluster_options(root, network, options_of(request, network))
@@ -139,7 +141,7 @@ def join(hosts: Sequence[str], name: str | None, ranges: str | None, save_passwo
     request, network = clusters.redeem_invitation(request, read_invitation_token(hosts[0], INVITE), validate)
     if report is not None and (inviter := clusters.find_inviting_cluster_if_removed(report, network)) is not None:
         router_client().request_or_raise("POST", "clusters", "readmit", body={"cluster": str(inviter)})
-    if request.uses_offered_range:
+    if request.uses_inviter_offered_range:
         click.echo(
             f"weave: this cluster has the range {clusters.format_cluster_ranges(request.local_cluster)}", err=True
         )
@@ -154,7 +156,7 @@ def join(hosts: Sequence[str], name: str | None, ranges: str | None, save_passwo
         )
 
 
-def _configured_ipalloc_range(root: Path) -> str | None:
+def _ipalloc_range_from_options_file(root: Path) -> str | None:
     """Return the `--ipalloc-range` of a router that has never run; None if the options file sets no range."""
     from weave.install import files
 
@@ -167,7 +169,7 @@ def _with_local_cluster_options(root: Path, network: "JoinSettings", options: di
     """Return the network's password, with this cluster's options instead of the inviting cluster's."""
     from weave.install import files
 
-    return replace(network, options=files.network_wide_options(root) | options)
+    return replace(network, shared_options=files.network_wide_options(root) | options)
 
 
 def _fetch_report_if_running() -> "Report | None":
@@ -221,7 +223,7 @@ def _reconfigure_and_restart_service(root: Path, network: "JoinSettings", option
 
 
 def _save_password_and_print_options(
-    request: "JoinRequest", network: "JoinSettings", options: dict[str, str], path: Path
+    request: "ClusterJoinRequest", network: "JoinSettings", options: dict[str, str], path: Path
 ) -> None:
     """Save the network's password at `path`, and print the router options for the joining cluster.
 

@@ -13,7 +13,7 @@ import click
 from weave.api.client import Client, Refused
 
 if TYPE_CHECKING:
-    from weave.cli.tables import Screen
+    from weave.cli.tables import Terminal
 
 MIN_COLUMNS = 80
 """The minimum width for tables."""
@@ -64,14 +64,14 @@ def with_output_options(function: Callable[..., None]) -> Callable[..., None]:
     return command
 
 
-def detect_terminal() -> "Screen | None":
+def detect_terminal() -> "Terminal | None":
     """Return the width and colours of the terminal; None if the output is not a terminal."""
-    from weave.cli.tables import Screen
+    from weave.cli.tables import Terminal
 
     if not sys.stdout.isatty():
         return None
     is_coloured = not os.environ.get("NO_COLOR") and os.environ.get("TERM") != "dumb"
-    return Screen(max(MIN_COLUMNS, shutil.get_terminal_size().columns), is_coloured)
+    return Terminal(max(MIN_COLUMNS, shutil.get_terminal_size().columns), is_coloured)
 
 
 def suggest_similar_name(argument: str, known: Iterable[str]) -> str:
@@ -107,7 +107,7 @@ def trim_argument_whitespace(arguments: Sequence[str]) -> list[str]:
     return stripped
 
 
-class CommandGroup(click.Group):
+class GroupWithSuggestions(click.Group):
     """A group of commands with suggestions for mistyped names."""
 
     def resolve_command(

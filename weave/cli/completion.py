@@ -25,7 +25,7 @@ def complete_running_containers(ctx: click.Context, param: click.Parameter, inco
     return [word for word in list_container_and_netns_names() if word.startswith(incomplete)]
 
 
-def complete_from_report(kind: CandidateKind) -> Complete:
+def make_report_completer(kind: CandidateKind) -> Complete:
     """Return a shell completion callback that takes its candidates from the router's report.
 
     `kind` names a function in `weave.api.text.completion`, such as `host_names`.

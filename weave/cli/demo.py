@@ -24,13 +24,13 @@ def demo(as_json: bool) -> None:
     programs.add_sbin_to_path()
     programs.require_programs(programs.DEMO_PROGRAMS)
     userns.enter_temporary_namespaces()
-    from weave.lab.demo import HOSTS, PASSWORD, Step, run_demo, skipped_feature_messages
+    from weave.lab.demo import HOSTS, PASSWORD, DemoStep, run_demo, skipped_feature_messages
 
     started = time.monotonic()
     is_live = sys.stdout.isatty() and not as_json
     rewind = "\r" if is_live else ""
 
-    def report(step: Step, is_done: bool) -> None:
+    def report(step: DemoStep, is_done: bool) -> None:
         if is_live and not is_done:
             click.echo(f"  … {step.title}", nl=False)
         if as_json or not is_done:

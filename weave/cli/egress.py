@@ -5,13 +5,13 @@ from typing import TYPE_CHECKING, cast
 
 import click
 
-from weave.cli.common import CommandGroup, print_json, router_client, with_output_options
+from weave.cli.common import GroupWithSuggestions, print_json, router_client, with_output_options
 
 if TYPE_CHECKING:
     from weave.api.egress import EgressReport
 
 
-@click.group(cls=CommandGroup, epilog="Example: weave egress add 192.168.1.60 --from label:app=bank")
+@click.group(cls=GroupWithSuggestions, epilog="Example: weave egress add 192.168.1.60 --from label:app=bank")
 def egress() -> None:
     """Give outbound traffic a fixed source IP."""
 

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 import click
 
 from weave.cli import completion
-from weave.cli.common import CommandGroup, with_output_options
+from weave.cli.common import GroupWithSuggestions, with_output_options
 from weave.errors import LocalError
 
 if TYPE_CHECKING:
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 DEFAULT_HOSTS = 3
 
 
-@click.group(cls=CommandGroup)
+@click.group(cls=GroupWithSuggestions)
 @click.option(
     "--lab",
     "name",
@@ -44,7 +44,7 @@ def lab(context: click.Context, name: str) -> None:
     context.obj = name
 
 
-def _enter_lab(*, create: bool = False) -> "Lab":
+def _open_lab_in_userns(*, create: bool = False) -> "Lab":
     """Return the lab that the user selected. If the user is not root, first enter the lab's user namespace."""
     from weave.lab import programs, state, userns
     from weave.lab.lab import Lab
@@ -112,7 +112,7 @@ def up(hosts: str, options: tuple[str, ...], policy_dir: Path | None, example: b
     if example and policy_dir is not None:
         raise click.UsageError("--example has its own policy directory, and cannot be combined with --policy-dir")
     count, router_options = _parse_host_count([hosts, *options])
-    selected = _enter_lab(create=True)
+    selected = _open_lab_in_userns(create=True)
     added = selected.up(count, options=router_options)
     click.echo(f"{' '.join(added)} up" if added else f"{count} hosts are up already")
     if added and (warning := encryption_warning(router_options)):
@@ -137,7 +137,7 @@ def up(hosts: str, options: tuple[str, ...], policy_dir: Path | None, example: b
 @with_output_options
 def ls(as_json: bool) -> None:
     """List the hosts, with their routers and containers."""
-    hosts = _enter_lab().hosts()
+    hosts = _open_lab_in_userns().hosts()
     if as_json:
         click.echo(json.dumps([asdict(host) for host in hosts], indent=2))
         return
@@ -152,7 +152,7 @@ def ls(as_json: bool) -> None:
 @click.argument("words", metavar="COMMAND...", nargs=-1, required=True, type=click.UNPROCESSED)
 def exec_(place: str, words: tuple[str, ...]) -> None:
     """Run a command on a host or in a container: weave lab exec h1 -- weave status."""
-    command, environment = _enter_lab().command(place, words)
+    command, environment = _open_lab_in_userns().command(place, words)
     os.execvpe(command[0], command, environment)  # noqa: S606 - the user's command
 
 
@@ -200,14 +200,14 @@ def run(
         for option, value in options.items()
         if value
     ]
-    click.echo(" ".join(_enter_lab().run(host, name, arguments=arguments)))
+    click.echo(" ".join(_open_lab_in_userns().run(host, name, arguments=arguments)))
 
 
 @lab.command()
 @click.argument("name", shell_complete=_host_or_container_completer(containers=True))
 def rm(name: str) -> None:
     """Detach a container and remove it."""
-    _enter_lab().remove(name)
+    _open_lab_in_userns().remove(name)
 
 
 @lab.command()
@@ -215,20 +215,20 @@ def rm(name: str) -> None:
 @click.argument("b", shell_complete=_host_or_container_completer(hosts=True))
 def cut(a: str, b: str) -> None:
     """Drop all underlay packets between the hosts A and B."""
-    _enter_lab().cut(a, b)
+    _open_lab_in_userns().cut(a, b)
 
 
 @lab.command()
 def heal() -> None:
     """Restore all underlay links that `weave lab cut` has cut."""
-    _enter_lab().heal()
+    _open_lab_in_userns().heal()
 
 
 @lab.command()
 @_host_argument
 def kill(host: str) -> None:
     """Kill the router of HOST with SIGKILL. The containers keep running."""
-    _enter_lab().kill(host)
+    _open_lab_in_userns().kill(host)
 
 
 @lab.command(context_settings={"ignore_unknown_options": True})
@@ -236,7 +236,7 @@ def kill(host: str) -> None:
 @click.argument("options", nargs=-1, type=click.UNPROCESSED)
 def start(host: str, options: tuple[str, ...]) -> None:
     """Start the stopped router of HOST. OPTIONS, if given, replace all options of the router."""
-    _enter_lab().start(host, options=options or None)
+    _open_lab_in_userns().start(host, options=options or None)
 
 
 @lab.command()
@@ -245,7 +245,7 @@ def reboot(host: str) -> None:
     """Reboot HOST: its containers and kernel state are lost, its state files are kept."""
     from weave.lab.controllers import restart_controller
 
-    selected = _enter_lab()
+    selected = _open_lab_in_userns()
     selected.reboot(host)
     restart_controller(selected, host)
 
@@ -254,7 +254,7 @@ def reboot(host: str) -> None:
 @_host_argument
 def logs(host: str) -> None:
     """Print the router log of HOST."""
-    selected = _enter_lab()
+    selected = _open_lab_in_userns()
     path = selected.log_file(host)
     if not path.exists():
         raise LocalError(f"{host} has no log; `{selected.lab_command_prefix} ls` lists the hosts")

@@ -103,7 +103,7 @@ _OUTPUT_FOR_SHELL: dict[tuple[str, ...], str] = {
 """Output that makes the calling script fail. Otherwise the script would start containers outside the network."""
 
 
-def removed_command_stdout(arguments: Sequence[str]) -> str:
+def removed_command_shell_output(arguments: Sequence[str]) -> str:
     """Return the text that a removed command prints on standard output; empty for most commands.
 
     The text makes `eval $(weave env)` and `docker $(weave config)` fail, because both ignore weave's exit status.

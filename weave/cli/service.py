@@ -6,14 +6,14 @@ from typing import TYPE_CHECKING, cast
 import click
 
 from weave.cli import completion
-from weave.cli.common import CommandGroup, detect_terminal, print_json, router_client, with_output_options
+from weave.cli.common import GroupWithSuggestions, detect_terminal, print_json, router_client, with_output_options
 from weave.cli.containers.workloads import find_container_id, workload_to_selector
 
 if TYPE_CHECKING:
     from weave.api.services import ServiceReport
 
 
-@click.group(cls=CommandGroup, epilog="Example: weave service add shop 80:8080 --of web --check http:/health")
+@click.group(cls=GroupWithSuggestions, epilog="Example: weave service add shop 80:8080 --of web --check http:/health")
 def service() -> None:
     """Load-balance containers behind one IP and DNS name."""
 
@@ -25,7 +25,7 @@ def service() -> None:
     "--of",
     "members",
     metavar="WORD",
-    shell_complete=completion.complete_from_report("dns_names"),
+    shell_complete=completion.make_report_completer("dns_names"),
     help="Select the backends on all hosts: by container name (default: NAME), by workload (shop/web), or by "
     "label:app=web.",
 )
@@ -152,7 +152,7 @@ def list_services(as_json: bool) -> None:
 
 
 @service.command(epilog="Example: weave service drain shop web1")
-@click.argument("name", shell_complete=completion.complete_from_report("service_names"))
+@click.argument("name", shell_complete=completion.make_report_completer("service_names"))
 @click.argument("container")
 @click.option("--undo", is_flag=True, help="Send new connections to the backend again.")
 def drain(name: str, container: str, undo: bool) -> None:
@@ -173,7 +173,11 @@ def drain(name: str, container: str, undo: bool) -> None:
 
 @service.command(epilog="Example: weave service rm shop")
 @click.argument(
-    "names", nargs=-1, required=True, metavar="NAME...", shell_complete=completion.complete_from_report("service_names")
+    "names",
+    nargs=-1,
+    required=True,
+    metavar="NAME...",
+    shell_complete=completion.make_report_completer("service_names"),
 )
 def rm(names: Sequence[str]) -> None:
     """Remove services from all hosts. The backends keep running."""

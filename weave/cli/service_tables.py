@@ -8,7 +8,7 @@ from collections.abc import Iterator, Sequence
 from weave.api.services import CHECK_INTERVAL_S, CHECK_TIMEOUT_S, ServiceReport, duplicate_service_warnings
 from weave.api.text.ids import short_id
 from weave.api.vip import VipReport
-from weave.cli.tables import Cell, Screen
+from weave.cli.tables import Cell, Terminal
 
 _BACKEND_COLOURS = {"up": "ok", "starting": "warning", "draining": "warning"}
 _VIP_STATES = {
@@ -24,7 +24,7 @@ _VIP_STATES = {
 
 
 def render_service_tables(
-    services: Sequence[ServiceReport], vips: Sequence[VipReport], screen: Screen
+    services: Sequence[ServiceReport], vips: Sequence[VipReport], screen: Terminal
 ) -> Iterator[str]:
     """Yield the lines of three tables: the services, their backends, and the state of each host for each VIP."""
     if services:
@@ -40,7 +40,7 @@ def render_service_tables(
         yield from screen.wrap_paragraph(text)
 
 
-def _render_services(services: Sequence[ServiceReport], screen: Screen) -> Iterator[str]:
+def _render_services(services: Sequence[ServiceReport], screen: Terminal) -> Iterator[str]:
     yield from screen.render_table(
         ("SERVICE", "SERVICE IP", "PORTS", "SELECTOR", "HEALTH CHECK", "UP"),
         [
@@ -56,11 +56,11 @@ def _render_services(services: Sequence[ServiceReport], screen: Screen) -> Itera
         ],
     )
     for row in services:
-        if options := _non_default_options(row):
+        if options := _non_default_service_options(row):
             yield from screen.wrap_paragraph(f"options of {row['Name']}: {' '.join(options)}", "  ")
 
 
-def _non_default_options(service: ServiceReport) -> list[str]:
+def _non_default_service_options(service: ServiceReport) -> list[str]:
     """Return the non-default options of `weave service add` that are not shown in a table column."""
     values = (
         ("host", service.get("CheckHost", ""), ""),
@@ -73,7 +73,7 @@ def _non_default_options(service: ServiceReport) -> list[str]:
     ]
 
 
-def _render_backends(services: Sequence[ServiceReport], screen: Screen) -> list[str]:
+def _render_backends(services: Sequence[ServiceReport], screen: Terminal) -> list[str]:
     rows = [
         (
             row["Name"],
@@ -94,7 +94,7 @@ def _render_backends(services: Sequence[ServiceReport], screen: Screen) -> list[
     )
 
 
-def _render_vips(vips: Sequence[VipReport], screen: Screen) -> Iterator[str]:
+def _render_vips(vips: Sequence[VipReport], screen: Terminal) -> Iterator[str]:
     rows = [
         (vip, host)
         for vip in vips

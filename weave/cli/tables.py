@@ -25,15 +25,15 @@ Value = str | Cell
 
 
 @dataclass(frozen=True, slots=True)
-class Screen:
+class Terminal:
     """The width and the colour support of a terminal."""
 
     width: int = 80
-    is_coloured: bool = False
+    supports_colour: bool = False
 
     def colourise(self, text: str, colour: str) -> str:
         """Return the text in the given colour, or unchanged if the terminal does not support colours."""
-        return f"\x1b[{COLOURS[colour]}m{text}\x1b[0m" if self.is_coloured and colour and text else text
+        return f"\x1b[{COLOURS[colour]}m{text}\x1b[0m" if self.supports_colour and colour and text else text
 
     def render_table(self, headings: Sequence[str], rows: Sequence[Sequence[Value]]) -> list[str]:
         """Return the lines of a table, without empty columns."""
@@ -66,7 +66,7 @@ class Screen:
         return wrap(text, self.width, subsequent_indent=indent, break_long_words=False, break_on_hyphens=False)
 
 
-UNLIMITED_SCREEN = Screen(sys.maxsize)
+UNLIMITED_SCREEN = Terminal(sys.maxsize)
 """For output that is not a terminal: no colours, and no truncated cells."""
 
 

@@ -67,11 +67,11 @@ class PodmanNetwork:
     is_internal: bool
     is_ipv6_enabled: bool
     is_from_compose: bool
-    is_legacy: bool
+    is_from_earlier_release: bool
     """Whether an earlier release created the network. Its containers keep weave DNS as their name server."""
     has_default_route: bool
     has_dns: bool
-    appends_network_to_aliases: bool
+    qualifies_dns_aliases: bool
     """Whether aliases in the common subnet are registered as `ALIAS.NETWORK`."""
 
 
@@ -81,7 +81,7 @@ class SetupRequest:
 
     network: PodmanNetwork
     container_name: str
-    default_hostname: str
+    short_container_id: str
     aliases: tuple[str, ...]
     static_ips: tuple[IPAddress, ...]
     mac: str
@@ -90,10 +90,10 @@ class SetupRequest:
 
     def list_dns_names(self, is_isolated: bool) -> list[str]:
         """Return the container's DNS names without the domain. `is_isolated` means a dedicated subnet."""
-        aliases = [alias for alias in self.aliases if alias != self.default_hostname]
-        if self.network.appends_network_to_aliases and not is_isolated:
+        aliases = [alias for alias in self.aliases if alias != self.short_container_id]
+        if self.network.qualifies_dns_aliases and not is_isolated:
             aliases = [f"{alias.removesuffix('.')}.{self.network.name}" for alias in aliases]
-        return [self.container_name, self.default_hostname, *aliases] if self.network.has_dns else []
+        return [self.container_name, self.short_container_id, *aliases] if self.network.has_dns else []
 
 
 def parse_setup_request(request: JsonFields) -> SetupRequest:
@@ -106,7 +106,7 @@ def parse_setup_request(request: JsonFields) -> SetupRequest:
     return SetupRequest(
         network=network,
         container_name=request.get_string("container_name"),
-        default_hostname=request.get_string("container_id")[:SHORT_ID_CHARACTERS],
+        short_container_id=request.get_string("container_id")[:SHORT_ID_CHARACTERS],
         aliases=options.get_strings("aliases"),
         static_ips=tuple(map(parse_address, options.get_strings("static_ips"))),
         mac=options.get_string("static_mac"),
@@ -151,10 +151,10 @@ def _parse_network(definition: JsonFields, *, is_legacy: bool) -> PodmanNetwork:
         is_internal=is_internal,
         is_ipv6_enabled=definition.get_bool("ipv6_enabled") is True,
         is_from_compose=is_from_compose,
-        is_legacy=is_legacy,
+        is_from_earlier_release=is_legacy,
         has_default_route=wants_default_route and not is_internal,
         has_dns=not definition.get_object("ipam_options").has(NO_DNS_OPTION),
-        appends_network_to_aliases=_parse_choice(options, NAMES, (GLOBAL, SCOPED)) == SCOPED,
+        qualifies_dns_aliases=_parse_choice(options, NAMES, (GLOBAL, SCOPED)) == SCOPED,
     )
 
 

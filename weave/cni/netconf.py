@@ -93,7 +93,7 @@ class NetConf:
     is_gateway: bool | None = None
     is_default_gateway: bool | None = None
     ip_masq: bool | None = None
-    registers_pod_names: bool = False
+    registers_pod_dns_names: bool = False
     """Register `POD.NAMESPACE.` under the weave domain."""
     uses_weave_dns: bool = False
     """Make the runtime configure weave DNS as the container's resolver."""
@@ -159,7 +159,7 @@ def _read_netconf(data: bytes) -> NetConf:
         is_gateway=top.get_bool("isGateway"),
         is_default_gateway=top.get_bool("isDefaultGateway"),
         ip_masq=top.get_bool("ipMasq"),
-        registers_pod_names=top.get_bool("podNames") is True,
+        registers_pod_dns_names=top.get_bool("podNames") is True,
         uses_weave_dns=top.get_bool("weaveDNS") is True,
         ipam=ipam,
         dns=_read_runtime_dns(runtime.get_object("dns")).with_defaults(read_dns_settings(top.get_object("dns"))),

@@ -105,7 +105,7 @@ def pod_dns_name(call: CniCall, host: RouterCniSettings) -> str | None:
     pod = call.cni_args.get("K8S_POD_NAME")
     namespace = call.cni_args.get("K8S_POD_NAMESPACE")
     pod = pod or call.cni_args.get("NERDCTL_CNI_DHCP_HOSTNAME")
-    if not call.conf.registers_pod_names or not pod or not host.dns_domain:
+    if not call.conf.registers_pod_dns_names or not pod or not host.dns_domain:
         return None
     return qualify_name(f"{pod}.{namespace}" if namespace else pod, host.dns_domain)
 

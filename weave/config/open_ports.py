@@ -11,7 +11,7 @@ DNS_PORT = 53
 def required_inbound_ports(settings: Settings) -> tuple[RequiredInboundPort, ...]:
     """Return the ports and protocols that this host's firewall must accept from containers and other hosts."""
     names = [
-        RequiredInboundPort(protocol, DNS_PORT, is_inbound_from_containers=True)
+        RequiredInboundPort(protocol, DNS_PORT, is_used_by_containers=True)
         for protocol in ("udp", "tcp")
         if not settings.no_dns
     ]

@@ -92,13 +92,13 @@ class Settings:
     """Whether the initial host count is the default: the number of peer arguments plus this host."""
     ipalloc_range: tuple[IPNetwork, ...]
     """One range, or an IPv4 and an IPv6 range in this order. If empty, this router manages no addresses."""
-    is_explicit_range: bool
+    is_explicit_ipalloc_range: bool
     """Whether the operator set the IPAM range. An explicit range may overlap host routes; the default range may not."""
     ipalloc_default_subnet: tuple[IPNetwork, ...]
     """One subnet for each range, in the same order. The default is the whole range."""
     cluster: Cluster | None
     """The local cluster; None without `--cluster-name`."""
-    is_explicit_cluster: bool
+    is_explicit_cluster_name: bool
     """Whether `--cluster-name` is set. It overrides the name from `weave cluster name`."""
     network_range: tuple[IPNetwork, ...]
     """The ranges that contain the IPAM ranges of all joined clusters."""
@@ -190,12 +190,12 @@ def parse_settings(argv: Sequence[str], environ: Mapping[str, str]) -> Settings:
         previous_passwords=tuple(
             _read_password_file(path) for path in given.accept_password_file if path.endswith(".previous")
         ),
-        trusted_subnets=_deduplicate_and_limit(_parse_subnets(given.trusted_subnets), "--trusted-subnets"),
+        trusted_subnets=_deduplicate_and_check_count(_parse_subnets(given.trusted_subnets), "--trusted-subnets"),
         direct_subnets=_parse_direct_subnets(given.direct_subnets, ranges),
         host=_parse_unicast_address(given.host, "--host") if given.host else None,
         port=_check_port(given.port, "--port"),
         vxlan_port=_check_vxlan_port(given.vxlan_port, given.port),
-        advertise_address=_deduplicate_and_limit(
+        advertise_address=_deduplicate_and_check_count(
             map(_parse_advertise_address, given.advertise_address), "--advertise-address"
         ),
         no_discovery=given.no_discovery,
@@ -203,10 +203,10 @@ def parse_settings(argv: Sequence[str], environ: Mapping[str, str]) -> Settings:
         ipalloc_init=_parse_ipalloc_init(given.ipalloc_init, len(set(given.peers))),
         is_default_ipalloc_init=(given.ipalloc_init or "consensus") == "consensus",
         ipalloc_range=ranges,
-        is_explicit_range=given.ipalloc_range is not None,
+        is_explicit_ipalloc_range=given.ipalloc_range is not None,
         ipalloc_default_subnet=_parse_default_subnets(given.ipalloc_default_subnet or "", ranges),
         cluster=cluster,
-        is_explicit_cluster=cluster is not None,
+        is_explicit_cluster_name=cluster is not None,
         network_range=network,
         cluster_peer=parse_cluster_peers(given.cluster_peer, cluster, given.port),
         no_dns=given.no_dns,
@@ -280,7 +280,7 @@ def _parse_dns_addresses(args: argparse.Namespace, ranges: Sequence[IPNetwork]) 
 
 
 def _parse_direct_subnets(text: str, ranges: Sequence[IPNetwork]) -> tuple[IPNetwork, ...]:
-    subnets = _deduplicate_and_limit(_parse_subnets(text), "--direct-subnets")
+    subnets = _deduplicate_and_check_count(_parse_subnets(text), "--direct-subnets")
     if subnets and not ranges:
         raise LocalError(
             "--direct-subnets needs an --ipalloc-range: direct routing applies only to traffic within that range"
@@ -501,7 +501,7 @@ def _parse_advertise_address(text: str) -> IPAddress:
     return address
 
 
-def _deduplicate_and_limit(values: Iterable[T], option: str) -> tuple[T, ...]:
+def _deduplicate_and_check_count(values: Iterable[T], option: str) -> tuple[T, ...]:
     """Deduplicate an option's IPs or subnets; raise `LocalError` if more than `MAX_ADDRESSES` remain."""
     unique = tuple(dict.fromkeys(values))
     if len(unique) > MAX_ADDRESSES:

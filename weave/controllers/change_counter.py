@@ -6,7 +6,7 @@ A client passes the last generation that it received, so it also notices a chang
 import trio
 
 
-class ChangeCounter:
+class GenerationCounter:
     """A generation counter that long-polling clients can wait on."""
 
     def __init__(self, first: int) -> None:

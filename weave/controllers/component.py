@@ -59,7 +59,7 @@ class Component:
     metrics: Callable[[], Iterable[Metric]] = tuple
     warnings: Callable[[], Iterable[Finding]] = tuple
     """The warnings that `weave status` and `weave check` show."""
-    findings: Callable[[], Iterable[Finding]] = tuple
+    check_only_findings: Callable[[], Iterable[Finding]] = tuple
     """The findings that `weave check` shows in addition to the warnings."""
     virtual_servers: Callable[[], Iterable[VirtualServer]] = tuple
     """The service IPs and VIPs that `weave check` probes."""
@@ -150,9 +150,9 @@ class ComponentRegistry:
             unique.setdefault(warning.text, warning)
         return list(unique.values())
 
-    def findings(self) -> list[Finding]:
+    def check_only_findings(self) -> list[Finding]:
         """Return the findings of all components for `weave check`."""
-        return [finding for component in self.components for finding in component.findings()]
+        return [finding for component in self.components for finding in component.check_only_findings()]
 
     def virtual_servers(self) -> list[VirtualServer]:
         """Return the service IPs and VIPs of all components."""

@@ -1,4 +1,4 @@
-"""Write the state file: `WriteErrorTrackingStore` reports errors, `BackgroundWriter` writes in the background.
+"""Write the state file: `WriteErrorTrackingStore` reports errors, `BackgroundStoreWriter` writes in the background.
 
 A full or read-only disk fails only the requests that write. Running containers keep their network.
 """
@@ -19,7 +19,7 @@ MAX_BACKOFF_S = 2.0
 """Queued rows are lost in a crash, so they are written soon after the disk has space again."""
 
 
-class BackgroundWriter:
+class BackgroundStoreWriter:
     """Writes gossip entries to the state file in the background.
 
     The queue keeps only the latest change of each row, so its size is bounded by the number of gossip entries. Rows

@@ -88,7 +88,7 @@ class LwwMap(PerPeerMap[K, VersionedValue[V]]):
     def __init__(self, is_conflict: Callable[[V, V], bool] = lambda _winner, _loser: False) -> None:
         """Report the loser of two concurrent writes as a conflict if `is_conflict(winner, loser)` is true."""
         super().__init__()
-        self._is_conflict = is_conflict
+        self._do_values_conflict = is_conflict
 
     def winning_write(self, key: K) -> Write[V] | None:
         """Return the entry for a key that wins under last-writer-wins, and the peer that wrote it."""
@@ -120,7 +120,7 @@ class LwwMap(PerPeerMap[K, VersionedValue[V]]):
         return {
             peer: value
             for peer, value in self.highest_version_values(key).items()
-            if winner is not None and value is not None and self._is_conflict(winner, value)
+            if winner is not None and value is not None and self._do_values_conflict(winner, value)
         }
 
     def is_obsolete(self, key: K, peer: PeerName) -> bool:
@@ -133,7 +133,7 @@ class LwwMap(PerPeerMap[K, VersionedValue[V]]):
             return peer not in self.conflicting_values(key)
         return entries[peer].value is None and len(entries) == 1
 
-    def ties_with_tombstone(self, key: K, peer: PeerName) -> bool:
+    def won_tie_against_tombstone(self, key: K, peer: PeerName) -> bool:
         """Return whether a peer's value was written concurrently with a deletion, and won the tie-break.
 
         The peer must then republish the value with a higher version, because older routers break the tie differently

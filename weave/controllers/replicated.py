@@ -132,7 +132,7 @@ class ReplicatedMap(GossipTable[K, VersionedValue[V]]):
             for key in self._lww_map.published_by(self._local_peer):
                 if self._lww_map.is_obsolete(key, self._local_peer):
                     self.publish(key, None)
-                elif self._lww_map.ties_with_tombstone(key, self._local_peer):
+                elif self._lww_map.won_tie_against_tombstone(key, self._local_peer):
                     await self._write(key, self._lww_map.get(key))
 
     async def _write(self, key: K, value: V | None, above_version: int = 0) -> None:

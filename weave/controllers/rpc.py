@@ -73,7 +73,7 @@ class RpcChannel:
     def __init__(
         self, mesh: MeshService | MultiClusterMeshView, kind: str, handler: Handler, concurrency: int = MAX_CONCURRENT
     ) -> None:
-        self.rejection_counts: Counter[str] = Counter()
+        self.dropped_message_counts: Counter[str] = Counter()
         self._mesh = mesh
         self._message_kind = kind
         self._handler = handler
@@ -100,7 +100,7 @@ class RpcChannel:
             body = expect_map(unpack(payload, max_bytes=MAX_BYTES), f"a message of kind {self._message_kind}")
             number = expect_int(body.get("q", body.get("a")), "a number")
         except RemoteError:
-            self.rejection_counts[f"malformed {self._message_kind}"] += 1
+            self.dropped_message_counts[f"malformed {self._message_kind}"] += 1
             return
         try:
             if "q" in body:
@@ -108,7 +108,7 @@ class RpcChannel:
             elif (peer, number) in self._pending_calls:
                 self._pending_calls[peer, number].send_nowait(body)
         except trio.WouldBlock:
-            self.rejection_counts[f"too many questions of kind {self._message_kind}"] += 1
+            self.dropped_message_counts[f"too many questions of kind {self._message_kind}"] += 1
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Handle the requests of other routers until cancelled."""
@@ -124,9 +124,9 @@ class RpcChannel:
             response = await self._handler(request)
             self._mesh.send(peer, self._message_kind, pack({**response, "a": expect_int(request["q"], "a number")}))
         except WireError:
-            self.rejection_counts[f"malformed {self._message_kind}"] += 1
+            self.dropped_message_counts[f"malformed {self._message_kind}"] += 1
         except Exception:  # a supervisor: an error in a diagnosis must not end the router
-            self.rejection_counts[f"failed {self._message_kind}"] += 1
+            self.dropped_message_counts[f"failed {self._message_kind}"] += 1
             log.exception("cannot handle the RPC request of a peer", extra=fields(kind=self._message_kind, peer=peer))
         finally:
             slots.release()

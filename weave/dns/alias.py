@@ -21,7 +21,7 @@ class CnameQuery:
     """A client's query for an alias (CNAME), and the alias's target."""
 
     query: Query
-    max_bytes: int
+    max_reply_bytes: int
     """The size of the largest reply that the client accepts."""
     target: bytes
     """The CNAME target, in wire format."""
@@ -67,7 +67,7 @@ class CnameQuery:
                     encode_record(self.target, self.query.qtype, ttl, upstream_reply.data[at + _RDATA_AFTER_TTL : end])
                 )
         return encode_reply(
-            self.query, Reply(upstream_reply.rcode, is_authoritative=True, answers=answers), self.max_bytes
+            self.query, Reply(upstream_reply.rcode, is_authoritative=True, answers=answers), self.max_reply_bytes
         )
 
     @property

@@ -50,7 +50,7 @@ class ContainerDnsView:
             return None
         name = query.lower_case_name
         if name[-1] == ARPA:
-            return self._reverse_reply(query, name)
+            return self._reverse_lookup_reply(query, name)
         clusterset = self._record_store.clusterset
         if clusterset is not None and COMMON in networks and name[-len(clusterset.apex) :] == clusterset.apex:
             return self._clusterset_reply(query, self._record_store.lookup(name, query.qtype))
@@ -100,7 +100,7 @@ class ContainerDnsView:
             query, self._positive_reply(replace(result, rdatas=result.rdatas[turn:] + result.rdatas[:turn]))
         )
 
-    def _reverse_reply(self, query: Query, name: Labels) -> bytes | None:
+    def _reverse_lookup_reply(self, query: Query, name: Labels) -> bytes | None:
         """Return the reply to a reverse (PTR) query; None if there is no record for the address."""
         result = self._record_store.lookup(name, query.qtype)
         return self._encode(query, self._positive_reply(result)) if result.outcome is LookupOutcome.RECORDS else None

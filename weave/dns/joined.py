@@ -86,7 +86,7 @@ class JoinedClusterRecords:
                 if not self._subtree_entry_counts[name[depth:]]:
                     del self._subtree_entry_counts[name[depth:]]
 
-    def exists(self, name: Labels) -> bool:
+    def has_name_or_subdomain(self, name: Labels) -> bool:
         """Return whether the name or one of its subdomains is registered, even on an unreachable host."""
         return name in self._entries_by_name or name in self._subtree_entry_counts
 
@@ -103,7 +103,7 @@ class JoinedClusterRecords:
             if entry.container == SERVICE or entry.fqdn not in services
         ]
 
-    def registered_addresses(self, fqdn: str) -> list[IPAddress]:
+    def resolve_including_unreachable(self, fqdn: str) -> list[IPAddress]:
         """Return the addresses of a plain or qualified name, including those on unreachable hosts."""
         return [entry.address for _, entry in self._entries_at(labels_of(fqdn))] if is_valid_fqdn(fqdn) else []
 

@@ -54,7 +54,7 @@ class DnsListener:
         """The error message while DNS cannot be served at this address; otherwise None."""
         self._address = address
         self._port = port
-        self._serve = serve
+        self._serve_sockets = serve
         self._on_error_changed = on_problem
         self._sockets: ListenSockets | None = None
         self._consecutive_failures = 0
@@ -99,7 +99,7 @@ class DnsListener:
             self.bind()
             return
         try:
-            await self._serve(self._sockets)
+            await self._serve_sockets(self._sockets)
         except* OSError as group:
             self._close()
             self._record_failure(first_error(group))

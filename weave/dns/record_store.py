@@ -121,10 +121,10 @@ class RecordStore:
         """Returns whether a restarted router is still waiting for the names of other hosts or of joined clusters."""
         self.is_outdated = QueryHook[[], bool]()
         """Returns whether answers may be wrong until the first sync, because the state file was restored or lost."""
-        self._local_cluster_suffix: Labels = (cluster_name.encode(), *self.apex)
+        self._local_cluster_dns_suffix: Labels = (cluster_name.encode(), *self.apex)
         """The suffix of the local cluster's qualified names. Without a cluster name, no name has this suffix."""
         self._local_peer = me
-        self._reverse_zone_ranges = tuple(sorted(ranges, key=lambda net: (net.version, net)))
+        self._reverse_zone_cidrs = tuple(sorted(ranges, key=lambda net: (net.version, net)))
         self._server_addresses: tuple[IPAddress, ...] = ()
         self._reachable_peers: frozenset[PeerName] = frozenset((me,))
         self._recently_reachable_peers: frozenset[PeerName] = frozenset()
@@ -303,7 +303,7 @@ class RecordStore:
             results = [self._lookup_kubernetes(labels_of(full), rtype) for rtype in (rtypes.A, rtypes.AAAA)]
             if results[0].outcome is not LookupOutcome.FOREIGN:
                 return [ip_address(rdata) for result in results if result.rtype in _LOOPBACK for rdata in result.rdatas]
-        if self._local_cluster_suffix[0] and not f"{fqdn.strip().lower().rstrip('.')}.".endswith(f".{self.domain}"):
+        if self._local_cluster_dns_suffix[0] and not f"{fqdn.strip().lower().rstrip('.')}.".endswith(f".{self.domain}"):
             fqdn = f"{fqdn.strip().rstrip('.')}.{self.domain}"  # `db.east`: the domain is optional
         try:
             name = labels_of(qualify_name(fqdn, self.domain))
@@ -365,8 +365,8 @@ class RecordStore:
 
         Return None if the DNS name does not include the local cluster's name.
         """
-        length = len(self._local_cluster_suffix)
-        return name[:-length] + self.apex if name[-length:] == self._local_cluster_suffix else None
+        length = len(self._local_cluster_dns_suffix)
+        return name[:-length] + self.apex if name[-length:] == self._local_cluster_dns_suffix else None
 
     def names(self, address: IPAddress) -> list[str]:
         """Return the sorted DNS names that resolve to an address."""
@@ -409,7 +409,7 @@ class RecordStore:
         return FOREIGN
 
     def _containing_range(self, network: IPNetwork) -> IPNetwork | None:
-        for served in self._reverse_zone_ranges:
+        for served in self._reverse_zone_cidrs:
             inside = served.version == network.version and network.prefixlen >= served.prefixlen
             if inside and network.network_address in served:
                 return served
@@ -425,7 +425,7 @@ class RecordStore:
         exists = (
             name == zone
             or bool(sets)
-            or self.joined.exists(name)
+            or self.joined.has_name_or_subdomain(name)
             or any(
                 self._has_non_isolated_address(variant) or variant in self._subtree_entry_counts
                 for variant in (name, self._strip_cluster_name(name))

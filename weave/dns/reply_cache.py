@@ -54,12 +54,14 @@ class NativeReplyCache:
         self._table_memory = mmap.mmap(-1, ctypes.c_uint32.in_dll(library, "table_bytes").value)
         self._table_header = _TableHeader.from_buffer(self._table_memory)
         self._table_pointer = ctypes.addressof(self._table_header)
-        self._hit_counter_indexes: dict[Kind, int] = {}
+        self._hit_index_by_qtype_and_rcode: dict[Kind, int] = {}
 
     @property
     def hits(self) -> Counter[Kind]:
         """Return the number of cache hits, by query type and response code."""
-        return Counter({kind: self._table_header.hits[index] for kind, index in self._hit_counter_indexes.items()})
+        return Counter(
+            {kind: self._table_header.hits[index] for kind, index in self._hit_index_by_qtype_and_rcode.items()}
+        )
 
     def set_client_acl(self, networks: Sequence[IPNetwork]) -> None:
         """Set the client ACL of the C reply cache.
@@ -75,7 +77,7 @@ class NativeReplyCache:
         """Cache the encoded replies to a query. The cache serves them round-robin."""
         if len(query) > MAX_CACHED_QUERY_BYTES or max(map(len, replies)) > EDNS_UDP_BYTES:
             return  # the library does not check this
-        index = self._hit_counter_indexes.setdefault(kind, len(self._hit_counter_indexes))
+        index = self._hit_index_by_qtype_and_rcode.setdefault(kind, len(self._hit_index_by_qtype_and_rcode))
         ends = (ctypes.c_uint16 * len(replies))(*accumulate(map(len, replies)))
         self._library.put_replies(
             self._table_pointer, query, len(query), name_bytes, b"".join(replies), ends, len(replies), index, expires_at

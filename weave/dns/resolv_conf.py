@@ -23,7 +23,7 @@ class UpstreamServers:
         self.servers: tuple[str, ...] = ()
         self._configured_servers: tuple[str, ...] = ()
         self._local_addresses: frozenset[str] = frozenset()
-        self._penalised_until: dict[str, float] = {}
+        self._deprioritised_until: dict[str, float] = {}
 
     def set_servers(self, configured: Sequence[str]) -> bool:
         """Replace the list of servers; return whether that changed the server list."""
@@ -37,19 +37,19 @@ class UpstreamServers:
 
     def query_order(self, now: float) -> list[str]:
         """Return the servers in the order in which to query them: as listed, but with recently failed servers last."""
-        return sorted(self.servers, key=lambda server: self._penalised_until.get(server, now) > now)
+        return sorted(self.servers, key=lambda server: self._deprioritised_until.get(server, now) > now)
 
     def mark_failed(self, server: str, now: float) -> None:
         """Mark an upstream server as recently failed."""
-        self._penalised_until[server] = now + PENALTY_S
+        self._deprioritised_until[server] = now + PENALTY_S
 
     def mark_succeeded(self, server: str) -> None:
         """Clear an upstream server's failure mark."""
-        self._penalised_until.pop(server, None)
+        self._deprioritised_until.pop(server, None)
 
     def _update_servers(self) -> bool:
         before = self.servers
         self.servers = tuple(server for server in self._configured_servers if server not in self._local_addresses)
-        kept = {server: until for server, until in self._penalised_until.items() if server in self.servers}
-        self._penalised_until = kept
+        kept = {server: until for server, until in self._deprioritised_until.items() if server in self.servers}
+        self._deprioritised_until = kept
         return self.servers != before

@@ -54,7 +54,7 @@ class ForwardedQuery:
     """A query to forward to the upstream servers."""
 
     query: Query
-    max_bytes: int
+    max_reply_bytes: int
     """The size of the largest reply that the client accepts."""
     cname_query: CnameQuery | None = None
     """The client's original query, if `query` is for a CNAME target."""
@@ -91,13 +91,13 @@ class Responder:
         Call `flush_cache_if_stale` first.
         """
         self._record_store = record_store
-        self._cached_store_generation = record_store.generation
+        self._store_generation_at_last_flush = record_store.generation
         self._reply_cache: dict[bytes, RoundRobinReplies] = {}
         self._reply_cache_bytes = 0
         self._client_acl: tuple[IPNetwork, ...] = ()
         self._allowed_source_cache: set[str] = set()
         self._query_counts: Counter[tuple[str, str]] = Counter()
-        self._hits_of_flushed_replies = 0
+        self._cache_hits_before_last_flush = 0
         self._round_robin_offset = 0
         self.ignored_message_counts: Counter[str] = Counter()
         """Number of messages that got no reply, by reason."""
@@ -112,7 +112,7 @@ class Responder:
 
     def flush_cache_if_stale(self) -> None:
         """Flush the cache of encoded replies if any DNS record has changed."""
-        if self._cached_store_generation != self._record_store.generation:
+        if self._store_generation_at_last_flush != self._record_store.generation:
             self._flush_reply_cache()
 
     def handle_datagram(self, data: bytes, source: str) -> bytes | ForwardedQuery | None:
@@ -145,7 +145,7 @@ class Responder:
         """Return how many queries were answered from the cache of encoded replies."""
         return (
             self._native_cache_hits.total()
-            + self._hits_of_flushed_replies
+            + self._cache_hits_before_last_flush
             + sum(cached.hits for cached in self._reply_cache.values())
         )
 
@@ -214,17 +214,17 @@ class Responder:
         target = self._lookup(alias.target_query) if alias.needs_target_records else None
         while target is not None and target.rtype == rtypes.CNAME:
             if len(alias.intermediate_names) == MAX_ALIASES:
-                return self._encode_and_count(alias.query, Reply(rtypes.SERVFAIL), alias.max_bytes)
+                return self._encode_and_count(alias.query, Reply(rtypes.SERVFAIL), alias.max_reply_bytes)
             alias = alias.with_next_target(target.rdatas[0])
             target = self._lookup(alias.target_query)
         if target is not None and target.outcome is LookupOutcome.FOREIGN:
             return ForwardedQuery(alias.target_query, MAX_TCP_BYTES, alias)
         if target is not None and target.outcome is LookupOutcome.SERVFAIL:
-            return self._encode_and_count(alias.query, Reply(rtypes.SERVFAIL), alias.max_bytes)
+            return self._encode_and_count(alias.query, Reply(rtypes.SERVFAIL), alias.max_reply_bytes)
         answers = alias.cname_records
         if target is not None and target.outcome is LookupOutcome.RECORDS:
             answers += [encode_record(alias.target, target.rtype, alias.ttl, rdata) for rdata in target.rdatas]
-        return self._encode_and_count(alias.query, Reply(is_authoritative=True, answers=answers), alias.max_bytes)
+        return self._encode_and_count(alias.query, Reply(is_authoritative=True, answers=answers), alias.max_reply_bytes)
 
     def _authoritative_reply(self, result: LookupResult, rotation: int) -> Reply:
         """Return the authoritative reply, with its records rotated round-robin by `rotation`."""
@@ -296,9 +296,9 @@ class Responder:
     def _flush_reply_cache(self) -> None:
         for cached in self._reply_cache.values():
             self._query_counts[cached.kind] += cached.hits
-            self._hits_of_flushed_replies += cached.hits
+            self._cache_hits_before_last_flush += cached.hits
         self._reply_cache.clear()
         self._reply_cache_bytes = 0
         if self.native_cache is not None:
             self.native_cache.flush()
-        self._cached_store_generation = self._record_store.generation
+        self._store_generation_at_last_flush = self._record_store.generation

@@ -125,7 +125,7 @@ class DnsServer:
         totals["ignored"] = self._responder.ignored_message_counts.total()
         totals["refused_entries"] = self._record_store.refused.total()
         totals["upstream_latency_ms"] = int(self._forwarder.total_latency_s * 1000)
-        totals.update(self._forwarder.upstream_counters)
+        totals.update(self._forwarder.query_counts_by_metric)
         totals["upstream_cached"] += self._responder.upstream_cache_hits
         totals.update({f"dropped_{what}": number for what, number in self._drop_counts.items()})
         return dict(sorted(totals.items()))
@@ -189,7 +189,7 @@ class DnsServer:
             udp.answer_queued_queries()
 
     def _forward_datagram(self, nursery: trio.Nursery, forward: ForwardedQuery, data: bytes, send: SendReply) -> None:
-        known = self._forwarder.cached_reply(forward.query, forward.max_bytes)
+        known = self._forwarder.cached_reply(forward.query, forward.max_reply_bytes)
         if known is not None:
             reply = forward.build_client_reply(known[0])
             self._responder.cache_forwarded_reply(forward, data, reply, expires_at=known[1])
@@ -203,13 +203,13 @@ class DnsServer:
 
     async def _resolve_and_send_udp(self, forward: ForwardedQuery, send: SendReply) -> None:
         try:
-            send(forward.build_client_reply(await self._forwarder.resolve(forward.query, forward.max_bytes)))
+            send(forward.build_client_reply(await self._forwarder.resolve(forward.query, forward.max_reply_bytes)))
         finally:
             self._pending_forward_count -= 1
 
     async def _resolve(self, forward: ForwardedQuery) -> bytes:
-        known = self._forwarder.cached_reply(forward.query, forward.max_bytes)
-        reply = known[0] if known is not None else await self._forwarder.resolve(forward.query, forward.max_bytes)
+        known = self._forwarder.cached_reply(forward.query, forward.max_reply_bytes)
+        reply = known[0] if known is not None else await self._forwarder.resolve(forward.query, forward.max_reply_bytes)
         return forward.build_client_reply(reply)
 
     def _report_listen_error(self, address: IPAddress, problem: str | None) -> None:

@@ -63,21 +63,21 @@ class TcpListener:
                 elif isinstance(reply, bytes):
                     await connection.send(reply)
                 else:
-                    await connection.pipeline_slots.acquire()
+                    await connection.pipelined_query_limiter.acquire()
                     nursery.start_soon(self._forward, reply, connection)
 
     async def _forward(self, forward: ForwardedQuery, connection: "_Connection") -> None:
         try:
             await connection.send(await self._resolve_upstream(forward))
         finally:
-            connection.pipeline_slots.release()
+            connection.pipelined_query_limiter.release()
 
 
 class _Connection:
     """A client's TCP connection, framed as length-prefixed DNS messages."""
 
     def __init__(self, stream: trio.SocketStream) -> None:
-        self.pipeline_slots = trio.Semaphore(MAX_TCP_PIPELINED)
+        self.pipelined_query_limiter = trio.Semaphore(MAX_TCP_PIPELINED)
         self._stream = stream
         self._buffer = bytearray()
         self._send_lock = trio.Lock()

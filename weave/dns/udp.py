@@ -37,14 +37,14 @@ class UdpListener:
         """Answer until cancelled; raise `OSError` if the socket fails."""
         while True:
             await trio.lowlevel.wait_readable(self._sock)
-            self._drain()
+            self._answer_query_batch()
 
     def answer_queued_queries(self) -> None:
         """Answer the queued queries just before the socket is closed, so that their clients do not time out."""
         with suppress(OSError):
-            self._drain()
+            self._answer_query_batch()
 
-    def _drain(self) -> None:
+    def _answer_query_batch(self) -> None:
         """Answer the queued datagrams, up to a limit. Replies that cannot be sent at once are dropped and counted."""
         bursts = self._batch
         respond = self._responder.handle_datagram

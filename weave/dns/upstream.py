@@ -63,7 +63,7 @@ class Forwarder:
     """The forwarder to this host's upstream DNS servers. `run` must be running while `resolve` is used."""
 
     def __init__(self, resolv_conf: Path, rng: Random, *, port: int = 53) -> None:
-        self.upstream_counters: Counter[str] = Counter()
+        self.query_counts_by_metric: Counter[str] = Counter()
         self.total_latency_s = 0.0
         """The total latency of all answered upstream queries."""
         self._resolv_conf_path = resolv_conf
@@ -101,25 +101,25 @@ class Forwarder:
         known = self._cache.get(build_upstream_query(query).key, now)
         if known is None:
             return None
-        self.upstream_counters["upstream_cached"] += 1
+        self.query_counts_by_metric["upstream_cached"] += 1
         reply, age_s = known
         return build_client_reply(query, reply, max_bytes, int(age_s)), now + 1 - age_s % 1
 
     async def resolve(self, query: Query, max_bytes: int) -> bytes:
         """Return the reply to a query; SERVFAIL if no server answers in time."""
         if query.qtype in (A, AAAA):
-            self.upstream_counters["upstream_address_queries"] += 1
+            self.query_counts_by_metric["upstream_address_queries"] += 1
         outgoing = build_upstream_query(query)
         pending = self._pending_queries.get(outgoing.key)
         if pending is None:
             if len(self._pending_queries) >= self._max_pending_queries():
-                self.upstream_counters["upstream_overload"] += 1
+                self.query_counts_by_metric["upstream_overload"] += 1
                 return build_servfail(query)
             assert self._nursery is not None
             pending = self._pending_queries[outgoing.key] = _PendingQuery()
             self._nursery.start_soon(self._resolve_upstream, outgoing, pending)
         else:
-            self.upstream_counters["upstream_coalesced"] += 1
+            self.query_counts_by_metric["upstream_coalesced"] += 1
         await pending.done.wait()
         return build_servfail(query) if pending.reply is None else build_client_reply(query, pending.reply, max_bytes)
 
@@ -133,7 +133,7 @@ class Forwarder:
     async def _resolve_upstream(self, outgoing: UpstreamQuery, pending: _PendingQuery) -> None:
         """Resolve one query upstream on behalf of all waiting clients."""
         started = trio.current_time()
-        self.upstream_counters["upstream_asked"] += 1
+        self.query_counts_by_metric["upstream_asked"] += 1
         try:
             with trio.move_on_after(UPSTREAM_DEADLINE_S):
                 await self._query_staggered(outgoing, pending)
@@ -141,9 +141,9 @@ class Forwarder:
             del self._pending_queries[outgoing.key]
             pending.done.set()
         if pending.reply is None:
-            self.upstream_counters["upstream_failed"] += 1
+            self.query_counts_by_metric["upstream_failed"] += 1
             return
-        self.upstream_counters["upstream_answered"] += 1
+        self.query_counts_by_metric["upstream_answered"] += 1
         self.total_latency_s += trio.current_time() - started
         self._cache.put(outgoing.key, pending.reply, trio.current_time())
 
@@ -179,9 +179,9 @@ class Forwarder:
         except (OSError, BadReply) as exc:
             log.debug("upstream failed", extra=fields(server=server, error=exc))
             if is_out_of_resources(exc):
-                self.upstream_counters["upstream_overload"] += 1
+                self.query_counts_by_metric["upstream_overload"] += 1
             else:
-                self.upstream_counters["upstream_errors"] += 1
+                self.query_counts_by_metric["upstream_errors"] += 1
                 self._servers.mark_failed(server, trio.current_time())
         else:
             if reply.is_final_answer or pending.reply is None:
@@ -219,7 +219,7 @@ class Forwarder:
                 data = await sock.recv(MAX_TCP_BYTES)
                 if is_reply_to(data, outgoing, query_id):
                     return parse_reply(data, outgoing)
-                self.upstream_counters["upstream_mismatched"] += 1
+                self.query_counts_by_metric["upstream_mismatched"] += 1
 
     async def _query_tcp(self, server: str, outgoing: UpstreamQuery, *, with_edns: bool) -> UpstreamReply:
         query_id = self._rng.getrandbits(16)

@@ -21,7 +21,7 @@ from weave.system.text_files import replace_file
 from weave.wire import Plain
 
 __all__ = [
-    "JoinRequest",
+    "ClusterJoinRequest",
     "JoinSettings",
     "check_joined_cluster_options",
     "cluster_options",
@@ -46,7 +46,7 @@ _SAME_IN_ALL_CLUSTERS = {
 
 
 @dataclass(frozen=True, slots=True)
-class JoinRequest:
+class ClusterJoinRequest:
     """The cluster that asks to join, and the hosts through which it joins."""
 
     local_cluster: Cluster
@@ -59,15 +59,17 @@ class JoinRequest:
     """The peer name of the local router; empty if the router is not running."""
     cluster_id: str = ""
     """The cluster's ID, if the cluster has joined before and may need a new password."""
-    uses_offered_range: bool = False
+    uses_inviter_offered_range: bool = False
     """Whether this is a new site, which takes the range that the inviting host offers."""
 
 
-Validator = Callable[[JoinRequest, JoinSettings], None]
+Validator = Callable[[ClusterJoinRequest, JoinSettings], None]
 """Raises `LocalError` if the router would refuse the options that result from a join."""
 
 
-def join_request(hosts: Sequence[str], name: str | None, ranges: str | None, report: Report | None) -> JoinRequest:
+def join_request(
+    hosts: Sequence[str], name: str | None, ranges: str | None, report: Report | None
+) -> ClusterJoinRequest:
     """Build the request to join a network from the command's arguments and the local router's status report.
 
     `report` is None if the router is not running. Raise `LocalError` if the arguments are invalid, incomplete, or
@@ -85,11 +87,11 @@ def join_request(hosts: Sequence[str], name: str | None, ranges: str | None, rep
     cluster = Cluster(check_cluster_name(name), () if ranges is None else parse_ranges(ranges))
     peers = parse_cluster_peers(",".join(hosts), cluster, DEFAULT_CONTROL_PORT)
     if report is None:
-        return JoinRequest(cluster, peers, uses_offered_range=ranges is None)
+        return ClusterJoinRequest(cluster, peers, uses_inviter_offered_range=ranges is None)
     if ranges is not None:
         require_ranges(cluster.ranges, report)
-    return JoinRequest(
-        replace(cluster, ranges=cluster.ranges or _used_ranges(report)),
+    return ClusterJoinRequest(
+        replace(cluster, ranges=cluster.ranges or _ipam_ranges_in_use(report)),
         peers,
         rows[0]["Version"] if rows else 0,
         report["Router"]["Encryption"],
@@ -105,7 +107,7 @@ def parse_ranges(text: str) -> tuple[IPNetwork, ...]:
 
 def require_ranges(ranges: Sequence[IPNetwork], report: Report) -> None:
     """Raise `LocalError` unless `ranges` include the ranges that the running router uses."""
-    used = _used_ranges(report)
+    used = _ipam_ranges_in_use(report)
     if not set(ranges).issuperset(used):
         raise LocalError(
             f"this cluster uses the range {','.join(map(str, used))}; to change the range, run "
@@ -113,17 +115,19 @@ def require_ranges(ranges: Sequence[IPNetwork], report: Report) -> None:
         )
 
 
-def _used_ranges(report: Report) -> tuple[IPNetwork, ...]:
+def _ipam_ranges_in_use(report: Report) -> tuple[IPNetwork, ...]:
     return tuple(parse_network(ring["Range"]) for ring in (report["IPAM"], report["IPAM6"]) if ring is not None)
 
 
-def redeem_invitation(request: JoinRequest, token: str, validate: Validator) -> tuple[JoinRequest, JoinSettings]:
+def redeem_invitation(
+    request: ClusterJoinRequest, token: str, validate: Validator
+) -> tuple[ClusterJoinRequest, JoinSettings]:
     """Redeem the invitation token, which registers this cluster; return the final request and the network's settings.
 
     If `validate` raises `LocalError` for the inviting host's options, or if either host refuses the handshake, the
     token stays valid.
     """
-    if request.uses_offered_range:
+    if request.uses_inviter_offered_range:
         request, network = _redeem_with_offered_range(request, token, validate)
     else:
         network = _fetch_settings(request, token, validate)
@@ -138,9 +142,9 @@ def redeem_invitation(request: JoinRequest, token: str, validate: Validator) -> 
 
 
 def _redeem_with_offered_range(
-    request: JoinRequest, token: str, validate: Validator, attempts: int = RANGE_ATTEMPTS
-) -> tuple[JoinRequest, JoinSettings]:
-    cluster = replace(request.local_cluster, ranges=_offered_ranges(request.peer_hosts[0], token))
+    request: ClusterJoinRequest, token: str, validate: Validator, attempts: int = RANGE_ATTEMPTS
+) -> tuple[ClusterJoinRequest, JoinSettings]:
+    cluster = replace(request.local_cluster, ranges=_fetch_offered_ipam_ranges(request.peer_hosts[0], token))
     request = replace(request, local_cluster=cluster)
     try:
         return request, _fetch_settings(request, token, validate)
@@ -153,7 +157,7 @@ def _redeem_with_offered_range(
     return _redeem_with_offered_range(request, token, validate, attempts - 1)
 
 
-def _fetch_settings(request: JoinRequest, token: str, validate: Validator) -> JoinSettings:
+def _fetch_settings(request: ClusterJoinRequest, token: str, validate: Validator) -> JoinSettings:
     def check(hello: Hello) -> RefusalReason | None:
         if CLUSTER not in hello.features:
             return RefusalReason.NO_CLUSTER
@@ -169,7 +173,7 @@ def _fetch_settings(request: JoinRequest, token: str, validate: Validator) -> Jo
     return joining.fetch_settings(request.peer_hosts[0], token, features, check)
 
 
-def _offered_ranges(host: str, token: str) -> tuple[IPNetwork, ...]:
+def _fetch_offered_ipam_ranges(host: str, token: str) -> tuple[IPNetwork, ...]:
     """Return the free ranges in the inviting host's hello. The handshake is cancelled, so the token stays valid."""
     offer = joining.fetch_hello(host, token).features.get(FREE_RANGES)
     if not isinstance(offer, str):
@@ -182,7 +186,7 @@ def _offered_ranges(host: str, token: str) -> tuple[IPNetwork, ...]:
     return parse_ranges(offer)
 
 
-def check_joined_cluster_options(request: JoinRequest, network: JoinSettings) -> None:
+def check_joined_cluster_options(request: ClusterJoinRequest, network: JoinSettings) -> None:
     """Raise `LocalError` if a router that is not a systemd service would refuse the options of the joined cluster."""
     options = {"--ipalloc-range": format_cluster_ranges(request.local_cluster), **cluster_options(request, network)}
     validation.check_no_host_network_overlap(
@@ -199,22 +203,22 @@ def format_cluster_ranges(cluster: Cluster) -> str:
 
 def find_inviting_cluster_if_removed(report: Report, network: JoinSettings) -> Cluster | None:
     """Return the inviting cluster if the local router lists its name as having left; otherwise None."""
-    name = network.options.get("--cluster-name")
+    name = network.shared_options.get("--cluster-name")
     if not any(row["Name"] == name and row["State"] == LEFT and "ID" in row for row in report.get("Clusters", ())):
         return None
-    return parse_settings([f"{option}={value}" for option, value in network.options.items()], {}).cluster
+    return parse_settings([f"{option}={value}" for option, value in network.shared_options.items()], {}).cluster
 
 
-def cluster_options(request: JoinRequest, network: JoinSettings) -> dict[str, str]:
+def cluster_options(request: ClusterJoinRequest, network: JoinSettings) -> dict[str, str]:
     """Return the options that every router of the joining cluster needs.
 
     Raise `LocalError` if the inviting host sent no `--network-range`.
     """
-    if "--network-range" not in network.options:
+    if "--network-range" not in network.shared_options:
         raise LocalError(f"{request.peer_hosts[0]} sent no --network-range; restart its router with that option")
     return {
         "--cluster-name": request.local_cluster.name,
-        "--network-range": network.options["--network-range"],
+        "--network-range": network.shared_options["--network-range"],
         "--cluster-peer": ",".join(request.peer_hosts),
     }
 
@@ -224,7 +228,8 @@ def option_mismatch_warnings(local_options: Mapping[str, str], network: JoinSett
     return [
         f"the other cluster uses {name} {wanted}; unless this cluster does too, {consequence}"
         for name, (default, consequence) in _SAME_IN_ALL_CLUSTERS.items()
-        if (wanted := network.options.get(name, default)).rstrip(".") != local_options.get(name, default).rstrip(".")
+        if (wanted := network.shared_options.get(name, default)).rstrip(".")
+        != local_options.get(name, default).rstrip(".")
     ]
 
 

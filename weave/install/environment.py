@@ -96,7 +96,7 @@ def apply_join_settings(text: str, network: "JoinSettings") -> str:
     """Return the options file's text, with the password and network-wide options of the network being joined."""
     kept = list(without_options(read_variable(text, OPTIONS), {*SHARED_OPTIONS, "--password", "--password-file"}))
     password = [PASSWORD_OPTION] if network.password else []
-    arguments = [*password, *kept, *(f"{name}={value}" for name, value in network.options.items())]
+    arguments = [*password, *kept, *(f"{name}={value}" for name, value in network.shared_options.items())]
     return text if arguments == read_variable(text, OPTIONS) else set_variable(text, OPTIONS, arguments)
 
 
@@ -201,7 +201,7 @@ def options_for_reset(text: str) -> dict[str, str]:
         return {}
 
 
-def is_unedited(text: str, template: str) -> bool:
+def matches_options_template(text: str, template: str) -> bool:
     """Return whether the options file equals its template, except for the values that `weave install` sets."""
     return _parse_peers_and_options(text) == _parse_peers_and_options(template)
 

@@ -29,11 +29,11 @@ from weave.install.layout import (
     UNIT_DIRECTORY,
     UNITS,
     FileToInstall,
-    Package,
+    PackageLayout,
     package_files,
     render_password_file,
 )
-from weave.install.requirements import check_platform, check_selinux
+from weave.install.requirements import check_platform, check_selinux_allows_exec
 from weave.system import router_command as starting
 from weave.system.text_files import decode_text, read_file, replace_file
 
@@ -50,13 +50,13 @@ SELINUX = Path("/sys/fs/selinux/enforce")
 """This file contains 1 if SELinux is enforcing."""
 
 
-def installed_package() -> Package:
+def installed_package() -> PackageLayout:
     """Return the directories in which weave's executables and data files are installed."""
-    return Package(Path(sysconfig.get_path("scripts")), Path(sysconfig.get_path("data")) / "share")
+    return PackageLayout(Path(sysconfig.get_path("scripts")), Path(sysconfig.get_path("data")) / "share")
 
 
 def install(
-    package: Package,
+    package: PackageLayout,
     root: Path,
     peers: Sequence[str],
     network: "JoinSettings | None" = None,
@@ -91,7 +91,7 @@ def install(
 def _password_to_be_overwritten(root: Path, network: "JoinSettings | None") -> str:
     """Return this host's current password if joining a cluster would overwrite it; otherwise an empty string."""
     path = _path_under_root(root, PASSWORD)
-    if network is None or not network.password or "--cluster-name" not in network.options or not path.exists():
+    if network is None or not network.password or "--cluster-name" not in network.shared_options or not path.exists():
         return ""
     current = decode_text(path.read_bytes()).partition("\n")[0].strip()
     return "" if current == network.password else current
@@ -111,10 +111,10 @@ def can_reconfigure_router(root: Path, *, is_running: bool) -> bool:
     return os.access(path, os.W_OK) and passwords in ({}, {"--password-file": str(PASSWORD)})
 
 
-def check_service_can_start(package: Package) -> None:
+def check_service_can_start(package: PackageLayout) -> None:
     """Raise `EnvironmentFailure` if the service could not start on this host."""
     check_platform()
-    check_selinux(
+    check_selinux_allows_exec(
         (package.programs_dir / "weave", Path(sys.executable).resolve()),
         has_selinux=SELINUX.exists() and SELINUX.read_text(encoding="ascii").strip() == "1",
     )
@@ -126,7 +126,7 @@ def router_arguments(root: Path) -> list[str]:
     return [*environment.read_variable(text, environment.OPTIONS), *environment.read_variable(text, environment.PEERS)]
 
 
-def lacks_password(root: Path) -> bool:
+def is_password_file_missing(root: Path) -> bool:
     """Return whether the router's options refer to the password file, but that file does not exist."""
     return environment.PASSWORD_OPTION in router_arguments(root) and not _path_under_root(root, PASSWORD).exists()
 
@@ -157,7 +157,7 @@ def systemd_service_state() -> str:
     ).stdout.strip()
 
 
-def uninstall_files(package: Package, root: Path) -> Iterator[str]:
+def uninstall_files(package: PackageLayout, root: Path) -> Iterator[str]:
     """Stop the services and remove the installed files, except edited files; yield a status line per file."""
     if has_systemd(root):
         _systemctl("disable", "--now", *UNITS)
@@ -176,7 +176,7 @@ def uninstall_files(package: Package, root: Path) -> Iterator[str]:
                     path,
                     is_unmodified=GENERATED_MARKER in text
                     if place != ENVIRONMENT
-                    else environment.is_unedited(text, _read_template("weave.env")),
+                    else environment.matches_options_template(text, _read_template("weave.env")),
                 )
         if not (_path_under_root(root, STATE) / "weave.db").exists():
             (_path_under_root(root, STATE) / "router.log").unlink(missing_ok=True)
@@ -194,7 +194,7 @@ def state_file_path(root: Path) -> Path:
     return _path_under_root(root, Path("/", directory, "weave.db"))
 
 
-def reset_command(package: Package, root: Path) -> str | None:
+def build_reset_command(package: PackageLayout, root: Path) -> str | None:
     """Return the command that removes the state of this host's router; None if there is no state."""
     options = environment.options_for_reset(_read_options_file(root))
     if not state_file_path(root).exists():
@@ -214,7 +214,7 @@ def _read_template(name: str) -> str:
 
 def _read_options_file(root: Path) -> str:
     """Return the text of the options file, or its template if it does not exist yet."""
-    return read_options(root)[0] if is_installed(root) else _read_template("weave.env")
+    return read_repaired_options(root)[0] if is_installed(root) else _read_template("weave.env")
 
 
 def is_installed(root: Path) -> bool:
@@ -222,7 +222,7 @@ def is_installed(root: Path) -> bool:
     return _path_under_root(root, ENVIRONMENT).exists()
 
 
-def read_options(root: Path) -> tuple[str, list[str]]:
+def read_repaired_options(root: Path) -> tuple[str, list[str]]:
     """Return the text of the options file as its author meant it, and a message for each part that systemd misreads."""
     with _translating_os_errors("read"):
         data = read_file(_path_under_root(root, ENVIRONMENT), MAX_OPTIONS_BYTES)
@@ -256,7 +256,7 @@ def _updated_options_text(
     return text if network is None else environment.apply_join_settings(text, network)
 
 
-def _list_files_to_install(package: Package) -> list[FileToInstall]:
+def _list_files_to_install(package: PackageLayout) -> list[FileToInstall]:
     """Return the files to install. Skip symlinks whose target is missing, such as man pages in a source checkout."""
     files = package_files(package, {name: _read_template(name) for name in UNITS})
     return [file for file in files if file.symlink_target is None or file.symlink_target.exists()]

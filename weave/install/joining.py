@@ -22,7 +22,7 @@ from weave.mesh.handshake.preamble import PROTOCOL_MAX, PROTOCOL_MIN
 from weave.mesh.handshake.reasons import RefusalReason
 from weave.mesh.identity import SEED_BYTES, Identity
 from weave.mesh.invitations import JOIN_PREVIEW, JOINING_PEER, MAX_SETTINGS_BYTES, JoinSettings, find_token, token_psk
-from weave.mesh.link import LinkClosed, run_handshake
+from weave.mesh.link import ConnectionClosed, run_handshake
 from weave.mesh.sockets import connect
 from weave.wire import Plain
 
@@ -102,7 +102,7 @@ async def _request_settings(
 
     try:
         async with await connect(key) as stream:
-            established = await run_handshake(stream, _token_handshake(token, features or {}, authorize))
+            established = await run_handshake(stream, _build_invitation_handshake(token, features or {}, authorize))
             message = await _receive_settings(stream, established)
             own = parse_host_ip(join_host_port(*stream.socket.getsockname()[:2]))
         settings = JoinSettings.decode(message)
@@ -120,14 +120,14 @@ async def _request_settings(
                 f"`{invite}` on that host again"
             ) from exc
         raise LocalError(f"cannot join through {host}: {exc}") from exc
-    except (LinkClosed, RemoteError) as exc:
+    except (ConnectionClosed, RemoteError) as exc:
         raise LocalError(
             f"cannot join through {host}: {exc}; check that its router is running and reachable, and "
             f"that firewalls allow TCP port {split_address(key)[1]} to {split_address(key)[0]}"
         ) from exc
 
 
-def _token_handshake(token: str, features: Mapping[str, Plain], check: Check) -> Handshake:
+def _build_invitation_handshake(token: str, features: Mapping[str, Plain], check: Check) -> Handshake:
     """Return a handshake with ephemeral keys, because the host has no identity key until its router first starts."""
     identity = Identity.from_seed(secrets.token_bytes(SEED_BYTES))
     hello = Hello(
@@ -162,5 +162,5 @@ async def _receive_settings(stream: trio.SocketStream, established: HandshakeRes
             data = await stream.receive_some(MAX_SETTINGS_BYTES)
             received += len(data)
             if not data:
-                raise LinkClosed("the peer closed the connection; another host may have used the same token")
-    raise LinkClosed("the peer's response to the join request is incomplete")
+                raise ConnectionClosed("the peer closed the connection; another host may have used the same token")
+    raise ConnectionClosed("the peer's response to the join request is incomplete")

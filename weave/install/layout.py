@@ -53,7 +53,7 @@ class FileToInstall:
 
 
 @dataclass(frozen=True, slots=True)
-class Package:
+class PackageLayout:
     """The directories of an installed package."""
 
     programs_dir: Path
@@ -70,7 +70,7 @@ def render_password_file(password: str, comment: str = GENERATED_MARKER) -> str:
     return f"{password}\n{comment}\n"
 
 
-def package_files(package: Package, units: dict[str, str]) -> Iterator[FileToInstall]:
+def package_files(package: PackageLayout, units: dict[str, str]) -> Iterator[FileToInstall]:
     """Yield the files and symlinks that `weave install` creates. `units` has the systemd unit templates."""
     if package.is_debian_package:
         return

@@ -21,14 +21,14 @@ _FIX = (
 class NetworkMembership:
     """The network that this host belongs to."""
 
-    peers: frozenset[str]
+    known_peer_names: frozenset[str]
     """The peer names of the network's known hosts."""
     local_peer: str = ""
     """The peer name of the local router; empty if the router is not running."""
 
     def require_same_network(self, peer: str, host: str) -> None:
         """Raise `LocalError` unless `peer`, the router at the address `host`, belongs to this host's network."""
-        if peer not in self.peers:
+        if peer not in self.known_peer_names:
             raise LocalError(
                 f"this host belongs to another network than {host}, so nothing was changed; to leave "
                 f"the current network, {_FIX}"

@@ -24,7 +24,7 @@ def check_platform() -> None:
     """Raise `EnvironmentFailure` if weave does not support this host's architecture or kernel."""
     host = os.uname()
     check_architecture(host.machine, 8 * struct.calcsize("P"))
-    check_kernel(host.release)
+    check_kernel_version(host.release)
 
 
 def check_architecture(machine: str, pointer_bits: int) -> None:
@@ -36,7 +36,7 @@ def check_architecture(machine: str, pointer_bits: int) -> None:
         )
 
 
-def check_sqlite(sqlite: tuple[int, ...]) -> None:
+def check_sqlite_version(sqlite: tuple[int, ...]) -> None:
     """Raise `EnvironmentFailure` if Python's SQLite is too old."""
     if sqlite < MIN_SQLITE:
         raise EnvironmentFailure(
@@ -46,7 +46,7 @@ def check_sqlite(sqlite: tuple[int, ...]) -> None:
         )
 
 
-def check_kernel(kernel: str) -> None:
+def check_kernel_version(kernel: str) -> None:
     """Raise `EnvironmentFailure` if the kernel (as in `uname -r`) is too old."""
     release = re.match(r"(\d+)\.(\d+)", kernel)
     if release is not None and (int(release[1]), int(release[2])) < MIN_KERNEL:
@@ -55,7 +55,7 @@ def check_kernel(kernel: str) -> None:
         )
 
 
-def check_selinux(programs: Iterable[Path], *, has_selinux: bool) -> None:
+def check_selinux_allows_exec(programs: Iterable[Path], *, has_selinux: bool) -> None:
     """Raise `EnvironmentFailure` if SELinux prevents systemd from starting these programs in a home directory."""
     for program in programs:
         if has_selinux and program.parts[1:2] in HOMES:

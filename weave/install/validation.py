@@ -66,7 +66,7 @@ def check_no_host_network_overlap(settings: Settings, *, is_new_range: bool, is_
     with Netlink() as netlink:
         addresses = inspection.host_addresses(netlink, devices)
         if is_new_range:
-            if not settings.is_explicit_range:
+            if not settings.is_explicit_ipalloc_range:
                 first_start.check_no_route_overlap(
                     settings.ipalloc_range,
                     lambda range_: inspection.overlapping_routes(netlink, range_, settings.bridge),

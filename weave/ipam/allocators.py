@@ -25,9 +25,9 @@ class Allocators:
     def __init__(self, services: Mapping[int, IpamService], before_request: Callable[[], None] = lambda: None) -> None:
         """Combine one allocator per address family. The first allocator is the default."""
         assert services, "at least one range is needed"
-        self._services = dict(services)
-        self._primary_service = next(iter(self._services.values()))
-        self._before_request = before_request
+        self._ipam_by_ip_version = dict(services)
+        self._primary_ipam = next(iter(self._ipam_by_ip_version.values()))
+        self._pre_request_hook = before_request
 
     @classmethod
     def for_ranges(
@@ -63,7 +63,7 @@ class Allocators:
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Run all allocators until cancelled; signal readiness once every allocator has loaded its stored state."""
         async with trio.open_nursery() as nursery:
-            for service in self._services.values():
+            for service in self._ipam_by_ip_version.values():
                 await nursery.start(service.run)
             task_status.started()
 
@@ -78,8 +78,10 @@ class Allocators:
 
     def reserve(self, ident: str, subnet: IPNetwork | None = None) -> Reservation:
         """Start allocating an IP; the caller may configure the IP locally before the allocation is written to disk."""
-        self._before_request()
-        return (self._primary_service if subnet is None else self._service_for(subnet.version)).reserve(ident, subnet)
+        self._pre_request_hook()
+        return (self._primary_ipam if subnet is None else self._ipam_for_ip_version(subnet.version)).reserve(
+            ident, subnet
+        )
 
     async def claim(self, ident: str, interface: IPInterface) -> None:
         """Allocate one specific address to `ident`; raise `AddressTaken` if it is in use; may block forever."""
@@ -87,44 +89,48 @@ class Allocators:
 
     def reserve_specific_ip(self, ident: str, interface: IPInterface) -> Reservation:
         """Start allocating a specific IP; the caller may configure the IP before the allocation is written to disk."""
-        self._before_request()
-        return self._service_for(interface.version).reserve_specific_address(ident, interface)
+        self._pre_request_hook()
+        return self._ipam_for_ip_version(interface.version).reserve_specific_address(ident, interface)
 
     async def release(self, ident: str, address: IPAddress | None = None) -> None:
         """Release one or all addresses of `ident`; raise `AddressNotHeld` if the address is not allocated to it."""
         if address is not None:
-            await self._services.get(address.version, self._primary_service).release(ident, address)
+            await self._ipam_by_ip_version.get(address.version, self._primary_ipam).release(ident, address)
             return
-        for service in self._services.values():
+        for service in self._ipam_by_ip_version.values():
             await service.release(ident)
 
     async def prime(self) -> None:
         """Wait until the peers have agreed how to divide every IPAM range; may block forever."""
-        for service in self._services.values():
+        for service in self._ipam_by_ip_version.values():
             await service.prime()
 
     async def take_over_ranges(self, peer: PeerName) -> int:
         """Take over the IPv4 and IPv6 address ranges of a dead peer; return the number of addresses."""
         owning = [
-            service for service in self._services.values() if any(owner.peer == peer for owner in service.view().owners)
+            service
+            for service in self._ipam_by_ip_version.values()
+            if any(owner.peer == peer for owner in service.view().owners)
         ]
-        return sum([await service.take_over_ranges(peer) for service in owning or [self._primary_service]])
+        return sum([await service.take_over_ranges(peer) for service in owning or [self._primary_ipam]])
 
     async def hand_over(self) -> int:
         """Hand this peer's address ranges over to other peers before leaving; return the number of addresses."""
-        return sum([await service.hand_over() for service in self._services.values()])
+        return sum([await service.hand_over() for service in self._ipam_by_ip_version.values()])
 
     def lookup(self, ident: str, subnet: IPNetwork | None = None) -> list[IPInterface]:
         """Return the addresses of `ident`, in one subnet or all."""
         services = (
-            self._services.values() if subnet is None else [self._services.get(subnet.version, self._primary_service)]
+            self._ipam_by_ip_version.values()
+            if subnet is None
+            else [self._ipam_by_ip_version.get(subnet.version, self._primary_ipam)]
         )
         return [address for service in services for address in service.lookup(ident, subnet)]
 
     def owned(self) -> dict[str, list[IPInterface]]:
         """Return all addresses allocated on this host, keyed by ident (usually a container id)."""
         by_owner: dict[str, list[IPInterface]] = {}
-        for service in self._services.values():
+        for service in self._ipam_by_ip_version.values():
             for owner_id, addresses in service.owned().items():
                 by_owner.setdefault(owner_id, []).extend(addresses)
         return by_owner
@@ -133,19 +139,19 @@ class Allocators:
         """Return the CIDR blocks that this peer owns, in all address families."""
         return [
             block
-            for service in self._services.values()
+            for service in self._ipam_by_ip_version.values()
             if service.core is not None
             for block in service.core.owned_blocks()
         ]
 
     def views(self) -> list[IpamView]:
         """Return a snapshot of each allocator for status reports."""
-        return [service.view() for service in self._services.values()]
+        return [service.view() for service in self._ipam_by_ip_version.values()]
 
     def refused(self) -> Counter[str]:
         """Return how many IPAM messages and gossip entries from other peers were rejected, by reason."""
         counts: Counter[str] = Counter()
-        for service in self._services.values():
+        for service in self._ipam_by_ip_version.values():
             if service.core is not None:
                 counts += service.core.refused
         return counts
@@ -154,54 +160,54 @@ class Allocators:
 
     def gossip_entries_changed(self, changes: Sequence[tuple[PeerName, bytes, bytes | None]]) -> None:
         """Process changed entries of the gossip channel `ipam`."""
-        for service in self._services.values():
+        for service in self._ipam_by_ip_version.values():
             service.gossip_entries_changed(changes)
 
     def handle_unicast(self, source: PeerName, payload: bytes) -> None:
         """Process a unicast message of kind `ipam`."""
-        for service in self._services.values():
+        for service in self._ipam_by_ip_version.values():
             service.handle_message(source, payload)
 
     def peers_changed(self, reachable: frozenset[PeerName], nicknames: Mapping[PeerName, str]) -> None:
         """Update the set of reachable peers and the nicknames of all known peers."""
-        for service in self._services.values():
+        for service in self._ipam_by_ip_version.values():
             service.peers_changed(reachable, nicknames)
 
     def configured_peers_changed(self, targets: frozenset[PeerName]) -> None:
         """Update the set of peers that the operator configured this peer to connect to."""
-        for service in self._services.values():
+        for service in self._ipam_by_ip_version.values():
             service.targets_changed(targets)
 
     def set_exclusions(self, networks: Collection[IPNetwork], fixed: Collection[IPAddress]) -> None:
         """Exclude the subnets of isolated networks and the static IPs from automatic allocation."""
-        for service in self._services.values():
+        for service in self._ipam_by_ip_version.values():
             service.set_exclusions(networks, fixed)
 
     def assume_standalone(self) -> None:
         """Record that no peers are configured, so that allocation need not wait to sync the IPAM ring at startup."""
-        for service in self._services.values():
+        for service in self._ipam_by_ip_version.values():
             service.assume_standalone()
 
     def set_remotely_used_addresses(self, announced: Sequence[tuple[IPAddress, frozenset[PeerName]]]) -> None:
         """Record the addresses that remote peers announce as in use, and exclude them from allocation."""
-        for family, service in self._services.items():
+        for family, service in self._ipam_by_ip_version.items():
             local = [(int(address), peers) for address, peers in announced if address.version == family]
             if local:
                 service.record_remotely_used_ips(local)
 
     def resync(self) -> None:
         """Suspend allocation until the ring is synced with another peer; call this after a system suspend."""
-        for service in self._services.values():
+        for service in self._ipam_by_ip_version.values():
             service.resync()
 
     def mark_state_outdated(self, in_use: Sequence[IPAddress]) -> None:
         """Mark the state file as stale. `in_use` lists the IPs that other peers report as in use on this host."""
-        for family, service in self._services.items():
+        for family, service in self._ipam_by_ip_version.items():
             service.mark_state_file_stale([int(address) for address in in_use if address.version == family])
 
     def set_clone_running(self, has_clone: bool) -> None:
         """Set whether a clone (another machine with this peer's key) is running; a clone suspends allocation."""
-        for service in self._services.values():
+        for service in self._ipam_by_ip_version.values():
             service.set_clone_running(has_clone)
 
     # The names of earlier releases.
@@ -210,8 +216,8 @@ class Allocators:
     keep_apart = set_exclusions
     expect_nobody = assume_standalone
 
-    def _service_for(self, family: int) -> IpamService:
-        service = self._services.get(family)
+    def _ipam_for_ip_version(self, family: int) -> IpamService:
+        service = self._ipam_by_ip_version.get(family)
         if service is None:
             raise LocalError(f"this router manages no IPv{family} addresses; add such a range to --ipalloc-range")
         return service

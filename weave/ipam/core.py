@@ -28,7 +28,7 @@ from weave.ipam.encoding.entries import (
     RangeEntry,
     RingTiebreakEntry,
 )
-from weave.ipam.encoding.rows import RowCodec
+from weave.ipam.encoding.rows import IpamRowCodec
 from weave.ipam.limits import (
     CLONE_DETECTION_S,
     CLONE_SUSPECT_HOLD_S,
@@ -68,7 +68,7 @@ class IpamCore(IpamStatus):
         """Create the allocator. `is_copied` marks a state file that was restored or cloned, and so may be stale."""
         address_range = AllocationRange(range_)
         space = AddressPool()
-        self._row_codec = RowCodec(address_range)
+        self._row_codec = IpamRowCodec(address_range)
         state = self._row_codec.read(stored)
         for address, allocation in state.allocations:
             space.allocate(address, allocation)
@@ -88,7 +88,7 @@ class IpamCore(IpamStatus):
         self._key_codec = GossipKeyCodec(address_range)
         self._ranges_received_before_ring: dict[tuple[PeerName, AddressBlock], RangeEntry] = {}
         """Ranges that peers published before this peer had a ring."""
-        self._has_seen_peers = False
+        self._was_any_peer_reachable = False
         """Whether any other peer was reachable since the start."""
         self._ring_member: RingMember | None = None
         if state.initial_allocation is not None:
@@ -106,7 +106,7 @@ class IpamCore(IpamStatus):
         if self.space.is_state_file_cloned:
             # an address that is released here may still be in use on the original host
             for address, _ in self.space.allocations():
-                self.space.mark_possibly_used(address, address + 1, now + CLONE_SUSPECT_HOLD_S)
+                self.space.exclude_from_auto_allocation(address, address + 1, now + CLONE_SUSPECT_HOLD_S)
         if self._ring_member is not None:
             self._ring_member.resume_after_restart(now)
         return self._collect_effects(now)
@@ -119,7 +119,7 @@ class IpamCore(IpamStatus):
         """
         self.space.mark_shared_with_clone()
         for address in self.address_range.addresses_in_range(in_use):
-            self.space.mark_possibly_used(address, address + 1, now + CLONE_SUSPECT_HOLD_S)
+            self.space.exclude_from_auto_allocation(address, address + 1, now + CLONE_SUSPECT_HOLD_S)
         return self.resync(now, CLONE_DETECTION_S)
 
     def resync(self, now: float, settle_s: float = 0.0) -> list[Effect]:
@@ -128,7 +128,9 @@ class IpamCore(IpamStatus):
         Call this after a system suspend, during which another peer may have taken over this peer's address ranges. The
         sync lasts at least `settle_s`, so that gossip can converge.
         """
-        if self._ring_member is not None and (self._has_seen_peers or self._ring_member.ownership.has_other_owners()):
+        if self._ring_member is not None and (
+            self._was_any_peer_reachable or self._ring_member.ownership.has_other_owners()
+        ):
             self.startup_sync.start(now, STALE_SYNC_TIMEOUT_S, settle_s)
         return self._collect_effects(now)
 
@@ -139,7 +141,7 @@ class IpamCore(IpamStatus):
         self.has_clone = has_clone
         if has_clone:
             self.space.mark_shared_with_clone()
-            self.address_requests.fail_pending(CLONED)
+            self.address_requests.fail_pending_requests(CLONED)
             return self._collect_effects(now)
         return self.resync(now)
 
@@ -182,8 +184,8 @@ class IpamCore(IpamStatus):
         """Return whether this peer may currently allocate addresses and grant space."""
         return self._ring_member is not None and self._ring_member.may_allocate()
 
-    def _awaited_peers(self) -> set[PeerName]:
-        return set() if self._ring_member is None else self._ring_member.space_requester.awaited_peers()
+    def _peers_yet_to_reply(self) -> set[PeerName]:
+        return set() if self._ring_member is None else self._ring_member.space_requester.peers_yet_to_reply()
 
     # --- requests ----------------------------------------------------------------------------------------------------
 
@@ -299,11 +301,11 @@ class IpamCore(IpamStatus):
         self.bootstrap.paxos.reschedule_ballot(now)
         if self._ring_member is not None:
             self._ring_member.peers_became_reachable(self.reachable - before, now)
-            if self.reachable and not before and self._has_seen_peers and self._ring_member.ring_peers():
+            if self.reachable and not before and self._was_any_peer_reachable and self._ring_member.ring_peers():
                 self.startup_sync.start(now)  # the local space may have been taken over during the partition
             self._ring_member.should_retry_requests = True
-            self._ring_member.evaluate_competing_ring()
-        self._has_seen_peers |= bool(self.reachable)
+            self._ring_member.check_ring_precedence()
+        self._was_any_peer_reachable |= bool(self.reachable)
         return self._collect_effects(now)
 
     def targets_changed(self, targets: frozenset[PeerName], now: float) -> list[Effect]:
@@ -312,7 +314,7 @@ class IpamCore(IpamStatus):
             return []
         self.bootstrap.configured_peers = targets
         if self._ring_member is not None:
-            self._ring_member.evaluate_competing_ring()
+            self._ring_member.check_ring_precedence()
         return self._collect_effects(now)
 
     def entries_changed(self, changes: Sequence[tuple[PeerName, bytes, bytes | None]], now: float) -> list[Effect]:
@@ -321,7 +323,7 @@ class IpamCore(IpamStatus):
         is_about_rings = False
         for owner, key, value in changes:
             if owner == self.me:
-                self._outbox.record_published(key, value)
+                self._outbox.record_published_entry(key, value)
             try:
                 entry = self._key_codec.decode(key, value)
             except RemoteError:
@@ -335,7 +337,7 @@ class IpamCore(IpamStatus):
         self._ranges_changed(ranges, now)
         self.bootstrap.paxos.reschedule_ballot(now)
         if is_about_rings and self._ring_member is not None:
-            self._ring_member.evaluate_competing_ring()
+            self._ring_member.check_ring_precedence()
         return self._collect_effects(now)
 
     def handle_unicast(self, source: PeerName, payload: bytes, now: float) -> list[Effect]:
@@ -390,7 +392,7 @@ class IpamCore(IpamStatus):
         early = self._ranges_received_before_ring
         self._ranges_received_before_ring = {}
         member.ranges_changed([(owner, early[owner, block]) for owner, block in sorted(early)], now)
-        member.evaluate_competing_ring()
+        member.check_ring_precedence()
 
     # --- the end of every event --------------------------------------------------------------------------------------
 

@@ -83,7 +83,7 @@ class IntervalSet:
         """Return how many integers between `low` and `high` are in the set."""
         return sum(end - start for start, end in self.intervals_between(low, high))
 
-    def coalesce(self, max_count: int) -> tuple[tuple[int, int], ...]:
+    def covering_intervals(self, max_count: int) -> tuple[tuple[int, int], ...]:
         """Return at most `max_count` intervals that cover the set, merging the closest intervals first."""
         intervals = list(self)
         gaps = sorted(range(1, len(intervals)), key=lambda index: intervals[index][0] - intervals[index - 1][1])

@@ -14,10 +14,10 @@ from weave.ipam.bootstrap.ring_advertisement import RingAdvertiser
 from weave.ipam.bootstrap.startup_sync import StartupRingSync
 from weave.ipam.encoding.entries import GossipKeyCodec, RangeEntry
 from weave.ipam.encoding.messages import (
-    HandoverMessage,
     Message,
-    RingViewRequest,
-    RingViewResponse,
+    PeerRangesRequest,
+    PeerRangesResponse,
+    RangeHandoverMessage,
     SpaceDenial,
     SpaceDenialReason,
     SpaceGrant,
@@ -62,7 +62,7 @@ class RingMember:
         self.handover = RangeHandover(core.me, self.ownership, rng, self._send, core.address_requests.complete)
         self.should_retry_requests = True
         """Whether the state has changed, so that pending requests should be retried."""
-        self._core_state = core
+        self._ipam_state = core
         self._startup_sync = startup_sync
         self._outbox = outbox
         self._space_granter = SpaceGranter(core.me, self.ownership, lambda: core.reachable)
@@ -82,13 +82,13 @@ class RingMember:
 
     def may_allocate(self) -> bool:
         """Return whether this peer may allocate addresses and grant space."""
-        is_stopped = self.handover.is_leaving or self._core_state.is_superseded or self._core_state.has_clone
+        is_stopped = self.handover.is_leaving or self._ipam_state.is_superseded or self._ipam_state.has_clone
         return self._startup_sync.is_done and not is_stopped
 
     def deadline(self) -> float:
         """Return the time at which `process_requests_and_timers` must next be called."""
         deadline = min(
-            self._core_state.space.deadline(),
+            self._ipam_state.space.deadline(),
             self.takeovers.deadline(),
             self.handover.deadline(),
             self._ring_advertiser.next_publish_at(),
@@ -97,17 +97,17 @@ class RingMember:
 
     def process_requests_and_timers(self, now: float) -> None:
         """Process pending requests and expired timers."""
-        requests = self._core_state.address_requests
+        requests = self._ipam_state.address_requests
         for request in requests.requests_awaiting_ring:
             self._outbox.queue_request_result(request, None)
         requests.requests_awaiting_ring.clear()
-        self.should_retry_requests |= self._core_state.space.expire_exclusions(now)
+        self.should_retry_requests |= self._ipam_state.space.expire_exclusions(now)
         is_synced = self._startup_sync.is_done
-        self.takeovers.advance_takeovers(self._core_state.reachable, self.ring_peers() if is_synced else None, now)
-        self.handover.step(self._core_state.reachable, self.ring_peers(), now)
+        self.takeovers.advance_takeovers(self._ipam_state.reachable, self.ring_peers() if is_synced else None, now)
+        self.handover.advance_handover(self._ipam_state.reachable, self.ring_peers(), now)
         query = None if is_synced else self._startup_sync.next_request(self._peers_to_sync_with(), now)
         if query is not None:
-            self._send(query[0], RingViewRequest(query[1], self._core_state.me))
+            self._send(query[0], PeerRangesRequest(query[1], self._ipam_state.me))
         if self.may_allocate():
             self._serve_pending_requests(now)
         self._ring_advertiser.publish(now)
@@ -115,24 +115,24 @@ class RingMember:
     def leave(self, request: int, now: float) -> None:
         """Start handing this peer's address ranges over to another peer, and reject the pending requests."""
         self.handover.start(request, self.ring_peers(), now)
-        self._core_state.address_requests.fail_pending("this peer is leaving the network")
+        self._ipam_state.address_requests.fail_pending_requests("this peer is leaving the network")
 
     def peers_became_reachable(self, peers: Collection[PeerName], now: float) -> None:
         """Record that these peers have become reachable."""
         self.space_requester.retry_peers(peers, now)
         self.ownership.release_peer_reservations(peers, now + limits.RETURN_HOLD_S)
 
-    def evaluate_competing_ring(self) -> None:
+    def check_ring_precedence(self) -> None:
         """Check whether another IPAM ring takes precedence over this ring. If not, retry the pending requests."""
         initial = self.ownership.initial_allocation
-        bootstrap = self._core_state.bootstrap
+        bootstrap = self._ipam_state.bootstrap
         bootstrap.publish_ring_tiebreak(initial)
         other = bootstrap.competing_ring(initial)
-        self._core_state.is_superseded = other is not None and (
+        self._ipam_state.is_superseded = other is not None and (
             bootstrap.ring_precedence(other[1]) > bootstrap.ring_precedence(initial, is_local=True)
         )
-        self.should_retry_requests |= not self._core_state.is_superseded and bool(
-            self._core_state.address_requests.pending_by_id
+        self.should_retry_requests |= not self._ipam_state.is_superseded and bool(
+            self._ipam_state.address_requests.pending_by_id
         )
 
     # --- gossip ------------------------------------------------------------------------------------------------------
@@ -159,11 +159,11 @@ class RingMember:
     def handle_unicast(self, source: PeerName, payload: bytes, now: float) -> None:
         """Process a unicast message of another peer."""
         try:
-            message = decode(self._core_state.address_range, self.ownership.initial_allocation.ring_id, payload)
+            message = decode(self._ipam_state.address_range, self.ownership.initial_allocation.ring_id, payload)
         except RemoteError:
-            self._core_state.refused[MALFORMED_MESSAGE] += 1
+            self._ipam_state.refused[MALFORMED_MESSAGE] += 1
             return
-        if message is not None and source != self._core_state.me:
+        if message is not None and source != self._ipam_state.me:
             self._handle_message(source, message, now)
 
     def _handle_message(self, source: PeerName, message: Message, now: float) -> None:
@@ -172,19 +172,19 @@ class RingMember:
                 self._on_space_request(source, message)
             case SpaceGrant():
                 if self.space_requester.record_reply(source, message.nonce, granted=True) is None:
-                    self._core_state.refused[UNSOLICITED] += 1
+                    self._ipam_state.refused[UNSOLICITED] += 1
                 else:
                     self._merge_ranges(message.ranges, now)
             case SpaceDenial():
                 self._on_space_denial(source, message, now)
-            case RingViewRequest():
-                if message.range_owner == self._core_state.me and self.handover.is_leaving:
+            case PeerRangesRequest():
+                if message.range_owner == self._ipam_state.me and self.handover.is_leaving:
                     self._send(source, SpaceDenial(message.nonce, SpaceDenialReason.LATER))
                 else:
                     self._send(source, self.takeovers.answer_ring_view_request(source, message))
-            case RingViewResponse():
+            case PeerRangesResponse():
                 self._on_ring_view_response(source, message, now)
-            case HandoverMessage():
+            case RangeHandoverMessage():
                 self._merge_ranges(message.ranges, now)
 
     def _on_space_request(self, source: PeerName, request: SpaceRequest) -> None:
@@ -201,38 +201,38 @@ class RingMember:
             was_expected = self.takeovers.on_ring_view_denied(
                 source, deny.nonce
             ) or self.handover.record_successor_reply(source, deny.nonce, stays=False)
-            self._core_state.refused[UNSOLICITED] += not was_expected
+            self._ipam_state.refused[UNSOLICITED] += not was_expected
             return
         self._merge_ranges(deny.ranges, now)
         if deny.reason is not SpaceDenialReason.IN_USE:
             return
-        if bounds[0] in self._core_state.space.allocated_outside_owned_space:
-            self._core_state.contested[bounds[0]] = (
-                f"{deny.allocation_owner_id} on {self._core_state.format_peer(source)}"
+        if bounds[0] in self._ipam_state.space.allocated_outside_owned_space:
+            self._ipam_state.contested[bounds[0]] = (
+                f"{deny.allocation_owner_id} on {self._ipam_state.format_peer(source)}"
             )
-        for request, spec in list(self._core_state.address_requests.pending_by_id.items()):
+        for request, spec in list(self._ipam_state.address_requests.pending_by_id.items()):
             if spec.claimed_address is not None and spec.bounds == bounds:
-                self._core_state.address_requests.complete(
+                self._ipam_state.address_requests.complete(
                     request,
                     AddressTaken(
                         f"{spec.claimed_address.ip} is in use by {deny.allocation_owner_id} "
-                        f"on {self._core_state.format_peer(source)}"
+                        f"on {self._ipam_state.format_peer(source)}"
                     ),
                 )
 
-    def _on_ring_view_response(self, source: PeerName, view: RingViewResponse, now: float) -> None:
+    def _on_ring_view_response(self, source: PeerName, view: PeerRangesResponse, now: float) -> None:
         if self._startup_sync.is_expected_nonce(view.nonce):
             hold_s = (
-                limits.CLONE_SUSPECT_HOLD_S if self._core_state.space.is_state_file_cloned else limits.SUSPECT_HOLD_S
+                limits.CLONE_SUSPECT_HOLD_S if self._ipam_state.space.is_state_file_cloned else limits.SUSPECT_HOLD_S
             )
             for start, end in view.in_use_intervals:
-                self._core_state.space.mark_possibly_used(start, end, now + hold_s)
+                self._ipam_state.space.exclude_from_auto_allocation(start, end, now + hold_s)
             self.should_retry_requests |= self._startup_sync.record_ring_sync_reply(now)
         elif not (
             self.takeovers.on_ring_view_response(source, view)
             or self.handover.record_successor_reply(source, view.nonce, stays=True)
         ):
-            self._core_state.refused[UNSOLICITED] += 1
+            self._ipam_state.refused[UNSOLICITED] += 1
             return
         self._merge_ranges(view.ranges, now)
 
@@ -243,29 +243,29 @@ class RingMember:
 
     def _serve_pending_requests(self, now: float) -> None:
         """Serve pending requests from this peer's address ranges, and ask other peers for more addresses if needed."""
-        requests = self._core_state.address_requests
+        requests = self._ipam_state.address_requests
         if self.should_retry_requests:
             self.should_retry_requests = False
-            requests.serve_pending()
-        self.space_requester.set_needed_intervals(
-            requests.pending_intervals(),
-            self._intervals_to_reclaim() if self._core_state.space.allocated_outside_owned_space else (),
+            requests.serve_pending_requests()
+        self.space_requester.set_intervals_to_request(
+            requests.requested_address_intervals(),
+            self._intervals_to_reclaim() if self._ipam_state.space.allocated_outside_owned_space else (),
         )
         for step in self.space_requester.advance_searches(self._donor_weights, now):
             if step.request is not None and step.peer is not None:
                 self._send(step.peer, step.request)
             else:
-                requests.serve_from_last_resort_ips(step.bounds)
+                requests.allocate_fallback_addresses(step.bounds)
 
     def _intervals_to_reclaim(self) -> list[tuple[int, int]]:
         """Return the address intervals that local containers use but other peers own."""
-        space = self._core_state.space
-        contested = self._core_state.contested
+        space = self._ipam_state.space
+        contested = self._ipam_state.contested
         for address in contested.keys() - space.allocated_outside_owned_space:
             del contested[address]
         runs = IntervalSet(
             (address, address + 1)
-            for address in self._core_state.address_range.addresses_in_range(space.allocated_outside_owned_space)
+            for address in self._ipam_state.address_range.addresses_in_range(space.allocated_outside_owned_space)
         )
         parts = [
             (at, min(at + limits.MAX_RECLAIM, end))
@@ -280,11 +280,11 @@ class RingMember:
         low, high = bounds
         for segment in self.ownership.ring.segments_between(low, high):
             owner = segment.range.owner
-            if owner in self._core_state.reachable:
+            if owner in self._ipam_state.reachable:
                 size = min(high, segment.end) - max(low, segment.start)
                 weights[owner] = weights.get(owner, 0) + size
         for owner in weights:
-            hint = self._core_state.bootstrap.free_space_hints.get(owner)
+            hint = self._ipam_state.bootstrap.free_space_hints.get(owner)
             if hint is not None:
                 weights[owner] = (
                     min(weights[owner], (1 << hint.free_count_log2) / 2) if hint.free_count_log2 else LOW_WEIGHT
@@ -293,8 +293,8 @@ class RingMember:
 
     def ring_peers(self) -> list[PeerName]:
         """Return the reachable peers that are known to run the same ring."""
-        return self._core_state.bootstrap.reachable_peers_in_ring(self.ownership.initial_allocation.ring_id)
+        return self._ipam_state.bootstrap.reachable_peers_in_ring(self.ownership.initial_allocation.ring_id)
 
     def _peers_to_sync_with(self) -> list[PeerName]:
         """Return the peers to sync with: the known members of this ring, or else all reachable peers."""
-        return self.ring_peers() or sorted(self._core_state.reachable)
+        return self.ring_peers() or sorted(self._ipam_state.reachable)

@@ -37,7 +37,7 @@ class PendingEffects:
             self.published_entries[key] = value
         self._effects.append(Publish(key, value))
 
-    def record_published(self, key: bytes, value: bytes | None) -> None:
+    def record_published_entry(self, key: bytes, value: bytes | None) -> None:
         """Record a gossip entry that the local peer has already published, possibly before a restart.
 
         A `value` of None means that the entry has been withdrawn.

@@ -10,7 +10,7 @@ from collections.abc import Collection, Iterable
 from weave.ipam.blocks import AddressBlock, AllocationRange
 from weave.ipam.bootstrap.initial_allocation import InitialAllocation
 from weave.ipam.encoding.entries import GossipKeyCodec, encode_range
-from weave.ipam.encoding.rows import RowCodec
+from weave.ipam.encoding.rows import IpamRowCodec
 from weave.ipam.outbox import PendingEffects
 from weave.ipam.ring import OwnedRange, Ring, RingSegment
 from weave.ipam.space import AddressPool
@@ -33,12 +33,12 @@ class RingOwnership:
         self.address_pool = space
         self.owned_segments: tuple[RingSegment, ...] = ()
         """The segments that this peer owns, in address order."""
-        self.disputed_ranges: dict[AddressBlock, OwnedRange] = {}
+        self.losing_ranges_by_block: dict[AddressBlock, OwnedRange] = {}
         """The losing record of each block that two peers changed concurrently."""
         self._local_peer = local_peer
         self._outbox = outbox
         self._key_codec = GossipKeyCodec(address_range)
-        self._row_codec = RowCodec(address_range)
+        self._row_codec = IpamRowCodec(address_range)
         self._gossiped_ranges: dict[AddressBlock, OwnedRange] = {}
         self._update_owned_segments()
 
@@ -81,7 +81,7 @@ class RingOwnership:
         This host does not allocate those IPs before the time `until`, so that the peers can reclaim them.
         """
         addresses = [
-            address for address, peer in sorted(self.address_pool.reserved_for_dead_peers.items()) if peer in peers
+            address for address, peer in sorted(self.address_pool.dead_peer_by_reserved_ip.items()) if peer in peers
         ]
         for address in addresses:
             self.address_pool.release_peer_reservation(address, until)
@@ -109,11 +109,11 @@ class RingOwnership:
     def _merge_range(self, new: OwnedRange) -> bool:
         old = self.ring.get(new.block)
         if old is not None and old.version == new.version and old.owner != new.owner:
-            self.disputed_ranges[new.block] = min(old, new, key=lambda range_: range_.precedence)
+            self.losing_ranges_by_block[new.block] = min(old, new, key=lambda range_: range_.precedence)
         if not self.ring.merge(new):
             return False
         if old is not None and old.version != new.version:
-            self.disputed_ranges.pop(new.block, None)
+            self.losing_ranges_by_block.pop(new.block, None)
         self._outbox.persist([self._row_codec.put_range(self.initial_allocation.ring_id, new)])
         return True
 

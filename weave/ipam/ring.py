@@ -77,7 +77,7 @@ class Ring:
     def __init__(self, address_range: AllocationRange, initial: InitialAllocation) -> None:
         self.address_range = address_range
         self.initial_allocation = initial
-        self.changed_block_count = 0
+        self.reassigned_block_count = 0
         """The number of blocks that were written since the initial allocation."""
         self._ranges_by_size: dict[int, dict[int, OwnedRange]] = {}
         self._block_sizes: list[int] = []
@@ -91,7 +91,7 @@ class Ring:
         old = self.get(new.block)
         if old is not None and old.precedence >= new.precedence:
             return False
-        self.changed_block_count += old is None or old.version == 0
+        self.reassigned_block_count += old is None or old.version == 0
         self._put(new)
         return True
 

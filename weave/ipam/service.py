@@ -45,7 +45,7 @@ class _PendingRequest:
 
     def __init__(self) -> None:
         self.outcome: Outcome | EnvironmentFailure = None
-        self.is_outcome_final = False
+        self.has_outcome = False
         """Whether the core has answered; the answer is final, but perhaps not durable yet."""
         self.done = trio.Event()
         """Set when the outcome is durable."""
@@ -268,7 +268,7 @@ class IpamService:
             if isinstance(effect, RequestCompleted) and effect.request in self._pending_requests:
                 call = self._pending_requests[effect.request]
                 call.outcome = effect.outcome
-                call.is_outcome_final = True
+                call.has_outcome = True
                 if needs_no_disk:
                     self._complete_request(effect.request, effect.outcome)
         if effects:
@@ -321,7 +321,7 @@ class IpamService:
 
     def _cancel_request(self, request: int, call: _PendingRequest) -> None:
         """Cancel a request, unless the allocator has already answered it."""
-        if call.is_outcome_final or self._pending_requests.pop(request, None) is None:
+        if call.has_outcome or self._pending_requests.pop(request, None) is None:
             return
         call.outcome = EnvironmentFailure("the request for this address was cancelled")
         call.done.set()
@@ -372,7 +372,7 @@ class IpamService:
         The uncommitted rows stay queued. When the disk recovers, they are stored, followed by the changes that release
         the rolled-back IPs.
         """
-        for request in [request for request, call in self._pending_requests.items() if call.is_outcome_final]:
+        for request in [request for request, call in self._pending_requests.items() if call.has_outcome]:
             self._complete_request(request, failure)
         later = [change for effect in self._effects if isinstance(effect, Persist) for change in effect.changes]
         core = self._require_core()
@@ -399,7 +399,7 @@ class IpamService:
         try:
             self._publish(key, value)
         except LocalError as exc:
-            held_back = self._log_rate_limit.admit_event("publish", trio.current_time())
+            held_back = self._log_rate_limit.admit_log_event("publish", trio.current_time())
             if held_back is not None:
                 log.warning("cannot gossip an IPAM entry to peers", extra=fields(reason=str(exc), held_back=held_back))
 

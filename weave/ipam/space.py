@@ -55,7 +55,7 @@ class AddressPool:
         self.free_space = IntervalSet()
         self.allocated_outside_owned_space: set[int] = set()
         """Addresses that are allocated on this host but not owned by this peer."""
-        self.reserved_for_dead_peers: dict[int, PeerName] = {}
+        self.dead_peer_by_reserved_ip: dict[int, PeerName] = {}
         """Addresses of containers of a peer that was taken over."""
         self.is_state_file_cloned = False
         """Whether another machine may have a copy of the state file; see `mark_shared_with_clone`."""
@@ -69,7 +69,7 @@ class AddressPool:
         self._reuse_deadline_heap: list[tuple[float, int]] = []
         self._reusable_at_by_address: dict[int, float] = {}
         self._quarantines: list[tuple[float, int, int]] = []
-        self._possibly_used_intervals: list[tuple[float, int, int]] = []
+        self._auto_allocation_exclusions: list[tuple[float, int, int]] = []
         self._remote_peers_by_address: dict[int, frozenset[PeerName]] = {}
         """The addresses that other hosts announce, each with the announcing peers."""
 
@@ -124,7 +124,7 @@ class AddressPool:
 
         Each takeover of a range from a dead peer reverses the order in which the range is allocated. Reversed ranges
         are searched last, from the opposite end. Ranges that another host may also allocate from are skipped; see
-        `last_resort_ip`.
+        `next_fallback_address`.
         """
         return self._choose_free_address(
             low,
@@ -133,7 +133,7 @@ class AddressPool:
             from_top=from_top,
         )
 
-    def last_resort_ip(
+    def next_fallback_address(
         self, low: int, high: int, skip: Skip = exclude_nothing, *, from_top: bool = False
     ) -> int | None:
         """Return a fallback address between `low` and `high`, for use when no peer has free addresses; or None.
@@ -156,7 +156,7 @@ class AddressPool:
         if address is not None:
             return address
         held = [(until, address) for address, until in self._reusable_at_by_address.items() if low <= address < high]
-        left = [(inf, address) for address in self.reserved_for_dead_peers if low <= address < high]
+        left = [(inf, address) for address in self.dead_peer_by_reserved_ip if low <= address < high]
         return next(
             (
                 address
@@ -239,7 +239,7 @@ class AddressPool:
         self._allocations_by_address[address] = allocation
         self._addresses_by_owner.setdefault(allocation.owner_id, {})[address] = allocation.prefix_length
         self._reusable_at_by_address.pop(address, None)
-        self.reserved_for_dead_peers.pop(address, None)
+        self.dead_peer_by_reserved_ip.pop(address, None)
         self.free_space.remove(address, address + 1)
         if address not in self.owned_space:
             self.allocated_outside_owned_space.add(address)
@@ -256,7 +256,7 @@ class AddressPool:
 
     def reserve_for_peer(self, address: int, peer: PeerName) -> None:
         """Reserve an IP that is still in use on a peer whose ranges were taken over."""
-        self.reserved_for_dead_peers[address] = peer
+        self.dead_peer_by_reserved_ip[address] = peer
         self.free_space.remove(address, address + 1)
 
     def release_peer_reservation(self, address: int, until: float) -> None:
@@ -264,7 +264,7 @@ class AddressPool:
 
         This host does not allocate the IP before the time `until`, so that the rejoined peer can request it.
         """
-        del self.reserved_for_dead_peers[address]
+        del self.dead_peer_by_reserved_ip[address]
         self._delay_reuse(address, until)
 
     def set_peers_using_address(self, address: int, peers: frozenset[PeerName]) -> None:
@@ -280,9 +280,9 @@ class AddressPool:
         self._quarantines.append((until, start, end))
         self.free_space.remove(start, end)
 
-    def mark_possibly_used(self, start: int, end: int, until: float) -> None:
+    def exclude_from_auto_allocation(self, start: int, end: int, until: float) -> None:
         """Skip possibly used IPs in automatic allocation until the time `until`. They can still be claimed."""
-        self._possibly_used_intervals.append((until, start, end))
+        self._auto_allocation_exclusions.append((until, start, end))
         self.free_space.remove(start, end)
 
     def set_owned_segments(self, segments: Sequence[RingSegment]) -> None:
@@ -320,10 +320,10 @@ class AddressPool:
                 self._free_if_unused(address)
                 has_freed = True
         quarantined = _unexpired_exclusions(self._quarantines, now)
-        suspect = _unexpired_exclusions(self._possibly_used_intervals, now)
-        if len(quarantined) + len(suspect) != len(self._quarantines) + len(self._possibly_used_intervals):
+        suspect = _unexpired_exclusions(self._auto_allocation_exclusions, now)
+        if len(quarantined) + len(suspect) != len(self._quarantines) + len(self._auto_allocation_exclusions):
             self._quarantines = quarantined
-            self._possibly_used_intervals = suspect
+            self._auto_allocation_exclusions = suspect
             self._rebuild_free_set()
             has_freed = True
         return has_freed
@@ -331,7 +331,7 @@ class AddressPool:
     def deadline(self) -> float:
         """Return the time at which the next temporary exclusion of an address expires."""
         first = self._reuse_deadline_heap[0][0] if self._reuse_deadline_heap else inf
-        return min([first, *(until for until, _, _ in (*self._quarantines, *self._possibly_used_intervals))])
+        return min([first, *(until for until, _, _ in (*self._quarantines, *self._auto_allocation_exclusions))])
 
     def _delay_reuse(self, address: int, until: float) -> None:
         if address in self.owned_space:
@@ -343,14 +343,14 @@ class AddressPool:
         return (
             address in self._remote_peers_by_address
             or _is_temporarily_excluded(self._quarantines, address)
-            or _is_temporarily_excluded(self._possibly_used_intervals, address)
+            or _is_temporarily_excluded(self._auto_allocation_exclusions, address)
         )
 
     def _free_if_unused(self, address: int) -> None:
         known: Iterable[Collection[int]] = (
             self._allocations_by_address,
             self._reusable_at_by_address,
-            self.reserved_for_dead_peers,
+            self.dead_peer_by_reserved_ip,
         )
         if (
             address in self.owned_space
@@ -364,11 +364,11 @@ class AddressPool:
         for address in (
             *self._allocations_by_address,
             *self._reusable_at_by_address,
-            *self.reserved_for_dead_peers,
+            *self.dead_peer_by_reserved_ip,
             *self._remote_peers_by_address,
         ):
             self.free_space.remove(address, address + 1)
-        for _, start, end in (*self._quarantines, *self._possibly_used_intervals):
+        for _, start, end in (*self._quarantines, *self._auto_allocation_exclusions):
             self.free_space.remove(start, end)
 
 

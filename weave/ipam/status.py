@@ -126,17 +126,19 @@ class IpamStatus:
                 )
             ),
             conflicts=tuple(islice(self._describe_conflicts(), MAX_CONFLICTS_SHOWN)),
-            awaited=tuple(sorted(self.nicknames.get(peer) or peer for peer in self._awaited_peers() & self.reachable)),
+            awaited=tuple(
+                sorted(self.nicknames.get(peer) or peer for peer in self._peers_yet_to_reply() & self.reachable)
+            ),
         )
 
-    def _awaited_peers(self) -> set[PeerName]:
+    def _peers_yet_to_reply(self) -> set[PeerName]:
         """Return the peers that have not answered a request for free addresses."""
         raise NotImplementedError
 
     def _status_without_ring(self) -> tuple[str, str]:
         if isinstance(mode := self.bootstrap.mode, RejoinMode):
             return "awaiting-network", (
-                f"waiting for peers: the state file is new, but {mode.previous_router_evidence} shows that this host "
+                f"waiting for peers: the state file is new, but {mode.leftover_state_description} shows that this host "
                 "was in a network before; start the other hosts, or run `weave connect HOST`; if this host is really "
                 "alone, restart its router with --ipalloc-init consensus=1"
             )
@@ -151,7 +153,7 @@ class IpamStatus:
         paxos = self.bootstrap.paxos
         if self.ownership is not None or not paxos.is_voter:
             return None
-        return PaxosView(True, len(paxos.voters()), paxos.quorum, paxos.expected_voters)
+        return PaxosView(True, len(paxos.voters()), paxos.quorum, paxos.expected_voter_count)
 
     def _range_views(self, ownership: RingOwnership) -> Iterator[RangeView]:
         for segment in ownership.ring.segments():
@@ -220,7 +222,7 @@ class IpamStatus:
 
     def _ring_predates(self, ring: InitialAllocation, other: InitialAllocation) -> bool:
         assert self.ownership is not None, "only a member of a ring compares rings"
-        return self.bootstrap.ring_predates(ring, other, self.ownership.initial_allocation)
+        return self.bootstrap.is_ring_presumed_older(ring, other, self.ownership.initial_allocation)
 
     def _describe_conflicts(self) -> Iterator[str]:
         ownership = self.ownership
@@ -235,7 +237,7 @@ class IpamStatus:
             is_older = self._ring_predates(other, ownership.initial_allocation)
             advice = RESET_NEWER if is_older else "run `weave reset` on that host and launch it again"
             yield f"{self.format_peer(peer)} runs another ring; {advice}"
-        for block, loser in sorted(ownership.disputed_ranges.items()):
+        for block, loser in sorted(ownership.losing_ranges_by_block.items()):
             held = ownership.ring.get(block)
             if held is not None:
                 yield (

@@ -21,22 +21,25 @@ MAX_FILE_BYTES = 1 << 20
 
 @dataclass(frozen=True, slots=True)
 class ApiConfig:
-    """The address of one API server and the credentials for it."""
+    """The address of one API server and the credentials for it.
+
+    The field names are also keys of the control API and of the journal of a policy change.
+    """
 
     server: str
     """`https://HOST:PORT`, without a trailing slash."""
-    ca_pem: str | None
+    authority: str | None
     """The CA certificates in PEM; None selects the system trust store."""
     token_file: Path | None = None
     """The token file is reloaded when it changes, because a service account token expires after an hour."""
     token: str = field(default="", repr=False)
-    client_cert_pem: str = field(default="", repr=False)
-    """The client certificate in PEM; set together with `client_key_pem`."""
-    client_key_pem: str = field(default="", repr=False)
+    certificate: str = field(default="", repr=False)
+    """The client certificate in PEM; set together with `key`."""
+    key: str = field(default="", repr=False)
     server_name: str | None = None
     """The name in the server's certificate, if it differs from the host name."""
     ca_file: Path | None = None
-    """The file that contains `ca_pem`; it is reloaded when it changes."""
+    """The file that contains `authority`; it is reloaded when it changes."""
 
 
 def discover_config(environ: Mapping[str, str], kubeconfig: Path | None = None) -> ApiConfig:

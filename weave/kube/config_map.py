@@ -21,7 +21,7 @@ class SingleKeyConfigMap:
     """Reads and writes the only key of a ConfigMap."""
 
     def __init__(self, client: KubeClient, namespace: str, name: str, key: str) -> None:
-        self.name = f"{namespace}/{name}"
+        self.namespaced_name = f"{namespace}/{name}"
         self._client = client
         self._metadata: dict[str, object] = {"name": name, "namespace": namespace}
         self._collection_path = CONFIG_MAPS.path(namespace)

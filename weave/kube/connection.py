@@ -105,7 +105,7 @@ class ApiConnectionPool:
             authority = None if self._ca_file is None else self._ca_file.read_if_changed()
         except OSError:
             return None
-        return None if authority in (None, self._config.ca_pem) else replace(self._config, ca_pem=authority)
+        return None if authority in (None, self._config.authority) else replace(self._config, authority=authority)
 
     async def _replace_pool(self, config: ApiConfig) -> None:
         try:
@@ -137,11 +137,11 @@ def _create_pool(config: ApiConfig) -> httpcore2.AsyncConnectionPool:
 
 def _create_tls_context(config: ApiConfig) -> ssl.SSLContext:
     try:
-        context = ssl.create_default_context(cadata=config.ca_pem)
+        context = ssl.create_default_context(cadata=config.authority)
         context.minimum_version = ssl.TLSVersion.TLSv1_2
         # Since Python 3.13 the default rejects CA certificates without key identifiers, which many clusters have.
         context.verify_flags &= ~ssl.VERIFY_X509_STRICT
-        if config.client_cert_pem:
+        if config.certificate:
             _load_certificate(context, config)
     except (ssl.SSLError, ValueError) as exc:
         raise LocalError(f"cannot use the certificates for {config.server}: {exc}") from exc
@@ -153,7 +153,7 @@ def _load_certificate(context: ssl.SSLContext, config: ApiConfig) -> None:
     descriptor, path = tempfile.mkstemp(prefix="weave-kube-")
     try:
         with os.fdopen(descriptor, "w", encoding="ascii") as file:
-            file.write(f"{config.client_cert_pem}\n{config.client_key_pem}\n")
+            file.write(f"{config.certificate}\n{config.key}\n")
         context.load_cert_chain(path)
     except OSError as exc:
         if isinstance(exc, ssl.SSLError):

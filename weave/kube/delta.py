@@ -16,7 +16,9 @@ MAX_DELETIONS = 256
 Document = Mapping[str, object]
 
 
-def delta_messages(desired: Mapping[str, Document], sent: Mapping[str, Document] | None) -> Iterator[Document]:
+def build_router_sync_messages(
+    desired: Mapping[str, Document], sent: Mapping[str, Document] | None
+) -> Iterator[Document]:
     """Yield the messages that update the router from `sent` to `desired`; send a full sync if `sent` is None."""
     is_full = sent is None
     sent = sent or {}

@@ -90,7 +90,7 @@ class EventRecorder:
 
     def enqueue(self, event: KubeEvent) -> bool:
         """Queue an event without blocking; return False if the queue is full or the event is rate-limited."""
-        if self._rate_limit.admit_event(event.reason, trio.current_time()) is None:
+        if self._rate_limit.admit_log_event(event.reason, trio.current_time()) is None:
             self.dropped_event_count += 1
             return False
         try:

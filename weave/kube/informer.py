@@ -97,6 +97,6 @@ class Informer(Generic[T]):
         return [ObjectUpdate(key, old, new)]
 
 
-def keep_unparsed(value: Object) -> Object:
+def identity_parser(value: Object) -> Object:
     """Return the object unchanged. This is the parser for an informer that caches whole objects."""
     return value

@@ -83,9 +83,9 @@ def _block_new_pods(options: NodeOptions) -> None:
     router then rejects new pods (`--expect-npc`).
     """
     from weave.kube.node.cni_install import CniPaths, remove_configuration
-    from weave.nft.admission import has_admission_table
+    from weave.nft.admission import has_policy_admission_table
 
-    if options.expects_npc and not has_admission_table():
+    if options.expects_npc and not has_policy_admission_table():
         remove_configuration(CniPaths(options.cni_source, options.cni_bin, options.cni_conf))
 
 

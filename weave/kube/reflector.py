@@ -121,7 +121,7 @@ class Reflector:
         self._rng = rng
         self._is_kind_optional = may_be_absent
         self._resource_version_by_key: dict[str, str] = {}
-        self._listed_keys: set[str] = set()
+        self._keys_in_current_list: set[str] = set()
         self._continue_token = ""
         self._kind_absent_since: float | None = None
         """The time at which the API server first reported the kind as not installed."""
@@ -131,7 +131,7 @@ class Reflector:
         """The number of failed requests for the current page."""
         self._resource_version = ""
         """The last resource version seen; empty if a list is needed."""
-        self._must_check_for_rollback = False
+        self._must_check_for_etcd_restore = False
         """The server's resource version must be checked for a rollback (etcd restore) before the next watch."""
         self._watch_opened_at: float | None = None
         self._has_received_event = False
@@ -158,14 +158,14 @@ class Reflector:
         items = as_mapping(page).get("items")
         if not isinstance(items, list) and items is not None:
             return self.handle_failure(ApiFailure(f"listing {self._kind}", None, "the response is not a list"), now)
-        if len(self._listed_keys) + len(as_list(items)) > limits.MAX_OBJECTS:
+        if len(self._keys_in_current_list) + len(as_list(items)) > limits.MAX_OBJECTS:
             many = f"there are more than {limits.MAX_OBJECTS} objects"
             return self.handle_failure(ApiFailure(f"listing {self._kind}", TOO_LARGE, many), now)
         changes: list[Change] = []
         for entry in as_list(items):
             key = self._upsert_object(entry, changes)
             if key is not None:
-                self._listed_keys.add(key)
+                self._keys_in_current_list.add(key)
         self._current_page_failure_count = 0
         self._continue_token = as_text(metadata(page).get("continue"))
         if self._continue_token:
@@ -185,16 +185,16 @@ class Reflector:
         self._kind_absent_since = None
         self._pagination_failure_count = 0
         self._page_size = self._page_size or limits.PAGE_OBJECTS
-        self._must_check_for_rollback = False
+        self._must_check_for_etcd_restore = False
         self._request_watch()
         self.is_synced = True
         return [*deleted, InitialListDone(), *self._report_health(self._healthy_status())]
 
     def _delete_unlisted_objects(self) -> list[Change]:
-        deleted = sorted(self._resource_version_by_key.keys() - self._listed_keys)
+        deleted = sorted(self._resource_version_by_key.keys() - self._keys_in_current_list)
         for key in deleted:
             del self._resource_version_by_key[key]
-        self._listed_keys.clear()
+        self._keys_in_current_list.clear()
         return [ObjectDeleted(key) for key in deleted]
 
     # --- outcomes of a watch -------------------------------------------------------------------------------------
@@ -268,7 +268,7 @@ class Reflector:
         self._watch_opened_at = None
         lasted = 0.0 if opened is None else now - opened
         requested_s = self._next_action.server_timeout_s if isinstance(self._next_action, WatchRequest) else 0
-        self._must_check_for_rollback = not self._has_received_event or lasted < requested_s
+        self._must_check_for_etcd_restore = not self._has_received_event or lasted < requested_s
         is_success = opened is not None and (self._has_received_event or lasted >= limits.STABLE_WATCH_S)
         if is_success:
             self._record_watch_success()
@@ -291,7 +291,7 @@ class Reflector:
                 ApiFailure(f"listing {self._kind}", None, "the list has no resource version"), now
             )
         self._backoff.record_response()
-        self._must_check_for_rollback = False
+        self._must_check_for_etcd_restore = False
         if _is_older_version(current, self._resource_version):
             self._relist()
             self._next_action = ListRequest(self._page_size, "")
@@ -304,7 +304,7 @@ class Reflector:
     def handle_failure(self, failure: ApiFailure, now: float) -> list[Change]:
         """Record that a request failed, or that a watch reported an error."""
         self._watch_opened_at = None
-        self._must_check_for_rollback = True
+        self._must_check_for_etcd_restore = True
         status = failure.status
         self._backoff.record_failure(status)
         if status == GONE:
@@ -397,7 +397,7 @@ class Reflector:
         self._resource_version = ""
         self._continue_token = ""
         self._current_page_failure_count = 0
-        self._listed_keys.clear()
+        self._keys_in_current_list.clear()
 
     def _record_watch_success(self) -> None:
         """Record a successful watch."""
@@ -422,7 +422,7 @@ class Reflector:
         if not self._resource_version:
             is_first = not self.is_synced and not self.relist_count and not self._continue_token
             self._next_action = ListRequest(self._page_size, self._continue_token, CACHED if is_first else "")
-        elif self._must_check_for_rollback:
+        elif self._must_check_for_etcd_restore:
             self._next_action = ResourceVersionCheck()
         else:
             self._request_watch()

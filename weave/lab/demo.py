@@ -37,7 +37,7 @@ class StepFailed(WeaveError):  # noqa: N818 - the name describes the step
 
 
 @dataclass(slots=True)
-class Step:
+class DemoStep:
     """One step of the demo, and its result."""
 
     title: str
@@ -73,14 +73,14 @@ def skipped_feature_messages() -> Iterator[str]:
         )
 
 
-def run_demo(report: Callable[[Step, bool], None]) -> list[Step]:
+def run_demo(report: Callable[[DemoStep, bool], None]) -> list[DemoStep]:
     """Run the demo, and return its steps. Call `report(step, False)` before each step, `report(step, True)` after."""
     require_programs(DEMO_PROGRAMS)
-    steps: list[Step] = []
+    steps: list[DemoStep] = []
     with temporary_lab(LAB) as lab, ExitStack() as servers:
         scenario = DemoState(lab, server_processes=servers)
         for title, function in (*STEPS, ("the lab is removed", _remove_lab)):
-            step = Step(title)
+            step = DemoStep(title)
             steps.append(step)
             report(step, False)
             _run_step(step, function, scenario)
@@ -90,7 +90,7 @@ def run_demo(report: Callable[[Step, bool], None]) -> list[Step]:
     return steps
 
 
-def _run_step(step: Step, function: StepFunction, scenario: DemoState) -> None:
+def _run_step(step: DemoStep, function: StepFunction, scenario: DemoState) -> None:
     started = time.monotonic()
     try:
         step.found.extend(function(scenario))

@@ -149,7 +149,7 @@ def run_in_background(lab: Lab, location: str, *words: str) -> Iterator["subproc
         process.communicate()
 
 
-class Capture:
+class PacketCapture:
     """The packets that tcpdump captured during a `with` block."""
 
     def __init__(self) -> None:
@@ -157,9 +157,9 @@ class Capture:
 
 
 @contextmanager
-def capture_packets(lab: Lab, location: str, device: str, expression: str) -> Iterator[Capture]:
+def capture_packets(lab: Lab, location: str, device: str, expression: str) -> Iterator[PacketCapture]:
     """Run tcpdump on a device during the `with` block, with the filter `expression`. VXLAN payloads are decoded."""
-    seen = Capture()
+    seen = PacketCapture()
     path = Path(f"/run/weave-lab/{lab.name}/capture-{location}-{device}")
     words = ["tcpdump", "-n", "-l", "--immediate-mode", "-T", "vxlan", "-i", device, expression]
     command, environment = lab.command(location, words)

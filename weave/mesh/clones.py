@@ -28,10 +28,10 @@ class CloneTracker:
         """The time until which the clone counts as running without new evidence."""
         self._had_clone_handshake = False
         """Whether this peer has had a handshake with its clone."""
-        self._suspect_addresses: tuple[str, ...] = ()
-        self._suspects_dialled_at = -inf
-        self._next_suspect_dial_at = inf
-        self._dial_suspects_until = -inf
+        self._suspected_clone_addresses: tuple[str, ...] = ()
+        self._last_clone_dial_at = -inf
+        self._next_clone_dial_at = inf
+        self._dial_clone_until = -inf
 
     # --- other peers ---------------------------------------------------------------------------------------------
 
@@ -52,12 +52,12 @@ class CloneTracker:
 
     # --- this peer -----------------------------------------------------------------------------------------------
 
-    def add_suspect_addresses(self, addresses: tuple[str, ...], now: float) -> None:
+    def schedule_clone_dials(self, addresses: tuple[str, ...], now: float) -> None:
         """Schedule dials to addresses at which a clone of this peer is suspected."""
         if addresses:
-            self._suspect_addresses = addresses
-            self._dial_suspects_until = max(self._dial_suspects_until, now + limits.CLONE_SUSPECTED_S)
-            self._next_suspect_dial_at = max(now, self._suspects_dialled_at + limits.CLONE_DIAL_MIN_INTERVAL_S)
+            self._suspected_clone_addresses = addresses
+            self._dial_clone_until = max(self._dial_clone_until, now + limits.CLONE_SUSPECTED_S)
+            self._next_clone_dial_at = max(now, self._last_clone_dial_at + limits.CLONE_DIAL_MIN_INTERVAL_S)
 
     def record_local_peer_clone(self, now: float, *, has_handshake: bool = False, has_witness: bool = False) -> None:
         """Record evidence that a clone of this peer is running.
@@ -70,17 +70,17 @@ class CloneTracker:
         indirect_s = limits.CLONE_WITNESSED_S if has_witness else limits.CLONE_HIDDEN_S
         lasts_s = limits.CLONE_TIMEOUT_S if self._had_clone_handshake else indirect_s
         self._local_clone_alive_until = max(self._local_clone_alive_until if not has_handshake else -inf, now + lasts_s)
-        self._dial_suspects_until = self._local_clone_alive_until
-        if self._suspect_addresses:
-            self._next_suspect_dial_at = min(self._next_suspect_dial_at, now + limits.CLONE_DIAL_INTERVAL_S)
+        self._dial_clone_until = self._local_clone_alive_until
+        if self._suspected_clone_addresses:
+            self._next_clone_dial_at = min(self._next_clone_dial_at, now + limits.CLONE_DIAL_INTERVAL_S)
 
-    def due_suspect_addresses(self, now: float) -> tuple[str, ...]:
+    def clone_addresses_to_dial(self, now: float) -> tuple[str, ...]:
         """Return the suspected clone addresses that are due to be dialled."""
-        if now < self._next_suspect_dial_at:
+        if now < self._next_clone_dial_at:
             return ()
-        self._suspects_dialled_at = now
-        self._next_suspect_dial_at = now + limits.CLONE_DIAL_INTERVAL_S if now < self._dial_suspects_until else inf
-        return self._suspect_addresses
+        self._last_clone_dial_at = now
+        self._next_clone_dial_at = now + limits.CLONE_DIAL_INTERVAL_S if now < self._dial_clone_until else inf
+        return self._suspected_clone_addresses
 
     def is_local_peer_clone_alive(self, now: float) -> bool:
         """Return whether a clone of this peer is assumed to be still running."""
@@ -91,7 +91,7 @@ class CloneTracker:
         return now - self._local_clone_seen_at < limits.CLONE_WARNING_S
 
     def deadline(self, now: float) -> float:
-        """Return the time to call `due_suspect_addresses` or `is_local_peer_clone_alive` next."""
+        """Return the time to call `clone_addresses_to_dial` or `is_local_peer_clone_alive` next."""
         return min(
-            self._next_suspect_dial_at, self._local_clone_alive_until if self.is_local_peer_clone_alive(now) else inf
+            self._next_clone_dial_at, self._local_clone_alive_until if self.is_local_peer_clone_alive(now) else inf
         )

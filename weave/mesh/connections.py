@@ -109,7 +109,7 @@ class Connections:
         if len(self._replaced_process_uids) > limits.MAX_OWNERS:
             del self._replaced_process_uids[next(iter(self._replaced_process_uids))]
 
-    def reveals_clone(self, connection: MeshConnection) -> bool:
+    def is_from_cloned_peer(self, connection: MeshConnection) -> bool:
         """Return whether a new connection reveals a clone: two running routers with the same key.
 
         That is the case if a router process that seemed to have been replaced reconnects while its replacement is still
@@ -125,7 +125,7 @@ class Connections:
         same = [other for other in self.connections_to(connection.peer) if other.remote.uid == connection.remote.uid]
         return len(same) > limits.MAX_CONNECTIONS_OF_PEER
 
-    def record_duplicates(self, connection: MeshConnection, now: float) -> list[MeshConnection]:
+    def record_duplicate_connections(self, connection: MeshConnection, now: float) -> list[MeshConnection]:
         """Return the existing connections that a new connection duplicates: those to the same remote process."""
         others = [other for other in self.connections_to(connection.peer) if other is not connection]
         if others:
@@ -174,7 +174,7 @@ class Connections:
         for connection in self._connections_by_id.values():
             connection.last_received_at = max(connection.last_received_at, now - limits.DEAD_AFTER_S / 2)
 
-    def link_records(self) -> tuple[LinkRecord, ...]:
+    def topology_link_records(self) -> tuple[LinkRecord, ...]:
         """Return the topology links to gossip: one for each connected peer, sorted."""
         best = dict(self.active_by_peer)
         for connection in self._connections_by_id.values():
@@ -182,7 +182,7 @@ class Connections:
         ordered = sorted(best.items())
         return tuple(LinkRecord(name, other.outbound, other.address, other.is_established) for name, other in ordered)
 
-    def views(self) -> list[ConnectionView]:
+    def connection_snapshots(self) -> list[ConnectionView]:
         """Return snapshots of all connections, the oldest first."""
         return [
             ConnectionView(

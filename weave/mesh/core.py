@@ -106,7 +106,7 @@ class MeshCore(MeshStatus):
             sender,
             DialPlanner(local_peer=local_peer.name, rng=rng, config=chosen),
         )
-        self._now = now
+        self._last_event_at = now
         self._effects = effects
         self._pending_store_changes: list[Change] = []
         self._relays = GossipRelaySelector(local_peer.name, network, connections, sender, rng)
@@ -115,10 +115,10 @@ class MeshCore(MeshStatus):
             network, connections, gossip, self._relays, effects, local_peer=local_peer.name, config=config, now=now
         )
         self._stored_peers = stored_peers.StoredPeers((restored or {}).get(stored_peers.TABLE, {}))
-        self._planner.restore(self._stored_peers.addresses, now)
+        self._dial_planner.restore_stored_peers(self._stored_peers.addresses_by_peer, now)
         self._heartbeats = HeartbeatScheduler(connections, gossip, sender, rng, now)
         self._is_dial_plan_due = True
-        self._last_reported_clone_alive = False
+        self._is_clone_reported_alive = False
         self._next_timeout_at = inf
         """When the next connection may time out."""
         self._stale_entry_sweep_at = now + limits.FLOOR_DELAY_S if local_peer.incarnation > 1 else inf
@@ -128,7 +128,7 @@ class MeshCore(MeshStatus):
 
     def start(self, now: float) -> list[Effect]:
         """Announce this peer to the mesh, and pass the stored gossip entries to listeners. Call once, at start-up."""
-        self._now = now
+        self._last_event_at = now
         self._membership.publish_peer_record(self._local_peer, now)
         self._membership.purge_departed_peers(now)
         restored = (
@@ -143,21 +143,21 @@ class MeshCore(MeshStatus):
         """Add capabilities for this peer to advertise. Call this before `start`, which gossips them."""
         self._local_peer = replace(self._local_peer, features={**self._local_peer.features, **features})
 
-    def advertise(self, addresses: tuple[str, ...], now: float) -> list[Effect]:
+    def advertise_underlay_addresses(self, addresses: tuple[str, ...], now: float) -> list[Effect]:
         """Publish the underlay addresses of this peer."""
-        self._now = now
+        self._last_event_at = now
         return self._republish_peer_record(replace(self._local_peer, addresses=addresses))
 
     def set_feature(self, name: str, value: Plain, now: float) -> list[Effect]:
         """Set one of the capabilities that this peer advertises, and gossip the change. Call this after `start`."""
-        self._now = now
+        self._last_event_at = now
         return self._republish_peer_record(
             replace(self._local_peer, features={**self._local_peer.features, name: value})
         )
 
     def _republish_peer_record(self, local_peer: LocalPeer) -> list[Effect]:
         """Replace this peer's description; raise `LocalError` and change nothing if other peers would reject it."""
-        self._membership.publish_peer_record(local_peer, self._now)
+        self._membership.publish_peer_record(local_peer, self._last_event_at)
         self._local_peer = local_peer
         return self._collect_effects()
 
@@ -169,8 +169,8 @@ class MeshCore(MeshStatus):
             self._membership.deadline(),
             self._heartbeats.next_round_at,
             self._sender.next_flush_at,
-            self._planner.next_plan_at(),
-            self._clones.deadline(self._now),
+            self._dial_planner.next_plan_at(),
+            self._clone_tracker.deadline(self._last_event_at),
             self._gossip.own_versions.next_incarnation_bump_at,
         )
 
@@ -181,7 +181,7 @@ class MeshCore(MeshStatus):
 
     def tick(self, now: float) -> list[Effect]:
         """Run the expired timers and return their effects."""
-        self._now = now
+        self._last_event_at = now
         late_s = now - self.deadline()
         if late_s > limits.STALL_GRACE_S:
             self._connections.extend_timeouts_after_resume(now)
@@ -190,9 +190,9 @@ class MeshCore(MeshStatus):
         if now >= self._next_timeout_at:
             self._close_timed_out_connections()
         if now >= self._membership.next_graph_refresh_at:
-            self._refresh_graph()
+            self._refresh_topology_graph()
         if now >= self._membership.next_links_publish_at:
-            self._membership.publish_links(now)
+            self._membership.publish_local_links(now)
         if now >= self._heartbeats.next_round_at:
             self._heartbeats.send_round(now)
         if now >= self._stale_entry_sweep_at:
@@ -203,43 +203,43 @@ class MeshCore(MeshStatus):
         ):
             self._effects.append(IncarnationBumped(self._gossip.own_versions.incarnation))
         if now >= self._membership.next_peer_expiry_check_at:
-            self._clones.expire_cloned_peers(now)
+            self._clone_tracker.expire_cloned_peers(now)
             self._membership.forget_unreachable(now)
         if now >= self._membership.next_departed_peer_gc_at:
             self._membership.purge_departed_peers(now)
         if now >= self._membership.next_discovery_refresh_at:
-            self._planner.set_known_peers(self._membership.dialable_addresses(now), now)
+            self._dial_planner.set_known_peers(self._membership.dialable_addresses(now), now)
             self._is_dial_plan_due = True
         if now >= self._sender.next_flush_at:
             self._sender.flush_all(now)
-        self._is_dial_plan_due |= now >= self._planner.next_plan_at()
-        self._effects += map(Dial, self._clones.due_suspect_addresses(now))
+        self._is_dial_plan_due |= now >= self._dial_planner.next_plan_at()
+        self._effects += map(Dial, self._clone_tracker.clone_addresses_to_dial(now))
         return self._collect_effects()
 
-    def on_resume(self, now: float) -> list[Effect]:
+    def on_resume_from_suspend(self, now: float) -> list[Effect]:
         """Record that the host resumed from a system suspend, which stops the monotonic clock."""
-        self._now = now
+        self._last_event_at = now
         self._effects.append(ResumedFromSuspend())
         return self._collect_effects()
 
     def on_clone_detected(self, now: float) -> list[Effect]:
         """Record that a clone of this peer exists, because a remote router presented the local key in a handshake."""
-        self._now = now
-        self._clones.record_local_peer_clone(now, has_handshake=True)
+        self._last_event_at = now
+        self._clone_tracker.record_local_peer_clone(now, has_handshake=True)
         return self._collect_effects()
 
     # --- connections -----------------------------------------------------------------------------------------
 
     def on_inbound_connection(self, host: str, now: float) -> None:
         """Record that a host has opened a connection to this peer."""
-        self._planner.on_inbound_dial(host, now)
+        self._dial_planner.on_inbound_dial(host, now)
 
     def on_connection_up(
         self, connection_id: int, remote: RemotePeer, *, address: str, outbound: bool, target: str | None, now: float
     ) -> list[Effect]:
         """Add a connection after its handshake; `address` is the remote address, `target` the dialled address."""
-        self._now = now
-        self._planner.on_connect(connection_id, remote.name, address, outbound, target, now)
+        self._last_event_at = now
+        self._dial_planner.on_connect(connection_id, remote.name, address, outbound, target, now)
         connection = MeshConnection(connection_id, remote, address, outbound, opened_at=now, last_received_at=now)
         self._connections.add(connection)
         rejection = self._rejection_reason(connection)
@@ -253,7 +253,7 @@ class MeshCore(MeshStatus):
                 self._sender.send(connection, self._build_clone_report(PREVIOUS_KIND, stale))
             self._close(stale, RESTARTED)
         self._heartbeats.send(connection, now)
-        duplicates = self._connections.record_duplicates(connection, now)
+        duplicates = self._connections.record_duplicate_connections(connection, now)
         for duplicate in duplicates:
             self._heartbeats.send(duplicate, now)
         timeout_s = limits.ABANDONED_AFTER_S if duplicates else limits.DEAD_AFTER_S
@@ -266,14 +266,14 @@ class MeshCore(MeshStatus):
         connection = self._connections.get(connection_id)
         if connection is None:
             return []
-        self._now = now
+        self._last_event_at = now
         self._remove_connection(connection, reason)
         return self._collect_effects()
 
     def on_dial_failure(self, target: str, reason: ConnectionFailure, retry: bool, now: float) -> list[Effect]:
         """Record a failed connection attempt; `retry` is False if the attempt can never succeed."""
-        self._now = now
-        self._planner.on_dial_failure(target, reason, retry, now)
+        self._last_event_at = now
+        self._dial_planner.on_dial_failure(target, reason, retry, now)
         self._is_dial_plan_due = True
         return self._collect_effects()
 
@@ -288,7 +288,7 @@ class MeshCore(MeshStatus):
         connection = self._connections.get(connection_id)
         if connection is None:
             return []
-        self._now = now
+        self._last_event_at = now
         connection.is_congested = is_congested
         if not is_congested:
             self._sender.send_queued_unicasts(connection)
@@ -297,15 +297,15 @@ class MeshCore(MeshStatus):
 
     def add_dial_targets(self, addresses: Sequence[str], now: float, *, replace: bool = False) -> list[Effect]:
         """Add addresses that the user configured as persistent targets; raise `LocalError` for an invalid address."""
-        self._now = now
-        self._planner.add_targets(addresses, now, replace)
+        self._last_event_at = now
+        self._dial_planner.add_targets(addresses, now, replace)
         self._is_dial_plan_due = True
         return self._collect_effects()
 
     def remove_dial_targets(self, addresses: Sequence[str], now: float) -> list[Effect]:
         """Stop trying to connect to these addresses."""
-        self._now = now
-        self._planner.forget_addresses(addresses, now)
+        self._last_event_at = now
+        self._dial_planner.forget_addresses(addresses, now)
         self._is_dial_plan_due = True
         return self._collect_effects()
 
@@ -313,29 +313,29 @@ class MeshCore(MeshStatus):
         """Return when each unreachable peer was last reachable, for the peers that were lost since the start."""
         return self._membership.unreachable_since
 
-    def set_alive_unreachable_peers(self, peers: frozenset[PeerName]) -> None:
+    def set_peers_exempt_from_expiry(self, peers: frozenset[PeerName]) -> None:
         """Set the unreachable peers that are known to be alive, so that their gossip entries do not expire."""
-        self._membership.set_alive_unreachable_peers(peers)
+        self._membership.set_peers_exempt_from_expiry(peers)
 
     def evict_non_members(
         self, remains_member: Callable[[PeerName, bytes], bool], reason: str, now: float
     ) -> list[Effect]:
         """Disconnect and forget every peer for which `is_kept(name, encoded_identity)` returns False."""
-        self._now = now
+        self._last_event_at = now
         identities = self._gossip.pinned_keys
-        known = identities.pinned_peers().union(self._stored_peers.addresses) - {self._local_peer.name}
+        known = identities.pinned_peers().union(self._stored_peers.addresses_by_peer) - {self._local_peer.name}
         evicted = {name for name in known if not remains_member(name, identities.identity_of(name) or b"")}
-        for view in self._connections.views():
+        for view in self._connections.connection_snapshots():
             connection = self._connections.get(view.connection_id)
             if connection is not None and view.peer in evicted:
                 self._close(connection, reason)
         self._membership.forget_peers(sorted(evicted), now)
         self._stop_dialling(evicted)
-        self._refresh_graph()
+        self._refresh_topology_graph()
         return self._collect_effects()
 
     def _stop_dialling(self, peers: Collection[PeerName]) -> None:
-        self._planner.remove_peers(peers, self._now)
+        self._dial_planner.remove_peers(peers, self._last_event_at)
         self._is_dial_plan_due = True
 
     def _rejection_reason(self, connection: MeshConnection) -> str:
@@ -343,8 +343,8 @@ class MeshCore(MeshStatus):
         rejection = self._gossip.pinned_keys.pin(connection.peer, connection.remote.identity)
         if rejection:
             return rejection
-        if self._connections.reveals_clone(connection):
-            self._clones.record_cloned_peer(connection.peer, connection.address, self._now)
+        if self._connections.is_from_cloned_peer(connection):
+            self._clone_tracker.record_cloned_peer(connection.peer, connection.address, self._last_event_at)
             self._unicast.route(self._build_clone_report(CLONE_KIND, connection))
             return CLONED
         return TOO_MANY if self._connections.exceeds_limit(connection) else ""
@@ -364,23 +364,23 @@ class MeshCore(MeshStatus):
         self._connections.remove(connection)
         self._sender.forget_connection(connection)
         self._gossip.drop_connection(connection.connection_id)
-        self._planner.on_disconnect(connection.connection_id, reason, self._now)
+        self._dial_planner.on_disconnect(connection.connection_id, reason, self._last_event_at)
         self._on_links_changed()
 
     def _close_timed_out_connections(self) -> None:
-        for connection in self._connections.expired_connections(self._now):
+        for connection in self._connections.expired_connections(self._last_event_at):
             self._close(connection, SILENT, notify=False)
         self._next_timeout_at = self._connections.next_timeout_at()
 
     def _on_links_changed(self) -> None:
-        self._membership.on_links_changed(self._now)
+        self._membership.on_local_links_changed(self._last_event_at)
         self._is_dial_plan_due = True
 
     # --- applications ----------------------------------------------------------------------------------------
 
     def publish(self, channel: str, key: bytes, value: bytes | None, now: float) -> list[Effect]:
         """Set an entry of this peer in a channel, or withdraw it with None; raise `LocalError` if it is refused."""
-        self._now = now
+        self._last_event_at = now
         self._pending_store_changes += self._gossip.publish(channel, key, value, self._relays.next_hops, now)
         self._membership.on_entries_merged(channel, (self._local_peer.name,), now)
         return self._collect_effects()
@@ -393,16 +393,16 @@ class MeshCore(MeshStatus):
 
     def send(self, destination: PeerName, kind: str, payload: bytes, now: float) -> list[Effect]:
         """Send a unicast message; it may be lost."""
-        self._now = now
+        self._last_event_at = now
         self._unicast.route(Unicast(self._local_peer.name, destination, 0, kind, payload))
         return self._collect_effects()
 
-    def withdraw_entries(self, now: float) -> list[Effect]:
+    def withdraw_gossip_entries(self, now: float) -> list[Effect]:
         """Withdraw this peer's gossip entries before this peer leaves the mesh permanently.
 
         The peer keeps its entries in the gossip channels that are stored on disk, and its links, which routing needs.
         """
-        self._now = now
+        self._last_event_at = now
         self._gossip.withdraw_ephemeral_entries(self._relays.next_hops, now)
         return self._collect_effects()
 
@@ -417,7 +417,7 @@ class MeshCore(MeshStatus):
         connection = self._connections.get(connection_id)
         if connection is None:
             return []
-        self._now = now
+        self._last_event_at = now
         connection.last_received_at = now
         if not connection.is_established:
             self._connections.mark_established(connection)
@@ -445,7 +445,7 @@ class MeshCore(MeshStatus):
             case Disconnect():
                 # another process with the local key has connected to that peer
                 if message.reason in (RESTARTED, CLONED):
-                    self._clones.record_local_peer_clone(self._now, has_witness=True)
+                    self._clone_tracker.record_local_peer_clone(self._last_event_at, has_witness=True)
                 self._close(connection, message.reason, notify=False)
             case UnknownMessage():
                 self.count_rejection("message of a later version")
@@ -454,42 +454,46 @@ class MeshCore(MeshStatus):
         """Schedule a dial to the address at which another peer has seen a suspected clone of this peer."""
         seen_at = normalize_gossiped_address(message.payload.decode(errors="replace"))
         if seen_at is not None:
-            self._clones.add_suspect_addresses((seen_at,), self._now)
+            self._clone_tracker.schedule_clone_dials((seen_at,), self._last_event_at)
         if message.kind == CLONE_KIND:
-            self._clones.record_local_peer_clone(self._now, has_witness=True)
+            self._clone_tracker.record_local_peer_clone(self._last_event_at, has_witness=True)
 
     def _on_heartbeat(self, connection: MeshConnection, message: Heartbeat) -> None:
         is_first = connection.remote_heartbeat_timestamp == 0
-        self._heartbeats.on_heartbeat(connection, message, self._now)
+        self._heartbeats.on_heartbeat(connection, message, self._last_event_at)
         if connection.is_congested:
             return  # a peer that does not read fast enough gets no further messages
         if (
             not is_first or self._local_peer.name < connection.peer
         ):  # the peer with the lower name starts the first exchange
-            is_quiet = self._now - self._membership.reachability_changed_at >= limits.QUIET_BEFORE_EXCHANGE_S
+            is_quiet = self._last_event_at - self._membership.reachability_changed_at >= limits.QUIET_BEFORE_EXCHANGE_S
             self._sender.send_all(
-                connection, self._gossip.compare_root_hashes(connection, is_first, is_quiet, self._now)
+                connection, self._gossip.compare_root_hashes(connection, is_first, is_quiet, self._last_event_at)
             )
         if not message.echoed_timestamp:
-            self._heartbeats.send(connection, self._now)  # reply immediately, so that both ends measure the RTT
+            self._heartbeats.send(
+                connection, self._last_event_at
+            )  # reply immediately, so that both ends measure the RTT
 
     def _on_delta(self, connection: MeshConnection, message: GossipDelta) -> None:
-        received = self._gossip.receive(connection.connection_id, message, self._relays.next_hops, self._now)
+        received = self._gossip.receive(connection.connection_id, message, self._relays.next_hops, self._last_event_at)
         self._pending_store_changes += received.store_changes
-        if received.changes:
-            self._membership.on_entries_changed(message.channel, received.changes, self._now)
+        if received.channel_changes:
+            self._membership.on_entries_changed(message.channel, received.channel_changes, self._last_event_at)
         if received.has_new_entries:
-            self._membership.on_entries_merged(message.channel, (group.owner for group in message.batches), self._now)
-        if message.channel == topology.CHANNEL and (retired := topology.withdrawn_peers(received.changes)):
+            self._membership.on_entries_merged(
+                message.channel, (group.owner for group in message.batches), self._last_event_at
+            )
+        if message.channel == topology.CHANNEL and (retired := topology.withdrawn_peers(received.channel_changes)):
             self._stop_dialling(retired)
         if received.unknown_self_originated_entries:
-            self._handle_self_originated(message.channel, received)
+            self._on_unknown_own_entries(message.channel, received)
         anti_entropy = self._gossip.anti_entropy.get(message.channel)
         if anti_entropy is not None:
-            for other, reply in anti_entropy.on_delta_merged(connection, message.root_hash, self._now):
+            for other, reply in anti_entropy.on_delta_merged(connection, message.root_hash, self._last_event_at):
                 self._sender.send(other, reply)
 
-    def _handle_self_originated(self, channel: str, received: GossipReceiveResult) -> None:
+    def _on_unknown_own_entries(self, channel: str, received: GossipReceiveResult) -> None:
         """Handle gossip entries that have this peer's signature, but come from an earlier run or a cloned host."""
         self._effects.append(
             UnknownSelfOriginatedEntries(
@@ -500,11 +504,11 @@ class MeshCore(MeshStatus):
             )
         )
         if received.is_from_clone:
-            self._clones.record_local_peer_clone(self._now)
+            self._clone_tracker.record_local_peer_clone(self._last_event_at)
         for entry in received.unknown_self_originated_entries:
             if entry.key == topology.PEER_KEY:
-                self._clones.add_suspect_addresses(
-                    topology.addresses_of_clone(entry.value, self._local_peer), self._now
+                self._clone_tracker.schedule_clone_dials(
+                    topology.cloned_peer_addresses(entry.value, self._local_peer), self._last_event_at
                 )
 
     def _on_anti_entropy_message(
@@ -513,21 +517,21 @@ class MeshCore(MeshStatus):
         anti_entropy = self._gossip.anti_entropy.get(message.channel)
         if anti_entropy is None or connection.is_congested:
             return
-        self._sender.send_all(connection, anti_entropy.on_message(connection, message, self._now))
-        self._sender.flush_now(connection, self._now)
+        self._sender.send_all(connection, anti_entropy.on_message(connection, message, self._last_event_at))
+        self._sender.flush_now(connection, self._last_event_at)
 
     # --- the end of every event ------------------------------------------------------------------------------
 
     def _collect_effects(self) -> list[Effect]:
         """Update the topology graph and the dial plan if they are due; return and clear the pending I/O actions."""
-        if self._membership.next_graph_refresh_at <= self._now:
-            self._refresh_graph()
+        if self._membership.next_graph_refresh_at <= self._last_event_at:
+            self._refresh_topology_graph()
         if self._is_dial_plan_due:
             self._is_dial_plan_due = False
             self._run_dial_plan()
-        if self._clones.is_local_peer_clone_alive(self._now) != self._last_reported_clone_alive:
-            self._last_reported_clone_alive = not self._last_reported_clone_alive
-            self._effects.append(CloneStateChanged(self._last_reported_clone_alive))
+        if self._clone_tracker.is_local_peer_clone_alive(self._last_event_at) != self._is_clone_reported_alive:
+            self._is_clone_reported_alive = not self._is_clone_reported_alive
+            self._effects.append(CloneStateChanged(self._is_clone_reported_alive))
         if self._pending_store_changes:
             self._effects.append(CommitToStore(tuple(self._pending_store_changes)))
             self._pending_store_changes.clear()
@@ -535,17 +539,17 @@ class MeshCore(MeshStatus):
         self._effects.clear()
         return effects
 
-    def _refresh_graph(self) -> None:
-        reach = self._membership.refresh_graph(self._now)
+    def _refresh_topology_graph(self) -> None:
+        reach = self._membership.refresh_graph(self._last_event_at)
         if reach.has_link_changes:
-            self._heartbeats.schedule_round_within(limits.REWIRED_HEARTBEAT_DELAY_S, self._now)
+            self._heartbeats.schedule_round_within(limits.REWIRED_HEARTBEAT_DELAY_S, self._last_event_at)
         if reach.now_reachable or reach.now_unreachable:
-            self._heartbeats.schedule_round_within(limits.REACH_HEARTBEAT_DELAY_S, self._now)
+            self._heartbeats.schedule_round_within(limits.REACH_HEARTBEAT_DELAY_S, self._last_event_at)
 
     def _run_dial_plan(self) -> None:
-        step = self._planner.plan(self._now)
+        step = self._dial_planner.plan(self._last_event_at)
         self._effects.extend(map(Dial, step.addresses_to_dial))
-        self._pending_store_changes += self._stored_peers.update(self._planner.peers_to_store())
+        self._pending_store_changes += self._stored_peers.update(self._dial_planner.peers_to_store())
         for connection_id in step.connections_to_close:
             connection = self._connections.get(connection_id)
             if connection is not None:

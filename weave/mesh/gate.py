@@ -1,13 +1,13 @@
 """The keys of a mesh: which pre-shared keys its handshakes use, and which connections may carry gossip.
 
 `AdmissionPolicy` has the configured passwords. `weave.features.revocation` extends `AdmissionPolicy` to replace the
-password at runtime. Whether a peer with a valid key is admitted is decided by the hook `MeshService.peer_refusal_hook`.
+password at runtime. `MeshService.peer_admission_hook` decides whether a peer with a valid key is admitted.
 """
 
 from collections.abc import Mapping
 
 from weave.mesh.handshake.exchange import HandshakeResult, Hello
-from weave.mesh.link import Link
+from weave.mesh.link import ConnectionTransport
 from weave.mesh.messages import Message
 from weave.wire import Plain
 
@@ -30,12 +30,12 @@ class AdmissionPolicy:
         """Return the pre-shared key to use in an outbound handshake, given the remote peer's hello."""
         return self._psks[0]
 
-    def register_connection(self, _link: Link, _established: HandshakeResult, /) -> None:
+    def register_connection(self, _link: ConnectionTransport, _established: HandshakeResult, /) -> None:
         """Register a connection before its first message; raise `HandshakeRefused` to refuse the connection."""
 
-    def unregister_connection(self, _link: Link, /) -> None:
+    def unregister_connection(self, _link: ConnectionTransport, /) -> None:
         """Unregister a connection that has ended."""
 
-    def accepts_message(self, _link: Link, _message: Message, /) -> bool:
+    def accepts_message(self, _link: ConnectionTransport, _message: Message, /) -> bool:
         """Return whether the mesh should process a received message; False drops the message."""
         return True

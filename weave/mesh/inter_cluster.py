@@ -19,7 +19,7 @@ from weave.mesh.core import MeshCore
 from weave.mesh.gossip import rows
 from weave.mesh.handshake.exchange import Handshake
 from weave.mesh.keepalive import KeepaliveMonitor
-from weave.mesh.link import Link
+from weave.mesh.link import ConnectionTransport
 from weave.mesh.service import MeshService
 
 REGISTRY_CHANNEL = "clusters"
@@ -43,7 +43,7 @@ class InterClusterService(MeshService):
     def _dead_host_check_interval_s(self) -> float:
         return limits.ONE_SIDED_POLL_S
 
-    def _configure_keepalive(self, link: Link, *, outbound: bool) -> None:
+    def _configure_keepalive(self, link: ConnectionTransport, *, outbound: bool) -> None:
         """Use one-sided keep-alive, which needs less than half the packets."""
         link.keepalive_idle_s = limits.ONE_SIDED_IDLE_S
         link.keepalive_monitor = None if outbound else KeepaliveMonitor()
@@ -68,9 +68,9 @@ class InterClusterStore:
 
     async def commit(self, changes: Sequence[Change]) -> None:
         """Store all changes or none."""
-        await self._store.commit(prefix_inter_cluster_tables(changes))
+        await self._store.commit(add_inter_cluster_table_prefix(changes))
 
 
-def prefix_inter_cluster_tables(changes: Sequence[Change]) -> list[Change]:
+def add_inter_cluster_table_prefix(changes: Sequence[Change]) -> list[Change]:
     """Prefix the table names in these state file writes, so that the inter-cluster mesh has its own tables."""
     return [replace(change, table=TABLE_PREFIX + change.table) for change in changes]

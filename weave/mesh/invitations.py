@@ -131,7 +131,7 @@ class JoinSettings:
     """The mesh password; empty if the mesh has none."""
     peer_addresses: tuple[str, ...]
     """Addresses of some other hosts, with port."""
-    options: Mapping[str, str]
+    shared_options: Mapping[str, str]
     """Values of `SHARED_OPTIONS`, if they are not the defaults."""
     inviter: str = field(default="", compare=False)
     """The peer name of the inviting router. The new host takes it from the handshake; it is not encoded."""
@@ -144,7 +144,11 @@ class JoinSettings:
                 "password file cannot store it; change the password first"
             )
         return pack(
-            {"password": self.password, "peers": self.peer_addresses[:MAX_JOIN_PEERS], "options": dict(self.options)}
+            {
+                "password": self.password,
+                "peers": self.peer_addresses[:MAX_JOIN_PEERS],
+                "options": dict(self.shared_options),
+            }
         )
 
     @classmethod

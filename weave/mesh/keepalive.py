@@ -19,7 +19,7 @@ class KeepaliveMonitor:
         self._received_segment_count: int | None = None
         self._last_segment_at = 0.0
 
-    def measure_silence_s(self, segments: int, now: float) -> float:
+    def seconds_since_last_segment(self, segments: int, now: float) -> float:
         """Record the connection's count of received segments; return the seconds since the count last changed."""
         if segments != self._received_segment_count:
             self._received_segment_count = segments

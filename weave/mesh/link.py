@@ -37,7 +37,7 @@ _TCP_INFO = Struct("=52xII80xI")
 """From `struct tcp_info` (linux/tcp.h): `tcpi_last_data_recv` and `tcpi_last_ack_recv` in ms, and `tcpi_segs_in`."""
 
 
-class LinkClosed(RemoteError):  # noqa: N818 - the name says what happened
+class ConnectionClosed(RemoteError):  # noqa: N818 - the name says what happened
     """The connection ended; the message is the reason that `weave status connections` shows."""
 
     def __init__(self, cause: str, code: str = FailureCode.OTHER) -> None:
@@ -46,14 +46,14 @@ class LinkClosed(RemoteError):  # noqa: N818 - the name says what happened
 
 
 @dataclass(slots=True, eq=False)
-class Link:
+class ConnectionTransport:
     """An established connection, with its encrypted session, its send queue and its counters."""
 
     connection_id: int
     stream: trio.SocketStream
     session: NoiseSession
     on_congested: Callable[[int, bool], None]
-    on_received: Callable[[int], None]
+    on_bytes_received: Callable[[int], None]
     on_malformed: Callable[[int, RemoteError], None]
     keepalive_idle_s: int = limits.KEEPALIVE_IDLE_S
     keepalive_monitor: KeepaliveMonitor | None = None
@@ -103,7 +103,7 @@ class Link:
         silence_s = float(min(data_ms, ack_ms)) / 1000
         if self.keepalive_monitor is None:
             return silence_s
-        silence_s = min(silence_s, self.keepalive_monitor.measure_silence_s(segments, trio.current_time()))
+        silence_s = min(silence_s, self.keepalive_monitor.seconds_since_last_segment(segments, trio.current_time()))
         if self.keepalive_idle_s != self.keepalive_monitor.keepalive_idle_s:
             self.keepalive_idle_s = self.keepalive_monitor.keepalive_idle_s
             _enable_keepalive(self.stream, self.keepalive_idle_s)
@@ -154,9 +154,9 @@ class Link:
                     await trio.lowlevel.checkpoint()
             data = await self.stream.receive_some(RECEIVE_BYTES)
             if not data:
-                raise LinkClosed("the other end closed the connection")
+                raise ConnectionClosed("the other end closed the connection")
             self.received_bytes += len(data)
-            self.on_received(self.connection_id)
+            self.on_bytes_received(self.connection_id)
 
 
 def _enable_keepalive(stream: trio.SocketStream, idle_s: int) -> None:
@@ -184,20 +184,20 @@ def _disconnect_reason(group: BaseExceptionGroup[BaseException]) -> ConnectionFa
 async def run_handshake(stream: trio.SocketStream, handshake: Handshake) -> HandshakeResult:
     """Run the handshake on a new connection.
 
-    Raise `HandshakeRefused` if either end refuses. Raise `LinkClosed` if the other end closes the connection or stops
-    reading.
+    Raise `HandshakeRefused` if either end refuses. Raise `ConnectionClosed` if the other end closes the connection or
+    stops reading.
     """
     try:
         with trio.fail_after(HANDSHAKE_DEADLINE_S):
             return await _exchange_handshake_bytes(stream, handshake)
     except trio.TooSlowError as exc:
         if handshake.result is not None:  # the last message could not be sent: the other end does not read
-            raise LinkClosed(f"the handshake did not complete within {HANDSHAKE_DEADLINE_S:g} s") from exc
+            raise ConnectionClosed(f"the handshake did not complete within {HANDSHAKE_DEADLINE_S:g} s") from exc
         rejection = handshake.refuse(RefusalReason.TIMEOUT, f"no answer for {HANDSHAKE_DEADLINE_S:g} s")
     except HandshakeRefused as exc:
         rejection = exc
     except (trio.BrokenResourceError, trio.ClosedResourceError) as exc:
-        raise LinkClosed(_disconnect_reason(BaseExceptionGroup("handshake", [exc])).cause) from exc
+        raise ConnectionClosed(_disconnect_reason(BaseExceptionGroup("handshake", [exc])).cause) from exc
     await _send_rejection(stream, rejection.reply)
     raise rejection
 
@@ -207,7 +207,7 @@ async def _exchange_handshake_bytes(stream: trio.SocketStream, handshake: Handsh
     while handshake.result is None:
         data = await stream.receive_some(RECEIVE_BYTES)
         if not data:
-            raise LinkClosed("the other end closed the connection during the handshake")
+            raise ConnectionClosed("the other end closed the connection during the handshake")
         reply = handshake.receive(data)
         if reply:
             await stream.send_all(reply)

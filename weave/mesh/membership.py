@@ -45,7 +45,7 @@ class MeshMembership:
         self._topology_view = network
         self._connections = connections
         self._gossip = gossip
-        self._relays = relays
+        self._relay_selector = relays
         self._effects = effects
         self._local_peer = local_peer
         self._is_discovery_enabled = config.discovery
@@ -57,7 +57,7 @@ class MeshMembership:
         self._unreachable_peers = UnreachablePeerTracker()
         self.unreachable_since: dict[PeerName, float] = {}
         """When each unreachable peer was lost, oldest first. An entry outlasts the peer's gossip entries."""
-        self._alive_unreachable_peers: frozenset[PeerName] = frozenset()
+        self._peers_exempt_from_expiry: frozenset[PeerName] = frozenset()
         self._graph_refreshed_at = self._links_published_at = self._discovery_refreshed_at = -inf
 
     def deadline(self) -> float:
@@ -75,28 +75,28 @@ class MeshMembership:
     def publish_peer_record(self, local_peer: LocalPeer, now: float) -> None:
         """Publish this peer's description (nickname, addresses, capabilities) in the topology channel."""
         value = topology.encode_peer(local_peer)
-        self._gossip.publish(topology.CHANNEL, topology.PEER_KEY, value, self._relays.next_hops, now)
+        self._gossip.publish(topology.CHANNEL, topology.PEER_KEY, value, self._relay_selector.next_hops, now)
         self._topology_view.apply_topology_changes([ChannelChange(local_peer.name, topology.PEER_KEY, value)])
         self._on_topology_changed(now)
 
-    def on_links_changed(self, now: float) -> None:
+    def on_local_links_changed(self, now: float) -> None:
         """Update this peer's links in the topology graph immediately, and schedule gossiping them to other peers."""
-        self._topology_view.set_own_links(self._connections.link_records())
+        self._topology_view.set_own_links(self._connections.topology_link_records())
         if self.next_links_publish_at == inf:
             self.next_links_publish_at = max(
                 now + limits.LINKS_DELAY_S, self._links_published_at + limits.LINKS_INTERVAL_S
             )
         self._on_topology_changed(now)
 
-    def publish_links(self, now: float) -> None:
+    def publish_local_links(self, now: float) -> None:
         """Gossip the list of this peer's control connections in the topology channel."""
         self.next_links_publish_at = inf
         self._links_published_at = now
-        links = self._connections.link_records()
+        links = self._connections.topology_link_records()
         if len(links) > limits.MAX_LINKS:
             self._gossip.rejection_counts["more connections than we can tell others of"] += 1
         value = topology.encode_links(links)
-        self._gossip.publish(topology.CHANNEL, topology.LINKS_KEY, value, self._relays.next_hops, now)
+        self._gossip.publish(topology.CHANNEL, topology.LINKS_KEY, value, self._relay_selector.next_hops, now)
 
     # --- the others ------------------------------------------------------------------------------------------
 
@@ -112,8 +112,8 @@ class MeshMembership:
         """Recompute the graph; return which peers became reachable or unreachable."""
         self.next_graph_refresh_at = inf
         self._graph_refreshed_at = now
-        reach = self._topology_view.refresh()
-        self._relays.on_graph_changed(reach, now)
+        reach = self._topology_view.recompute_graph()
+        self._relay_selector.on_graph_changed(reach, now)
         if reach.now_reachable or reach.now_unreachable:
             self.reachability_changed_at = now
             self._exclude_from_anti_entropy(self._anti_entropy_exclusions - self._topology_view.reachable_peers)
@@ -132,9 +132,9 @@ class MeshMembership:
         self._discovery_refreshed_at = now
         return self._topology_view.dialable_addresses(self._gossip.root_hash_of(topology.CHANNEL))
 
-    def set_alive_unreachable_peers(self, names: frozenset[PeerName]) -> None:
+    def set_peers_exempt_from_expiry(self, names: frozenset[PeerName]) -> None:
         """Set the peers that are not forgotten although they are unreachable."""
-        self._alive_unreachable_peers = names
+        self._peers_exempt_from_expiry = names
 
     def forget_unreachable(self, now: float) -> None:
         """Remove the peers that have been unreachable for `FORGET_AFTER_S`, and those that ran `weave reset`."""
@@ -142,9 +142,9 @@ class MeshMembership:
         self._unreachable_peers.add(
             self._gossip.peers_with_expirable_state() - self._topology_view.reachable_peers, now
         )
-        self._unreachable_peers.remove(self._alive_unreachable_peers)
+        self._unreachable_peers.remove(self._peers_exempt_from_expiry)
         self.purge_departed_peers(now)
-        self.forget_peers(self._unreachable_peers.pop_expired(now, self._gossip.withdrawn_peers()), now)
+        self.forget_peers(self._unreachable_peers.pop_expired(now, self._gossip.peers_with_withdrawn_record()), now)
 
     def on_entries_merged(self, channel: str, owners: Iterable[PeerName], now: float) -> None:
         """Record that a channel has new entries of `owners`, which may change which peers have departed."""
@@ -159,13 +159,13 @@ class MeshMembership:
         present = self._topology_view.reachable_peers.union(connection.peer for connection in self._connections)
         departed = self._departed_peers
         if self._supports_departed_peer_gc(self._local_peer):
-            departed.update(present, self._gossip.withdrawn_peers(), now)
+            departed.update(present, self._gossip.peers_with_withdrawn_record(), now)
         has_older_router = not all(map(self._supports_departed_peer_gc, self._topology_view.reachable_peers))
         if not has_older_router:
             self._gossip.clear_purged_entry_filter()
         for name in departed.pop_peers_to_purge(now, has_older_router=has_older_router):
             self._emit_entry_removals(self._gossip.purge_departed_peer(name, is_offered_again=has_older_router), now)
-        self._exclude_from_anti_entropy(frozenset() if has_older_router else departed.names())
+        self._exclude_from_anti_entropy(frozenset() if has_older_router else departed.departed_peers())
 
     def _supports_departed_peer_gc(self, name: PeerName) -> bool:
         record = self._topology_view.peer_record(name)
@@ -179,7 +179,7 @@ class MeshMembership:
         self.next_departed_peer_gc_at = min(self.next_departed_peer_gc_at, now + limits.DEPARTURE_REVIEW_DELAY_S)
 
     def _emit_entry_removals(self, removed: EntryRemovalResult, now: float) -> None:
-        for channel, changes in removed.changes.items():
+        for channel, changes in removed.changes_by_channel.items():
             self.on_entries_changed(channel, changes, now)
         if removed.store_changes:
             self._effects.append(CommitToStore(tuple(removed.store_changes)))

@@ -76,7 +76,7 @@ class GossipDelta:
     channel: str
     batches: tuple[GossipEntryBatch, ...]
     root_hash: int | None = None
-    malformed_count: int = 0
+    malformed_entry_count: int = 0
     """The number of invalid entries that decoding left out; not part of the message."""
 
 
@@ -94,7 +94,7 @@ def split_delta(delta: GossipDelta) -> Iterator[GossipDelta]:
             yield GossipDelta(delta.channel, tuple(chosen))
             chosen = []
         chosen.append(group)
-    yield GossipDelta(delta.channel, tuple(chosen), delta.root_hash, delta.malformed_count)
+    yield GossipDelta(delta.channel, tuple(chosen), delta.root_hash, delta.malformed_entry_count)
 
 
 @dataclass(frozen=True, slots=True)
@@ -228,7 +228,9 @@ def _decode_summary_list(fields: list[object]) -> Message:
     rows = []
     for encoded in wire.expect_list(fields[3], "summaries", max_len=limits.MAX_OWNERS):
         owner, top, digest = (
-            wire.expect_list(encoded, "summary")[:3] if _has_min_fields(encoded, 3) else _raise_truncated("summary")
+            wire.expect_list(encoded, "summary")[:3]
+            if _has_min_fields(encoded, 3)
+            else _raise_too_few_fields("summary")
         )
         rows.append(OwnerSummary(_decode_owner(owner), _decode_version(top), wire.expect_int(digest, "hash", 0, _U64)))
     return OwnerSummaryList(_decode_channel(fields[1]), wire.expect_int(fields[2], "buckets", 0, _U64), tuple(rows))
@@ -260,7 +262,7 @@ def _decode_delta(fields: list[object]) -> Message:
 
 def _decode_entry_batch(encoded: object) -> tuple[GossipEntryBatch, int]:
     if not _has_min_fields(encoded, 3):
-        _raise_truncated("group")
+        _raise_too_few_fields("group")
     fields = wire.expect_list(encoded, "group")
     owner = _decode_owner(fields[0])
     identity = wire.expect_bytes(fields[1], "identity", max_len=limits.MAX_IDENTITY_BYTES)
@@ -277,7 +279,7 @@ def _decode_entry_batch(encoded: object) -> tuple[GossipEntryBatch, int]:
 def decode_entry(owner: PeerName, raw: object) -> GossipEntry:
     """Decode one of `owner`'s gossip entries from its raw fields; raise `WireError` if the fields are invalid."""
     if not _has_min_fields(raw, 4):
-        _raise_truncated("entry")
+        _raise_too_few_fields("entry")
     fields = wire.expect_list(raw, "entry")
     key = wire.expect_bytes(fields[0], "key", max_len=limits.MAX_KEY_BYTES)
     value = None if fields[2] is None else wire.expect_bytes(fields[2], "value", max_len=limits.MAX_VALUE_BYTES)
@@ -328,10 +330,10 @@ def _has_min_fields(value: object, size: int) -> bool:
 
 def _decode_pair(value: object, subject: str) -> tuple[object, object]:
     if not _has_min_fields(value, 2):
-        _raise_truncated(subject)
+        _raise_too_few_fields(subject)
     fields = wire.expect_list(value, subject)
     return fields[0], fields[1]
 
 
-def _raise_truncated(subject: str) -> list[object]:
+def _raise_too_few_fields(subject: str) -> list[object]:
     raise WireError(f"invalid {subject}: too few fields")

@@ -47,7 +47,7 @@ from weave.mesh.handshake.preamble import PROTOCOL_MAX, PROTOCOL_MIN
 from weave.mesh.handshake.reasons import Refusal, RefusalReason
 from weave.mesh.identity import Identity
 from weave.mesh.invitations import InvitationStore
-from weave.mesh.link import HANDSHAKE_DEADLINE_S, Link, LinkClosed, run_handshake
+from weave.mesh.link import HANDSHAKE_DEADLINE_S, ConnectionClosed, ConnectionTransport, run_handshake
 from weave.mesh.messages import Message
 from weave.mesh.peers import RemotePeer
 from weave.mesh.sockets import connect, open_listeners, remote_address, remote_host
@@ -61,7 +61,7 @@ MAX_HALF_OPEN = 64
 MAX_INBOUND_REFUSALS = 32
 """How many refused inbound connections `weave status connections` shows."""
 WITHDRAWAL_S = 0.3
-"""How long `withdraw_entries` waits until the withdrawals are sent.
+"""How long `withdraw_gossip_entries` waits until the withdrawals are sent.
 
 Gossip leaves after 0.05 s unless the link is slow.
 """
@@ -120,7 +120,7 @@ class MeshService:
         """Without a `gate`, the mesh uses the pre-shared keys of `config` for as long as it runs."""
         self.core = core
         self.admission_policy = gate or AdmissionPolicy(config.psks)
-        self.handshake_failures: Counter[str] = Counter()
+        self.handshake_failure_counts: Counter[str] = Counter()
         self.closed_connection_count = 0
         self.on_channel_changed = Hook[[str, Sequence[ChannelChange]]]()
         self.on_unicast = Hook[[str, PeerName, bytes]]()
@@ -133,17 +133,17 @@ class MeshService:
         self.on_entry_published = Hook[[str]]()
         self.on_connections_changed = Hook[[]]()
         self.on_invitation_redeemed = AsyncHook[[Hello]]()
-        """Awaited after a token is redeemed and before the join settings are sent; may raise `LinkClosed`."""
+        """Awaited after a token is redeemed and before the join settings are sent; may raise `ConnectionClosed`."""
         self.hello_features_hook = QueryHook[[], Mapping[str, Plain]]()
         """Returns additional fields for the hello message of each handshake."""
-        self.peer_refusal_hook = QueryHook[[AuthenticatedPeer], RefusalReason | Refusal]()
+        self.peer_admission_hook = QueryHook[[AuthenticatedPeer], RefusalReason | Refusal]()
         """Returns the reason to refuse a peer of this mesh or of the inter-cluster mesh; None admits the peer."""
         self.inter_cluster_mesh: MeshService | None = None
         """The mesh that spans the joined clusters (`weave.mesh.inter_cluster`); None without `--cluster-name`."""
         self.inbound_refusals: deque[InboundRefusal] = deque(maxlen=MAX_INBOUND_REFUSALS)
         self._identity = identity
         self._config = config
-        self._links: dict[int, Link] = {}
+        self._transports_by_connection_id: dict[int, ConnectionTransport] = {}
         self._next_connection_id = 1
         self._pending_handshake_count = 0
         self._timer = DeadlineTimer(self.core.deadline)
@@ -200,31 +200,33 @@ class MeshService:
     def disconnect(self, peer: PeerName, reason: str) -> None:
         """Close the control connections to a peer."""
         for view in self.core.connections():
-            if view.peer == peer and view.connection_id in self._links:
-                self._links[view.connection_id].close(reason)
+            if view.peer == peer and view.connection_id in self._transports_by_connection_id:
+                self._transports_by_connection_id[view.connection_id].close(reason)
 
-    def advertise(self, addresses: Sequence[str]) -> None:
+    def advertise_underlay_addresses(self, addresses: Sequence[str]) -> None:
         """Publish the underlay addresses of this peer."""
-        self._apply_effects(self.core.advertise(tuple(addresses), trio.current_time()))
+        self._apply_effects(self.core.advertise_underlay_addresses(tuple(addresses), trio.current_time()))
 
     def set_feature(self, name: str, value: Plain) -> None:
         """Set one of the capabilities that this peer advertises, and gossip the change."""
         self._apply_effects(self.core.set_feature(name, value, trio.current_time()))
 
-    async def withdraw_entries(self) -> None:
+    async def withdraw_gossip_entries(self) -> None:
         """Withdraw this peer's gossip entries when it leaves permanently; return once the withdrawals are sent."""
-        self._apply_effects(self.core.withdraw_entries(trio.current_time()))
+        self._apply_effects(self.core.withdraw_gossip_entries(trio.current_time()))
         if self.inter_cluster_mesh is not None:
-            self.inter_cluster_mesh._apply_effects(self.inter_cluster_mesh.core.withdraw_entries(trio.current_time()))
+            self.inter_cluster_mesh._apply_effects(
+                self.inter_cluster_mesh.core.withdraw_gossip_entries(trio.current_time())
+            )
         await trio.sleep(WITHDRAWAL_S)
 
     def evict_non_members(self, remains_member: Callable[[PeerName, bytes], bool], reason: str) -> None:
         """Disconnect and forget every peer for which `is_kept(name, encoded_identity)` returns False."""
         self._apply_effects(self.core.evict_non_members(remains_member, reason, trio.current_time()))
 
-    def link(self, connection_id: int) -> Link | None:
-        """Return the `Link` object of a control connection, so that the caller can read the traffic counters."""
-        return self._links.get(connection_id)
+    def connection_transport(self, connection_id: int) -> ConnectionTransport | None:
+        """Return the transport of a control connection, so that the caller can read the traffic counters."""
+        return self._transports_by_connection_id.get(connection_id)
 
     # -- effects ------------------------------------------------------------------------------------------------
 
@@ -242,11 +244,11 @@ class MeshService:
     def _perform_effect(self, effect: Effect) -> None:
         match effect:
             case SendOnConnection(connection_id, message):
-                link = self._links.get(connection_id)
+                link = self._transports_by_connection_id.get(connection_id)
                 if link is not None:
                     link.send(message)
             case CloseConnection(connection_id, reason):
-                link = self._links.get(connection_id)
+                link = self._transports_by_connection_id.get(connection_id)
                 if link is not None:
                     link.close(reason)
             case Dial():
@@ -269,10 +271,10 @@ class MeshService:
         """Run the timers of the mesh state machine when they expire."""
         while True:
             await self._timer.wait()
-            self.detect_resume()
+            self.detect_resume_from_suspend()
             self._apply_effects(self.core.tick(trio.current_time()))
 
-    def detect_resume(self) -> None:
+    def detect_resume_from_suspend(self) -> None:
         """Notify the mesh state machine if this host or process has been suspended and has now resumed.
 
         Call this before acting on gossiped state, which may be stale after a suspension.
@@ -280,7 +282,7 @@ class MeshService:
         now = trio.current_time()
         slept_s = total_suspend_time_s()
         if slept_s - self._total_suspend_time_s > limits.SUSPENDED_S:
-            self._apply_effects(self.core.on_resume(now))
+            self._apply_effects(self.core.on_resume_from_suspend(now))
         elif now - self.core.deadline() > limits.SUSPENDED_S:
             self._apply_effects(self.core.tick(now))
         self._total_suspend_time_s = slept_s
@@ -292,7 +294,7 @@ class MeshService:
         """
         while True:
             longest_s = 0.0
-            for link in self._links.values():
+            for link in self._transports_by_connection_id.values():
                 silence_s = link.seconds_since_received()
                 if silence_s >= limits.HOST_DEAD_AFTER_S:
                     link.fail(
@@ -311,7 +313,7 @@ class MeshService:
         """Return the maximum interval between two checks for dead hosts."""
         return limits.HOST_DEAD_AFTER_S
 
-    def _configure_keepalive(self, link: Link, *, outbound: bool) -> None:
+    def _configure_keepalive(self, link: ConnectionTransport, *, outbound: bool) -> None:
         """Set the keep-alive options of a new connection. By default, both ends send probes."""
 
     # -- connections --------------------------------------------------------------------------------------------
@@ -326,7 +328,7 @@ class MeshService:
                 await trio.sleep(ACCEPT_RETRY_S)
                 continue
             if self._pending_handshake_count >= MAX_HALF_OPEN:
-                self.handshake_failures["too many at once"] += 1
+                self.handshake_failure_counts["too many at once"] += 1
                 stream.socket.close()
                 continue
             self._nursery.start_soon(self._serve_inbound, stream)
@@ -350,7 +352,7 @@ class MeshService:
                     return
                 mesh = (INTER_CLUSTER in established.hello.features and self.inter_cluster_mesh) or self
                 await mesh._run_connection(stream, established, address=address, target=None)
-        except (HandshakeRefused, LinkClosed) as exc:
+        except (HandshakeRefused, ConnectionClosed) as exc:
             self._log_rejection(exc, address)
             if (
                 isinstance(exc, HandshakeRefused)
@@ -376,7 +378,9 @@ class MeshService:
             try:
                 await stream.send_all(established.session.encrypt(settings))
             except trio.BrokenResourceError as exc:
-                raise LinkClosed("the new host closed the connection before it received the join settings") from exc
+                raise ConnectionClosed(
+                    "the new host closed the connection before it received the join settings"
+                ) from exc
 
     async def _dial(self, target: str) -> None:
         """Open and serve an outbound connection; report any failure to the mesh state machine."""
@@ -385,7 +389,7 @@ class MeshService:
             async with stream:
                 established = await run_handshake(stream, self._new_outbound_handshake(stream))
                 await self._run_connection(stream, established, address=remote_address(stream), target=target)
-        except (HandshakeRefused, LinkClosed, EnvironmentFailure) as exc:
+        except (HandshakeRefused, ConnectionClosed, EnvironmentFailure) as exc:
             self._log_rejection(exc, target)
             retry = not isinstance(exc, HandshakeRefused) or exc.reason.is_retryable
             failure = ConnectionFailure(str(exc)) if isinstance(exc, EnvironmentFailure) else exc.failure
@@ -397,12 +401,12 @@ class MeshService:
         hello = established.hello
         connection_id = self._next_connection_id
         self._next_connection_id = self._next_connection_id + 1
-        link = Link(
+        link = ConnectionTransport(
             connection_id, stream, established.session, self._on_congested, self._on_bytes_received, self._on_malformed
         )
         self._configure_keepalive(link, outbound=target is not None)
         self.admission_policy.register_connection(link, established)
-        self._links[connection_id] = link
+        self._transports_by_connection_id[connection_id] = link
         remote = RemotePeer(
             identity=hello.identity.encode(),
             name=hello.identity.name,
@@ -430,7 +434,7 @@ class MeshService:
             self.on_connections_changed()
             reason = await link.run(established.unread_bytes, self._on_message)
         finally:
-            del self._links[connection_id]
+            del self._transports_by_connection_id[connection_id]
             self.admission_policy.unregister_connection(link)
             self.closed_connection_count += 1
             log.info(
@@ -441,10 +445,10 @@ class MeshService:
             self.on_connections_changed()
 
     def _on_message(self, connection_id: int, message: Message) -> None:
-        if not self.admission_policy.accepts_message(self._links[connection_id], message):
+        if not self.admission_policy.accepts_message(self._transports_by_connection_id[connection_id], message):
             return
         self._apply_effects(self.core.handle_message(connection_id, message, trio.current_time()))
-        if self.core.rejection_counts.total() != self._logged_rejection_counts.total():
+        if self.core.message_rejection_counts.total() != self._logged_rejection_counts.total():
             self._log_rejected_entries(connection_id)
 
     def _on_bytes_received(self, connection_id: int) -> None:
@@ -453,7 +457,7 @@ class MeshService:
     def _on_malformed(self, connection_id: int, exc: RemoteError) -> None:
         """Count and log a message that cannot be decoded; the connection stays up."""
         self.core.count_rejection("malformed message")
-        held_back = self._log_rate_limit.admit_event(f"malformed {connection_id}", trio.current_time())
+        held_back = self._log_rate_limit.admit_log_event(f"malformed {connection_id}", trio.current_time())
         if held_back is not None:
             log.warning("message refused", extra=fields(conn=connection_id, reason=exc, held_back=held_back))
 
@@ -510,7 +514,7 @@ class MeshService:
 
     def _authorize(self, peer: AuthenticatedPeer) -> RefusalReason | Refusal | None:
         """Return the reason to refuse an authenticated peer, or None to admit the peer."""
-        if (reason := self.peer_refusal_hook.first_result(peer)) is not None:
+        if (reason := self.peer_admission_hook.first_result(peer)) is not None:
             return reason
         identity = peer.hello.identity
         if self.core.identity_of(identity.name) not in (None, identity.encode()):
@@ -521,21 +525,21 @@ class MeshService:
 
     def _log_rejected_entries(self, connection_id: int) -> None:
         """Log the gossip entries that were rejected since the last call. Rejected entries do not close a connection."""
-        fresh = self.core.rejection_counts - self._logged_rejection_counts
-        self._logged_rejection_counts = self.core.rejection_counts.copy()
+        fresh = self.core.message_rejection_counts - self._logged_rejection_counts
+        self._logged_rejection_counts = self.core.message_rejection_counts.copy()
         remote = next((view for view in self.core.connections() if view.connection_id == connection_id), None)
         peer = "unknown" if remote is None else remote.peer
-        held_back = self._log_rate_limit.admit_event(f"records {peer}", trio.current_time())
+        held_back = self._log_rate_limit.admit_log_event(f"records {peer}", trio.current_time())
         if held_back is not None:
             reasons = ", ".join(f"{reason} ({count})" for reason, count in sorted(fresh.items()))
             log.warning("gossip entries refused", extra=fields(peer=peer, reason=reasons, held_back=held_back))
 
     def _log_rejection(self, exc: RemoteError | EnvironmentFailure, address: str) -> None:
         kind = exc.reason.name.lower() if isinstance(exc, HandshakeRefused) else "connection"
-        self.handshake_failures[kind] += 1
+        self.handshake_failure_counts[kind] += 1
         if isinstance(exc, HandshakeRefused) and exc.reason is RefusalReason.CLONED_IDENTITY:
             self._apply_effects(self.core.on_clone_detected(trio.current_time()))
         host = address.rpartition(":")[0] or address  # without the port, which differs for each inbound connection
-        held_back = self._log_rate_limit.admit_event(f"{kind} {host}", trio.current_time())
+        held_back = self._log_rate_limit.admit_log_event(f"{kind} {host}", trio.current_time())
         if held_back is not None:
             log.warning("connection refused", extra=fields(address=address, reason=str(exc), held_back=held_back))

@@ -11,7 +11,7 @@ from weave.connection_failures import FailureCode
 from weave.errors import EnvironmentFailure
 from weave.logs import fields
 from weave.mesh.dialing.dial_address import split_address
-from weave.mesh.link import LinkClosed, errno_to_failure
+from weave.mesh.link import ConnectionClosed, errno_to_failure
 from weave.system.sockets import listen_tcp
 
 log = logging.getLogger("weave.mesh")
@@ -54,21 +54,21 @@ def _listen(address: str, port: int) -> trio.SocketListener:
 
 
 async def connect(key: str) -> trio.SocketStream:
-    """Connect to `host:port`; raise `LinkClosed` with the reason if that fails."""
+    """Connect to `host:port`; raise `ConnectionClosed` with the reason if that fails."""
     host, port = split_address(key)
     try:
         with trio.fail_after(DIAL_DEADLINE_S):
             return await trio.open_tcp_stream(host, port)
     except trio.TooSlowError as exc:
-        raise LinkClosed(f"no answer within {DIAL_DEADLINE_S:g} s", FailureCode.TIMEOUT) from exc
+        raise ConnectionClosed(f"no answer within {DIAL_DEADLINE_S:g} s", FailureCode.TIMEOUT) from exc
     except socket.gaierror as exc:
-        raise LinkClosed(f"cannot resolve {host}: {exc.strerror}", FailureCode.UNRESOLVED) from exc
+        raise ConnectionClosed(f"cannot resolve {host}: {exc.strerror}", FailureCode.UNRESOLVED) from exc
     except OSError as exc:
         raise _translate_socket_error(exc) from exc
 
 
 def remote_host(stream: trio.SocketStream) -> IPAddress:
-    """Return the remote IP address; raise `LinkClosed` if the connection was already reset."""
+    """Return the remote IP address; raise `ConnectionClosed` if the connection was already reset."""
     try:
         return ip_address(stream.socket.getpeername()[0].partition("%")[0])
     except OSError as exc:
@@ -84,12 +84,12 @@ def remote_address(stream: trio.SocketStream) -> str:
     return join_host_port(host, port)
 
 
-def _translate_socket_error(exc: OSError) -> LinkClosed:
+def _translate_socket_error(exc: OSError) -> ConnectionClosed:
     """Return the error for a failed socket operation; trio groups the errors of several addresses."""
     cause: BaseException | None = exc if exc.errno else exc.__cause__
     while isinstance(cause, BaseExceptionGroup):
         cause = cause.exceptions[0]
     if not isinstance(cause, OSError) or not cause.errno:
-        return LinkClosed(str(exc))
+        return ConnectionClosed(str(exc))
     failure = errno_to_failure(cause.errno)
-    return LinkClosed(failure.cause, failure.code)
+    return ConnectionClosed(failure.cause, failure.code)

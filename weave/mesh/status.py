@@ -36,13 +36,13 @@ class MeshStatus:
         self._topology_view = network
         self._connections = connections
         self._sender = sender
-        self._planner = planner
-        self._clones = CloneTracker()
-        self._now = 0.0
+        self._dial_planner = planner
+        self._clone_tracker = CloneTracker()
+        self._last_event_at = 0.0
         """The time of the last event."""
 
     @property
-    def rejection_counts(self) -> Counter[str]:
+    def message_rejection_counts(self) -> Counter[str]:
         """Return how many messages and gossip entries were rejected or dropped, by reason."""
         return self._gossip.rejection_counts
 
@@ -89,17 +89,17 @@ class MeshStatus:
 
     def connections(self) -> list[ConnectionView]:
         """Return the connections of this peer, the oldest first."""
-        return self._connections.views()
+        return self._connections.connection_snapshots()
 
     def dial_targets(self) -> list[DialTargetView]:
         """Return the dial state of the configured peer addresses, and of discovered peers that are not connected."""
-        return self._planner.targets()
+        return self._dial_planner.target_views()
 
     def has_stored_peers(self) -> bool:
         """Return whether the state file lists discovered peers, which this peer dials after a restart."""
-        return bool(self._planner.peers_to_store())
+        return bool(self._dial_planner.peers_to_store())
 
-    def is_syncing(self) -> bool:
+    def is_anti_entropy_pending(self) -> bool:
         """Return whether this peer waits for an anti-entropy exchange in any gossip channel."""
         return any(anti_entropy.is_exchanging for anti_entropy in self._gossip.anti_entropy.values())
 
@@ -115,21 +115,21 @@ class MeshStatus:
         """Return the counters of all gossip channels."""
         return self._gossip.channel_counters(self._sender.sent_bytes)
 
-    def has_clone(self) -> bool:
+    def is_local_peer_cloned(self) -> bool:
         """Return whether a clone of this peer was detected recently."""
-        return self._clones.was_local_peer_clone_seen(self._now)
+        return self._clone_tracker.was_local_peer_clone_seen(self._last_event_at)
 
     def warnings(self) -> list[Finding]:
         """Return the warnings about cloned peers and an outdated state file."""
         warnings = [
             codes.PEER_CLONED.finding(name=name, nickname=self._topology_view.nickname(name), address=address)
-            for name, address in self._clones.cloned_peers()
+            for name, address in self._clone_tracker.cloned_peers()
         ]
-        if self._clones.is_local_peer_clone_alive(self._now):
+        if self._clone_tracker.is_local_peer_clone_alive(self._last_event_at):
             warnings.append(codes.HOST_CLONED.finding(name=self._local_peer.name))
         elif (
-            not self.has_clone()
-            and self._now - self._gossip.own_versions.foreign_version_seen_at < limits.CLONE_WARNING_S
+            not self.is_local_peer_cloned()
+            and self._last_event_at - self._gossip.own_versions.unknown_own_version_seen_at < limits.CLONE_WARNING_S
         ):
             warnings.append(codes.STATE_OUTDATED.finding())
         return warnings

@@ -8,10 +8,10 @@ program has changed the entry.
 from typing import Protocol
 
 from weave.net.model import Mac, Packed
-from weave.netlink.codec import KernelReply, read_header
+from weave.netlink.codec import KernelReply, read_fixed_header
 from weave.netlink.constants import AF_BRIDGE, NTF_EXT_LEARNED, NUD_FAILED, NUD_NOARP, NUD_PERMANENT, RTM_DELNEIGH
 from weave.netlink.messages import NEIGHBOUR, PROTOCOL
-from weave.netlink.replies import RawNeighbour, read_raw_neighbour
+from weave.netlink.replies import RawNeighbourOrFdbEntry, read_raw_neighbour
 
 MAX_ENTRIES = 1024
 """Maximum number of drifted entries to record. One entry is enough to cause a full resync."""
@@ -46,11 +46,11 @@ class ForwardingDriftTracker:
 
     def handle_notification(self, notification: KernelReply, bridge: int, ports: frozenset[int]) -> None:
         """Record whether an FDB or neighbour notification shows drift. `ports` are the tunnel devices' ifindexes."""
-        family, device, *_ = read_header(NEIGHBOUR, notification.body)
+        family, device, *_ = read_fixed_header(NEIGHBOUR, notification.body)
         if family != AF_BRIDGE and device != bridge:
             return
         entry = read_raw_neighbour(notification.body)
-        is_deleted = notification.kind == RTM_DELNEIGH
+        is_deleted = notification.message_type == RTM_DELNEIGH
         if family != AF_BRIDGE:
             key = 0, entry.destination or b"", b""
             is_altered = self._has_neighbour_drift(entry, is_deleted=is_deleted)
@@ -66,15 +66,15 @@ class ForwardingDriftTracker:
         elif len(self._drifted_entries) < MAX_ENTRIES:
             self._drifted_entries.add(key)
 
-    def _has_neighbour_drift(self, entry: RawNeighbour, *, is_deleted: bool) -> bool:
+    def _has_neighbour_drift(self, entry: RawNeighbourOrFdbEntry, *, is_deleted: bool) -> bool:
         if entry.destination is None:
             return False
         expected = self._expected_entries.neighbour_mac(Packed(entry.destination))
         if is_deleted or entry.state & NUD_FAILED:  # the kernel marks an entry as failed before it removes it
-            return expected is not None and entry.protocol == PROTOCOL
-        return (Mac(entry.mac) if entry.protocol == PROTOCOL else None) != expected
+            return expected is not None and entry.origin_protocol == PROTOCOL
+        return (Mac(entry.mac) if entry.origin_protocol == PROTOCOL else None) != expected
 
-    def _has_fdb_drift(self, entry: RawNeighbour, *, is_deleted: bool, is_tunnel: bool) -> bool:
+    def _has_fdb_drift(self, entry: RawNeighbourOrFdbEntry, *, is_deleted: bool, is_tunnel: bool) -> bool:
         if not entry.mac:
             return False
         mac = Mac(entry.mac)

@@ -96,7 +96,7 @@ class Datapath:
             self._overlay.forwarding_table,
             self._host_firewall,
             self._veth_pairs.registry.has_ifindex,
-            lambda index: self._veth_pairs.is_port_broken(index, self._overlay.bridge_index),
+            lambda index: self._veth_pairs.port_needs_repair(index, self._overlay.bridge_index),
         )
         self._local_neighbour_reconciler = Reconciler(
             "local-neighbours",
@@ -135,7 +135,7 @@ class Datapath:
             datapath = cls(config, netlink, nftables_for_netns(netns), carries, mtu, netns, grants)
             with (
                 closing(datapath._veth_pairs),
-                closing(datapath._overlay.snooping),
+                closing(datapath._overlay.multicast_group_watcher),
                 datapath._drift_monitor.subscribe(),
                 datapath._overlay.firewall.table.watch_for_drift(),
                 datapath._anti_spoofing.table.watch_for_drift(),
@@ -177,7 +177,7 @@ class Datapath:
     @property
     def has_enabled_forwarding(self) -> bool:
         """Return whether this process has changed `net.ipv4.ip_forward` from 0 to 1."""
-        return self._bridge_addresses.has_enabled_forwarding
+        return self._bridge_addresses.has_turned_on_ip_forwarding
 
     @property
     def bridge_mac(self) -> str:
@@ -202,7 +202,7 @@ class Datapath:
         self._bridge_addresses.reconcile()
         self._veth_pairs.reconcile(self._overlay.bridge_index)
         self._veth_pairs.scan_attachments()
-        if self._veth_pairs.has_oversized_mtu():
+        if self._veth_pairs.has_veth_above_overlay_mtu():
             async with self._mtu_lock:  # while `set_mtu` lowers the containers, `self.mtu` is still the old MTU
                 await self._veth_pairs.set_mtu(self.mtu)
         if listing:
@@ -226,7 +226,7 @@ class Datapath:
         Peers with a VTEP address get plain VXLAN; the other peers are reached through the sleeve. VXLAN from the
         `accepted` addresses is also accepted, because a peer may switch to VXLAN before this host does.
         """
-        await self._overlay.set_remotes(remotes, accepted)
+        await self._overlay.set_remote_peers(remotes, accepted)
 
     async def remove_sleeve(self) -> None:
         """Remove the sleeve's TAP device, once no peer is reached through the sleeve."""
@@ -241,7 +241,7 @@ class Datapath:
 
         Peers reached through the sleeve get the packets of all groups.
         """
-        await self._overlay.set_receivers(receivers)
+        await self._overlay.set_multicast_receivers(receivers)
 
     def members(self) -> MulticastMembership:
         """Return the multicast groups with members on this host."""
@@ -257,7 +257,7 @@ class Datapath:
 
     async def wait_for_membership_change(self) -> None:
         """Wait until the local multicast memberships may have changed."""
-        await self._overlay.snooping.wait_for_change()
+        await self._overlay.multicast_group_watcher.wait_for_change()
 
     @property
     def device_error(self) -> str | None:
@@ -378,7 +378,7 @@ class Datapath:
 
     async def inspect(self, container: str, interface: str, netns: Path) -> ContainerLinkState | None:
         """Read the state of a container's interface from the kernel; return None if it does not exist."""
-        return await self._veth_pairs.inspect(container, interface, netns, self._overlay.bridge_index)
+        return await self._veth_pairs.read_container_link_state(container, interface, netns, self._overlay.bridge_index)
 
     def host_veth_name_and_mac(self, container: str, interface: str) -> tuple[str, str]:
         """Return the name and MAC for the host end of a veth pair."""
@@ -409,7 +409,7 @@ class Datapath:
 
     def restore_table_before_snat(self, table: ManagedTable) -> None:
         """After an nftables flush, restore `table` before the SNAT rules, so that no packet bypasses `table`."""
-        self._overlay.firewall.table.add_restore_dependency(table)
+        self._overlay.firewall.table.restore_after(table)
 
     def bridge_addresses(self) -> list[IPInterface]:
         """Return the IP addresses that weave assigned to the bridge."""
@@ -433,7 +433,7 @@ class Datapath:
         `interfaces` are the bridge addresses. The host routes the subnets of the addresses in `lent` with SNAT, and the
         subnets of the addresses in `exposed` without SNAT. Addresses that other programs added to the bridge stay.
         """
-        await self._bridge_addresses.restore(interfaces, lent, exposed)
+        await self._bridge_addresses.restore_addresses_and_snat(interfaces, lent, exposed)
         await self._host_firewall.set_exposed_subnets(self._bridge_addresses.exposed_subnets)
         await self._update_local_neighbours()
         self.repairs.is_startup_complete = True
@@ -467,7 +467,7 @@ class Datapath:
         local = frozenset(
             address.ip for attachment in self._veth_pairs.registered_attachments() for address in attachment.addresses
         )
-        await self._overlay.preserve_client_ips(local if wanted else None)
+        await self._overlay.set_snat_exempt_container_ips(local if wanted else None)
 
     async def wipe(self) -> None:
         """Remove all of weave's state from the kernel. The datapath cannot be used afterwards."""
@@ -522,15 +522,15 @@ class Datapath:
         """Return all counters, by the names of their metrics."""
         actual = self._overlay.forwarding_table.cached_entries
         return {
-            "attached_total": self._veth_pairs.created_count,
-            "detached_total": self._veth_pairs.removed_count,
+            "attached_total": self._veth_pairs.created_veth_count,
+            "detached_total": self._veth_pairs.removed_veth_count,
             "netlink_messages_total": self._netlink.sent_message_count,
             "netlink_refused_total": self._netlink.error_count,
             "forwarding_resyncs_total": self._overlay.resync_count,
             "device_steps_total": self._overlay.device_change_count,
             "firewall_changes_total": self._overlay.firewall.table.transaction_count,
-            "guard_dropped_total": self._nftables.packet_count(GUARD),
-            "source_guard_dropped_total": self._nftables.packet_count(PORTS),
+            "guard_dropped_total": self._nftables.sum_rule_packet_counters(GUARD),
+            "source_guard_dropped_total": self._nftables.sum_rule_packet_counters(PORTS),
             "remote_endpoints": len(actual.vtep_by_mac),
             "remote_hosts": len(actual.flood_vteps),
             "pruned_groups": len({mac for mac, _ in actual.multicast_entries}),
@@ -548,7 +548,7 @@ class Datapath:
 
     async def _update_local_neighbours(self) -> None:
         registry = self._veth_pairs.registry
-        await self._overlay.set_local_entries(
+        await self._overlay.set_local_macs_and_ips(
             LocalMacsAndIps(registry.mac_refcounts, registry.newest_mac_by_ip, self._bridge_addresses.packed_addresses),
             registry.take_changed_macs_and_ips,
         )

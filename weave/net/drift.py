@@ -40,7 +40,7 @@ from weave.netlink.constants import (
     RTNLGRP_LINK,
     RTNLGRP_NEIGH,
 )
-from weave.netlink.listener import NOTIFICATION_BYTES, drain, listen
+from weave.netlink.listener import NOTIFICATION_BYTES, discard_notifications, listen
 from weave.nft.kernel import Nftables
 
 log = logging.getLogger("weave.net")
@@ -68,7 +68,7 @@ class DriftMonitor:
         self._get_overlay_devices = overlay
         self._host_firewall = host_firewall
         self._is_container_port = is_port
-        self._is_port_broken = is_broken
+        self._port_needs_repair = is_broken
         self._down_or_detached_ports: set[int] = set()
         """Devices that went down or left a bridge."""
         self._ports_changed = trio.Event()
@@ -130,7 +130,7 @@ class DriftMonitor:
             while not self._has_lost_notifications:
                 self._read_and_detect_drift()
                 await trio.lowlevel.checkpoint()
-        drain(self._rtnetlink_socket)
+        discard_notifications(self._rtnetlink_socket)
         self.notify_port_change()  # a notification that was discarded above may have been about a port
 
     async def _wait_for_link_drift(self) -> None:
@@ -142,7 +142,7 @@ class DriftMonitor:
                     if any(self._read_and_detect_drift() for _ in range(NOTIFICATION_BATCH)):
                         return
                     await trio.lowlevel.checkpoint()
-            if self._forwarding_drift or self._has_broken_port():
+            if self._forwarding_drift or self._any_port_needs_repair():
                 return
 
     async def _poll_legacy_iptables(self) -> None:
@@ -152,14 +152,14 @@ class DriftMonitor:
             if self._host_firewall.has_iptables_legacy_changed():
                 return
 
-    def _has_broken_port(self) -> bool:
+    def _any_port_needs_repair(self) -> bool:
         suspects = sorted(self._down_or_detached_ports)
         self._down_or_detached_ports = set()
-        return any(self._is_port_broken(index) for index in suspects)
+        return any(self._port_needs_repair(index) for index in suspects)
 
     def _is_link_drift(self, notification: KernelReply) -> bool:
         overlay = self._get_overlay_devices()
-        if notification.kind in (RTM_NEWNEIGH, RTM_DELNEIGH):
+        if notification.message_type in (RTM_NEWNEIGH, RTM_DELNEIGH):
             self._forwarding_drift.handle_notification(notification, overlay.bridge_index, overlay.tunnel_indexes)
             return False
         suspect = down_or_detached_port(notification)
@@ -203,5 +203,5 @@ def _needs_resync(classify: Callable[[KernelReply], bool], notification: KernelR
     try:
         return classify(notification)
     except EnvironmentFailure as exc:
-        log.debug("cannot decode a kernel notification", extra=fields(kind=notification.kind, reason=exc))
+        log.debug("cannot decode a kernel notification", extra=fields(kind=notification.message_type, reason=exc))
         return True

@@ -32,7 +32,7 @@ class RequiredInboundPort:
     """`tcp`, `udp` or `esp`."""
     port: int = 0
     """The port number; only for TCP and UDP."""
-    is_inbound_from_containers: bool = False
+    is_used_by_containers: bool = False
     """True if containers use the port; False if other hosts do."""
 
 

@@ -77,7 +77,7 @@ def read_claim(value: object) -> int | None:
     return value if limits.MIN_MTU <= value <= limits.MAX_MTU else None
 
 
-def adjusted_mtu(current_mtu: int, old_overlay_mtu: int, new_overlay_mtu: int) -> int | None:
+def new_container_mtu(current_mtu: int, old_overlay_mtu: int, new_overlay_mtu: int) -> int | None:
     """Return a container interface's new MTU after an overlay MTU change; None if the interface keeps its MTU.
 
     `current_mtu` is the interface's current MTU. The interface gets the new overlay MTU (`new_overlay_mtu`) if

@@ -17,13 +17,13 @@ _MULTICAST = 0x01
 
 def host_veth_name(container: str, interface: str) -> str:
     """Return the deterministic, 14-character name of a container interface's host-side veth."""
-    return HOST_PREFIX + _digest(container, interface)[:4].hex()
+    return HOST_PREFIX + _hash_strings(container, interface)[:4].hex()
 
 
 def host_veth_mac(host_interface: str, peer: PeerName) -> str:
     """Return the MAC for the host end of a veth pair. No packets are ever sent to this MAC."""
     return _locally_administered_mac(
-        _digest("near end", host_interface, peer)
+        _hash_strings("near end", host_interface, peer)
     )  # changing this text would change the MAC
 
 
@@ -47,12 +47,12 @@ def short_id(container: str) -> str:
 
 def container_mac(container: str, interface: str, peer: PeerName) -> str:
     """Return the MAC for a container's interface on this host."""
-    return _locally_administered_mac(_digest("container", container, interface, peer))
+    return _locally_administered_mac(_hash_strings("container", container, interface, peer))
 
 
 def tunnel_mac(device: str, peer: PeerName) -> str:
     """Return the MAC for a VXLAN device. No packets are ever sent to this MAC."""
-    return _locally_administered_mac(_digest("tunnel", device, peer))
+    return _locally_administered_mac(_hash_strings("tunnel", device, peer))
 
 
 def bridge_mac(peer: PeerName) -> str:
@@ -93,12 +93,12 @@ def normalize_unicast_mac(mac: str) -> str:
 
 def derive_peer_mac(purpose: str, peer: PeerName) -> str:
     """Return a MAC hashed from a label (`purpose`) and a peer name, so that every host computes the same MAC."""
-    return _locally_administered_mac(_digest(purpose, peer))
+    return _locally_administered_mac(_hash_strings(purpose, peer))
 
 
 def _locally_administered_mac(data: bytes) -> str:
     return bytes([data[0] & ~_MULTICAST & 0xFF | _LOCAL, *data[1:6]]).hex(":")
 
 
-def _digest(*parts: str) -> bytes:
+def _hash_strings(*parts: str) -> bytes:
     return blake2s("\0".join(parts).encode()).digest()

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from weave.net.bridge.groups import is_pruned, multicast_mac
 from weave.net.host_firewall.nftables import WEAVE_TABLES
 from weave.net.host_firewall.rules import WEAVE_CHAINS, NetfilterHook
-from weave.netlink.codec import ALIGNMENT, KernelReply, read_attributes, read_header, read_u32
+from weave.netlink.codec import ALIGNMENT, KernelReply, read_attributes, read_fixed_header, read_u32
 from weave.netlink.constants import (
     AF_BRIDGE,
     AF_INET,
@@ -69,19 +69,19 @@ def is_link_drift(notification: KernelReply, overlay: OverlayDevices) -> bool:
 
     A change of this host's underlay addresses also counts.
     """
-    if notification.kind in (RTM_NEWLINK, RTM_DELLINK):
+    if notification.message_type in (RTM_NEWLINK, RTM_DELLINK):
         return _is_device_drift(notification, overlay)
-    if notification.kind in (RTM_NEWADDR, RTM_DELADDR):
-        *_, scope, device = read_header(ADDRESS, notification.body)
+    if notification.message_type in (RTM_NEWADDR, RTM_DELADDR):
+        *_, scope, device = read_fixed_header(ADDRESS, notification.body)
         if device in overlay.all_indexes:
-            return notification.kind == RTM_DELADDR and device == overlay.bridge_index
+            return notification.message_type == RTM_DELADDR and device == overlay.bridge_index
         return scope not in (RT_SCOPE_LINK, RT_SCOPE_HOST)  # other hosts may need a new underlay address
     return is_forwarding_off(notification)
 
 
 def is_forwarding_off(notification: KernelReply) -> bool:
     """Return whether another program disabled IPv4 forwarding, as `sysctl --system` may do."""
-    if notification.kind != RTM_NEWNETCONF or notification.body[:1] != bytes([AF_INET]):
+    if notification.message_type != RTM_NEWNETCONF or notification.body[:1] != bytes([AF_INET]):
         return False
     attributes = read_attributes(notification.body, ALIGNMENT)
     return (
@@ -92,9 +92,9 @@ def is_forwarding_off(notification: KernelReply) -> bool:
 
 def removed_ifindex(notification: KernelReply) -> int | None:
     """Return the index of the device that was removed; None if the notification is about something else."""
-    if notification.kind != RTM_DELLINK:
+    if notification.message_type != RTM_DELLINK:
         return None
-    family, _, index, *_ = read_header(LINK, notification.body)
+    family, _, index, *_ = read_fixed_header(LINK, notification.body)
     return None if family == AF_BRIDGE else int(index)
 
 
@@ -103,11 +103,13 @@ def down_or_detached_port(notification: KernelReply) -> int | None:
 
     A container that stops causes the same notification, so the caller checks the device a little later.
     """
-    if notification.kind not in (RTM_NEWLINK, RTM_DELLINK):
+    if notification.message_type not in (RTM_NEWLINK, RTM_DELLINK):
         return None
-    family, _, index, flags, changed = read_header(LINK, notification.body)
-    is_off_bridge = notification.kind == RTM_DELLINK and family == AF_BRIDGE
-    is_set_down = notification.kind == RTM_NEWLINK and changed != NEW_DEVICE and changed & IFF_UP and not flags & IFF_UP
+    family, _, index, flags, changed = read_fixed_header(LINK, notification.body)
+    is_off_bridge = notification.message_type == RTM_DELLINK and family == AF_BRIDGE
+    is_set_down = (
+        notification.message_type == RTM_NEWLINK and changed != NEW_DEVICE and changed & IFF_UP and not flags & IFF_UP
+    )
     return int(index) if is_off_bridge or is_set_down else None
 
 
@@ -121,12 +123,12 @@ def is_multicast_membership_change(notification: KernelReply) -> bool:
 
 
 def _is_device_drift(notification: KernelReply, overlay: OverlayDevices) -> bool:
-    if read_header(LINK, notification.body)[2] not in overlay.all_indexes:
+    if read_fixed_header(LINK, notification.body)[2] not in overlay.all_indexes:
         return False  # the device of a container; there can be hundreds of such notifications, so they are not decoded
     link = read_link(notification.body)
     is_detached = link.index in overlay.tunnel_indexes and link.master != overlay.bridge_index
     resized = link.mtu not in (0, overlay.mtu)  # 0: the notification does not have it
-    return notification.kind == RTM_DELLINK or not link.is_up or is_detached or resized
+    return notification.message_type == RTM_DELLINK or not link.is_up or is_detached or resized
 
 
 def is_firewall_drift(notification: KernelReply, deciding_chains: Collection[str] = ()) -> bool:
@@ -137,7 +139,7 @@ def is_firewall_drift(notification: KernelReply, deciding_chains: Collection[str
     `deciding_chains` chains, which all packets pass.
     """
     table = changed_table_name(notification)
-    kind = notification.kind & 0xFF
+    kind = notification.message_type & 0xFF
     if not table or table.startswith(WEAVE_TABLES):
         return table in _DATAPATH_TABLES
     if kind not in (NFT_MSG_NEWCHAIN, NFT_MSG_NEWRULE, NFT_MSG_DELRULE):

@@ -53,7 +53,7 @@ ATTEMPTS = 2
 """If the kernel rejects a change, the entries are read again and the change is retried once."""
 
 
-class MulticastSnooping:
+class MulticastGroupWatcher:
     """Reads the multicast groups with local members, which the bridge learns by IGMP and MLD snooping.
 
     After a relevant MDB notification, the whole group list is read again, because notifications may be lost.
@@ -112,23 +112,23 @@ class Overlay:
         self.device_change_count = 0
         self.firewall = firewall
         self.forwarding_table = ForwardingTable(netlink)
-        self.snooping = MulticastSnooping(netlink, namespace)
+        self.multicast_group_watcher = MulticastGroupWatcher(netlink, namespace)
         self._config = config
         self._netlink = netlink
-        self._namespace = namespace
+        self._netns_fd = namespace
         self._repair_log = repairs
-        self._remotes: tuple[Remote, ...] | None = None
+        self._remote_peers: tuple[Remote, ...] | None = None
         self._desired_forwarding = DesiredForwarding()
         self._multicast_receivers: Receivers = {}
         self._underlay_ip_versions = {4}
         """The IP versions of the underlay for which a device is desired."""
         self._macs_of_removed_ips: dict[Packed, Mac] = {}
         """The last MAC of each removed address, oldest first."""
-        self._tunnel_index_by_version: dict[int, int] = {}
+        self._tunnel_ifindex_by_ip_version: dict[int, int] = {}
         """The index of each device that exists, by IP version of the underlay."""
         self._device_errors: Mapping[str, EnvironmentFailure] = {}
         """The desired devices that could not be created, each with the reason."""
-        self._is_entry_cache_stale = True
+        self._is_forwarding_cache_stale = True
         self._last_resync_at = 0.0
         """The time of the last full resync of the entries."""
         self._lock = trio.Lock()
@@ -145,7 +145,7 @@ class Overlay:
         self._reconcile_devices()
         if self._config.vxlan in self._device_errors:
             raise self._device_errors[self._config.vxlan]
-        await self._refresh_entry_cache()
+        await self._refresh_forwarding_cache()
         self.firewall.bridge_subnets = frozenset(
             address.network for address in inspection.interface_addresses(self._netlink, self.bridge_index)
         )
@@ -162,7 +162,7 @@ class Overlay:
         With `entries`, reread the FDB and neighbour entries from the kernel instead of using the cached copy.
         """
         async with self._lock:
-            cached = None if self._is_entry_cache_stale else self.forwarding_table.cached_entries
+            cached = None if self._is_forwarding_cache_stale else self.forwarding_table.cached_entries
             steps = self.device_change_count
             self._reconcile_devices()
             if self.device_change_count != steps:
@@ -171,7 +171,7 @@ class Overlay:
                     "another program changed the bridge or one of its tunnel devices; the router restored them",
                     trio.current_time(),
                 )
-            self._is_entry_cache_stale |= (
+            self._is_forwarding_cache_stale |= (
                 entries or trio.current_time() > self._last_resync_at + limits.RESYNC_INTERVAL_S
             )
             await self._program_forwarding_entries(cached)
@@ -180,12 +180,14 @@ class Overlay:
     @property
     def devices(self) -> OverlayDevices:
         """Return the indexes and the MTU of weave's devices."""
-        return OverlayDevices(self.bridge_index, frozenset(self._tunnel_index_by_version.values()), self.mtu)
+        return OverlayDevices(self.bridge_index, frozenset(self._tunnel_ifindex_by_ip_version.values()), self.mtu)
 
     @property
     def vxlan_ifindex_by_ip_version(self) -> dict[int, int]:
         """Return the ifindex of each VXLAN device, by the IP version of its underlay."""
-        return {version: index for version, index in self._tunnel_index_by_version.items() if version != SLEEVE_VERSION}
+        return {
+            version: index for version, index in self._tunnel_ifindex_by_ip_version.items() if version != SLEEVE_VERSION
+        }
 
     @property
     def device_error(self) -> str | None:
@@ -234,30 +236,30 @@ class Overlay:
             None if neighbour is None else neighbour.hex(":"), device, ip_address(vtep) if vtep and any(vtep) else None
         )
 
-    async def set_remotes(self, remotes: Sequence[Remote], accepted: Collection[IPAddress] = ()) -> None:
+    async def set_remote_peers(self, remotes: Sequence[Remote], accepted: Collection[IPAddress] = ()) -> None:
         """Replace the set of peers. Peers with a VTEP address exchange plain VXLAN with this host.
 
         The firewall accepts VXLAN from these VTEPs and from the additional source IPs in `accepted`. If a peer is
         listed twice, its last entry is used. A peer is skipped if its tunnel device cannot be created (see
         `device_error`); the next call retries.
         """
-        self._remotes = tuple({remote.peer: remote for remote in remotes}.values())
-        vteps = frozenset(remote.vtep for remote in self._remotes if remote.vtep is not None)
+        self._remote_peers = tuple({remote.peer: remote for remote in remotes}.values())
+        vteps = frozenset(remote.vtep for remote in self._remote_peers if remote.vtep is not None)
         async with self._lock:
-            needed = set(map(_tunnel_ip_version, self._remotes)) | {address.version for address in accepted}
+            needed = set(map(_tunnel_ip_version, self._remote_peers)) | {address.version for address in accepted}
             self._underlay_ip_versions = needed | {
                 version
                 for version in self._underlay_ip_versions
                 if self._config.tunnel_device_names[version] not in self._device_errors
             }
-            if self._device_errors or needed - self._tunnel_index_by_version.keys():
+            if self._device_errors or needed - self._tunnel_ifindex_by_ip_version.keys():
                 self._reconcile_devices()
             self.firewall.allowed_vteps = vteps | frozenset(accepted)
             await self.firewall.table.apply()
             await self._program_forwarding_entries()
 
     async def remove_sleeve(self) -> None:
-        """Remove the sleeve's TAP device. `set_remotes` creates the device again when a peer needs it."""
+        """Remove the sleeve's TAP device. `set_remote_peers` creates the device again when a peer needs it."""
         async with self._lock:
             self._underlay_ip_versions.discard(SLEEVE_VERSION)
             if (device := devices.find_device(self._netlink, self._config.sleeve)) is not None:
@@ -272,7 +274,7 @@ class Overlay:
                 await trio.lowlevel.checkpoint()
             await self._program_forwarding_entries()
 
-    async def set_receivers(self, receivers: Receivers) -> None:
+    async def set_multicast_receivers(self, receivers: Receivers) -> None:
         """Set the receiving peers of each multicast group. Unlisted groups are flooded to all peers."""
         if receivers != self._multicast_receivers:
             self._multicast_receivers = receivers
@@ -281,14 +283,16 @@ class Overlay:
 
     def multicast_membership(self) -> MulticastMembership:
         """Return the multicast groups with members on this host."""
-        return self.snooping.read_local_membership(self.bridge_index, self._tunnel_index_by_version.values())
+        return self.multicast_group_watcher.read_local_membership(
+            self.bridge_index, self._tunnel_ifindex_by_ip_version.values()
+        )
 
     async def send_multicast_queries(self) -> None:
         """Send IGMP and MLD general queries to the containers of all hosts."""
         frames = general_query_frames(mac_bytes(naming.bridge_mac(self._config.peer)))
-        await run_in_netns_async(self._namespace, partial(queue_gratuitous_arp_ndp, self._config.bridge, frames))
+        await run_in_netns_async(self._netns_fd, partial(queue_gratuitous_arp_ndp, self._config.bridge, frames))
 
-    async def set_local_entries(
+    async def set_local_macs_and_ips(
         self, local: LocalMacsAndIps, take_changes: Callable[[], tuple[set[Mac], set[Packed]]]
     ) -> None:
         """Replace the local MACs and IPs, which take priority over conflicting MACs and IPs from peers.
@@ -297,7 +301,7 @@ class Overlay:
         """
         self.local_macs_and_ips = local
         async with self._lock:
-            self._desired_forwarding.set_local_entries(local, *take_changes())
+            self._desired_forwarding.set_local_macs_and_ips(local, *take_changes())
             await self._program_forwarding_entries()
 
     async def set_mtu(self, mtu: int) -> None:
@@ -318,7 +322,7 @@ class Overlay:
             self.firewall.subnets_to_masquerade = subnets
             await self.firewall.table.apply()
 
-    async def preserve_client_ips(self, local: frozenset[IPAddress] | None) -> None:
+    async def set_snat_exempt_container_ips(self, local: frozenset[IPAddress] | None) -> None:
         """Stop masquerading external clients' packets to the containers in `local`; None restores the masquerading."""
         async with self._lock:
             self.firewall.snat_exempt_container_ips = local
@@ -341,7 +345,7 @@ class Overlay:
     def _reconcile_devices(self) -> None:
         ipv6 = self.mtu >= limits.MIN_MTU_V6 and sysctl.kernel_supports_ipv6()
         desired = devices.desired_devices(self._config, self.mtu, self._underlay_ip_versions, ipv6=ipv6)
-        result = devices.reconcile_devices(desired, self._netlink, self._namespace)
+        result = devices.reconcile_devices(desired, self._netlink, self._netns_fd)
         if result.change_count:
             self.device_change_count += result.change_count
             log.info(
@@ -359,12 +363,12 @@ class Overlay:
         tunnels = {
             version: links[name].index for version, name in self._config.tunnel_device_names.items() if name in links
         }
-        if tunnels != self._tunnel_index_by_version:
-            self._tunnel_index_by_version = tunnels
-            self._is_entry_cache_stale = True
+        if tunnels != self._tunnel_ifindex_by_ip_version:
+            self._tunnel_ifindex_by_ip_version = tunnels
+            self._is_forwarding_cache_stale = True
         try:
             ipv6 = run_in_netns(
-                self._namespace, lambda: sysctl.configure_address_sysctls(self._config.bridge, ipv6=self._config.ipv6)
+                self._netns_fd, lambda: sysctl.configure_address_sysctls(self._config.bridge, ipv6=self._config.ipv6)
             )
         except OSError as exc:
             raise EnvironmentFailure(
@@ -372,17 +376,17 @@ class Overlay:
             ) from exc
         if ipv6 != self._desired_forwarding.bridge_has_ipv6:
             self._desired_forwarding.bridge_has_ipv6 = ipv6
-            self._is_entry_cache_stale = True
+            self._is_forwarding_cache_stale = True
 
-    async def _refresh_entry_cache(self) -> None:
+    async def _refresh_forwarding_cache(self) -> None:
         await self._dump_entries_into(self.forwarding_table)
         self._desired_forwarding.mark_all_dirty()
-        self._is_entry_cache_stale = False
+        self._is_forwarding_cache_stale = False
         self._last_resync_at = trio.current_time()
 
     async def _dump_entries_into(self, table: ForwardingTable) -> None:
-        with run_in_netns(self._namespace, Netlink) as netlink:
-            for _ in table.load_from_kernel(netlink, self.bridge_index, self._tunnel_index_by_version):
+        with run_in_netns(self._netns_fd, Netlink) as netlink:
+            for _ in table.load_from_kernel(netlink, self.bridge_index, self._tunnel_ifindex_by_ip_version):
                 await trio.lowlevel.checkpoint()
 
     async def _program_forwarding_entries(self, cached: ForwardingEntries | None = None) -> None:
@@ -390,11 +394,11 @@ class Overlay:
             try:
                 if attempt > 1:
                     self._reconcile_devices()
-                if self._is_entry_cache_stale:
+                if self._is_forwarding_cache_stale:
                     self.resync_count += 1
-                    await self._refresh_entry_cache()
+                    await self._refresh_forwarding_cache()
                     self._record_forwarding_drift(cached)
-                await self._apply_change(await self._plan_entries())
+                await self._apply_change(await self._plan_forwarding_changes())
                 self._desired_forwarding.clear_dirty()
             except EnvironmentFailure as exc:
                 if attempt == ATTEMPTS:
@@ -403,15 +407,15 @@ class Overlay:
             else:
                 return
 
-    async def _plan_entries(self) -> ForwardingChange:
+    async def _plan_forwarding_changes(self) -> ForwardingChange:
         """Return the FDB and neighbour changes to make: the desired entries compared with the cached kernel entries."""
         actual = self.forwarding_table.cached_entries
         parts = []
-        if self._remotes is not None:
+        if self._remote_peers is not None:
             vteps = {
                 remote.peer: SLEEVE if remote.vtep is None else Packed(remote.vtep.packed)
-                for remote in self._remotes
-                if _tunnel_ip_version(remote) in self._tunnel_index_by_version
+                for remote in self._remote_peers
+                if _tunnel_ip_version(remote) in self._tunnel_ifindex_by_ip_version
             }
             self._desired_forwarding.set_vteps(vteps)
             floods = frozenset(vteps.values()) - {SLEEVE}
@@ -444,12 +448,12 @@ class Overlay:
         if not change:
             return
         moved = self._gratuitous_arp_nd_frames(change)
-        self._is_entry_cache_stale = True
+        self._is_forwarding_cache_stale = True
         for _ in self.forwarding_table.apply(change):
             await trio.lowlevel.checkpoint()
-        self._is_entry_cache_stale = False
+        self._is_forwarding_cache_stale = False
         if moved and self.local_macs_and_ips.container_macs_by_ip:
-            await run_in_netns_async(self._namespace, partial(queue_gratuitous_arp_ndp, self._config.bridge, moved))
+            await run_in_netns_async(self._netns_fd, partial(queue_gratuitous_arp_ndp, self._config.bridge, moved))
 
     def _gratuitous_arp_nd_frames(self, change: ForwardingChange) -> list[bytes]:
         """Return gratuitous ARP and ND frames that notify local containers of remote IPs whose MAC has changed.

@@ -30,14 +30,14 @@ class DesiredDevice:
     mtu: int
     immutable_options: Mapping[int, bytes] = field(default_factory=dict)
     """Options that cannot be changed later: if one differs, the device is replaced."""
-    write_only_options: Mapping[int, bytes] = field(default_factory=dict)
+    unreported_options: Mapping[int, bytes] = field(default_factory=dict)
     """More fixed options, which the kernel does not show."""
     options: Mapping[int, bytes] = field(default_factory=dict)
     master: str | None = None
     port_options: Mapping[int, bytes] = field(default_factory=dict)
     disables_ipv6_link_local: bool = False
     """The device gets no link-local IPv6 address."""
-    group: int | None = None
+    link_group: int | None = None
     """The device group; None accepts any group."""
 
 
@@ -54,7 +54,7 @@ class ActualDevice:
     is_link_local_disabled: bool
     options: Mapping[int, bytes]
     port_options: Mapping[int, bytes]
-    group: int = 0
+    link_group: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -94,7 +94,7 @@ class AlterDevice:
     master: str | None = None
     port_options: Mapping[int, bytes] = field(default_factory=dict)
     remove_link_local: bool = False
-    group: int | None = None
+    link_group: int | None = None
     up: bool = False
 
 
@@ -132,7 +132,7 @@ def _plan_device_changes(desired: DesiredDevice, device: ActualDevice) -> list[D
         master=desired.master if desired.master != device.master else None,
         port_options=_changed_options(desired.port_options, device.port_options),
         remove_link_local=desired.disables_ipv6_link_local and not device.is_link_local_disabled,
-        group=desired.group if desired.group not in (None, device.group) else None,
+        link_group=desired.link_group if desired.link_group not in (None, device.link_group) else None,
         up=not device.is_up,
     )
     return [] if change == untouched else [change]

@@ -15,7 +15,7 @@ class DriftRepair:
     """One change by another program that the router reverted."""
 
     repaired_at: float
-    changed_component: str
+    drifted_component: str
     """What was changed: `firewall`, `forwarding`, `bridge` or `forward`."""
     description: str
 

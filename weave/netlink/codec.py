@@ -33,7 +33,7 @@ class MalformedNetlink(EnvironmentFailure):
 class Message(NamedTuple):
     """A netlink request: its type, flags and body. The netlink header is added when the request is sent."""
 
-    kind: int
+    message_type: int
     flags: int
     body: bytes
 
@@ -42,7 +42,7 @@ class Message(NamedTuple):
 class KernelReply:
     """One message from the kernel."""
 
-    kind: int
+    message_type: int
     flags: int
     sequence: int
     body: bytes
@@ -54,7 +54,7 @@ class KernelReply:
 def encode_message(message: Message, sequence: int) -> bytes:
     """Return a message with its header."""
     size = HEADER.size + len(message.body)
-    return HEADER.pack(size, message.kind, message.flags, sequence, 0) + message.body + bytes(-size % ALIGNMENT)
+    return HEADER.pack(size, message.message_type, message.flags, sequence, 0) + message.body + bytes(-size % ALIGNMENT)
 
 
 def attribute(kind: int, payload: bytes) -> bytes:
@@ -145,7 +145,7 @@ def read_mac(payload: bytes | None) -> str:
     return payload.hex(":") if payload is not None and len(payload) == 6 else ""
 
 
-def read_header(layout: Struct, body: bytes) -> tuple[int, ...]:
+def read_fixed_header(layout: Struct, body: bytes) -> tuple[int, ...]:
     """Return the fields of the fixed header at the start of a body."""
     if len(body) < layout.size:
         raise MalformedNetlink(f"truncated netlink message: {len(body)} bytes, expected at least {layout.size}")
@@ -169,18 +169,18 @@ def split_datagram(data: bytes) -> list[KernelReply]:
 
 def read_error(reply: KernelReply) -> tuple[int, str]:
     """Return the errno (0: success) and the kernel's explanation from an NLMSG_ERROR message."""
-    (code,) = read_header(_ERROR_CODE, reply.body)
+    (code,) = read_fixed_header(_ERROR_CODE, reply.body)
     if not reply.flags & NLM_F_ACK_TLVS:
         return -code, ""
     offset = _ERROR_CODE.size + HEADER.size
     if not reply.flags & NLM_F_CAPPED:
-        (size, *_) = read_header(HEADER, reply.body[_ERROR_CODE.size :])
+        (size, *_) = read_fixed_header(HEADER, reply.body[_ERROR_CODE.size :])
         offset = _ERROR_CODE.size + ((size + ALIGNMENT - 1) & -ALIGNMENT)
     return -code, read_text(read_attributes(reply.body, offset).get(NLMSGERR_ATTR_MSG))
 
 
 def read_dump_status(reply: KernelReply) -> tuple[int, str]:
     """Return the errno (0: complete) and the kernel's explanation from the NLMSG_DONE message that ends a dump."""
-    (code,) = read_header(_ERROR_CODE, reply.body)
+    (code,) = read_fixed_header(_ERROR_CODE, reply.body)
     words = read_attributes(reply.body, _ERROR_CODE.size) if reply.flags & NLM_F_ACK_TLVS else {}
     return -code, read_text(words.get(NLMSGERR_ATTR_MSG))

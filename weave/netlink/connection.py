@@ -176,7 +176,7 @@ class Netlink:
         self.sent_message_count += 1
         while True:
             for reply in self._receive(subject):
-                if reply.kind != NLMSG_ERROR or not first <= reply.sequence <= last:
+                if reply.message_type != NLMSG_ERROR or not first <= reply.sequence <= last:
                     continue
                 code, reason = read_error(reply)
                 if code:
@@ -192,7 +192,7 @@ class Netlink:
             for reply in self._receive(subject):
                 if reply.sequence != first:
                     continue
-                if reply.kind == NLMSG_ERROR:
+                if reply.message_type == NLMSG_ERROR:
                     code, reason = read_error(reply)
                     raise NetlinkFailure(subject, code, reason)
                 return reply.body
@@ -211,12 +211,12 @@ class Netlink:
     def _dump_once(self, message: Message, subject: str) -> tuple[list[bytes], bool]:
         bodies: list[bytes] = []
         interrupted = False
-        for piece, is_interrupted in self.dump_batches(message, subject):
+        for piece, is_interrupted in self.dump_in_chunks(message, subject):
             bodies += piece
             interrupted = interrupted or is_interrupted
         return bodies, interrupted
 
-    def dump_batches(self, message: Message, subject: str) -> Iterator[tuple[list[bytes], bool]]:
+    def dump_in_chunks(self, message: Message, subject: str) -> Iterator[tuple[list[bytes], bool]]:
         """Yield the replies of a dump in batches, each with a flag that is True if the kernel set NLM_F_DUMP_INTR.
 
         The flag means that the kernel's state changed during the dump, so the dump may lack entries. Other tasks may
@@ -230,12 +230,12 @@ class Netlink:
                 if reply.sequence != first:
                     continue
                 interrupted = interrupted or bool(reply.flags & NLM_F_DUMP_INTR)
-                if reply.kind == NLMSG_DONE:
+                if reply.message_type == NLMSG_DONE:
                     code, reason = read_dump_status(reply)
                     if code:
                         raise NetlinkFailure(subject, code, reason)
                     is_complete = True
-                elif reply.kind == NLMSG_ERROR:
+                elif reply.message_type == NLMSG_ERROR:
                     code, reason = read_error(reply)
                     raise NetlinkFailure(subject, code, reason)
                 else:
@@ -250,7 +250,7 @@ class Netlink:
         errors: list[BatchError] = []
         while True:
             for reply in self._receive("apply a network change"):
-                if reply.kind != NLMSG_ERROR or not first <= reply.sequence <= last:
+                if reply.message_type != NLMSG_ERROR or not first <= reply.sequence <= last:
                     continue
                 code, reason = read_error(reply)
                 if code:
@@ -289,7 +289,7 @@ class Netlink:
                 raise NetlinkOverrun(subject) from exc
             raise NetlinkFailure(subject, exc.errno or 0) from exc
         replies = split_datagram(data)
-        if any(reply.kind == NLMSG_OVERRUN for reply in replies):
+        if any(reply.message_type == NLMSG_OVERRUN for reply in replies):
             raise NetlinkOverrun(subject)
         return replies
 

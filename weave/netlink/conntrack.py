@@ -88,7 +88,7 @@ class NatEntry(NamedTuple):
     has_seen_reply: bool
     zone: int = 0
     """The conntrack zone of the original tuple. The default zone is 0."""
-    id_attributes: bytes = b""
+    packed_identity_attributes: bytes = b""
     """The attributes that identify the entry. They exclude a later entry with the same tuple, as for a repeated SYN."""
     is_assured: bool = False
     """Whether packets have shown that the connection is in use. A full table evicts only the other entries."""
@@ -137,7 +137,7 @@ def dump_entries(*, has_dnat: bool | None = None) -> Message:
     return Message(_message_type(IPCTNL_MSG_CT_GET), 0, body)
 
 
-def read_packed_addresses(body: bytes) -> tuple[bytes, ...]:
+def read_packed_tuple_ips(body: bytes) -> tuple[bytes, ...]:
     """Return the packed addresses of both tuples of an entry, much faster than `read_entry` decodes the entry.
 
     The kernel starts an entry with the original tuple and the reply tuple, and starts a tuple with its addresses.
@@ -171,7 +171,7 @@ def read_entry(body: bytes) -> NatEntry | None:
         source_port,
         has_seen_reply=bool(status & IPS_SEEN_REPLY),
         zone=int.from_bytes(attributes.get(CTA_ZONE) or original.get(CTA_TUPLE_ZONE, b"")),
-        id_attributes=nested(CTA_TUPLE_ORIG, packed_original) + b"".join(identifiers),
+        packed_identity_attributes=nested(CTA_TUPLE_ORIG, packed_original) + b"".join(identifiers),
         is_assured=bool(status & IPS_ASSURED),
         tcp_state=_read_tcp_state(attributes),
         timeout_s=int.from_bytes(attributes.get(CTA_TIMEOUT, b"")),
@@ -219,9 +219,11 @@ def _nat_attribute(kind: int, address: IPAddress, port: int) -> bytes:
 
 def delete_entry(entry: NatEntry) -> Message:
     """Delete a conntrack entry, so that the next packet of the connection passes the NAT rules again."""
-    assert entry.id_attributes, "without attributes, the kernel would flush the whole table"
+    assert entry.packed_identity_attributes, "without attributes, the kernel would flush the whole table"
     family = AF_INET if entry.client_address.version == 4 else AF_INET6
-    return Message(_message_type(IPCTNL_MSG_CT_DELETE), 0, GENERIC.pack(family, 0, 0) + entry.id_attributes)
+    return Message(
+        _message_type(IPCTNL_MSG_CT_DELETE), 0, GENERIC.pack(family, 0, 0) + entry.packed_identity_attributes
+    )
 
 
 def get_entry(connection: FiveTuple) -> Message:
@@ -229,7 +231,7 @@ def get_entry(connection: FiveTuple) -> Message:
     return _entry_message(IPCTNL_MSG_CT_GET, connection)
 
 
-def is_established(body: bytes) -> bool:
+def is_tcp_established(body: bytes) -> bool:
     """Return whether a reply to `get_entry` describes an established TCP connection."""
     return _read_tcp_state(read_attributes(body, GENERIC.size)) == TCP_CONNTRACK_ESTABLISHED
 

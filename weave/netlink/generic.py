@@ -6,7 +6,7 @@ The kernel assigns the ID when it loads the family's module. A lookup also loads
 from struct import Struct
 
 from weave.netlink import codec
-from weave.netlink.codec import MalformedNetlink, Message, read_attributes, read_header
+from weave.netlink.codec import MalformedNetlink, Message, read_attributes, read_fixed_header
 
 GENERIC = Struct("=BBxx")
 """The genlmsghdr: command, version."""
@@ -28,7 +28,7 @@ def get_family(name: str) -> Message:
 
 def read_family_id(body: bytes) -> int:
     """Read the reply to `get_family`."""
-    read_header(GENERIC, body)
+    read_fixed_header(GENERIC, body)
     number = read_attributes(body, GENERIC.size).get(CTRL_ATTR_FAMILY_ID, b"")
     if len(number) != 2:
         raise MalformedNetlink(f"invalid generic netlink family ID: {len(number)} bytes, expected 2")

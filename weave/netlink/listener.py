@@ -56,7 +56,7 @@ def receive_notifications(listener: socket.socket) -> list[KernelReply] | None:
     return notifications if is_complete else None
 
 
-def drain(listener: socket.socket) -> None:
+def discard_notifications(listener: socket.socket) -> None:
     """Discard the waiting notifications, because the caller is about to resync the whole state."""
     with suppress(BlockingIOError):
         while True:

@@ -202,7 +202,7 @@ def set_bridge_port(
     )
 
 
-def set_container_link_up(index: int) -> Message:
+def set_link_up_promote_secondaries(index: int) -> Message:
     """Bring up a container's interface with `promote_secondaries`, so deleting the primary IP keeps the others."""
     return _change_link_message(index, "", _KEEP_SECONDARIES, up=True)
 

@@ -85,7 +85,7 @@ ELEMENTS_PER_MESSAGE = 256
 _VERDICT = Struct(">i")
 
 
-class Element(NamedTuple):
+class NftSetElement(NamedTuple):
     """One element of a set or map. In a verdict map, `goto_chain` names the target chain."""
 
     family: int
@@ -103,7 +103,7 @@ class TableFingerprint(NamedTuple):
     """A table's handle and object count, used to detect that the table was replaced or flushed."""
 
     handle: bytes
-    object_count: bytes
+    packed_object_count: bytes
     """How many chains, sets and other objects the table contains."""
 
 
@@ -115,7 +115,7 @@ class RuleInfo(NamedTuple):
     packet_count: int
 
 
-def element_transaction(removed: Sequence[Element], added: Sequence[Element]) -> list[Message]:
+def element_transaction(removed: Sequence[NftSetElement], added: Sequence[NftSetElement]) -> list[Message]:
     """Return an nfnetlink transaction that changes set elements. The elements must be grouped by set.
 
     Adding an element that already exists is not an error. On newer kernels, removing a missing element is not an error
@@ -130,12 +130,12 @@ def wrap_in_batch(changes: Sequence[Message]) -> list[Message]:
     return [Message(NFNL_MSG_BATCH_BEGIN, 0, edge), *changes, Message(NFNL_MSG_BATCH_END, 0, edge)]
 
 
-def delete_elements(elements: Sequence[Element]) -> list[Message]:
+def delete_elements(elements: Sequence[NftSetElement]) -> list[Message]:
     """Return the netlink messages that remove these elements from their nftables sets."""
     return [Message(_message_type(NFT_MSG_DELSETELEM), 0, body) for body in _element_list_bodies(elements)]
 
 
-def add_elements(elements: Sequence[Element]) -> list[Message]:
+def add_elements(elements: Sequence[NftSetElement]) -> list[Message]:
     """Return the netlink messages that add these elements to their nftables sets."""
     return [Message(_message_type(NFT_MSG_NEWSETELEM), NLM_F_CREATE, body) for body in _element_list_bodies(elements)]
 
@@ -145,7 +145,7 @@ def flush_set(family: int, table: str, name: str) -> Message:
     return Message(_message_type(NFT_MSG_DELSETELEM), 0, _pack_set_header(family, table, name))
 
 
-def get_element(element: Element) -> Message:
+def get_element(element: NftSetElement) -> Message:
     """Request one element of a set."""
     return Message(_message_type(NFT_MSG_GETSETELEM), 0, next(_element_list_bodies([element])))
 
@@ -205,7 +205,7 @@ def read_set_name(body: bytes) -> str:
 
 def changed_set_name(notification: KernelReply) -> str | None:
     """Return the name of the set whose elements changed; None for a notification of any other change."""
-    is_element = notification.kind in (_message_type(NFT_MSG_NEWSETELEM), _message_type(NFT_MSG_DELSETELEM))
+    is_element = notification.message_type in (_message_type(NFT_MSG_NEWSETELEM), _message_type(NFT_MSG_DELSETELEM))
     return read_set_name(notification.body) if is_element else None
 
 
@@ -221,7 +221,7 @@ def read_generation(body: bytes) -> int:
 
 def changed_table_name(notification: KernelReply) -> str:
     """Return the name of the table in a notification; empty if the notification names no table."""
-    if notification.kind >> 8 != NFNL_SUBSYS_NFTABLES or notification.kind & 0xFF == NFT_MSG_NEWGEN:
+    if notification.message_type >> 8 != NFNL_SUBSYS_NFTABLES or notification.message_type & 0xFF == NFT_MSG_NEWGEN:
         return ""
     return read_text(read_attributes(notification.body, GENERIC.size).get(NFTA_TABLE_NAME))
 
@@ -229,7 +229,7 @@ def changed_table_name(notification: KernelReply) -> str:
 def changed_chain_and_hook(notification: KernelReply) -> tuple[str, int | None]:
     """Return the chain name in a rule or chain notification, and the chain's hook number (None if absent)."""
     attributes = read_attributes(notification.body, GENERIC.size)
-    if notification.kind & 0xFF in (NFT_MSG_NEWRULE, NFT_MSG_DELRULE):
+    if notification.message_type & 0xFF in (NFT_MSG_NEWRULE, NFT_MSG_DELRULE):
         return read_text(attributes.get(NFTA_RULE_CHAIN)), None
     hook = read_attributes(attributes.get(NFTA_CHAIN_HOOK, b"")).get(NFTA_HOOK_HOOKNUM)
     return read_text(attributes.get(NFTA_CHAIN_NAME)), None if hook is None else int.from_bytes(hook)
@@ -239,7 +239,7 @@ def _message_type(message: int) -> int:
     return NFNL_SUBSYS_NFTABLES << 8 | message
 
 
-def _element_list_bodies(elements: Sequence[Element]) -> Iterator[bytes]:
+def _element_list_bodies(elements: Sequence[NftSetElement]) -> Iterator[bytes]:
     for (family, table, name), group in groupby(elements, lambda element: element[:3]):
         packed = [_pack_element(element) for element in group]
         head = _pack_set_header(family, table, name)
@@ -255,7 +255,7 @@ def _pack_set_header(family: int, table: str, name: str) -> bytes:
     )
 
 
-def _pack_element(element: Element) -> bytes:
+def _pack_element(element: NftSetElement) -> bytes:
     parts = nested(NFTA_SET_ELEM_KEY, attribute(NFTA_DATA_VALUE, element.key))
     if element.value:
         parts += nested(NFTA_SET_ELEM_DATA, attribute(NFTA_DATA_VALUE, element.value))

@@ -67,7 +67,7 @@ def bind_queue(queue: int, copied_bytes: int, max_waiting: int) -> Sequence[Mess
 def read_queued_packets(datagram: bytes) -> Iterator[QueuedPacket]:
     """Yield the packets of a datagram; raise `MalformedNetlink` if it is invalid."""
     for notification in split_datagram(datagram):
-        if notification.kind == _PACKET:
+        if notification.message_type == _PACKET:
             parts = read_attributes(notification.body, GENERIC.size)
             yield QueuedPacket(parts.get(_PACKET_HEADER, b"")[:_ID_BYTES], parts.get(_PAYLOAD, b""))
 

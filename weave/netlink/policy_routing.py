@@ -69,7 +69,7 @@ def dump_rules(version: int) -> Message:
 
 def read_rule(body: bytes) -> Rule:
     """Decode one reply to `dump_rules`."""
-    _, destination_bits, source_bits, tos, _, _, _, action, flags = codec.read_header(ROUTE, body)
+    _, destination_bits, source_bits, tos, _, _, _, action, flags = codec.read_fixed_header(ROUTE, body)
     attributes = codec.read_attributes(body, ROUTE.size)
     is_plain = (
         (tos, action, flags & _FIB_RULE_INVERT) == (0, _TO_TABLE, 0)

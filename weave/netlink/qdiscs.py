@@ -3,7 +3,7 @@
 from struct import Struct
 from typing import NamedTuple
 
-from weave.netlink.codec import Message, read_attributes, read_header, read_text
+from weave.netlink.codec import Message, read_attributes, read_fixed_header, read_text
 
 RTM_GETQDISC = 38
 TCA_KIND = 1
@@ -25,4 +25,4 @@ def dump_qdiscs() -> Message:
 
 def read_qdisc(body: bytes) -> Qdisc:
     """Decode one reply to `dump_qdiscs`."""
-    return Qdisc(read_header(TCMSG, body)[1], read_text(read_attributes(body, TCMSG.size).get(TCA_KIND)))
+    return Qdisc(read_fixed_header(TCMSG, body)[1], read_text(read_attributes(body, TCMSG.size).get(TCA_KIND)))

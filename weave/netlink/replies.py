@@ -12,7 +12,7 @@ from weave.netlink.codec import (
     MalformedNetlink,
     read_attribute_list,
     read_attributes,
-    read_header,
+    read_fixed_header,
     read_mac,
     read_text,
     read_u32,
@@ -84,7 +84,7 @@ class NetworkDevice:
     mac: str
     master: int
     """Index of the bridge that the link is a port of, or 0."""
-    peer_index: int
+    veth_peer_index: int
     """Index of the other end of a veth pair, in that end's namespace, or 0."""
     peer_nsid: int | None
     """The nsid of the other end; None if that end is in this namespace, or its namespace has no nsid."""
@@ -93,9 +93,9 @@ class NetworkDevice:
     """How the link generates IPv6 addresses; None if IPv6 is off."""
     info_data: Mapping[int, bytes]
     """The raw type-specific attributes (IFLA_INFO_DATA)."""
-    port_options: Mapping[int, bytes]
+    bridge_port_options: Mapping[int, bytes]
     """The raw bridge port attributes."""
-    group: int = 0
+    link_group: int = 0
     has_carrier: bool = True
     """The link has a carrier (IFF_LOWER_UP)."""
     carrier_down_count: int = 0
@@ -109,7 +109,7 @@ class Address:
     """One address of a device."""
 
     ifindex: int
-    interface: IPInterface
+    cidr: IPInterface
     scope: int
     is_vip: bool = False
     """The address is the VIP lease, or a VIP on a NIC: a deprecated host address with a limited lifetime."""
@@ -137,10 +137,10 @@ class Neighbour:
     address: IPAddress
     mac: str
     state: int
-    protocol: int
+    origin_protocol: int
 
 
-class RawNeighbour(NamedTuple):
+class RawNeighbourOrFdbEntry(NamedTuple):
     """An FDB or neighbour entry with undecoded addresses."""
 
     ifindex: int
@@ -150,7 +150,7 @@ class RawNeighbour(NamedTuple):
     destination: bytes | None
     """The VTEP address of a VXLAN FDB entry, or the IP address of a neighbour entry."""
     is_bridge_entry: bool
-    protocol: int
+    origin_protocol: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -163,12 +163,12 @@ class KernelRoute:
     ifindex: int
     mtu: int
     """The MTU of the route, or 0."""
-    source: IPAddress | None = None
+    preferred_source: IPAddress | None = None
     """The preferred source address, if the kernel reports one."""
 
 
 @dataclass(frozen=True, slots=True)
-class MulticastGroups:
+class BridgeMulticastState:
     """The multicast groups of one bridge."""
 
     bridge_index: int
@@ -180,7 +180,7 @@ class MulticastGroups:
 
 def read_link(body: bytes) -> NetworkDevice:
     """Read an RTM_NEWLINK."""
-    _, _, index, flags, _ = read_header(LINK, body)
+    _, _, index, flags, _ = read_fixed_header(LINK, body)
     attributes = read_attributes(body, LINK.size)
     info = _read_nested(attributes.get(IFLA_LINKINFO))
     namespace = attributes.get(IFLA_LINK_NETNSID)
@@ -193,13 +193,13 @@ def read_link(body: bytes) -> NetworkDevice:
         mtu=read_u32(attributes.get(IFLA_MTU)),
         mac=read_mac(attributes.get(IFLA_ADDRESS)),
         master=read_u32(attributes.get(IFLA_MASTER)),
-        peer_index=read_u32(attributes.get(IFLA_LINK)),
+        veth_peer_index=read_u32(attributes.get(IFLA_LINK)),
         peer_nsid=None if namespace is None else read_u32(namespace),
         alias=read_text(attributes.get(IFLA_IFALIAS)),
         ipv6_addr_gen_mode=_ipv6_addr_gen_mode(attributes.get(IFLA_AF_SPEC)),
         info_data=_read_nested(info.get(IFLA_INFO_DATA)),
-        port_options=_read_nested(info.get(IFLA_INFO_SLAVE_DATA)),
-        group=read_u32(attributes.get(IFLA_GROUP)),
+        bridge_port_options=_read_nested(info.get(IFLA_INFO_SLAVE_DATA)),
+        link_group=read_u32(attributes.get(IFLA_GROUP)),
         has_carrier=bool(flags & IFF_LOWER_UP),
         has_arp=not flags & IFF_NOARP,
         carrier_down_count=read_u32(attributes.get(IFLA_CARRIER_DOWN_COUNT)),
@@ -208,7 +208,7 @@ def read_link(body: bytes) -> NetworkDevice:
 
 def read_address(body: bytes) -> Address | None:
     """Read an RTM_NEWADDR; None for an unknown address family."""
-    family, prefix, flags, scope, index = read_header(ADDRESS, body)
+    family, prefix, flags, scope, index = read_fixed_header(ADDRESS, body)
     attributes = read_attributes(body, ADDRESS.size)
     ip = _read_ip(family, attributes.get(IFA_LOCAL, attributes.get(IFA_ADDRESS)))
     if ip is None:
@@ -226,7 +226,7 @@ def read_address(body: bytes) -> Address | None:
 
 def read_fdb_entry(body: bytes) -> FdbEntry:
     """Read an RTM_NEWNEIGH of the bridge family."""
-    _, device, state, flags, _ = read_header(NEIGHBOUR, body)
+    _, device, state, flags, _ = read_fixed_header(NEIGHBOUR, body)
     attributes = read_attributes(body, NEIGHBOUR.size)
     vtep = attributes.get(NDA_DST)
     family = AF_INET if vtep is not None and len(vtep) == 4 else AF_INET6
@@ -235,12 +235,12 @@ def read_fdb_entry(body: bytes) -> FdbEntry:
     )
 
 
-def read_raw_neighbour(body: bytes) -> RawNeighbour:
+def read_raw_neighbour(body: bytes) -> RawNeighbourOrFdbEntry:
     """Parse a neighbour message without decoding its addresses, which keeps large dumps fast."""
-    _, device, state, flags, _ = read_header(NEIGHBOUR, body)
+    _, device, state, flags, _ = read_fixed_header(NEIGHBOUR, body)
     attributes = read_attributes(body, NEIGHBOUR.size)
     protocol = attributes.get(NDA_PROTOCOL)
-    return RawNeighbour(
+    return RawNeighbourOrFdbEntry(
         device,
         state,
         flags,
@@ -253,7 +253,7 @@ def read_raw_neighbour(body: bytes) -> RawNeighbour:
 
 def read_neighbour(body: bytes) -> Neighbour | None:
     """Decode an IPv4 or IPv6 RTM_NEWNEIGH message; None for other address families."""
-    family, device, state, _, _ = read_header(NEIGHBOUR, body)
+    family, device, state, _, _ = read_fixed_header(NEIGHBOUR, body)
     attributes = read_attributes(body, NEIGHBOUR.size)
     address = _read_ip(family, attributes.get(NDA_DST))
     protocol = attributes.get(NDA_PROTOCOL, b"\0")
@@ -264,7 +264,7 @@ def read_neighbour(body: bytes) -> Neighbour | None:
 
 def read_route(body: bytes) -> KernelRoute | None:
     """Read an RTM_NEWROUTE; None for an unknown address family."""
-    family, prefix, _, _, table, _, _, _, _ = read_header(ROUTE, body)
+    family, prefix, _, _, table, _, _, _, _ = read_fixed_header(ROUTE, body)
     attributes = read_attributes(body, ROUTE.size)
     zero = bytes(4 if family == AF_INET else 16)
     start = _read_ip(family, attributes.get(RTA_DST, zero))
@@ -284,16 +284,16 @@ def read_route(body: bytes) -> KernelRoute | None:
     )
 
 
-def read_multicast_groups(body: bytes) -> MulticastGroups:
+def read_multicast_groups(body: bytes) -> BridgeMulticastState:
     """Decode a bridge's multicast groups from an RTM_GETMDB reply or an MDB notification; skip non-IP groups."""
-    _, bridge = read_header(BRIDGE_PORT, body)
+    _, bridge = read_fixed_header(BRIDGE_PORT, body)
     attributes = read_attributes(body, BRIDGE_PORT.size)
     entries = [
         entry for group in read_attribute_list(attributes.get(MDBA_MDB, b"")) for entry in read_attribute_list(group)
     ]
     members = [(port, group) for port, group in map(_read_mdb_entry, entries) if group is not None]
-    routers = [read_header(_U32, router)[0] for router in read_attribute_list(attributes.get(MDBA_ROUTER, b""))]
-    return MulticastGroups(bridge, tuple(members), tuple(routers))
+    routers = [read_fixed_header(_U32, router)[0] for router in read_attribute_list(attributes.get(MDBA_ROUTER, b""))]
+    return BridgeMulticastState(bridge, tuple(members), tuple(routers))
 
 
 def _read_mdb_entry(entry: bytes) -> tuple[int, IPAddress | None]:
@@ -301,7 +301,7 @@ def _read_mdb_entry(entry: bytes) -> tuple[int, IPAddress | None]:
 
     The layout is: port u32, state u8, flags u8, VLAN u16, address (16 bytes), EtherType u16 (big-endian).
     """
-    (port,) = read_header(_U32, entry)
+    (port,) = read_fixed_header(_U32, entry)
     if len(entry) < _MEMBER_BYTES:
         raise MalformedNetlink(f"truncated bridge MDB entry: {len(entry)} bytes, expected {_MEMBER_BYTES}")
     protocol = int.from_bytes(entry[24:26])

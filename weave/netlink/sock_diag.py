@@ -4,7 +4,7 @@ from enum import IntEnum
 from struct import Struct
 from typing import NamedTuple
 
-from weave.netlink.codec import Message, read_attributes, read_header, read_u32
+from weave.netlink.codec import Message, read_attributes, read_fixed_header, read_u32
 from weave.netlink.conntrack import SOCK_DESTROY
 from weave.netlink.constants import AF_INET
 
@@ -37,7 +37,7 @@ class TcpSocket(NamedTuple):
     """A TCP socket that a process has open."""
 
     family: int
-    socket_id: bytes
+    inet_diag_sockid: bytes
     state: int
     local_ip: bytes
     local_port: int
@@ -45,7 +45,7 @@ class TcpSocket(NamedTuple):
     remote_port: int
     mark: int
     retransmissions: int
-    queued_bytes: int
+    recv_and_send_queue_bytes: int
     """The bytes that the process has not read, plus the bytes that the peer has not acknowledged."""
 
 
@@ -57,7 +57,7 @@ def dump_sockets(family: int) -> Message:
 
 def read_socket(body: bytes) -> TcpSocket | None:
     """Decode one reply to `dump_sockets`; None if no process has the socket open."""
-    family, state, retransmissions, unread, unacknowledged, inode = read_header(_REPLY, body)
+    family, state, retransmissions, unread, unacknowledged, inode = read_fixed_header(_REPLY, body)
     if not inode:
         return None
     socket_id = body[_SOCKET_ID_OFFSET : _SOCKET_ID_OFFSET + _SOCKET_ID.size]
@@ -80,15 +80,17 @@ def read_socket(body: bytes) -> TcpSocket | None:
 def get_tcp_info(socket: TcpSocket) -> Message:
     """Request the `tcp_info` of one socket."""
     attributes = 1 << INET_DIAG_INFO - 1
-    return Message(SOCK_DIAG_BY_FAMILY, 0, _REQUEST.pack(socket.family, IPPROTO_TCP, attributes, 0, socket.socket_id))
+    return Message(
+        SOCK_DIAG_BY_FAMILY, 0, _REQUEST.pack(socket.family, IPPROTO_TCP, attributes, 0, socket.inet_diag_sockid)
+    )
 
 
-def read_idle_s(body: bytes) -> float:
+def read_socket_idle_time_s(body: bytes) -> float:
     """Return the time since a socket last sent or received data, from the reply to `get_tcp_info`."""
     tcp_info = read_attributes(body, _REPLY.size).get(INET_DIAG_INFO)
-    return 0.0 if tcp_info is None else min(read_header(_TCP_INFO, tcp_info)) / 1000
+    return 0.0 if tcp_info is None else min(read_fixed_header(_TCP_INFO, tcp_info)) / 1000
 
 
 def reset_socket(socket: TcpSocket) -> Message:
     """Destroy a socket. The peer gets a RST."""
-    return Message(SOCK_DESTROY, 0, _REQUEST.pack(socket.family, IPPROTO_TCP, 0, 0, socket.socket_id))
+    return Message(SOCK_DESTROY, 0, _REQUEST.pack(socket.family, IPPROTO_TCP, 0, 0, socket.inet_diag_sockid))

@@ -166,7 +166,7 @@ def _pack_socket_address(address: IPAddress, port: int) -> bytes:
 
 def read_device(body: bytes) -> WireGuardDevice:
     """Decode one reply to `get_device`, which may contain only some of the device's peers."""
-    codec.read_header(GENERIC, body)
+    codec.read_fixed_header(GENERIC, body)
     attributes = read_attributes(body, GENERIC.size)
     key = attributes.get(WGDEVICE_A_PRIVATE_KEY, b"")
     if len(key) not in (0, KEY_BYTES):

@@ -4,8 +4,8 @@ Admitted addresses are in the sets `admitted4` and `admitted6` of the table `bri
 waits for the result, so this module uses netlink instead of running `nft`. A query takes tens of microseconds.
 
 If the table does not exist, either no controller is used, or the controller has not started yet after a boot. Only the
-operator knows which. So there are two checks: `has_admission_table` for the table, and `is_policy_loaded_for` for
-addresses.
+operator knows which. So there are two checks: `has_policy_admission_table` for the table, and `is_policy_loaded_for`
+for addresses.
 
 Layout of a netlink query, which starts with `struct nfgenmsg`:
 
@@ -19,7 +19,7 @@ from weave.addresses import IPAddress
 from weave.netlink.codec import Message
 from weave.netlink.connection import Netlink, NetlinkFailure
 from weave.netlink.constants import NETLINK_NETFILTER
-from weave.netlink.nftables import NFPROTO_BRIDGE, NFPROTO_INET, NOT_FOUND, Element, get_element, get_table
+from weave.netlink.nftables import NFPROTO_BRIDGE, NFPROTO_INET, NOT_FOUND, NftSetElement, get_element, get_table
 from weave.nft.hooks import ADMISSION, POLICY
 
 SETS = {4: "admitted4", 6: "admitted6"}
@@ -27,13 +27,13 @@ _NO_TABLE = frozenset({errno.ENOENT, errno.EAFNOSUPPORT, errno.EOPNOTSUPP, errno
 """The table does not exist, or the kernel has no nf_tables for bridges."""
 
 
-def has_admission_table() -> bool:
+def has_policy_admission_table() -> bool:
     """Return whether the policy controller's nftables table exists in the calling thread's network namespace."""
     with Netlink(NETLINK_NETFILTER) as netfilter:
         return _nft_object_exists(netfilter, get_table(NFPROTO_BRIDGE, ADMISSION.name), _NO_TABLE)
 
 
-def has_policy_rules() -> bool:
+def has_policy_table() -> bool:
     """Return whether the policy controller has loaded its rules. The router may load the admission table first."""
     with Netlink(NETLINK_NETFILTER) as netfilter:
         return _nft_object_exists(netfilter, get_table(NFPROTO_INET, POLICY.name), _NO_TABLE)
@@ -46,7 +46,9 @@ def is_policy_loaded_for(netfilter: Netlink, addresses: Sequence[IPAddress]) -> 
     """
     if not _nft_object_exists(netfilter, get_table(NFPROTO_BRIDGE, ADMISSION.name), _NO_TABLE):
         return True
-    elements = [Element(NFPROTO_BRIDGE, ADMISSION.name, SETS[address.version], address.packed) for address in addresses]
+    elements = [
+        NftSetElement(NFPROTO_BRIDGE, ADMISSION.name, SETS[address.version], address.packed) for address in addresses
+    ]
     return all(_nft_object_exists(netfilter, get_element(element), NOT_FOUND) for element in elements)
 
 

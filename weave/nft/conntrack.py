@@ -17,7 +17,7 @@ import trio
 
 from weave.addresses import IPAddress
 from weave.netlink.connection import Netlink, NetlinkFailure
-from weave.netlink.conntrack import NatEntry, delete_entry, dump_entries, read_entry, read_packed_addresses
+from weave.netlink.conntrack import NatEntry, delete_entry, dump_entries, read_entry, read_packed_tuple_ips
 from weave.netlink.constants import NETLINK_NETFILTER
 from weave.system.reconciler import Reconciler
 
@@ -37,7 +37,7 @@ class StaleEntryFilter:
     """The test for stale entries, and the filters of `read_entries` that every stale entry passes."""
 
     is_stale: IsStale
-    addresses: frozenset[IPAddress] | None = None
+    involved_addresses: frozenset[IPAddress] | None = None
     has_dnat: bool | None = None
 
 
@@ -51,8 +51,8 @@ def read_entries(
     100,000 of them, a garbage collection pauses the event loop noticeably.
     """
     packed = None if addresses is None else {address.packed for address in addresses}
-    for bodies, _ in netlink.dump_batches(dump_entries(has_dnat=has_dnat), "list conntrack entries"):
-        selected = (body for body in bodies if packed is None or not packed.isdisjoint(read_packed_addresses(body)))
+    for bodies, _ in netlink.dump_in_chunks(dump_entries(has_dnat=has_dnat), "list conntrack entries"):
+        selected = (body for body in bodies if packed is None or not packed.isdisjoint(read_packed_tuple_ips(body)))
         yield from (entry for entry in map(read_entry, selected) if entry and has_dnat in (None, entry.is_dnat))
 
 
@@ -65,7 +65,7 @@ def delete_entries(netlink: Netlink, entries: Iterable[NatEntry]) -> None:
 
 def delete_stale(netlink: Netlink, test: StaleEntryFilter) -> None:
     """Delete the stale conntrack entries of the socket's network namespace."""
-    entries = read_entries(netlink, addresses=test.addresses, has_dnat=test.has_dnat)
+    entries = read_entries(netlink, addresses=test.involved_addresses, has_dnat=test.has_dnat)
     delete_entries(netlink, filter(test.is_stale, entries))
 
 
@@ -85,7 +85,7 @@ class ConntrackCleaner(Generic[Rule]):
         no entry can be stale.
         """
         self._build_stale_filter = stale_test
-        self._scan_deadline_by_rule: dict[Rule, float] = {}
+        self._scan_until_by_removed_rule: dict[Rule, float] = {}
         """Each removed rule, with the time until which the scans delete its entries."""
         self._is_scan_due = False
         self._reconciler = Reconciler(
@@ -97,7 +97,7 @@ class ConntrackCleaner(Generic[Rule]):
 
     def record_removed_rules(self, rules: Iterable[Rule]) -> None:
         """Remember rules that the next load removes or replaces, for `RETRY_WINDOW_S`."""
-        self._scan_deadline_by_rule |= dict.fromkeys(rules, trio.current_time() + RETRY_WINDOW_S)
+        self._scan_until_by_removed_rule |= dict.fromkeys(rules, trio.current_time() + RETRY_WINDOW_S)
 
     def trigger(self) -> None:
         """Request a scan."""
@@ -110,8 +110,11 @@ class ConntrackCleaner(Generic[Rule]):
 
     async def _delete_stale_entries(self) -> None:
         now = trio.current_time()
-        self._scan_deadline_by_rule = {
-            rule: until for rule, until in self._scan_deadline_by_rule.items() if now < until
+        self._scan_until_by_removed_rule = {
+            rule: until for rule, until in self._scan_until_by_removed_rule.items() if now < until
         }
-        if self._is_scan_due and (test := self._build_stale_filter(frozenset(self._scan_deadline_by_rule))) is not None:
+        if (
+            self._is_scan_due
+            and (test := self._build_stale_filter(frozenset(self._scan_until_by_removed_rule))) is not None
+        ):
             await trio.to_thread.run_sync(delete_stale_on_host, test, abandon_on_cancel=True)

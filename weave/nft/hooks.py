@@ -263,7 +263,7 @@ _BY_NAME = {
 }
 
 
-def hook_of(table: TableName, chain: str) -> tuple[str, BaseChain]:
+def lookup_base_chain(table: TableName, chain: str) -> tuple[str, BaseChain]:
     """Return the netfilter hook that a base chain attaches to, and the chain's `BaseChain` definition."""
     return _BY_NAME[table, chain]
 
@@ -273,7 +273,7 @@ def is_quotable_ifname(interface: str) -> bool:
     return interface.isprintable() and not set(interface) & set('"\\*')
 
 
-def quote_interface(interface: str) -> str:
+def quote_ifname(interface: str) -> str:
     """Return an interface name as an nft string; raise `EnvironmentFailure` if nft would read the name as syntax."""
     if not is_quotable_ifname(interface):
         raise EnvironmentFailure(
@@ -285,8 +285,8 @@ def quote_interface(interface: str) -> str:
 
 def hook_declaration(table: TableName, chain: str, devices: Sequence[str] = ()) -> str:
     """Return the hook declaration of a base chain in nft's syntax. Only the netdev family has `devices`."""
-    hook, entry = hook_of(table, chain)
-    at = f" devices = {{ {', '.join(map(quote_interface, devices))} }}" if devices else ""
+    hook, entry = lookup_base_chain(table, chain)
+    at = f" devices = {{ {', '.join(map(quote_ifname, devices))} }}" if devices else ""
     return f"type {entry.kind} hook {hook}{at} priority {entry.priority}; policy accept;"
 
 

@@ -31,7 +31,15 @@ from weave.netlink.set_elements import dump_elements, read_map_elements
 from weave.nft import runner as nft
 from weave.nft.hooks import TableName
 from weave.nft.presence import FAMILIES, has_table
-from weave.nft.table import REVISION, NftSet, SetUpdateMethod, Table, TableSchema, elements_match, parse_elements
+from weave.nft.table import (
+    REVISION,
+    NftSet,
+    SetUpdateMethod,
+    Table,
+    TableSchema,
+    listing_has_desired_elements,
+    parse_elements,
+)
 
 BATCH_S = 0.05
 """The minimum interval between two reads of notifications, so that a burst of changes costs few wake-ups."""
@@ -45,7 +53,7 @@ Watcher = Callable[[Sequence[KernelReply] | None], None]
 _shared: trio.lowlevel.RunVar["Nftables | None"] = trio.lowlevel.RunVar("nftables", default=None)
 
 
-class NamespaceRunner(Protocol):
+class RunInNetns(Protocol):
     """Calls a function in a network namespace."""
 
     def __call__(self, function: Callable[[], T], /) -> T:
@@ -66,9 +74,7 @@ def host_nftables() -> "Nftables":
 class Nftables:
     """Owns the netfilter sockets of one network namespace. The sockets are open only while they are in use."""
 
-    def __init__(
-        self, namespace: int | None = None, run_in_namespace: NamespaceRunner = _call_in_current_netns
-    ) -> None:
+    def __init__(self, namespace: int | None = None, run_in_namespace: RunInNetns = _call_in_current_netns) -> None:
         """Create the client; by default, for the network namespace of this process.
 
         For another network namespace, pass its file descriptor, and an `run_in_namespace` callback that runs a function
@@ -84,7 +90,7 @@ class Nftables:
         self._notification_lock = trio.Lock()
         self._own_netlink_port_ids: list[int] = []
         """The netlink ports whose changes are not foreign."""
-        self._generation: int | None = None
+        self._own_ruleset_generation: int | None = None
         """The ruleset generation after the latest large change of this process, if no other change came before it."""
 
     @contextmanager
@@ -134,7 +140,7 @@ class Nftables:
         if self._notification_socket is None:
             return
         received = receive_notifications(self._notification_socket)
-        if received is None and self._generation == self._read_generation():
+        if received is None and self._own_ruleset_generation == self._read_generation():
             return  # only the notifications of this process's own change were lost
         foreign = (
             None
@@ -191,7 +197,7 @@ class Nftables:
                 )
             ]
 
-    def packet_count(self, table: TableName) -> int:
+    def sum_rule_packet_counters(self, table: TableName) -> int:
         """Return the sum of the packet counters in the rules of a table."""
         return sum(rule.packet_count for rule in self.rules(table))
 
@@ -203,8 +209,8 @@ class Nftables:
         if any(nft_set.update_method is SetUpdateMethod.DYNAMIC for nft_set in table.sets):
             return False  # listing dynamic sets may take seconds
         name = table.name
-        return not table.sets or elements_match(
-            await nft.list_text(["table", name.family, name.name], self.namespace), table
+        return not table.sets or listing_has_desired_elements(
+            await nft.run_nft_list(["table", name.family, name.name], self.namespace), table
         )
 
     def element_keys(self, table: TableName, name: str) -> list[bytes]:
@@ -225,22 +231,24 @@ class Nftables:
         """Return the elements of the kernel's set or map `name`, in nft's syntax. `nft_set` is its definition."""
         if not self.element_keys(table, name):
             return []
-        return parse_elements(await nft.list_text([nft_set.kind, table.family, table.name, name], self.namespace))
+        return parse_elements(
+            await nft.run_nft_list([nft_set.nft_keyword, table.family, table.name, name], self.namespace)
+        )
 
     @contextmanager
     def _ignore_notification_overflow(self) -> Iterator[None]:
         """Wrap a large nftables transaction, so that the resulting notification overflow is not reported as drift."""
         generation = self._read_generation()
         self.poll_notifications()
-        self._generation = generation + 1
+        self._own_ruleset_generation = generation + 1
         try:
             yield
         except BaseException:
-            self._generation = None
+            self._own_ruleset_generation = None
             raise
         finally:
             self.poll_notifications()
-            self._generation = None
+            self._own_ruleset_generation = None
 
     def _read_generation(self) -> int:
         with self.keep_socket_open() as netlink:

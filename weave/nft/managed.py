@@ -78,35 +78,35 @@ class ManagedTable:
         self.on_out_of_sync = Hook[[]]()
         """Called as soon as the kernel may lack the desired state: after a foreign change, or after a failed load."""
         self._conntrack_cleaner = conntrack
-        self._restore_dependencies: list[Callable[[], Awaitable[None]]] = []
+        self._restore_first_callbacks: list[Callable[[], Awaitable[None]]] = []
         self.transaction_count = 0
         """The number of transactions so far."""
         self._owned_table_names = tuple(tables)
-        self._desired_tables = desired
+        self._build_desired_tables = desired
         self._failure_advice = advice
-        self._explicit_nft_client = kernel
+        self._nft_client_override = kernel
         self._loaded_tables: dict[TableName, Table | None] = {}
         """The state of each table in the kernel. A table that is not listed has an unknown state."""
         self._drifted_tables: set[TableName] = set()
-        self._dynamic_sets: set[tuple[TableName, str | None]] = set()
-        self._must_verify_tables = False
-        self._has_element_updates = False
+        self._dynamic_set_names: set[tuple[TableName, str | None]] = set()
+        self._needs_drift_check = False
+        self._elements_changed_since_reconcile = False
         """Whether `update_elements` has written elements since the last pass began."""
-        self._updates_to_replay: list[Sequence[Message]] | None = None
+        self._element_updates_to_replay: list[Sequence[Message]] | None = None
         """During a pass, the netlink updates that are newer than the description that the pass loads."""
 
     @property
     def nft_client(self) -> Nftables:
         """Return the `Nftables` client. Changes made through this client do not count as drift."""
-        return self._explicit_nft_client or host_nftables()
+        return self._nft_client_override or host_nftables()
 
     def loaded_table(self, name: TableName) -> Table | None:
         """Return the `Table` last loaded into the kernel; None if the table does not exist or its state is unknown."""
         return self._loaded_tables.get(name)
 
-    def add_restore_dependency(self, other: "ManagedTable") -> None:
+    def restore_after(self, other: "ManagedTable") -> None:
         """After `nft flush ruleset`, restore `other` before these tables, so that no packet bypasses its drop rules."""
-        self._restore_dependencies.append(other.apply)
+        self._restore_first_callbacks.append(other.apply)
 
     def trigger(self) -> None:
         """Trigger a reconcile, because the desired state has changed."""
@@ -118,14 +118,14 @@ class ManagedTable:
         With `verify`, first check the kernel's tables for changes by other programs. That is needed only if neither
         `run` nor `watch_for_drift` is active.
         """
-        self._must_verify_tables |= verify
+        self._needs_drift_check |= verify
         await self.reconciler.reconcile_now()
 
     @contextmanager
     def watch_for_drift(self) -> Iterator[None]:
         """Detect table changes by other programs during the `with` block. Use this to call `apply` before `run`."""
         with self.nft_client.subscribe(self._on_notifications):
-            self._must_verify_tables = True
+            self._needs_drift_check = True
             yield
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
@@ -145,16 +145,16 @@ class ManagedTable:
         add elements that the next reconcile would add anyway. If the table is missing or has an unexpected structure,
         the reconciler reloads it.
         """
-        self._has_element_updates = True
-        if self._updates_to_replay is not None:
-            self._updates_to_replay.append(transaction)
+        self._elements_changed_since_reconcile = True
+        if self._element_updates_to_replay is not None:
+            self._element_updates_to_replay.append(transaction)
         try:
             self.nft_client.transact(transaction, f"change elements of the nftables table {self._table_names_text}")
             self.transaction_count += 1
         except NetlinkFailure as exc:
-            if self._updates_to_replay is None:
+            if self._element_updates_to_replay is None:
                 self._loaded_tables.clear()
-            self._must_verify_tables = True
+            self._needs_drift_check = True
             self.trigger()
             if exc.code not in STALE:
                 raise
@@ -172,40 +172,40 @@ class ManagedTable:
         except MalformedNetlink:
             notifications = None
             changes = set()
-        self._must_verify_tables |= notifications is None
+        self._needs_drift_check |= notifications is None
         for name in self._owned_table_names:
             if any(
                 (family, changed) == (bytes([FAMILIES[name.family]]), name.name)
-                and (name, set_name) not in self._dynamic_sets
+                and (name, set_name) not in self._dynamic_set_names
                 for family, changed, set_name in changes
             ):
                 self._drifted_tables.add(name)
         if self._drifted_tables:
             self.on_out_of_sync()
-        if self._drifted_tables or self._must_verify_tables:
+        if self._drifted_tables or self._needs_drift_check:
             self.reconciler.trigger_at(trio.current_time() + REPAIR_DELAY_S)
 
     async def _reconcile(self) -> None:
         self.nft_client.poll_notifications()
-        for restore in self._restore_dependencies if self._drifted_tables else ():
+        for restore in self._restore_first_callbacks if self._drifted_tables else ():
             with suppress(WeaveError):  # the reconciler of that table reports the error
                 await restore()
-        described = self._desired_tables()
+        described = self._build_desired_tables()
         if described is None:
             return
         desired: Desired = dict.fromkeys(self._owned_table_names) | {table.name: table for table in described}
-        self._dynamic_sets = {
+        self._dynamic_set_names = {
             (table.name, nft_set.name)
             for table in filter(None, desired.values())
             for nft_set in table.sets
             if nft_set.update_method is SetUpdateMethod.DYNAMIC
         }
         with self.nft_client.keep_socket_open():
-            damaged = self._take_drifted_tables(desired)
-            self._has_element_updates = False
+            damaged = self._pop_and_report_drifted_tables(desired)
+            self._elements_changed_since_reconcile = False
             loaded = self._loaded_tables
             self._loaded_tables = {}  # unknown, should this pass fail or be cancelled
-            self._updates_to_replay = []
+            self._element_updates_to_replay = []
             try:
                 is_reloaded = await self._apply_desired_tables(desired, loaded, damaged)
             except BaseException:
@@ -213,20 +213,20 @@ class ManagedTable:
                 self.on_out_of_sync()
                 raise
             finally:
-                replay = self._updates_to_replay
-                self._updates_to_replay = None
+                replay = self._element_updates_to_replay
+                self._element_updates_to_replay = None
             self._loaded_tables = dict(desired)
             for transaction in replay if is_reloaded else ():
                 self.update_elements(transaction)
         self.on_applied()
 
-    def _take_drifted_tables(self, desired: Desired) -> set[TableName]:
+    def _pop_and_report_drifted_tables(self, desired: Desired) -> set[TableName]:
         """Report and return the tables that another program has changed since the last reconcile."""
-        if self._must_verify_tables:
+        if self._needs_drift_check:
             self._verify_kernel_tables(desired)
         damaged = self._drifted_tables
         self._drifted_tables = set()
-        self._must_verify_tables = False
+        self._needs_drift_check = False
         for name in sorted(damaged & self._loaded_tables.keys()):
             if self._loaded_tables[name] is not None:
                 log.warning("another program changed an nftables table; restoring it", extra=fields(table=name))
@@ -243,7 +243,7 @@ class ManagedTable:
                 self._drifted_tables.add(name)
             elif self._set_sizes_match(loaded, desired[name] or loaded):
                 continue
-            elif desired[name] == loaded and not self._has_element_updates:
+            elif desired[name] == loaded and not self._elements_changed_since_reconcile:
                 self._drifted_tables.add(name)
             else:  # this process may have caused the difference, so refill the sets without a warning
                 del self._loaded_tables[name]
@@ -278,7 +278,7 @@ class ManagedTable:
                     if (is_known and old is None) or self.nft_client.table_schema(name) is None
                     else table_deletion_script(name)
                 )
-            elif old is not None and old.structure_text == table.structure_text:
+            elif old is not None and old.text_without_elements == table.text_without_elements:
                 text += element_diff_script(old, table)
             elif name not in drifted and (actual := self.nft_client.table_schema(name)) and actual.matches(table):
                 text = text + ("" if await self.nft_client.elements_match(table) else element_replacement_script(table))

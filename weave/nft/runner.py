@@ -92,7 +92,7 @@ async def remove(tables: Iterable[TableName], on_started: Callable[[int], None] 
         await load("".join(lines), None, "delete weave's nftables tables", "try again", on_started=on_started)
 
 
-async def list_text(arguments: Sequence[str], namespace: int | None) -> str:
+async def run_nft_list(arguments: Sequence[str], namespace: int | None) -> str:
     """Return the output of `nft list` with numeric protocols, so that /etc/protocols is not needed."""
     result = await _run_nft(["-n", "list", *arguments], b"", namespace)
     if result.returncode:

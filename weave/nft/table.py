@@ -38,7 +38,7 @@ class NftSet:
     """A named set or map."""
 
     name: str
-    definition: str
+    type_and_flags: str
     """For example `type ipv4_addr; flags interval;`. A type with ` : ` makes a map."""
     elements: frozenset[str] = frozenset()
     """For example `10.0.0.1`, or `10.0.0.1 : 02:00:00:00:00:01` in a map."""
@@ -47,14 +47,14 @@ class NftSet:
     """The names of a dynamic set in older versions, from which an upgrade copies the elements."""
 
     @property
-    def kind(self) -> str:
+    def nft_keyword(self) -> str:
         """Return nft's keyword for this object: `set` or `map`."""
-        return "map" if " : " in self.definition else "set"
+        return "map" if " : " in self.type_and_flags else "set"
 
     @property
     def has_intervals(self) -> bool:
         """Return whether the set has the `interval` flag, so that the kernel stores each element as two bounds."""
-        return "interval" in self.definition
+        return "interval" in self.type_and_flags
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,9 +76,9 @@ class Table:
     chains: Sequence[Chain]
 
     @property
-    def structure_text(self) -> str:
+    def text_without_elements(self) -> str:
         """Return the set definitions and the chains."""
-        lines = [f"{nft_set.kind} {nft_set.name} {{ {nft_set.definition} }}" for nft_set in self.sets]
+        lines = [f"{nft_set.nft_keyword} {nft_set.name} {{ {nft_set.type_and_flags} }}" for nft_set in self.sets]
         for chain in self.chains:
             lines += [f"chain {chain.name} {{ {chain.hook}", *chain.rules, "}"]
         return "\n".join(lines)
@@ -86,7 +86,7 @@ class Table:
     @property
     def digest(self) -> str:
         """Return a hash of the set definitions and the chains."""
-        return blake2s(self.structure_text.encode(), digest_size=8).hexdigest()
+        return blake2s(self.text_without_elements.encode(), digest_size=8).hexdigest()
 
 
 @dataclass(frozen=True, slots=True)
@@ -96,8 +96,8 @@ class TableSchema:
     set_names: frozenset[str] = frozenset()
     rule_counts: Mapping[str, int] = field(default_factory=dict)
     """The number of rules in each chain that has rules."""
-    stored_digest: str = ""
-    """The comment in the chain `stored_digest`."""
+    structure_digest: str = ""
+    """The comment in the chain `structure_digest`."""
 
     def matches(self, table: Table) -> bool:
         """Return whether the kernel's table has the set names, the rule count per chain and the digest of `table`."""
@@ -142,7 +142,7 @@ def table_deletion_script(name: TableName) -> str:
 def table_replacement_script(table: Table) -> str:
     """Return the commands that create a table, in place of any table with the same name."""
     return (
-        f"{table_deletion_script(table.name)}table {table.name} {{\n{table.structure_text}\n"
+        f"{table_deletion_script(table.name)}table {table.name} {{\n{table.text_without_elements}\n"
         f'chain {REVISION} {{ accept comment "{table.digest}"; }}\n}}\n'
         + "".join(element_command("add", table.name, nft_set.name, nft_set.elements) for nft_set in table.sets)
     )
@@ -195,7 +195,7 @@ def parse_elements(listing: str) -> list[str]:
     return [" ".join(element.split()) for element in elements.split(",") if element.strip()]
 
 
-def elements_match(listing: str, table: Table) -> bool:
+def listing_has_desired_elements(listing: str, table: Table) -> bool:
     """Return whether the output of `nft list table` shows exactly the set elements of `table`.
 
     Elements are compared as text, so two notations of one value count as different.
@@ -211,6 +211,6 @@ def element_command(verb: str, table: TableName, name: str, elements: Iterable[s
 
 
 def _set_replacement_script(table: TableName, nft_set: NftSet) -> str:
-    return f"flush {nft_set.kind} {table} {nft_set.name}\n" + element_command(
+    return f"flush {nft_set.nft_keyword} {table} {nft_set.name}\n" + element_command(
         "add", table, nft_set.name, nft_set.elements
     )

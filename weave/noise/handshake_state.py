@@ -41,10 +41,10 @@ class HandshakeState:
         self._pattern = protocol.pattern
         self._is_initiator = initiator
         self._static_key_pair = static
-        self._ephemeral_seed = ephemeral
+        self._ephemeral_private_key = ephemeral
         self._ephemeral_key_pair: KeyPair | None = None
         self._psks = tuple(psks)
-        self.psk_index = 0
+        self.active_psk_index = 0
         """The index of the key in `psks` that is in use; final when the handshake is finished."""
         self.remote_static = remote_static
         self._remote_ephemeral: bytes | None = None
@@ -64,7 +64,7 @@ class HandshakeState:
     @property
     def psk(self) -> bytes:
         """Return the pre-shared key that is in use; final when the handshake is finished."""
-        return self._psks[self.psk_index]
+        return self._psks[self.active_psk_index]
 
     @property
     def handshake_hash(self) -> bytes:
@@ -118,13 +118,13 @@ class HandshakeState:
 
     def _write_token(self, token: NoisePatternToken) -> bytes:
         if token is NoisePatternToken.E:
-            self._ephemeral_key_pair = KeyPair.from_private(self._ephemeral_seed)
+            self._ephemeral_key_pair = KeyPair.from_private(self._ephemeral_private_key)
             self._mix_ephemeral(self._ephemeral_key_pair.public)
             return self._ephemeral_key_pair.public
         if token is NoisePatternToken.S:
             return self._symmetric_state.encrypt_and_hash(self._static_key_pair.public)
         if token is NoisePatternToken.PSK:
-            self._symmetric_state.mix_key_and_hash(self._psks[self.psk_index])
+            self._symmetric_state.mix_key_and_hash(self._psks[self.active_psk_index])
         else:
             self._symmetric_state.mix_key(self._diffie_hellman(token))
         return b""
@@ -132,10 +132,10 @@ class HandshakeState:
     def _read_token(self, token: NoisePatternToken, rest: bytes) -> bytes:
         """Process one token of the Noise pattern, and return the unread rest of the message."""
         if token is NoisePatternToken.E:
-            self._remote_ephemeral, rest = _split_prefix(rest, DH_BYTES)
+            self._remote_ephemeral, rest = _split_leading_bytes(rest, DH_BYTES)
             self._mix_ephemeral(self._remote_ephemeral)
         elif token is NoisePatternToken.S:
-            sealed, rest = _split_prefix(rest, DH_BYTES + (TAG_BYTES if self._symmetric_state.has_key else 0))
+            sealed, rest = _split_leading_bytes(rest, DH_BYTES + (TAG_BYTES if self._symmetric_state.has_key else 0))
             self.remote_static = self._symmetric_state.decrypt_and_hash(sealed)
         elif token is not NoisePatternToken.PSK:
             self._symmetric_state.mix_key(self._diffie_hellman(token))
@@ -151,14 +151,14 @@ class HandshakeState:
 
     def _decrypt_with_any_psk(self, ciphertext: bytes) -> bytes:
         for index, psk in enumerate(self._psks):
-            trial = self._symmetric_state.fork()
+            trial = self._symmetric_state.copy()
             trial.mix_key_and_hash(psk)
             try:
                 payload = trial.decrypt_and_hash(ciphertext)
             except NoiseError:
                 continue
             self._symmetric_state = trial
-            self.psk_index = index
+            self.active_psk_index = index
             return payload
         raise PskMismatchError("the message was encrypted with a different pre-shared key")
 
@@ -174,7 +174,7 @@ class HandshakeState:
         return pair.exchange(public)
 
 
-def _split_prefix(data: bytes, count: int) -> tuple[bytes, bytes]:
+def _split_leading_bytes(data: bytes, count: int) -> tuple[bytes, bytes]:
     if len(data) < count:
         raise NoiseError("a handshake message is too short")
     return data[:count], data[count:]

@@ -26,11 +26,11 @@ from weave.npc.denials import DenialLog, DeniedAttempt
 from weave.npc.domains.addresses import LearnedAddressCache
 from weave.npc.domains.journal import LearnedAddressJournal
 from weave.npc.domains.learner import DomainLearner
-from weave.npc.endpoints import EndpointStore, RouterEndpoint, subnets_of
+from weave.npc.endpoints import EndpointStore, NetworkEndpoint, subnets_of
 from weave.npc.http.denial_log import DeniedRequest
 from weave.npc.http.proxy import HttpProxy
 from weave.npc.kernel import reports
-from weave.npc.kernel.enforcer import Enforcer, EnforcerOptions, enable_bridge_netfilter
+from weave.npc.kernel.enforcer import RulesetEnforcer, RulesetEnforcerOptions, enable_bridge_netfilter
 from weave.npc.kernel.netlink import PolicyNetlink
 from weave.npc.kernel.reports import DeniedPacket
 from weave.npc.placement import CompilerInput, CompilerInputBuilder, PodSource
@@ -76,7 +76,7 @@ class PolicyController:
     router_socket: Path
     pod_source: PodSource
     netlink: PolicyNetlink
-    options: EnforcerOptions
+    options: RulesetEnforcerOptions
     node_name: str = ""
     http_proxy_directory: Path = HTTP_DIRECTORY
     """The directory for the HTTP proxy's configuration and sockets."""
@@ -88,7 +88,7 @@ class PolicyController:
     policy_store: PolicyStore = field(default_factory=PolicyStore)
     endpoint_store: EndpointStore = field(default_factory=EndpointStore)
     reconcile_durations: ReconcileDurations = field(default_factory=ReconcileDurations)
-    denied_packet_counts: dict[tuple[str, str], int] = field(default_factory=dict)
+    denied_packets_by_port: dict[tuple[str, str], int] = field(default_factory=dict)
     """The number of logged denied packets, by protocol and destination port."""
     denied_http_request_count: int = 0
     """The number of HTTP requests that the proxy denied."""
@@ -98,7 +98,7 @@ class PolicyController:
     denial_logging_error: str = ""
     initial_policy_enforced: trio.Event = field(default_factory=trio.Event)
     """Set when policy is in force for the first time."""
-    enforcer: Enforcer = field(init=False)
+    enforcer: RulesetEnforcer = field(init=False)
     router_watcher: RouterEndpointWatcher = field(init=False)
     domain_learner: DomainLearner = field(init=False)
     http_proxy: HttpProxy = field(init=False)
@@ -108,25 +108,25 @@ class PolicyController:
     _fail_closed_rewriter: FailClosedRewriter = field(default_factory=FailClosedRewriter)
     _unknown_label_rewriter: UnknownLabelRewriter = field(default_factory=UnknownLabelRewriter)
     _input_builder: CompilerInputBuilder = field(init=False)
-    _reconciler: Reconciler = field(init=False)
-    _policy_required_reporter: Reconciler = field(init=False)
+    _ruleset_reconciler: Reconciler = field(init=False)
+    _policy_required_flag_reconciler: Reconciler = field(init=False)
     _enforcement_error: str = "nothing is enforced yet"
-    _ruleset_enforced: trio.Event = field(default_factory=trio.Event)
+    _next_ruleset_enforced_event: trio.Event = field(default_factory=trio.Event)
     """Signals that a ruleset update is in force. A new event then replaces this event."""
-    _proxied_domains: frozenset[str] = frozenset()
+    _domains_with_http_rules: frozenset[str] = frozenset()
     """The domain names that have HTTP rules."""
     _denial_log_rate_limit: RateLimit = field(default_factory=RateLimit)
 
     def __post_init__(self) -> None:
-        self._reconciler = Reconciler(
+        self._ruleset_reconciler = Reconciler(
             "policy", self._reconcile, impact="cannot enforce policy", max_backoff_s=MAX_BACKOFF_S
         )
-        self._policy_required_reporter = Reconciler(
+        self._policy_required_flag_reconciler = Reconciler(
             "boot-guard",
-            self._report_policy_required,
+            self._sync_policy_required_flag,
             impact="after a boot, containers may start before policy is enforced",
         )
-        self.enforcer = Enforcer(self.options, self.netlink)
+        self.enforcer = RulesetEnforcer(self.options, self.netlink)
         self.router_watcher = RouterEndpointWatcher(self.router_socket, self.endpoint_store, self._trigger_reconcile)
         addresses = LearnedAddressCache(self.domain_min_lifetime_s)
         self.domain_learner = DomainLearner(
@@ -156,18 +156,18 @@ class PolicyController:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self.policy_source.run, self._apply_source_changes)
             nursery.start_soon(self.router_watcher.run)
-            nursery.start_soon(self._policy_required_reporter.run)
+            nursery.start_soon(self._policy_required_flag_reconciler.run)
             nursery.start_soon(self.enforcer.run)
             nursery.start_soon(self.domain_learner.run)
             nursery.start_soon(self.http_proxy.run)
             if self._can_log_denials:
                 nursery.start_soon(self._log_denials)
-            await self._reconciler.run()
+            await self._ruleset_reconciler.run()
 
     @property
     def reconcilers(self) -> tuple[Reconciler, ...]:
         """Return the control loops of this process."""
-        return self._reconciler, self.enforcer.drift_reconciler
+        return self._ruleset_reconciler, self.enforcer.drift_reconciler
 
     @property
     def enforcement_error(self) -> str:
@@ -188,12 +188,12 @@ class PolicyController:
             self.pod_source is PodSource.CONTAINERS and not self.router_watcher.router_serves_dns
         ):  # Kubernetes pods use the cluster DNS
             return "the router's DNS is off; start the router without --no-dns"
-        return self.domain_learner.error
+        return self.domain_learner.learning_error
 
     @property
     def unknown_host_ips_warning(self) -> str:
         """Return a warning if policies select nodes or the Cilium entity `world`, but the host IPs are unknown."""
-        hosts = self.endpoint_store.hosts
+        hosts = self.endpoint_store.mesh_hosts
         is_known = hosts.hosts and hosts.is_complete
         if (
             self.compiler_input is None
@@ -213,34 +213,34 @@ class PolicyController:
             self._trigger_reconcile()
 
     def _trigger_reconcile(self) -> None:
-        self._reconciler.trigger_at(trio.current_time() + max(COALESCE_S, self.reconcile_durations.compile_s))
+        self._ruleset_reconciler.trigger_at(trio.current_time() + max(COALESCE_S, self.reconcile_durations.compile_s))
 
     async def _wait_for_proxy_rules(self, resolved: Sequence[tuple[str, IPAddress]]) -> None:
         """Wait until the HTTP proxy has loaded the rules for newly resolved IP addresses."""
-        proxied = [(name, address) for name, address in resolved if name in self._proxied_domains]
+        proxied = [(name, address) for name, address in resolved if name in self._domains_with_http_rules]
         while any(
             self.compiler_input is None or address not in self.compiler_input.cluster.addresses_by_domain.get(name, ())
             for name, address in proxied
         ):
             self._trigger_reconcile()
-            await self._ruleset_enforced.wait()
+            await self._next_ruleset_enforced_event.wait()
 
     async def _reconcile(self) -> None:
         endpoints = self.endpoint_store.endpoints(trio.current_time())
         if (expiry := self.endpoint_store.restart_grace_deadline()) is not None:
-            self._reconciler.trigger_at(expiry)
+            self._ruleset_reconciler.trigger_at(expiry)
         try:
-            if self._must_keep_previous_rules():
+            if self._must_keep_pre_restart_rules():
                 self._enforcement_error = "the router is still receiving the endpoints of its peers"
-            elif self.endpoint_store.is_synced and self.policy_store.is_synced:
+            elif self.endpoint_store.has_received_endpoints and self.policy_store.is_synced:
                 await self._enforce(endpoints)
-            elif self.endpoint_store.is_synced:
-                await self._block_new_containers(endpoints)
+            elif self.endpoint_store.has_received_endpoints:
+                await self._block_until_policies_load(endpoints)
         except WeaveError as exc:
             self._enforcement_error = str(exc)
             raise
 
-    def _must_keep_previous_rules(self) -> bool:
+    def _must_keep_pre_restart_rules(self) -> bool:
         """Return whether the previous process's rules must stay, because they know containers that the router lacks.
 
         Rules without those containers would cut their connections, and would exempt them from deny rules.
@@ -250,7 +250,7 @@ class PolicyController:
             return False
         return None not in self.netlink.table_fingerprints()
 
-    async def _enforce(self, endpoints: Sequence[RouterEndpoint]) -> None:
+    async def _enforce(self, endpoints: Sequence[NetworkEndpoint]) -> None:
         start = time.perf_counter()
         if not self._has_restored_domain_ips:
             placed = self._build_compiler_input(endpoints)
@@ -265,10 +265,10 @@ class PolicyController:
         first = bool(self._enforcement_error)
         self.compiler_input = placed
         self._enforcement_error = ""
-        self._ruleset_enforced.set()
-        self._ruleset_enforced = trio.Event()
+        self._next_ruleset_enforced_event.set()
+        self._next_ruleset_enforced_event = trio.Event()
         self.initial_policy_enforced.set()
-        self._policy_required_reporter.trigger()
+        self._policy_required_flag_reconciler.trigger()
         if first:
             log.info(
                 "policy is enforced",
@@ -281,16 +281,18 @@ class PolicyController:
                 ),
             )
 
-    async def _report_policy_required(self) -> None:
+    async def _sync_policy_required_flag(self) -> None:
         """Let the router block containers after a boot while policies exist. On Kubernetes, the agent delays pods."""
         if self.pod_source is PodSource.CONTAINERS and self.compiler_input is not None:
             cluster = self.compiler_input.cluster
-            await self.router_watcher.sync_policy_required(bool(cluster.policies or cluster.cluster_policies))
+            await self.router_watcher.report_policy_required_if_changed(
+                bool(cluster.policies or cluster.cluster_policies)
+            )
 
-    def _build_compiler_input(self, endpoints: Sequence[RouterEndpoint]) -> CompilerInput:
+    def _build_compiler_input(self, endpoints: Sequence[NetworkEndpoint]) -> CompilerInput:
         """Combine the policies with the router's endpoints and the learned IPs of domain names."""
         self.domain_learner.set_policies(self.policy_store.snapshot)
-        hosts = self.endpoint_store.hosts
+        hosts = self.endpoint_store.mesh_hosts
         known = self._fail_closed_rewriter.apply(
             self.policy_store.snapshot,
             knows_hosts=hosts.is_complete,
@@ -308,17 +310,17 @@ class PolicyController:
             ),
         )
 
-    async def _compile(self, endpoints: Sequence[RouterEndpoint]) -> tuple[CompilerInput, PolicyRuleset]:
+    async def _compile(self, endpoints: Sequence[NetworkEndpoint]) -> tuple[CompilerInput, PolicyRuleset]:
         placed = self._build_compiler_input(endpoints)
         plan = compile_http_rules(placed.cluster, placed.local_pods)
-        self._proxied_domains = plan.egress_domains
+        self._domains_with_http_rules = plan.egress_domains
         steering = await self.http_proxy.load_rules(plan, endpoints, placed.cluster.joined_cluster_endpoints)
         cluster = strip_http_rules(placed.cluster) if steering is None else placed.cluster
         rules = replace(self._compiler.compile(cluster, placed.local_pods), proxy_redirects=steering)
         self.domain_learner.start_if_dns_diverted(rules)
         return placed, rules
 
-    async def _block_new_containers(self, endpoints: Sequence[RouterEndpoint]) -> None:
+    async def _block_until_policies_load(self, endpoints: Sequence[NetworkEndpoint]) -> None:
         """Block new containers until the policies are loaded. Existing containers keep their connectivity."""
         self._enforcement_error = f"policies are not loaded yet: {self.policy_store.source_health.message}"
         if self.netlink.table_fingerprints() != (None, None) or self.enforcer.loaded_ruleset is not None:
@@ -357,7 +359,7 @@ class PolicyController:
             denied.source_port,
             trio.current_time(),
         )
-        held_back = self._denial_log_rate_limit.admit_event(f"{policy} {source} {destination}", trio.current_time())
+        held_back = self._denial_log_rate_limit.admit_log_event(f"{policy} {source} {destination}", trio.current_time())
         if held_back is not None:
             log.warning(
                 "request refused by policy",
@@ -373,9 +375,9 @@ class PolicyController:
 
     def _log_denial(self, report: DeniedPacket) -> None:
         where = (report.protocol.lower(), str(report.destination_port))
-        if where not in self.denied_packet_counts and len(self.denied_packet_counts) >= MAX_COUNTED_PORTS:
+        if where not in self.denied_packets_by_port and len(self.denied_packets_by_port) >= MAX_COUNTED_PORTS:
             where = (where[0], "other")
-        self.denied_packet_counts[where] = self.denied_packet_counts.get(where, 0) + 1
+        self.denied_packets_by_port[where] = self.denied_packets_by_port.get(where, 0) + 1
         rules: PolicyRuleset | None = self.enforcer.loaded_ruleset
         reason = None if rules is None else rules.denial_reasons.get(report.nflog_tag)
         self.denial_log.add(
@@ -390,7 +392,7 @@ class PolicyController:
             report.source_port,
             trio.current_time(),
         )
-        held_back = self._denial_log_rate_limit.admit_event(
+        held_back = self._denial_log_rate_limit.admit_log_event(
             f"{report.nflog_tag} {report.source} {report.destination}", trio.current_time()
         )
         if held_back is None:

@@ -22,7 +22,7 @@ class DeniedAttempt(NamedTuple):
     destination: IPAddress
     protocol: str
     port: int
-    policy_names: str
+    denying_policy_names: str
     """The names of the policies; empty if unknown."""
     direction: Direction | None
     http_method_and_path: str = ""
@@ -56,16 +56,18 @@ class DenialLog:
     def __init__(self) -> None:
         self._stats_by_attempt: OrderedDict[DeniedAttempt, _DenialStats] = OrderedDict()
         """The counts, with the most recent denial last."""
-        self._entries_per_http_request: Counter[str] = Counter()
+        self._entry_count_by_http_request: Counter[str] = Counter()
         """The number of denial entries for each HTTP request (method and path)."""
 
     def add(self, attempt: DeniedAttempt, source_port: int, now: float) -> None:
         """Count a denied packet or request; retransmissions from the same source port count once."""
         self._expire_denials(now)
         if attempt.http_method_and_path:
-            attempt = attempt._replace(http_method_and_path=self._bounded_request_label(attempt.http_method_and_path))
+            attempt = attempt._replace(
+                http_method_and_path=self._truncate_or_group_request(attempt.http_method_and_path)
+            )
         if attempt not in self._stats_by_attempt:
-            self._entries_per_http_request[attempt.http_method_and_path] += 1
+            self._entry_count_by_http_request[attempt.http_method_and_path] += 1
         count = self._stats_by_attempt.setdefault(attempt, _DenialStats())
         if attempt.http_method_and_path or not count.connection_count or count.last_source_port != source_port:
             count.connection_count += 1
@@ -75,14 +77,14 @@ class DenialLog:
         if len(self._stats_by_attempt) > MAX_DENIALS:
             self._evict_oldest()
 
-    def _bounded_request_label(self, request: str) -> str:
+    def _truncate_or_group_request(self, request: str) -> str:
         """Return the truncated text under which a denied HTTP request is recorded.
 
         Once `MAX_REQUESTS` distinct requests are recorded, return "other requests" for any new request.
         """
         shown = request[:MAX_REQUEST_CHARACTERS]
-        is_full = len(self._entries_per_http_request) - ("" in self._entries_per_http_request) >= MAX_REQUESTS
-        return "other requests" if is_full and shown not in self._entries_per_http_request else shown
+        is_full = len(self._entry_count_by_http_request) - ("" in self._entry_count_by_http_request) >= MAX_REQUESTS
+        return "other requests" if is_full and shown not in self._entry_count_by_http_request else shown
 
     def _expire_denials(self, now: float) -> None:
         while self._stats_by_attempt and now - next(iter(self._stats_by_attempt.values())).last_seen_at > KEPT_S:
@@ -90,9 +92,9 @@ class DenialLog:
 
     def _evict_oldest(self) -> None:
         attempt, _ = self._stats_by_attempt.popitem(last=False)
-        self._entries_per_http_request[attempt.http_method_and_path] -= 1
-        if not self._entries_per_http_request[attempt.http_method_and_path]:
-            del self._entries_per_http_request[attempt.http_method_and_path]
+        self._entry_count_by_http_request[attempt.http_method_and_path] -= 1
+        if not self._entry_count_by_http_request[attempt.http_method_and_path]:
+            del self._entry_count_by_http_request[attempt.http_method_and_path]
 
     def recent_denials(self, now: float, since_s: float) -> Sequence[DenialReport]:
         """Return the denials of the last `since_s` seconds, and drop expired ones."""
@@ -110,7 +112,7 @@ def _build_report(attempt: DeniedAttempt, count: _DenialStats, now: float) -> De
         "destination": str(attempt.destination),
         "protocol": attempt.protocol.lower(),
         "port": attempt.port,
-        "policy": attempt.policy_names,
+        "policy": attempt.denying_policy_names,
         "direction": "" if attempt.direction is None else attempt.direction.value,
         "connections": count.connection_count,
         "seconds_ago": round(now - count.last_seen_at, 1),

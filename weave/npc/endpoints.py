@@ -17,17 +17,17 @@ GRACE_S = 15.0
 
 
 @dataclass(frozen=True, slots=True)
-class RouterEndpoint:
+class NetworkEndpoint:
     """A container's or host's interface on the weave network, as the router lists it."""
 
     mac: str
     container: str
     addresses: tuple[IPAddress, ...]
     is_local: bool
-    nickname: str
+    peer_nickname: str
     """The nickname of the router that the interface is attached to."""
     labels: Labels = field(default_factory=dict)
-    peer: str = ""
+    peer_name: str = ""
     """The unique name of that router; nicknames need not be unique."""
     subnets: tuple[str, ...] = ()
     """The subnets of the interface's addresses."""
@@ -57,7 +57,7 @@ class RouterEndpoint:
 class MeshHost:
     """A host of the mesh, reachable or not, with the addresses of all its interfaces."""
 
-    peer: str
+    peer_name: str
     nickname: str
     addresses: frozenset[IPAddress]
     is_local: bool = False
@@ -72,7 +72,7 @@ class MeshHostList:
     """False after the first start of a router, until the router has received the state of its peers."""
 
 
-def subnets_of(endpoints: Sequence[RouterEndpoint]) -> list[IPNetwork]:
+def subnets_of(endpoints: Sequence[NetworkEndpoint]) -> list[IPNetwork]:
     """Return the subnets of these interfaces, sorted."""
     return [ip_network(text) for text in sorted({text for endpoint in endpoints for text in endpoint.subnets})]
 
@@ -153,7 +153,7 @@ def parse_joined_cluster_endpoints(value: object) -> tuple[int | None, tuple[Rem
         ) from exc
 
 
-def parse_router_endpoints(value: object) -> tuple[int, list[RouterEndpoint]]:
+def parse_router_endpoints(value: object) -> tuple[int, list[NetworkEndpoint]]:
     """Parse `GET /endpoints` into the list's generation number and the endpoints; raise `RemoteError` if invalid."""
     if not isinstance(value, Mapping) or not isinstance(value.get("endpoints"), list):
         raise RemoteError("the router's response has no endpoints; run the same version of the router and weave-npc")
@@ -165,12 +165,12 @@ def parse_router_endpoints(value: object) -> tuple[int, list[RouterEndpoint]]:
     return generation, [_parse_router_endpoint(entry) for entry in value["endpoints"]]
 
 
-def _parse_router_endpoint(entry: object) -> RouterEndpoint:
+def _parse_router_endpoint(entry: object) -> NetworkEndpoint:
     try:
         assert isinstance(entry, Mapping)
         labels = entry["labels"]
         assert isinstance(labels, Mapping)
-        return RouterEndpoint(
+        return NetworkEndpoint(
             str(entry["mac"]),
             str(entry["container"]),
             tuple(
@@ -197,15 +197,15 @@ def _parse_router_endpoint(entry: object) -> RouterEndpoint:
 class EndpointStore:
     """Stores the interfaces that the router lists. Remote interfaces are kept for `GRACE_S` after a router restart."""
 
-    is_synced: bool = False
+    has_received_endpoints: bool = False
     """The router has reported its endpoints at least once."""
     has_all_remote_endpoints: bool = True
     """False while a router that has just started waits for the endpoints of its peers."""
-    hosts: MeshHostList = MeshHostList()
+    mesh_hosts: MeshHostList = MeshHostList()
     cluster_identity: ClusterIdentity = field(default_factory=ClusterIdentity)
     joined_cluster_endpoints: tuple[RemoteClusterEndpoint, ...] = ()
-    _endpoints_by_mac: dict[str, RouterEndpoint] = field(default_factory=dict)
-    _pre_restart_endpoints: dict[str, RouterEndpoint] = field(default_factory=dict)
+    _endpoints_by_mac: dict[str, NetworkEndpoint] = field(default_factory=dict)
+    _pre_restart_endpoints: dict[str, NetworkEndpoint] = field(default_factory=dict)
     """The remote endpoints from before the router's restart."""
     _restart_grace_ends_at: float = 0.0
 
@@ -218,16 +218,16 @@ class EndpointStore:
         }
         self._restart_grace_ends_at = now + GRACE_S
 
-    def replace_endpoints(self, endpoints: Sequence[RouterEndpoint]) -> None:
+    def replace_endpoints(self, endpoints: Sequence[NetworkEndpoint]) -> None:
         """Replace the stored endpoints with the router's current list."""
-        self.is_synced = True
+        self.has_received_endpoints = True
         self._endpoints_by_mac = {endpoint.mac: self._intern_endpoint(endpoint) for endpoint in endpoints}
 
     def restart_grace_deadline(self) -> float | None:
         """Return the expiry time of the remote endpoints kept from before a router restart; None if there are none."""
         return self._restart_grace_ends_at if self._pre_restart_endpoints else None
 
-    def endpoints(self, now: float) -> list[RouterEndpoint]:
+    def endpoints(self, now: float) -> list[NetworkEndpoint]:
         """Return the router's endpoints, sorted by MAC.
 
         For `GRACE_S` after a router restart, the result includes remote endpoints that the router has not relearned.
@@ -239,7 +239,7 @@ class EndpointStore:
         }
         return [endpoint for _, endpoint in sorted({**retained, **self._endpoints_by_mac}.items())]
 
-    def _intern_endpoint(self, endpoint: RouterEndpoint) -> RouterEndpoint:
+    def _intern_endpoint(self, endpoint: NetworkEndpoint) -> NetworkEndpoint:
         """Return the stored object that equals `endpoint`, or else `endpoint`.
 
         The policy compiler detects changes by object identity, so an unchanged endpoint must stay the same object.

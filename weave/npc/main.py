@@ -25,7 +25,7 @@ from weave.npc.controller import PolicyController
 from weave.npc.http.host import delete_proxy_bridge_port
 from weave.npc.http.sidecar import exec_haproxy_launcher
 from weave.npc.kernel import nft
-from weave.npc.kernel.enforcer import EnforcerOptions
+from weave.npc.kernel.enforcer import RulesetEnforcerOptions
 from weave.npc.kernel.netlink import PolicyNetlink
 from weave.npc.options import ControllerSettings, parse_options
 from weave.npc.placement import PodSource
@@ -92,11 +92,11 @@ async def _run(settings: ControllerSettings) -> None:
             settings.socket,
             mode,
             kernel,
-            EnforcerOptions(bridge=settings.bridge, allows_multicast=settings.allows_multicast),
+            RulesetEnforcerOptions(bridge=settings.bridge, allows_multicast=settings.allows_multicast),
             settings.node_name or "",
             http_proxy_directory(settings),
             settings.http_proxy_mode,
-            learned_addresses_file(settings),
+            learned_domain_ips_path(settings),
             settings.domain_min_lifetime_s,
         )
         async with trio.open_nursery() as nursery:
@@ -130,7 +130,7 @@ async def wipe(settings: ControllerSettings) -> None:
     await remove((STEERING, UNSTEERED, OWN))
     await delete_proxy_bridge_port()
     try:
-        learned_addresses_file(settings).unlink(missing_ok=True)
+        learned_domain_ips_path(settings).unlink(missing_ok=True)
     except OSError as exc:
         raise EnvironmentFailure(f"cannot remove {exc.filename}: {exc.strerror}") from exc
     if is_socket_listening(settings.socket):
@@ -142,7 +142,7 @@ async def wipe(settings: ControllerSettings) -> None:
         )
 
 
-def learned_addresses_file(settings: ControllerSettings) -> Path:
+def learned_domain_ips_path(settings: ControllerSettings) -> Path:
     """Return the file for the learned IPs of domain names, next to the controller's socket."""
     return settings.status_socket.with_suffix(".domains")
 

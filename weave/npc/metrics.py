@@ -33,7 +33,7 @@ class _ControllerCollector(Collector):
             "Denied packets that the kernel logged, at a bounded rate.",
             labels=["protocol", "dport"],
         )
-        for where, count in sorted(controller.denied_packet_counts.items()):
+        for where, count in sorted(controller.denied_packets_by_port.items()):
             blocked.add_metric(where, count)
         yield blocked
         yield CounterMetricFamily(
@@ -64,8 +64,8 @@ class _ControllerCollector(Collector):
         changes = CounterMetricFamily("weavenpc_changes", "Updates of the nftables rules.", labels=["kind"])
         for kind, count in (
             ("full", done.full_loads),
-            ("structural", done.structural_changes),
-            ("elements", done.element_changes),
+            ("structural", done.chain_or_set_updates),
+            ("elements", done.element_only_updates),
         ):
             changes.add_metric([kind], count)
         yield changes

@@ -26,7 +26,7 @@ from hashlib import sha256
 
 from weave.addresses import IPAddress
 from weave.labels import LABELS_UNKNOWN
-from weave.npc.endpoints import MeshHost, RouterEndpoint
+from weave.npc.endpoints import MeshHost, NetworkEndpoint
 from weave.npc.policy.fields import MAX_NAME_CHARACTERS
 from weave.npc.policy.manifests import NAME_LABEL
 from weave.npc.policy.model import SERVICE_ACCOUNT_LABEL, ClusterSnapshot, Namespace, NamespacedName, Node, Pod
@@ -64,7 +64,7 @@ class CompilerInputBuilder:
     """
 
     pod_source: PodSource
-    _pods: dict[NamespacedName, Pod] = field(default_factory=dict)
+    _interned_pods: dict[NamespacedName, Pod] = field(default_factory=dict)
     _undeclared_namespaces: dict[str, Namespace] = field(default_factory=dict)
     """The namespaces that have no manifest."""
     _cached_namespaces: tuple[Mapping[str, Namespace], Mapping[str, Namespace]] = ({}, {})
@@ -74,7 +74,7 @@ class CompilerInputBuilder:
     """The cached result of `_merge_hosts_into_nodes` for `_nodes_cache_key`."""
 
     def build(
-        self, cluster: ClusterSnapshot, endpoints: Sequence[RouterEndpoint], hosts: Sequence[MeshHost] = ()
+        self, cluster: ClusterSnapshot, endpoints: Sequence[NetworkEndpoint], hosts: Sequence[MeshHost] = ()
     ) -> CompilerInput:
         """Add the router's pod and node IPs to the cluster; return that cluster and the pods of this host."""
         placed = (
@@ -91,7 +91,7 @@ class CompilerInputBuilder:
         )
 
     def _build_from_kubernetes_pods(
-        self, cluster: ClusterSnapshot, endpoints: Sequence[RouterEndpoint]
+        self, cluster: ClusterSnapshot, endpoints: Sequence[NetworkEndpoint]
     ) -> CompilerInput:
         here: dict[NamespacedName, set[IPAddress]] = {}
         secondary: dict[NamespacedName, set[IPAddress]] = {}
@@ -117,19 +117,21 @@ class CompilerInputBuilder:
             for key, ips in secondary.items()
             if key not in known
         }
-        self._pods = {**remote, **made}
+        self._interned_pods = {**remote, **made}
         local = {key: _sort_addresses(known[key]) for key in made}
-        pods = {**cluster.pods, **self._pods} if self._pods else cluster.pods
+        pods = {**cluster.pods, **self._interned_pods} if self._interned_pods else cluster.pods
         return CompilerInput(
             replace(cluster, pods=pods), LocalPods(local, frozenset(others)), frozenset(here.keys() - known.keys())
         )
 
-    def _build_from_containers(self, cluster: ClusterSnapshot, endpoints: Sequence[RouterEndpoint]) -> CompilerInput:
-        groups: dict[_Home, list[RouterEndpoint]] = {}
+    def _build_from_containers(self, cluster: ClusterSnapshot, endpoints: Sequence[NetworkEndpoint]) -> CompilerInput:
+        groups: dict[_Home, list[NetworkEndpoint]] = {}
         others: set[IPAddress] = set()
         for endpoint in endpoints:
             if not endpoint.is_host_interface:
-                groups.setdefault((endpoint.namespaced_name, endpoint.nickname, endpoint.peer), []).append(endpoint)
+                groups.setdefault((endpoint.namespaced_name, endpoint.peer_nickname, endpoint.peer_name), []).append(
+                    endpoint
+                )
             elif endpoint.is_local:
                 others.update(endpoint.addresses)
         named = _assign_unique_names(groups)
@@ -137,7 +139,7 @@ class CompilerInputBuilder:
             key: self._intern_pod(key, _container_to_pod(key, group, cluster.pods.get(group[0].namespaced_name)))
             for key, group in named.items()
         }
-        self._pods = made
+        self._interned_pods = made
         local = {key: made[key].addresses for key, group in named.items() if group[0].is_local}
         everything = replace(cluster, pods=made, namespaces=self._all_namespaces(cluster, made))
         return CompilerInput(everything, LocalPods(local, frozenset(others)))
@@ -153,24 +155,24 @@ class CompilerInputBuilder:
         return self._cached_namespaces[1]
 
     def _intern_pod(self, key: NamespacedName, pod: Pod) -> Pod:
-        known = self._pods.get(key)
+        known = self._interned_pods.get(key)
         return known if known is not None and known == pod else pod
 
 
-def _add_bridge_addresses(hosts: Sequence[MeshHost], endpoints: Sequence[RouterEndpoint]) -> list[MeshHost]:
+def _add_bridge_addresses(hosts: Sequence[MeshHost], endpoints: Sequence[NetworkEndpoint]) -> list[MeshHost]:
     """Add each host's bridge IPs to its addresses. Older routers report them only in `endpoints`.
 
     An IP that belongs to a container is dropped from every host's addresses, because the bridge IP of a removed host
     may have been reallocated to a container.
     """
-    by_peer = {host.peer: host for host in hosts}
+    by_peer = {host.peer_name: host for host in hosts}
     used: set[IPAddress] = set()
     for endpoint in endpoints:
         if endpoint.is_host_interface:
-            known = by_peer.get(endpoint.peer) or MeshHost(
-                endpoint.peer, endpoint.nickname, frozenset(), endpoint.is_local
+            known = by_peer.get(endpoint.peer_name) or MeshHost(
+                endpoint.peer_name, endpoint.peer_nickname, frozenset(), endpoint.is_local
             )
-            by_peer[endpoint.peer] = replace(known, addresses=known.addresses.union(endpoint.addresses))
+            by_peer[endpoint.peer_name] = replace(known, addresses=known.addresses.union(endpoint.addresses))
         else:
             used.update(endpoint.addresses)
     return [replace(host, addresses=host.addresses - used) for host in by_peer.values()]
@@ -183,11 +185,11 @@ def _merge_hosts_into_nodes(
     nodes = dict(objects)
     own = ""
     taken: set[str] = set()
-    for host in sorted(hosts, key=lambda host: (not host.is_local, host.peer)):
-        name = _truncate_pod_name(host.nickname or host.peer)
+    for host in sorted(hosts, key=lambda host: (not host.is_local, host.peer_name)):
+        name = _truncate_pod_name(host.nickname or host.peer_name)
         node = objects.get(name) or Node(name, {}, ())
         if name in taken:  # nicknames need not be unique
-            node = Node(_truncate_pod_name(f"{name}@{host.peer}"), node.labels, ())
+            node = Node(_truncate_pod_name(f"{name}@{host.peer_name}"), node.labels, ())
         taken.add(node.name)
         node = replace(node, router_reported_ips=_sort_addresses(host.addresses.difference(node.addresses)))
         nodes[node.name] = previous[node.name] if previous.get(node.name) == node else node
@@ -195,7 +197,7 @@ def _merge_hosts_into_nodes(
     return nodes, own
 
 
-def _resolve_pod_addresses(pod: Pod, local_addresses: Set[IPAddress], endpoints: Sequence[RouterEndpoint]) -> Pod:
+def _resolve_pod_addresses(pod: Pod, local_addresses: Set[IPAddress], endpoints: Sequence[NetworkEndpoint]) -> Pod:
     """Return the pod with its IPs on the local bridge, plus the IPs in its manifest that no other interface uses."""
     elsewhere = {*pod.addresses} - local_addresses
     if elsewhere:  # rare: the pod has moved, or got a new sandbox
@@ -205,15 +207,15 @@ def _resolve_pod_addresses(pod: Pod, local_addresses: Set[IPAddress], endpoints:
 
 
 def _assign_unique_names(
-    groups: Mapping[_Home, Sequence[RouterEndpoint]],
-) -> dict[NamespacedName, Sequence[RouterEndpoint]]:
+    groups: Mapping[_Home, Sequence[NetworkEndpoint]],
+) -> dict[NamespacedName, Sequence[NetworkEndpoint]]:
     """Return the endpoints of each container, keyed by a name that is unique across hosts.
 
     Containers on different hosts may have the same name (`ip netns add blue`). The local container then keeps the name
     `blue`, and the container on host h2 is called `blue@h2`.
     """
     homes = Counter(key for key, _, _ in groups)
-    named: dict[NamespacedName, Sequence[RouterEndpoint]] = {}
+    named: dict[NamespacedName, Sequence[NetworkEndpoint]] = {}
     for (key, host, peer), group in groups.items():
         name = key.name or NAMELESS
         name = _truncate_pod_name(name if homes[key] == 1 or group[0].is_local else f"{name}@{host or peer}")
@@ -237,13 +239,13 @@ def _truncate_pod_name(name: str) -> str:
     return f"{name[: MAX_NAME_CHARACTERS - 1 - DIGEST_CHARACTERS]}-{digest}"
 
 
-def _container_to_pod(key: NamespacedName, group: Sequence[RouterEndpoint], manifest: Pod | None) -> Pod:
+def _container_to_pod(key: NamespacedName, group: Sequence[NetworkEndpoint], manifest: Pod | None) -> Pod:
     labels = {name: value for endpoint in group for name, value in endpoint.labels.items()}
     if manifest is not None and SERVICE_ACCOUNT_LABEL in manifest.labels:
         labels[SERVICE_ACCOUNT_LABEL] = manifest.labels[SERVICE_ACCOUNT_LABEL]
     addresses = _sort_addresses({address for endpoint in group for address in endpoint.addresses})
     ports = () if manifest is None else manifest.ports
-    return Pod(key.namespace, key.name, labels, addresses, ports, _truncate_pod_name(group[0].nickname))
+    return Pod(key.namespace, key.name, labels, addresses, ports, _truncate_pod_name(group[0].peer_nickname))
 
 
 def _sort_addresses(addresses: Set[IPAddress]) -> tuple[IPAddress, ...]:

@@ -59,7 +59,7 @@ class RouterEndpointWatcher:
                 self._handle_disconnect(str(exc))
                 await trio.sleep(RETRY_S)
 
-    async def sync_policy_required(self, is_required: bool) -> None:
+    async def report_policy_required_if_changed(self, is_required: bool) -> None:
         """Report whether there are policies, unless the router is down or already has this value."""
         if not self.error and is_required != self._reported_policy_required:
             await report_policy_required(self.router_socket, is_required=is_required)
@@ -82,7 +82,7 @@ class RouterEndpointWatcher:
         if generation != self._endpoints_generation:
             self._endpoints_generation = generation
             self.endpoint_store.replace_endpoints(endpoints)
-            self.endpoint_store.hosts = hosts
+            self.endpoint_store.mesh_hosts = hosts
             self.endpoint_store.cluster_identity = identity
             self.endpoint_store.has_all_remote_endpoints = is_endpoint_list_complete(response)
             self.on_changed()
@@ -90,7 +90,7 @@ class RouterEndpointWatcher:
     def _handle_disconnect(self, reason: str) -> None:
         self._endpoints_generation = None
         self._reported_policy_required = None
-        if not self.error or not self.endpoint_store.is_synced:
+        if not self.error or not self.endpoint_store.has_received_endpoints:
             log.log(
                 logging.DEBUG if self.error == reason else logging.WARNING,
                 "cannot get the router's endpoints; the current rules stay in force",
@@ -104,9 +104,9 @@ class RouterEndpointWatcher:
             query["joined_after"] = str(self._joined_endpoints_generation)
         with trio.move_on_after(RESPONSE_DEADLINE_S):
             if self.error:  # it may have restarted with other options
-                response = await _request(self.router_socket, "GET", request_path("dns-address"))
+                response = await _request_router_api(self.router_socket, "GET", request_path("dns-address"))
                 self.router_serves_dns = response.status != HTTPStatus.NOT_FOUND
-            response = await _request(self.router_socket, "GET", request_path("endpoints", query=query))
+            response = await _request_router_api(self.router_socket, "GET", request_path("endpoints", query=query))
             if response.status != HTTPStatus.OK:
                 raise RemoteError(
                     f"cannot list the router's endpoints (status {response.status}); run the same "
@@ -122,14 +122,16 @@ class RouterEndpointWatcher:
 async def report_policy_required(socket: Path, *, is_required: bool) -> None:
     """Report to the router whether containers must wait for this controller after a boot."""
     with trio.move_on_after(RESPONSE_DEADLINE_S):
-        response = await _request(socket, "PUT" if is_required else "DELETE", request_path("policy", "required"))
+        response = await _request_router_api(
+            socket, "PUT" if is_required else "DELETE", request_path("policy", "required")
+        )
         if response.status in (HTTPStatus.OK, HTTPStatus.NOT_FOUND):  # older routers lack the operation
             return
         raise EnvironmentFailure(f"the router cannot store the setting: {response.text.strip()}")
     raise EnvironmentFailure(f"the router at {socket} did not respond within {RESPONSE_DEADLINE_S:g} s")
 
 
-async def _request(socket: Path, method: str, path: str) -> HttpResponse:
+async def _request_router_api(socket: Path, method: str, path: str) -> HttpResponse:
     """Send a request on a unix socket; raise `EnvironmentFailure` if there is no response."""
     reader = ResponseReader()
     try:

@@ -22,7 +22,7 @@ from starlette.routing import Route
 from starlette.types import ASGIApp
 
 from weave.addresses import ip_address
-from weave.api.server.connection import ServerState, WriteTimeoutStream, serve_connection
+from weave.api.server.connection import SharedServerState, WriteTimeoutStream, serve_connection
 from weave.api.server.rebinding import DnsRebindingGuard
 from weave.api.server.sockets import device_and_inode, listen_tcp, listen_unix, remove_unix_socket
 from weave.defaults import MAX_PORT
@@ -31,7 +31,7 @@ from weave.nft.hooks import ADMISSION, POLICY
 from weave.nft.runner import read_packet_counters
 from weave.npc.controller import PolicyController
 from weave.npc.denials import KEPT_S
-from weave.npc.explain.unmatched import find_unmatchable_rule_peers, find_unmatched_selectors
+from weave.npc.explain.unmatched import find_unmatched_selectors, unmatchable_peer_warnings
 from weave.npc.policy.matching import PolicyIndex
 from weave.npc.policy.model import (
     SERVICE_ACCOUNT_LABEL,
@@ -92,7 +92,7 @@ async def serve_tcp(
 
 
 async def _serve(app: ASGIApp, listener: trio.SocketListener, started: Callable[[], None]) -> None:
-    shared = ServerState(app, log, IDLE_DEADLINE_S)
+    shared = SharedServerState(app, log, IDLE_DEADLINE_S)
     room = trio.CapacityLimiter(MAX_CONNECTIONS)
 
     async def serve_one(accepted: trio.SocketStream) -> None:
@@ -207,7 +207,7 @@ def _get_status(controller: PolicyController, _: Request) -> object:
             {"object": str(identity), "problem": problem}
             for identity, problem in (
                 *controller.policy_store.problems(),
-                *find_unmatchable_rule_peers(cluster),
+                *unmatchable_peer_warnings(cluster),
                 ("host addresses", controller.unknown_host_ips_warning),
             )
             if problem
@@ -218,8 +218,8 @@ def _get_status(controller: PolicyController, _: Request) -> object:
             "chains": 0 if rules is None else len(rules.chains),
             "sets": 0 if rules is None else len(rules.sets),
             "full_loads": done.full_loads,
-            "structural_changes": done.structural_changes,
-            "element_changes": done.element_changes,
+            "structural_changes": done.chain_or_set_updates,
+            "element_changes": done.element_only_updates,
             "repairs": done.drift_repairs,
             "errors": done.failed_updates,
         },
@@ -234,7 +234,7 @@ def _get_status(controller: PolicyController, _: Request) -> object:
             else len(rules.proxy_redirects.bypass_ranges_by_server),
             "running": rules is not None and rules.proxy_redirects is not None,
             "trouble": controller.http_proxy.error,
-            "limitations": controller.http_proxy.limitation_warnings,
+            "limitations": controller.http_proxy.degraded_feature_warnings,
         },
         "times": {
             "compile_s": controller.reconcile_durations.compile_s,
@@ -282,9 +282,9 @@ def _joined_clusters_json(cluster: ClusterSnapshot) -> Mapping[str, object]:
 
 def _snapshot_to_manifests(cluster: ClusterSnapshot) -> Iterator[object]:
     for namespace in cluster.namespaces.values():
-        yield _build_manifest(namespace, {})
+        yield _core_v1_manifest(namespace, {})
     for node in cluster.nodes.values():
-        yield _build_manifest(
+        yield _core_v1_manifest(
             node,
             {
                 "status": {
@@ -296,7 +296,7 @@ def _snapshot_to_manifests(cluster: ClusterSnapshot) -> Iterator[object]:
             },
         )
     for pod in cluster.pods.values():
-        yield _build_manifest(
+        yield _core_v1_manifest(
             pod,
             {
                 "spec": {
@@ -348,7 +348,7 @@ def _service_manifests(cluster: ClusterSnapshot) -> Iterator[object]:
         }
 
 
-def _build_manifest(value: Namespace | Node | Pod, parts: Mapping[str, object]) -> object:
+def _core_v1_manifest(value: Namespace | Node | Pod, parts: Mapping[str, object]) -> object:
     labels = {key: label for key, label in value.labels.items() if key != SERVICE_ACCOUNT_LABEL}
     meta = {"name": value.name, "labels": labels}
     if isinstance(value, Pod):
@@ -431,9 +431,9 @@ def _trace_loaded_rules(controller: PolicyController, request: Request) -> objec
             rules.denial_reasons[tag].policy_names for tag in outcome.denial_nflog_tags if tag in rules.denial_reasons
         ]
         result[direction.value] = {
-            "here": str(end) in rules.admitted_addresses[end.version],
+            "here": str(end) in rules.bridge_allowlist_ips[end.version],
             "allowed": outcome.is_allowed,
-            "chain": outcome.profile_chain,
+            "chain": outcome.pod_chain_name,
             "rule": outcome.deciding_rule_comment,
             "refused_by": denial_reasons,
         }

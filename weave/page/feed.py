@@ -39,7 +39,7 @@ class SectionData:
 
 
 @dataclass(slots=True)
-class PageSection:
+class WebUiSection:
     """One section of the web UI, with its cached data."""
 
     read_data: Callable[[], Awaitable[SectionData]]
@@ -60,12 +60,14 @@ class PageSection:
             return self.data
 
 
-def build_page_sections(control: Control) -> Mapping[str, PageSection]:
+def build_web_ui_sections(control: Control) -> Mapping[str, WebUiSection]:
     """Return the sections of a router's web UI."""
     overview = OverviewRenderer(to_json)
 
     async def report() -> SectionData:
-        return SectionData(*overview.render(control.report(), control.components.networks.reports(), time.time()))
+        return SectionData(
+            *overview.render(control.report(), control.components.networks.network_reports(), time.time())
+        )
 
     async def flows() -> SectionData:
         flows_report = await control.components.flows.report(FlowQuery())
@@ -93,10 +95,10 @@ def build_page_sections(control: Control) -> Mapping[str, PageSection]:
         )
 
     return {
-        "report": PageSection(report, 1.0),
-        "flows": PageSection(flows, 1.5),
-        "pairs": PageSection(pairs, 1.5),
-        "check": PageSection(check, 10.0),
+        "report": WebUiSection(report, 1.0),
+        "flows": WebUiSection(flows, 1.5),
+        "pairs": WebUiSection(pairs, 1.5),
+        "check": WebUiSection(check, 10.0),
     }
 
 

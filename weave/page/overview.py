@@ -31,7 +31,7 @@ class OverviewRenderer:
         self._endpoints: Sequence[EndpointReport] | None = None
         self._dns_records: Sequence[DnsRecordReport] | None = None
         self._networks: Sequence[NetworkReport] = ()
-        self._container_counts: Counter[str] = Counter()
+        self._container_count_by_peer: Counter[str] = Counter()
         self._containers_and_dns_json = ""
         self._overview_cache_key: object = None
         self._overview_json = ""
@@ -49,9 +49,11 @@ class OverviewRenderer:
             self._endpoints = endpoints
             self._dns_records = names
             self._networks = networks
-            self._container_counts = count_containers_by_peer(report)
+            self._container_count_by_peer = count_containers_by_peer(report)
             members = list(endpoints_with_workloads(report))
-            self.workload_by_ip = {address: member.workload for row, member in members for address in endpoint_ips(row)}
+            self.workload_by_ip = {
+                address: member.workload_name for row, member in members for address in endpoint_ips(row)
+            }
             containers = _group_by_container(members)
             self.listed_container_ips = {
                 address for rows, _ in containers[:MAX_ROWS] for row in rows for address in endpoint_ips(row)
@@ -63,7 +65,7 @@ class OverviewRenderer:
         has_password = report["Router"]["Encryption"]
         hosts = [
             {**row, "Encrypted": is_link_encrypted(row["Path"], has_password=has_password) if row["Path"] else None}
-            for row in host_rows(report, self._container_counts)
+            for row in host_rows(report, self._container_count_by_peer)
         ]
         self._update_down_since(_down_since_by_host(report, now))
         rest = {**_summarise_report(report), "DownSince": self._down_since_by_host}
@@ -170,8 +172,8 @@ def _container_and_dns_rows(
         "Containers": [
             {
                 **_container_row(rows, names, domain),
-                "Title": member.name,
-                "Workload": member.workload,
+                "Title": member.container_name,
+                "Workload": member.workload_name,
                 "Project": member.project,
                 "Network": ", ".join(dict.fromkeys(filter(None, map(network_of, rows)))),
             }

@@ -47,7 +47,7 @@ def details_panel_routes(control: Control, access: AccessControl) -> Sequence[Ro
 
     async def policies(query: Mapping[str, str]) -> object:
         address = _require_container_ip(control.report(), query.get("address", ""))
-        return {"Policies": await control.components.diagnosis.policies_selecting(address)}
+        return {"Policies": await control.components.diagnosis.policies_selecting_ip(address)}
 
     return [
         Route(
@@ -108,7 +108,7 @@ class _DetailsPanelRoute:
                 "refused",
                 f"cannot {self.action_description}: an argument is longer than {MAX_ARGUMENT_CHARACTERS} characters",
             )
-        if self.rate_limit.admit_event(self.action_description, trio.current_time()) is None:
+        if self.rate_limit.admit_log_event(self.action_description, trio.current_time()) is None:
             return error_response(
                 429,
                 "busy",

@@ -18,7 +18,7 @@ from weave.api.server.connection import ENDED
 from weave.api.server.replies import error_response
 from weave.page.access import NOT_HERE, AccessControl
 from weave.page.document import build_html_and_csp
-from weave.page.feed import PageSection, SectionData, build_page_sections
+from weave.page.feed import SectionData, WebUiSection, build_web_ui_sections
 from weave.page.queries import details_panel_routes
 
 MAX_VIEWERS = 16
@@ -60,7 +60,7 @@ class _EventStream:
     """The ASGI application that streams updates of the web UI's sections to the browser."""
 
     def __init__(self, control: Control, access: AccessControl) -> None:
-        self._sections = build_page_sections(control)
+        self._sections = build_web_ui_sections(control)
         self._access = access
         self._viewer_count = 0
 
@@ -93,7 +93,7 @@ class _EventStream:
         await send({"type": "http.response.body", "body": b""})
 
 
-async def _send_changes(name: str, section: PageSection, send: Send, send_lock: trio.Lock) -> None:
+async def _send_changes(name: str, section: WebUiSection, send: Send, send_lock: trio.Lock) -> None:
     """Send the data of one web UI section whenever that data changes."""
     sent = SectionData("")
     sent_at = trio.current_time()

@@ -4,7 +4,7 @@ try:
     from weave.system import imports
 
     imports.defer_unused_modules()
-    imports.defer_system_openssl()
+    imports.defer_openssl_imports()
     imports.import_starlette_without_asyncio()
     from weave.router.main import main
 except KeyboardInterrupt:  # ctrl-c while modules are loaded

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 from weave.addresses import IPAddress
 from weave.api.clusters import ClusterReport
 from weave.api.report import MODE_NONE, MODE_SLEEVE
-from weave.controllers.change_counter import ChangeCounter
+from weave.controllers.change_counter import GenerationCounter
 from weave.controllers.component import Component
 from weave.controllers.containers import endpoints, names
 from weave.controllers.networks.registry import NetworkRegistry
@@ -23,7 +23,7 @@ from weave.router.state import LocalPeerState
 
 if TYPE_CHECKING:
     from weave.features.clusters.controller import ClusterController
-    from weave.features.clusters.kernel_routes import ClusterRoutes
+    from weave.features.clusters.kernel_routes import InterClusterRouteReconciler
     from weave.features.exports.addresses import ClusterSetIpAllocator
     from weave.features.exports.controller import ServiceExportController
 
@@ -44,9 +44,9 @@ class MultiClusterComponents:
         pods: PodNetworkSelectionStore,
     ) -> None:
         self.controller: ClusterController | None = None
-        self.service_exports: ServiceExportController | None = None
+        self.service_export_controller: ServiceExportController | None = None
         self._is_restart_with_cluster_peer = state.incarnation > 1 and bool(router.settings.cluster_peer)
-        self.endpoint_change_counter = ChangeCounter(secrets.randbits(GENERATION_BITS))
+        self.endpoint_change_counter = GenerationCounter(secrets.randbits(GENERATION_BITS))
         """Counts the changes of the endpoints of other clusters."""
         self.mesh_and_name_components: list[Component] = []
         self.controller_components: list[Component] = []
@@ -59,15 +59,15 @@ class MultiClusterComponents:
             self.controller = _build_clusters_controller(
                 router, routes, networks, self.endpoint_change_counter, services, pods
             )
-            self.service_exports = _build_service_exports(router, self.controller, services)
+            self.service_export_controller = _build_service_exports(router, self.controller, services)
             self.mesh_and_name_components = [
                 self.controller.inter_cluster_mesh_component,
-                *_build_name_history_components(router),
+                *_build_dns_history_components(router),
             ]
             self.route_components = [
                 Component(name="routes to joined clusters", prepare_container=routes.add_container_routes)
             ]
-            self.controller_components = [self.controller.component, self.service_exports.component]
+            self.controller_components = [self.controller.component, self.service_export_controller.component]
         elif any(state.inter_cluster_mesh_tables.values()):
             from weave.features.clusters.cleanup import build_cluster_cleanup
             from weave.features.exports import cleanup
@@ -81,7 +81,7 @@ class MultiClusterComponents:
                     partial(router.link_manager.remove_links_outside_ranges, router.settings.ipalloc_range),
                 ),
             ]
-        self.name_controller = ClusterNameController(
+        self.cluster_name_controller = ClusterNameController(
             router.settings,
             router.mesh,
             router.state_store,
@@ -89,7 +89,7 @@ class MultiClusterComponents:
             None if self.controller is None else self.controller.state,
         )
 
-    def reports(self) -> list[ClusterReport]:
+    def cluster_reports(self) -> list[ClusterReport]:
         """Return the status report's rows for clusters; empty without `--cluster-name`."""
         return [] if self.controller is None else self.controller.reports()
 
@@ -103,7 +103,7 @@ class MultiClusterComponents:
         host = None if self.controller is None else self.controller.joined_cluster_hosts.get(peer)
         return None if host is None else host.public_keys
 
-    def is_awaiting_first_join(self) -> bool:
+    def is_awaiting_first_remote_cluster(self) -> bool:
         """Return whether this host belongs to an existing cluster that has not connected to another cluster yet."""
         return (
             self._is_restart_with_cluster_peer and self.controller is not None and len(self.controller.reports()) == 1
@@ -112,7 +112,7 @@ class MultiClusterComponents:
 
 def remote_cluster_container_ips(router: RouterControllers) -> list[IPAddress]:
     """Return the IPs of the reachable containers of joined clusters."""
-    reachable = router.linked.live_peers()
+    reachable = router.linked.reachable_or_tunnel_only_peers()
     return [
         address.ip
         for endpoint in router.link_manager.joined_cluster_endpoints.endpoints()
@@ -121,7 +121,7 @@ def remote_cluster_container_ips(router: RouterControllers) -> list[IPAddress]:
     ]
 
 
-def _build_name_history_components(router: RouterControllers) -> list[Component]:
+def _build_dns_history_components(router: RouterControllers) -> list[Component]:
     from weave.features.clusters.local_names import LocalDnsNameHistory
 
     if router.record_store is None:
@@ -129,8 +129,12 @@ def _build_name_history_components(router: RouterControllers) -> list[Component]
     return [LocalDnsNameHistory(router.record_store, router.state_store, router.store_writer).component]
 
 
-def _build_cluster_routes(router: RouterControllers) -> "ClusterRoutes":
-    from weave.features.clusters.kernel_routes import ClusterRoutes, OverlayInterface, overlay_interfaces_of
+def _build_cluster_routes(router: RouterControllers) -> "InterClusterRouteReconciler":
+    from weave.features.clusters.kernel_routes import (
+        InterClusterRouteReconciler,
+        OverlayInterface,
+        overlay_interfaces_of,
+    )
 
     def interfaces() -> list[OverlayInterface]:
         bridge = OverlayInterface(
@@ -138,7 +142,7 @@ def _build_cluster_routes(router: RouterControllers) -> "ClusterRoutes":
         )
         return [bridge, *overlay_interfaces_of(router.containers.attachments())]
 
-    return ClusterRoutes(interfaces, router.settings.ipalloc_default_subnet)
+    return InterClusterRouteReconciler(interfaces, router.settings.ipalloc_default_subnet)
 
 
 def _peers_with_live_sleeve(router: RouterControllers) -> set[PeerName]:
@@ -146,7 +150,7 @@ def _peers_with_live_sleeve(router: RouterControllers) -> set[PeerName]:
     return {PeerName(name) for name, status in router.sleeve.statuses.items() if status.established and not status.idle}
 
 
-def _peers_without_link(router: RouterControllers) -> set[PeerName]:
+def _peers_without_working_link(router: RouterControllers) -> set[PeerName]:
     """Return the peers that have no link, or whose sleeve tunnel is not established after its start-up period."""
     answering = {name for name, status in router.sleeve.statuses.items() if status.established}
     links = router.link_manager.links
@@ -161,14 +165,14 @@ def _peers_without_link(router: RouterControllers) -> set[PeerName]:
 
 def _build_clusters_controller(
     router: RouterControllers,
-    routes: "ClusterRoutes",
+    routes: "InterClusterRouteReconciler",
     networks: NetworkRegistry,
-    watch: ChangeCounter,
+    watch: GenerationCounter,
     services: ServiceController,
     pods: PodNetworkSelectionStore,
 ) -> "ClusterController":
     from weave.features.clusters.controller import ClusterController, ClusterDependencies
-    from weave.features.clusters.exchange import ImportTargets
+    from weave.features.clusters.exchange import GossipImportSinks
 
     def endpoints_changed() -> None:
         links.schedule_reconcile()
@@ -192,17 +196,17 @@ def _build_clusters_controller(
             multi_cluster_view=router.linked,
             routes=routes,
             network_name_of=networks.network_of,
-            import_targets=ImportTargets(
+            import_sinks=GossipImportSinks(
                 links.joined_cluster_endpoints,
                 router.record_store,
                 router.multicast.apply_membership_gossip,
                 endpoints_changed,
             ),
             find_overlapping_routes=router.datapath.overlapping_routes,
-            peers_with_link_down=lambda: _peers_without_link(router),
+            peers_with_link_down=lambda: _peers_without_working_link(router),
             peers_with_live_tunnel=lambda: _peers_with_live_sleeve(router),
-            inter_cluster_subnets=() if settings.route_subnets else settings.ipalloc_default_subnet,
-            pod_labels=pods.labels_of,
+            subnets_reaching_other_clusters=() if settings.route_subnets else settings.ipalloc_default_subnet,
+            find_pod_labels=pods.labels_of,
         ),
     )
     router.sleeve.on_change.subscribe(controller.refresh_tunnel_only_peers)
@@ -236,16 +240,16 @@ def _build_service_exports(
             dns_record_store=router.record_store,
             clusters_by_peer=clusters.clusters_by_peer,
             joined_clusters=lambda: clusters.state.joined_clusters,
-            reachable_peers=router.linked.live_peers,
+            reachable_peers=router.linked.reachable_or_tunnel_only_peers,
             container_addresses=lambda: [
                 address.ip for endpoint in router.endpoint_publisher.local_endpoints() for address in endpoint.addresses
             ],
             local_services=services.services_with_local_backends,
-            set_imported_pools=services.set_imported_pools,
+            set_imported_backend_pools=services.set_imported_pools,
         ),
         _build_clusterset_ips(router),
     )
-    clusters.on_members_changed.subscribe(exports.hosts_changed)
+    clusters.on_cluster_membership_changed.subscribe(exports.handle_topology_change)
     services.on_changed.subscribe(exports.publisher.reconciler.trigger)
-    services.wait_for_imports.subscribe(exports.wait_until_synced)
+    services.wait_for_imported_services.subscribe(exports.wait_until_synced)
     return exports

@@ -30,7 +30,7 @@ SWEEP_MARGIN_S = 1.0
 """The time for the components that publish their entries as soon as the sync ends."""
 
 
-def _base_components(router: RouterFeatures, host_lock: Component) -> list[Component]:
+def _first_started_components(router: RouterFeatures, host_lock: Component) -> list[Component]:
     """Return the components that start first, such as the mesh and IPAM. The others need them to recover state."""
     components = [
         host_lock,
@@ -80,7 +80,7 @@ def _mesh_dependent_components(router: RouterFeatures) -> list[Component]:
         router.ports.component,
         router.podman.component,
         *router.clusters.controller_components,
-        router.clusters.name_controller.component,
+        router.clusters.cluster_name_controller.component,
         router.link_manager.component,
         *router.clusters.cleanup_components,
         Component(name="proof of plain VXLAN", tasks=(router.vxlan_prober.run,), capabilities={PROVES: True}),
@@ -105,17 +105,17 @@ def _mesh_dependent_components(router: RouterFeatures) -> list[Component]:
 
 async def start_components(router: RouterFeatures, nursery: trio.Nursery, host_lock: Component) -> None:
     """Recover the stored state and start every component."""
-    base = _base_components(router, host_lock)
+    base = _first_started_components(router, host_lock)
     others = _mesh_dependent_components(router)
     for component in (*base, *others):
         router.component_registry.add(component)
     router.mesh.core.add_features(router.component_registry.capabilities())
     started_at = trio.current_time()
     router.mesh.core.schedule_stale_entry_sweep(started_at + REPUBLISH_TIMEOUT_S)
-    await _recover_components(base)
+    await _restore_component_states(base)
     await _start_tasks(nursery, base)
     router.dial_configured_peers()
-    await _recover_components(others)
+    await _restore_component_states(others)
     router.notify_peers_changed()
     await _start_tasks(nursery, others)
     nursery.start_soon(_schedule_stale_gossip_sweep, router, started_at)
@@ -132,7 +132,7 @@ async def _schedule_stale_gossip_sweep(router: RouterFeatures, started_at: float
         router.mesh.schedule_stale_entry_sweep(max(started_at + FLOOR_DELAY_S, trio.current_time() + SWEEP_MARGIN_S))
 
 
-async def _recover_components(components: Sequence[Component]) -> None:
+async def _restore_component_states(components: Sequence[Component]) -> None:
     for component in components:
         if component.restore_state is not None:
             await component.restore_state()
@@ -153,10 +153,10 @@ def feature_api_operations(router: RouterFeatures) -> Sequence[Operation]:
         *service_routes.api_operations(router.services),
         *vip_routes.api_operations(router.vips.load_balancers, router.vips.drain),
         *egress_routes.api_operations(router.egress),
-        *cluster_routes.api_operations(router.clusters.controller, router.clusters.name_controller),
+        *cluster_routes.api_operations(router.clusters.controller, router.clusters.cluster_name_controller),
         *revocation_routes.api_operations(
             router.revocation_controller, router.mesh.invitations, router.clusters.controller
         ),
-        *export_routes.api_operations(router.clusters.service_exports),
-        *network_routes.api_operations(router.networks.reports, router.remove_docker_networks),
+        *export_routes.api_operations(router.clusters.service_export_controller),
+        *network_routes.api_operations(router.networks.network_reports, router.remove_docker_networks),
     ]

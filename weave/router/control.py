@@ -75,7 +75,7 @@ class RouterControl:
             await persist_dial_targets(self.components.state_store, (), targets, port=self.components.settings.port)
         await self.components.store_writer.reconciler.reconcile_now()  # deletes the stored discovered peers
 
-    def invite(self) -> Invitation:
+    def create_invitation(self) -> Invitation:
         """Create a one-time token with which a new host can join the network.
 
         Fail if the network's password cannot be written to a password file.
@@ -116,7 +116,7 @@ class RouterControl:
 
     async def hand_over_ranges(self) -> None:
         """Hand this peer's IPAM ranges over to another peer. Refuse while another machine runs with this peer's key."""
-        if self.components.mesh.core.has_clone():
+        if self.components.mesh.core.is_local_peer_cloned():
             raise Conflict(
                 f"another machine runs with the key of this peer ({self.components.local_peer}) and allocates the same "
                 "addresses, so the IP ranges cannot be handed over; `weave reset --force` removes this "
@@ -165,7 +165,7 @@ class RouterControl:
 
     def host_addresses(self) -> tuple[Sequence[HostAddresses], bool]:
         """Return the addresses of all hosts, and whether the list is complete (read from disk or synced with peers)."""
-        return self.components.hosts.report()
+        return self.components.hosts.host_addresses_snapshot()
 
     def are_endpoints_synced(self) -> bool:
         """Return whether the router has finished waiting for its peers' state after start-up."""
@@ -184,11 +184,11 @@ class RouterControl:
             }
         )
 
-    async def wait_for_joined_endpoints_change(self, after: int | None) -> int:
+    async def wait_for_joined_cluster_endpoints(self, after: int | None) -> int:
         """Long poll for other clusters' endpoints: return their change counter once it differs from `after`."""
         return await self.components.clusters.endpoint_change_counter.wait_for_change(after)
 
-    def joined_endpoints(self) -> Sequence[JoinedClusterEndpointReport]:
+    def joined_cluster_endpoints(self) -> Sequence[JoinedClusterEndpointReport]:
         """Return the endpoints (container interfaces) of the joined clusters."""
         controller = self.components.clusters.controller
         return [] if controller is None else controller.joined_cluster_endpoints()

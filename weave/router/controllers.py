@@ -16,7 +16,7 @@ from weave.api import codes
 from weave.api.report import EndpointReport
 from weave.cni.plan import RouterCniSettings
 from weave.config.settings import Settings
-from weave.controllers.change_counter import ChangeCounter
+from weave.controllers.change_counter import GenerationCounter
 from weave.controllers.cni import spool
 from weave.controllers.cni.ipam import IpamPlugin
 from weave.controllers.cni.net import WeaveNetPlugin
@@ -41,12 +41,12 @@ from weave.controllers.containers.remote_endpoints import (
 )
 from weave.controllers.containers.removed_names import DnsNameTombstones
 from weave.controllers.containers.runtime_copies import ChecksummedFileStore
-from weave.controllers.disk import BackgroundWriter, WriteErrorTrackingStore
+from weave.controllers.disk import BackgroundStoreWriter, WriteErrorTrackingStore
 from weave.controllers.links.link_manager import CAN_SLEEVE, CAN_VXLAN, CARRIES, ENCRYPTED, PROVES, LinkManager
 from weave.controllers.links.linked_peers import MultiClusterMeshView
 from weave.controllers.links.multicast import PUBLISHES_GROUPS, MulticastController
 from weave.controllers.links.relays import KIND as STANDBY_KIND
-from weave.controllers.links.underlay import LinkCapabilities
+from weave.controllers.links.underlay import LocalLinkCapabilities
 from weave.controllers.names.name_servers import ANSWERS_NAMES, DnsServerController
 from weave.controllers.names.service_names import KubernetesDnsController
 from weave.controllers.rpc import CAPTURE
@@ -84,11 +84,11 @@ from weave.net import (
     has_tap,
     sleeve_psk,
 )
-from weave.nft.admission import has_policy_rules
+from weave.nft.admission import has_policy_table
 from weave.router.gossip_rules import IPAM_CHANNEL, RETENTION, gossip_decoders_by_channel
 from weave.router.metrics import sleeve_metrics
 from weave.router.report_rows import EndpointRowCache
-from weave.router.state import LocalPeerState, incarnation_to_put
+from weave.router.state import LocalPeerState, incarnation_store_write
 from weave.system.reconciler import Reconciler
 
 if TYPE_CHECKING:
@@ -119,9 +119,9 @@ def sleeve_config(settings: Settings, state: LocalPeerState, datapath: Datapath,
     )
 
 
-def link_capabilities(settings: Settings) -> LinkCapabilities:
+def link_capabilities(settings: Settings) -> LocalLinkCapabilities:
     """Return which tunnel types this host can use: the sleeve (the userspace tunnel) and VXLAN."""
-    return LinkCapabilities(supports_sleeve=has_tap(), allows_vxlan=not settings.no_vxlan)
+    return LocalLinkCapabilities(supports_sleeve=has_tap(), allows_vxlan=not settings.no_vxlan)
 
 
 def build_mesh_core(
@@ -182,7 +182,7 @@ def build_mesh_core(
     )
 
 
-def _build_revocation_gate(
+def _build_admission_policy(
     me: PeerName, passwords: Sequence[str], psks: tuple[bytes, ...]
 ) -> "RevocationAdmissionPolicy | None":
     """Return the keys of a network whose password `weave revoke` can replace; None without a password."""
@@ -208,13 +208,13 @@ class RouterControllers:
     ) -> None:
         self.settings = settings
         self.local_peer = state.identity.public.name
-        self.uid = secrets.randbits(UID_BITS)
+        self.mesh_instance_id = secrets.randbits(UID_BITS)
         self.dial_targets = [*settings.peers, *state.dial_targets]
         self.state_store = WriteErrorTrackingStore(store)
         self.datapath = datapath
         self.secure_links = secure
         self.vxlan_prober = prober
-        self.store_writer = BackgroundWriter(self.state_store)
+        self.store_writer = BackgroundStoreWriter(self.state_store)
         self.component_registry = ComponentRegistry()
         self._build_mesh(state, psks)
         self._build_ipam(state)
@@ -225,8 +225,8 @@ class RouterControllers:
 
     def _build_mesh(self, state: LocalPeerState, psks: tuple[bytes, ...]) -> None:
         settings = self.settings
-        build_core = partial(build_mesh_core, settings, state, self.uid, self.datapath, self.secure_links)
-        self.revocation_gate = _build_revocation_gate(self.local_peer, settings.passwords, psks)
+        build_core = partial(build_mesh_core, settings, state, self.mesh_instance_id, self.datapath, self.secure_links)
+        self.revocation_gate = _build_admission_policy(self.local_peer, settings.passwords, psks)
         self.mesh = MeshService(
             state.identity,
             build_core(),
@@ -235,7 +235,7 @@ class RouterControllers:
                 port=settings.port,
                 psks=psks,
                 nickname=settings.nickname,
-                uid=self.uid,
+                uid=self.mesh_instance_id,
                 trusted_subnets=settings.trusted_subnets,
             ),
             self.revocation_gate,
@@ -250,7 +250,7 @@ class RouterControllers:
             or isinstance(settings.ipalloc_init, RejoinMode)
         )
         self.synced = InitialGossipSync(
-            self.local_peer, expects_peers=self.expects_peers, is_exchanging=self.mesh.core.is_syncing
+            self.local_peer, expects_peers=self.expects_peers, is_exchanging=self.mesh.core.is_anti_entropy_pending
         )
 
     def _build_ipam(self, state: LocalPeerState) -> None:
@@ -267,7 +267,7 @@ class RouterControllers:
                 publish=partial(self.mesh.publish, IPAM_CHANNEL),
                 send=self._send_ipam_message,
                 is_copied=state.is_restored_or_copied,
-                before_request=self.mesh.detect_resume,
+                before_request=self.mesh.detect_resume_from_suspend,
             )
         )
 
@@ -341,7 +341,7 @@ class RouterControllers:
             self.ipam, datapath, settings.ipalloc_default_subnet, remote_endpoints, settings.network_range
         )
         self.endpoint_publisher = EndpointPublisher(self.mesh, self.local_peer)
-        self.endpoint_watch = ChangeCounter(secrets.randbits(GENERATION_BITS))
+        self.endpoint_watch = GenerationCounter(secrets.randbits(GENERATION_BITS))
         self.exposure = HostExposure(
             store=self.state_store,
             datapath=datapath,
@@ -403,7 +403,7 @@ class RouterControllers:
         return CniAddPreconditions(
             self.address_manager,
             lambda: self.link_manager.datapath_error,
-            lambda: not self.settings.expect_npc or has_policy_rules(),
+            lambda: not self.settings.expect_npc or has_policy_table(),
         )
 
     def _build_cni_plugins(self) -> Mapping[str, CniPlugin]:
@@ -479,7 +479,7 @@ class RouterControllers:
             tasks=(self.containers.garbage_collector.run, self.containers.recovery.claim_orphaned_addresses),
             gossip_handlers={endpoints.CHANNEL: self._on_endpoints_changed},
             warnings=self.containers.recovery.warnings,
-            findings=self.containers.findings,
+            check_only_findings=self.containers.findings,
         )
 
     @property
@@ -509,7 +509,7 @@ class RouterControllers:
         )
         self.containers.before_attach.subscribe(self.component_registry.before_attach)
         self.containers.after_attach.subscribe(self.component_registry.prepare_container)
-        self.mesh.peer_refusal_hook.subscribe(self.component_registry.peer_refusal_reason.first_result)
+        self.mesh.peer_admission_hook.subscribe(self.component_registry.peer_refusal_reason.first_result)
         self.mesh.on_channel_changed.subscribe(self.component_registry.dispatch_gossip_changes)
         self.mesh.on_unicast.subscribe(self.component_registry.dispatch_message)
         self.mesh.on_peers_changed.subscribe(self.notify_peers_changed)
@@ -564,7 +564,7 @@ class RouterControllers:
     def _on_local_mesh_event(self, event: LocalEvent) -> None:
         """Suspend IP allocation when a clone of this peer is detected, or when the local IPAM ring may be stale."""
         if isinstance(event, IncarnationBumped):
-            self.store_writer.enqueue([incarnation_to_put(event.incarnation)])
+            self.store_writer.enqueue([incarnation_store_write(event.incarnation)])
         if self.ipam is None:
             return
         match event:

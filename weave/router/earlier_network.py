@@ -31,12 +31,12 @@ def find_previous_router_evidence(settings: Settings) -> str:
             return f"the bridge {settings.bridge}"
     if read_start_marker(settings.database_path) is not None:
         return f"the start marker in {settings.state_dir}"
-    return str(STARTED) if _is_installed_state_dir(settings.state_dir) and STARTED.exists() else ""
+    return str(STARTED) if _is_systemd_service_state_dir(settings.state_dir) and STARTED.exists() else ""
 
 
 def write_router_started_marker(settings: Settings) -> None:
     """Leave evidence outside the state directory, if `weave install` has set up this router. A failure is not fatal."""
-    if not _is_installed_state_dir(settings.state_dir) or STARTED.exists():
+    if not _is_systemd_service_state_dir(settings.state_dir) or STARTED.exists():
         return
     try:
         STARTED.write_text(STARTED_TEXT, encoding="utf-8")
@@ -46,11 +46,11 @@ def write_router_started_marker(settings: Settings) -> None:
 
 def remove_router_started_marker(settings: Settings) -> None:
     """Remove the file that `write_router_started_marker` wrote."""
-    if _is_installed_state_dir(settings.state_dir) and STARTED.exists():
+    if _is_systemd_service_state_dir(settings.state_dir) and STARTED.exists():
         STARTED.unlink()
 
 
-def _is_installed_state_dir(state_dir: Path) -> bool:
+def _is_systemd_service_state_dir(state_dir: Path) -> bool:
     """Return whether this state directory belongs to the service of `weave install`, rather than to a lab."""
     try:
         options = ENVIRONMENT.read_text(encoding="utf-8", errors="replace")

@@ -24,11 +24,11 @@ from weave.defaults import NPC_SOCKET_NAME
 from weave.dns.labels import reverse_name_of
 from weave.features.diagnosis.controller import LazyDiagnosisService
 from weave.features.egress.controller import EGRESS_CONTAINER, EgressController
-from weave.features.flow_cache.controller import FlowCache
+from weave.features.flow_cache.controller import FlowCacheController
 from weave.features.flows.collector import FlowCollector, flow_snapshot_path
 from weave.features.flows.controller import FlowController
 from weave.features.flows.endpoints import EndpointNameResolver
-from weave.features.flows.history_file import HistoryFile, history_path
+from weave.features.flows.history_file import FlowHistoryFile, history_path
 from weave.features.hosts.controller import HostAddressController
 from weave.features.networks.controller import SecondaryInterfaceController
 from weave.features.networks.pod_plugin import PodCniPlugin
@@ -54,7 +54,7 @@ from weave.router.status_report import status_report
 if TYPE_CHECKING:
     from weave.features.bgp.controller import BgpSpeaker
     from weave.features.diagnosis.service import DiagnosisService
-    from weave.features.docker.controller import DockerService
+    from weave.features.docker.controller import DockerIntegration
     from weave.features.revocation.controller import RevocationController
     from weave.net import SecureLinks
 
@@ -75,7 +75,7 @@ class RouterFeatures(RouterControllers):
         super().__init__(settings, state, store, datapath, psks, secure, prober)
         self._build_networks(state)
         self._build_services(state)
-        self._build_clusters(state)
+        self._build_multi_cluster_and_bgp(state)
         self._build_container_runtime_plugins()
         self._build_monitoring()
         self._build_policy_features()
@@ -86,7 +86,7 @@ class RouterFeatures(RouterControllers):
 
     def _build_networks(self, state: LocalPeerState) -> None:
         settings = self.settings
-        self.mirrored_disk = MirroredStore(self.state_store, settings.socket, is_outdated=state.may_be_outdated)
+        self.mirrored_disk = MirroredStore(self.state_store, settings.socket, is_outdated=state.is_new_or_restored)
         registry = NetworkRegistry(self.mirrored_disk, self.mesh, self.local_peer)
         isolation = NetworkIsolation(
             registry,
@@ -155,11 +155,11 @@ class RouterFeatures(RouterControllers):
             containers=self.containers,
             remote_endpoints=self.link_manager.endpoints,
             vips=self.vips.controller,
-            is_state_outdated=state.may_be_outdated,
+            is_state_outdated=state.is_new_or_restored,
         )
         self.address_manager.reserve_owner_id(EGRESS_CONTAINER, "is the egress gateway; use `weave egress`")
 
-    def _build_clusters(self, state: LocalPeerState) -> None:
+    def _build_multi_cluster_and_bgp(self, state: LocalPeerState) -> None:
         settings = self.settings
         self.pod_interfaces = PodNetworkSelectionStore(
             self.state_store, settings.nickname, expects_agent=settings.expect_agent
@@ -198,7 +198,7 @@ class RouterFeatures(RouterControllers):
     def _build_monitoring(self) -> None:
         settings = self.settings
         self.lazy_diagnosis = LazyDiagnosisService(self._build_diagnosis_service)
-        self.flow_cache = FlowCache(self.datapath.ports, settings.vxlan_port, enabled=settings.flow_cache)
+        self.flow_cache = FlowCacheController(self.datapath.ports, settings.vxlan_port, enabled=settings.flow_cache)
         self.flows = FlowController(
             self.mesh,
             settings.nickname,
@@ -228,7 +228,7 @@ class RouterFeatures(RouterControllers):
         self.mesh.join_settings_hook.subscribe(self._encode_join_settings)
         self.mesh.hello_features_hook.subscribe(self._encode_public_join_settings)
         if self.bgp is not None:
-            self.vips.drain.on_drain_changed.subscribe(self.bgp.set_drained)
+            self.vips.drain.on_drain_changed.subscribe(self.bgp.set_host_drained)
             self.vips.drain.update_bgp_routes.subscribe(self.bgp.reconcile_routes_now)
 
     def set_ready(self, is_ready: bool) -> None:
@@ -240,7 +240,7 @@ class RouterFeatures(RouterControllers):
         return {JOIN_PREVIEW: public_join_settings(self.settings).encode()} if is_inviting else None
 
     def _encode_join_settings(self) -> bytes:
-        passwords = () if self.revocation_controller is None else self.revocation_controller.passwords
+        passwords = () if self.revocation_controller is None else self.revocation_controller.accepted_passwords
         return build_join_settings(replace(self.settings, passwords=passwords), self.mesh.core.peers()).encode()
 
     def choose_vips_and_routes_to_keep(self, *, is_restart: bool) -> None:
@@ -250,13 +250,13 @@ class RouterFeatures(RouterControllers):
         the backends on that peer would be unreachable.
         """
         if is_restart and self.name_servers is not None and self.networks.dns_interceptor.enable_standby_handover():
-            self.name_servers.announce_restart()
+            self.name_servers.announce_graceful_restart()
         loses_sleeve = "KUBERNETES_SERVICE_HOST" in os.environ and not self.settings.standalone_sleeve
         if loses_sleeve and any(link.mode == MODE_SLEEVE for link in self.link_manager.links):
             return
         self.vips.prepare_stop(is_restart=is_restart)
         if is_restart and self.bgp is not None:
-            self.bgp.keep_routes_at_shutdown()
+            self.bgp.prepare_graceful_restart()
 
     def _build_bgp_speaker(self) -> "BgpSpeaker":
         from weave.features.bgp.anycast import AnycastAddressTracker  # imported late: few hosts use BGP
@@ -283,7 +283,7 @@ class RouterFeatures(RouterControllers):
         from weave.features.revocation.controller import (  # needs a password
             KnownHostLookups,
             RevocationController,
-            TunnelOperations,
+            TunnelRevocationCallbacks,
         )
 
         return RevocationController(
@@ -291,9 +291,9 @@ class RouterFeatures(RouterControllers):
             self.revocation_gate,
             [self.mesh, *filter(None, [self.inter_cluster])],
             self.mirrored_disk,
-            TunnelOperations(self.link_manager.set_psks, self.link_manager.remove_links_to_unknown_peers),
+            TunnelRevocationCallbacks(self.link_manager.set_psks, self.link_manager.remove_links_to_unknown_peers),
             hosts=KnownHostLookups(
-                self._host_nicknames, self.clusters.public_keys_of, self.clusters.is_awaiting_first_join
+                self._host_nicknames, self.clusters.public_keys_of, self.clusters.is_awaiting_first_remote_cluster
             ),
             previous_passwords=self.settings.previous_passwords,
         )
@@ -304,10 +304,10 @@ class RouterFeatures(RouterControllers):
     def _ipam_range_owners(self) -> set[PeerName]:
         return {owner.peer for view in ([] if self.ipam is None else self.ipam.views()) for owner in view.owners}
 
-    def _build_docker_service(self, api_socket: Path) -> "DockerService":
-        from weave.features.docker.controller import build_docker_service
+    def _build_docker_service(self, api_socket: Path) -> "DockerIntegration":
+        from weave.features.docker.controller import build_docker_integration
 
-        return build_docker_service(
+        return build_docker_integration(
             api_socket,
             self.settings,
             local_peer=self.local_peer,
@@ -318,7 +318,7 @@ class RouterFeatures(RouterControllers):
             name_registrar=self.name_registrar,
             networks=self.networks,
             secondary_interfaces=self.secondary_interfaces,
-            gateways=lambda: self.exposure.masquerading_addresses,
+            gateways=lambda: self.exposure.exposed_ips_with_masquerade,
             define_service=partial(self.services.add, from_label=True),
         )
 
@@ -368,7 +368,7 @@ class RouterFeatures(RouterControllers):
             changes=self.endpoint_watch,
             nickname=settings.nickname,
             file=flow_snapshot_path(settings.socket),
-            history_file=HistoryFile(history_path(settings.database_path), settings.nickname),
+            history_file=FlowHistoryFile(history_path(settings.database_path), settings.nickname),
             policy_socket=settings.socket.with_name(NPC_SOCKET_NAME),
             take_cached_bytes=self.flow_cache.take_byte_counts,
         )

@@ -50,7 +50,7 @@ async def prepare_first_start(
         _, _, division, _ = table_names(range_.version)
         if await store.read(division):
             return settings
-    if not settings.is_explicit_range:
+    if not settings.is_explicit_ipalloc_range:
         check_no_route_overlap(settings.ipalloc_range, routes_into)
     resolved = await _resolve_targets(settings.peers, settings.port)
     check_no_host_ip_in_range(settings.ipalloc_range, local_addresses, resolved)

@@ -68,7 +68,7 @@ class HostLock:
 async def host_lock(name: bytes = NAME) -> AsyncIterator[HostLock]:
     """Hold the lock during the `with` block; raise `LocalError` if another router has the lock."""
     with trio.socket.socket(socket.AF_UNIX) as listener:
-        if await _bind(listener, name):
+        if await _bind_with_retry(listener, name):
             listener.listen(socket.SOMAXCONN)
             yield HostLock(listener)
             return
@@ -87,7 +87,7 @@ async def host_lock(name: bytes = NAME) -> AsyncIterator[HostLock]:
     yield HostLock(None)
 
 
-async def _bind(listener: trio.socket.SocketType, name: bytes) -> bool:
+async def _bind_with_retry(listener: trio.socket.SocketType, name: bytes) -> bool:
     with trio.move_on_after(WAIT_S):
         while True:
             try:

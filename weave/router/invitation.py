@@ -30,7 +30,7 @@ def build_join_settings(settings: Settings, peers: Iterable[PeerView]) -> JoinSe
     return JoinSettings(
         password=settings.passwords[0] if settings.passwords else "",
         peer_addresses=tuple(addresses),
-        options=network_wide_options(settings),
+        shared_options=network_wide_options(settings),
     )
 
 
@@ -46,7 +46,7 @@ def network_wide_options(settings: Settings) -> dict[str, str]:
         ",".join(map(str, networks)) for networks in (settings.ipalloc_range, settings.ipalloc_default_subnet)
     )
     chosen = {
-        "--ipalloc-range": (ranges or "none") if settings.is_explicit_range else "",
+        "--ipalloc-range": (ranges or "none") if settings.is_explicit_ipalloc_range else "",
         "--ipalloc-default-subnet": subnets if subnets != ranges else "",
         "--dns-domain": settings.dns_domain if settings.dns_domain != DEFAULT_DNS_DOMAIN else "",
         "--dns-address": ",".join(map(str, settings.dns_addresses)),

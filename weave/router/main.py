@@ -22,7 +22,7 @@ from weave.config.advice import config_command_hint
 from weave.config.settings import Settings, parse_settings, strip_password_argument
 from weave.defaults import DEFAULT_SOCKET
 from weave.errors import WeaveError
-from weave.install.requirements import check_platform, check_sqlite
+from weave.install.requirements import check_platform, check_sqlite_version
 from weave.system import output, process
 from weave.system.resources import raise_descriptor_limit
 from weave.system.systemd import ping_watchdog
@@ -64,7 +64,7 @@ def _start(argv: Sequence[str]) -> None:
     raise_descriptor_limit()
     sys.setswitchinterval(SWITCH_INTERVAL_S)
     check_options = partial(parse_settings, arguments, environment)
-    if trio.run(_run, settings, check_options, clock=WallAlignedClock(), strict_exception_groups=True):
+    if trio.run(_run_router, settings, check_options, clock=WallAlignedClock(), strict_exception_groups=True):
         _exec_router(arguments, environment)
 
 
@@ -73,14 +73,14 @@ def _exec_router(arguments: Sequence[str], environment: Mapping[str, str]) -> No
     os.execve(sys.executable, [sys.executable, "-P", "-m", "weave.router", *arguments], environment)  # noqa: S606 - this program
 
 
-async def _run(settings: Settings, check_options: Callable[[], object]) -> bool:
+async def _run_router(settings: Settings, check_options: Callable[[], object]) -> bool:
     """Run the router until it stops; return whether it must start again."""
     check_platform()
     with process.defer_gc():
         from weave.router.router import Router, require_root_user
 
     require_root_user(os.geteuid())
-    check_sqlite(sqlite3.sqlite_version_info)
+    check_sqlite_version(sqlite3.sqlite_version_info)
     router = Router(settings, check_options)
     if settings.wipe:
         await router.wipe()

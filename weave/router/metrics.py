@@ -28,7 +28,7 @@ def mesh_metrics(mesh: MeshService) -> Iterator[Sample]:
     """Return the metrics of gossip, connections and handshakes."""
     yield from _gossip_metrics(mesh)
     yield from _connection_metrics(mesh)
-    for reason, count in sorted(mesh.handshake_failures.items()):
+    for reason, count in sorted(mesh.handshake_failure_counts.items()):
         yield Sample(
             "weave_handshake_failures_total",
             "Connections that failed in the handshake.",
@@ -56,7 +56,7 @@ def _gossip_metrics(mesh: MeshService) -> Iterator[Sample]:
 
 def _connection_metrics(mesh: MeshService) -> Iterator[Sample]:
     for view in mesh.core.connections():
-        link = mesh.link(view.connection_id)
+        link = mesh.connection_transport(view.connection_id)
         labels = (("peer", view.peer), ("nickname", view.nickname))
         if view.rtt_s is not None:
             yield Sample(

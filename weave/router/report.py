@@ -24,9 +24,9 @@ from weave.api.report import (
     LinkCondition,
     LinkQualityReport,
     LinkReport,
-    PeerConnectionReport,
     PeerReport,
     RouterReport,
+    TopologyConnectionReport,
 )
 from weave.api.text.hosts import is_link_encrypted
 from weave.clusters import CLUSTER
@@ -81,7 +81,9 @@ def router_report(
         "ConnLimit": settings.conn_limit,
         "MetricsAddress": "" if settings.metrics_addr is None else join_host_port(*settings.metrics_addr),
         "Connections": _connection_rows(settings, mesh, link_manager, mtu, now),
-        "ClusterConnections": inter_cluster_connection_rows(settings, mesh, link_manager.links_for_status(), mtu, now),
+        "ClusterConnections": inter_cluster_connection_rows(
+            settings, mesh, link_manager.links_with_direct_routing_state(), mtu, now
+        ),
         "Peers": _peer_rows(mesh),
         "SecondsUnreachable": {
             peer: round(now - unreachable_since) for peer, unreachable_since in core.unreachable_since().items()
@@ -91,9 +93,9 @@ def router_report(
         "Refused": dict(
             sorted(
                 (
-                    core.rejection_counts
+                    core.message_rejection_counts
                     + link_manager.rejected_endpoint_counts
-                    + mesh.handshake_failures
+                    + mesh.handshake_failure_counts
                     + Counter(refused)
                 ).items()
             )
@@ -107,7 +109,7 @@ def _connection_rows(
     settings: Settings, mesh: MeshService, link_manager: LinkManager, mtu: int, now: float
 ) -> list[ConnectionReport]:
     """Return the rows for open connections, unconnected targets and refused inbound connections, in that order."""
-    links = {link.peer: link for link in link_manager.links_for_status()}
+    links = {link.peer: link for link in link_manager.links_with_direct_routing_state()}
     live = mesh.core.connections()
     rows = [_active_connection_row(settings, view, links.get(view.peer), mtu) for view in live]
     rows += [_dial_target_row(target, now) for target in mesh.core.dial_targets() if target.state != "connected"]
@@ -186,7 +188,7 @@ def _dial_target_row(target: DialTargetView, now: float) -> ConnectionReport:
 
 
 def _failure_to_json(failure: ConnectionFailure) -> ConnectionFailureReport:
-    return {"Code": str(failure.code), "Cause": failure.detailed_cause, "Remedy": failure.remedy}
+    return {"Code": str(failure.code), "Cause": failure.cause_with_detail, "Remedy": failure.remedy}
 
 
 def _peer_rows(mesh: MeshService) -> list[PeerReport]:
@@ -198,7 +200,7 @@ def _peer_rows(mesh: MeshService) -> list[PeerReport]:
             "Version": peer.protocol_max,
             "Reachable": peer.reachable,
             "Connections": [
-                PeerConnectionReport(
+                TopologyConnectionReport(
                     Name=link.peer,
                     NickName=link.nickname,
                     Address=link.address,
@@ -249,7 +251,7 @@ def _link_row(
     *,
     is_starting: bool,
 ) -> LinkReport:
-    address = str(link.address) if link.address is not None else ""
+    address = str(link.underlay_address) if link.underlay_address is not None else ""
     if status is not None and status.helper:
         helper = nicknames.get(status.helper) or status.helper
         address = f"via {helper}"

@@ -18,7 +18,7 @@ class EndpointRowCache:
 
     def __init__(self, local_peer: PeerName) -> None:
         self._local_peer = local_peer
-        self._cache: dict[int, tuple[Endpoint, EndpointReport]] = {}
+        self._rows_by_object_id: dict[int, tuple[Endpoint, EndpointReport]] = {}
         """By object identity of the endpoint."""
         self._local_endpoints: Sequence[Endpoint] = ()
         self._remote_endpoints: Sequence[Endpoint] = ()
@@ -30,19 +30,19 @@ class EndpointRowCache:
     ) -> list[EndpointReport]:
         """Return every container interface of the network, local interfaces first."""
         if nicknames != self._nicknames:
-            self._cache = {}
+            self._rows_by_object_id = {}
             self._nicknames = nicknames
         elif remote is self._remote_endpoints and local == self._local_endpoints:
             return self._rows
-        before = self._cache
-        self._cache = {}
+        before = self._rows_by_object_id
+        self._rows_by_object_id = {}
         self._local_endpoints = local
         self._remote_endpoints = remote
         for endpoint in (*local, *remote):
             if not endpoint.interface and not endpoint.addresses:
                 continue  # only a MAC that a feature announces as a next hop
-            self._cache[id(endpoint)] = before.get(id(endpoint)) or (endpoint, self._row(endpoint))
-        self._rows = [row for _, row in self._cache.values()]
+            self._rows_by_object_id[id(endpoint)] = before.get(id(endpoint)) or (endpoint, self._row(endpoint))
+        self._rows = [row for _, row in self._rows_by_object_id.values()]
         return self._rows
 
     def _row(self, endpoint: Endpoint) -> EndpointReport:

@@ -55,7 +55,7 @@ from weave.router.control import RouterControl
 from weave.router.features import RouterFeatures
 from weave.router.host_lock import HostLock, host_lock
 from weave.router.state import LocalPeerState, load_local_peer_state
-from weave.system.systemd import READY, STOPPING, is_being_stopped, notify
+from weave.system.systemd import READY, STOPPING, is_unit_stopping_without_restart, notify
 
 if TYPE_CHECKING:
     from weave.net import KernelCapabilities, SecureLinks
@@ -121,7 +121,7 @@ def _remove_runtime_files(settings: Settings) -> None:
     StandbyDnsProcess(settings.socket).stop_serving_all()
     for directory in (mirrored_store.DIRECTORY, former_addresses.DIRECTORY, proof_store.DIRECTORY):
         ChecksummedFileStore(settings.socket, directory).wipe()
-    spool.remove_spool(settings.socket.parent)
+    spool.remove_cni_del_spool(settings.socket.parent)
 
 
 def remove_state_files(settings: Settings) -> None:
@@ -271,7 +271,11 @@ class Router:
             if not any(state.inter_cluster_mesh_tables.values()):
                 refuse_host_ip_in_network_range(self._settings.network_range, datapath.host_addresses())
             settings = await first_start.prepare_first_start(
-                self._settings, store, datapath.host_addresses(), datapath.overlapping_routes, state.lost_state_evidence
+                self._settings,
+                store,
+                datapath.host_addresses(),
+                datapath.overlapping_routes,
+                state.state_file_loss_evidence,
             )
             if capabilities is None:
                 await wipe_links(config)
@@ -282,7 +286,7 @@ class Router:
                 )
             prober = await stack.enter_async_context(VxlanProber.open(config))
             components = RouterFeatures(settings, state, store, datapath, psks, secure, prober)
-            components.clusters.name_controller.on_restart_due.subscribe(self._restart)
+            components.clusters.cluster_name_controller.on_restart_due.subscribe(self._restart)
             async with trio.open_nursery() as nursery:
                 await start_components(components, nursery, lock.component)
                 await start_http_servers(
@@ -299,16 +303,16 @@ class Router:
                 components.set_ready(False)
                 if not self._should_wipe_on_stop:
                     components.choose_vips_and_routes_to_keep(
-                        is_restart=self._stop_may_be_restart and not await is_being_stopped()
+                        is_restart=self._stop_may_be_restart and not await is_unit_stopping_without_restart()
                     )
                 with trio.move_on_after(LEAVE_S):
                     await components.component_registry.shut_down_gracefully()
                 if self._should_wipe_on_stop and components.bgp is not None:
                     await components.bgp.withdraw_all_routes()
                 if (
-                    self._should_wipe_on_stop and not components.mesh.core.has_clone()
+                    self._should_wipe_on_stop and not components.mesh.core.is_local_peer_cloned()
                 ):  # the clone still needs this peer's entries
-                    await components.mesh.withdraw_entries()
+                    await components.mesh.withdraw_gossip_entries()
                 nursery.cancel_scope.cancel()
             if self._should_wipe_on_stop:
                 await wipe(self._settings, config, datapath, await read_attachments(store))

@@ -99,11 +99,11 @@ class LocalPeerState:
     """Whether the state file was restored or copied. It may be outdated, or from another machine."""
     inter_cluster_mesh_tables: Mapping[str, Mapping[bytes, bytes]] = field(default_factory=dict)
     """The stored entries of the inter-cluster mesh; empty unless the last router process had a `--cluster-name`."""
-    lost_state_evidence: str = ""
+    state_file_loss_evidence: str = ""
     """The evidence that this host has lost an earlier state file; empty if there was none."""
 
     @property
-    def may_be_outdated(self) -> bool:
+    def is_new_or_restored(self) -> bool:
         """Return whether the kernel or the peers may have newer state, because the state file is restored or new."""
         return self.is_restored_or_copied or self.is_first_start
 
@@ -138,7 +138,7 @@ async def load_local_peer_state(store: Store, database: Path | None = None, evid
     if note is not None and note.peer_name == identity.public.name:
         incarnation = max(incarnation, note.incarnation)
     incarnation += 1
-    changes = [Put(SELF_TABLE, SEED_KEY, seed), incarnation_to_put(incarnation)]
+    changes = [Put(SELF_TABLE, SEED_KEY, seed), incarnation_store_write(incarnation)]
     if SEED_KEY in rows:
         evidence = rows.get(EVIDENCE_KEY, b"").decode(errors="replace")
     elif evidence:
@@ -156,7 +156,7 @@ async def load_local_peer_state(store: Store, database: Path | None = None, evid
     return LocalPeerState(identity, incarnation, targets, mesh_tables, was_copied, inter_cluster_mesh_tables, evidence)
 
 
-def incarnation_to_put(incarnation: int) -> Put:
+def incarnation_store_write(incarnation: int) -> Put:
     """Return the state file write that stores the incarnation number (the count of router starts)."""
     return Put(SELF_TABLE, INCARNATION_KEY, incarnation.to_bytes(INCARNATION_BYTES))
 

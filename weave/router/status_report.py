@@ -28,7 +28,7 @@ def status_report(router: "RouterFeatures", name_rows: DnsRecordRowCache) -> Rep
             router.mesh,
             router.link_manager,
             name=router.local_peer,
-            uid=router.uid,
+            uid=router.mesh_instance_id,
             mtu=mtu,
             refused=router.component_registry.rejected_message_counts(),
             warnings=router.component_registry.warnings(),
@@ -43,7 +43,7 @@ def status_report(router: "RouterFeatures", name_rows: DnsRecordRowCache) -> Rep
         ),
         "Endpoints": router.all_endpoints(),
         "Links": report.link_reports(
-            router.link_manager.links_for_status(),
+            router.link_manager.links_with_direct_routing_state(),
             router.sleeve.statuses,
             tunnels,
             mtu,
@@ -62,5 +62,5 @@ def status_report(router: "RouterFeatures", name_rows: DnsRecordRowCache) -> Rep
         "Egress": router.egress.reports(),
         "Drained": router.vips.controller.drained_hosts(),
         "Revoked": [] if router.revocation_controller is None else router.revocation_controller.revoked_peer_names,
-        "Clusters": router.clusters.reports(),
+        "Clusters": router.clusters.cluster_reports(),
     }

@@ -85,19 +85,19 @@ class BpfMap:
 
     def get(self, key: bytes) -> bytes:
         """Return the value of an existing element."""
-        self._element_syscall(_MAP_LOOKUP, key, ctypes.addressof(self._value_buffer))
+        self._map_element_syscall(_MAP_LOOKUP, key, ctypes.addressof(self._value_buffer))
         return self._value_buffer.raw
 
     def put(self, key: bytes, value: bytes) -> None:
         """Add or replace a map element. A value shorter than the map's value size is padded with zeros."""
         self._value_buffer.raw = value.ljust(len(self._value_buffer), b"\0")
-        self._element_syscall(_MAP_UPDATE, key, ctypes.addressof(self._value_buffer))
+        self._map_element_syscall(_MAP_UPDATE, key, ctypes.addressof(self._value_buffer))
 
     def delete(self, key: bytes) -> None:
         """Delete an existing element."""
-        self._element_syscall(_MAP_DELETE, key, 0)
+        self._map_element_syscall(_MAP_DELETE, key, 0)
 
-    def _element_syscall(self, command: int, key: bytes, value_address: int) -> None:
+    def _map_element_syscall(self, command: int, key: bytes, value_address: int) -> None:
         self._key_buffer.raw = key
         _bpf_syscall(command, pack("=I4xQQ", self.descriptor, ctypes.addressof(self._key_buffer), value_address))
 
@@ -106,7 +106,7 @@ class RingBufferReader:
     """Reads the records that programs write to a ring buffer with `bpf_ringbuf_output`."""
 
     def __init__(self, ring: BpfMap, size: int) -> None:
-        self._size = size
+        self._ring_size_bytes = size
         self._consumer_page = mmap.mmap(ring.descriptor, mmap.PAGESIZE)
         # The kernel maps the data twice in a row, so no record wraps around.
         self._producer_pages = mmap.mmap(
@@ -128,7 +128,7 @@ class RingBufferReader:
             position = consumer[0]
             end = producer[0]
             while position < end:
-                start = mmap.PAGESIZE + position % self._size + _RECORD.size
+                start = mmap.PAGESIZE + position % self._ring_size_bytes + _RECORD.size
                 (length,) = _RECORD.unpack_from(self._producer_pages, start - _RECORD.size)
                 if length & _IS_BUSY:
                     break

@@ -41,7 +41,7 @@ def defer_unused_modules() -> None:
         defer_import(name)
 
 
-def defer_system_openssl() -> None:
+def defer_openssl_imports() -> None:
     """Save 4 MiB in a process that rarely uses TLS. `cryptography` has its own copy of OpenSSL.
 
     trio imports `ssl`, and `hashlib` imports `_hashlib`; both load the system's OpenSSL. Without `_hashlib`, `hashlib`

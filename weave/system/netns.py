@@ -21,14 +21,14 @@ def run_on_new_thread(job: Callable[[], T]) -> T:
     """Run a blocking job on a thread that ends after the job, and wait for the result."""
     results: list[outcome.Value[T] | outcome.Error] = []
     thread = threading.Thread(target=lambda: results.append(outcome.capture(job)), name="namespace job", daemon=True)
-    with translate_thread_start_error():
+    with raise_on_thread_limit():
         thread.start()
     thread.join()
     return results[0].unwrap()
 
 
 @contextmanager
-def translate_thread_start_error() -> Iterator[None]:
+def raise_on_thread_limit() -> Iterator[None]:
     """Raise `OutOfResources` if the block cannot start a thread."""
     try:
         yield

@@ -47,7 +47,7 @@ async def ping_watchdog() -> None:
         await trio.sleep(interval)
 
 
-async def is_being_stopped() -> bool:
+async def is_unit_stopping_without_restart() -> bool:
     """Return whether systemd is stopping this service for good: at `systemctl stop`, or at a shutdown of the host.
 
     SIGTERM is the same for `systemctl restart`; only the type of systemd's job differs.

@@ -9,7 +9,7 @@ from ipaddress import ip_address
 
 import trio
 
-from weave.npc.kernel.enforcer import Enforcer, EnforcerOptions, enable_bridge_netfilter
+from weave.npc.kernel.enforcer import RulesetEnforcer, RulesetEnforcerOptions, enable_bridge_netfilter
 from weave.npc.kernel.netlink import PolicyNetlink
 from weave.npc.policy.model import NamespacedName
 from weave.npc.ruleset.compiler import LocalPods, RulesetCompiler
@@ -20,7 +20,7 @@ async def main() -> None:
     enable_bridge_netfilter()
     store, compiler = PolicyStore(), RulesetCompiler()
     with PolicyNetlink() as kernel:
-        enforcer = Enforcer(EnforcerOptions(), kernel)
+        enforcer = RulesetEnforcer(RulesetEnforcerOptions(), kernel)
         async for line in trio.wrap_file(sys.stdin):
             asked = json.loads(line)
             reported = {read_object_key(manifest): manifest for manifest in asked["manifests"]}

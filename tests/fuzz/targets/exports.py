@@ -27,7 +27,7 @@ def target(data: bytes) -> None:
     service = state.merge_exports(KEY, {PEER: export}, HOSTS)
     assert service is not None
     state.build_import_pools(service, [ADDRESS], HOSTS)
-    ClusterZone("clusterset.local", (), is_clusterset=True).put(
+    ClusterZone("clusterset.local", (), is_clusterset=True).set_service_records(
         KEY, state.build_clusterset_dns_data(KEY, service, [ADDRESS], HOSTS)
     )
 

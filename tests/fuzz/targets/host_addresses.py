@@ -17,7 +17,7 @@ def target(data: bytes) -> None:
     with suppress(WireError):
         directory = HostDirectory({})
         peer = PeerView(NAME, "h1", 1, "", False, True, 1, 3, 3, (), (), {FEATURE: unpack(data)}, ())
-        [row] = directory.update([peer])
+        [row] = directory.merge_peer_records([peer])
         assert isinstance(row, Put)
         assert decode_host(row.value) == directory.hosts[NAME]
 

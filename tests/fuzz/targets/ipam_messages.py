@@ -15,9 +15,9 @@ from weave.ipam.core import IpamCore
 from weave.ipam.encoding import entries, messages
 from weave.ipam.encoding.codec import encode_initial_allocation, encode_vote
 from weave.ipam.encoding.messages import (
-    HandoverMessage,
-    RingViewRequest,
-    RingViewResponse,
+    PeerRangesRequest,
+    PeerRangesResponse,
+    RangeHandoverMessage,
     SpaceDenial,
     SpaceDenialReason,
     SpaceGrant,
@@ -91,11 +91,11 @@ def _seeds() -> list[bytes]:
         SpaceRequest(7, base + 1, base + 9),
         SpaceGrant(8, (local,)),
         SpaceDenial(9, SpaceDenialReason.IN_USE, "c1", (remote,)),
-        RingViewRequest(10, OTHER),
-        RingViewResponse(11, (local, remote)),
-        HandoverMessage(12, (local,)),
-        SpaceRequest(13, base + 3, base + 5, is_reclaim=True),
-        RingViewResponse(14, (remote,), ((base, base + 2),)),
+        PeerRangesRequest(10, OTHER),
+        PeerRangesResponse(11, (local, remote)),
+        RangeHandoverMessage(12, (local,)),
+        SpaceRequest(13, base + 3, base + 5, is_used_by_sender=True),
+        PeerRangesResponse(14, (remote,), ((base, base + 2),)),
     ]
     published = [(keys.range_key(each.block), entries.encode_range(RING, each)) for each in (remote, local)]
     published += [

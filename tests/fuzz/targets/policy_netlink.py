@@ -10,7 +10,7 @@ from weave.errors import RemoteError
 from weave.netlink.codec import MalformedNetlink, Message, attribute, encode_message, split_datagram
 from weave.netlink.nftables import (
     NFPROTO_BRIDGE,
-    Element,
+    NftSetElement,
     changed_table_name,
     element_transaction,
     read_table_fingerprint,
@@ -55,7 +55,7 @@ def read_json(body: bytes) -> None:
 _BATCH = b"".join(
     encode_message(message, number)
     for number, message in enumerate(
-        element_transaction([], [Element(NFPROTO_BRIDGE, "weave-npc", "admitted4", bytes([10, 32, 0, 1]))])
+        element_transaction([], [NftSetElement(NFPROTO_BRIDGE, "weave-npc", "admitted4", bytes([10, 32, 0, 1]))])
     )
 )
 _PACKET = bytes.fromhex("4500003c00004000400600000a2000010a200002c3500050")

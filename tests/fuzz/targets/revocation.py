@@ -1,11 +1,11 @@
 """A revocation record from a neighbour or from the state file. Allowed: a record that survives storage, `WireError`."""
 
-from weave.features.revocation.record import RevocationRecord, Secret
+from weave.features.revocation.record import PasswordAndPsk, RevocationRecord
 from weave.features.revocation.state import Keyring
 from weave.names import PeerName
 from weave.wire import WireError
 
-KEYRING = Keyring((Secret("old", b"o" * 32),))
+KEYRING = Keyring((PasswordAndPsk("old", b"o" * 32),))
 
 
 def target(data: bytes) -> None:
@@ -19,5 +19,5 @@ def target(data: bytes) -> None:
 
 
 SEEDS: list[bytes] = [
-    KEYRING.revoke([PeerName("02:00:00:00:00:01")], [b"a", b"b"], Secret("new", b"n" * 32), bytes(16)).encode()
+    KEYRING.revoke([PeerName("02:00:00:00:00:01")], [b"a", b"b"], PasswordAndPsk("new", b"n" * 32), bytes(16)).encode()
 ]

@@ -23,7 +23,7 @@ from weave.net.sleeve.effects import SendDatagram
 from weave.net.sleeve.limits import MAX_PARTIAL, MAX_PARTIAL_BYTES
 from weave.net.sleeve.model import PeerConfig, PeerStatus
 from weave.net.sleeve.path_quality import PathQuality
-from weave.net.sleeve.protocol.handshake import initiate
+from weave.net.sleeve.protocol.handshake import initiate_handshake
 from weave.net.sleeve.protocol.keys import compute_auth_tag, derive_auth_tag_key
 from weave.net.sleeve.protocol.reassembly import BatchReassembler
 from weave.net.sleeve.protocol.replay import ReplayWindow
@@ -64,8 +64,8 @@ def _datagram(data: bytes) -> None:
         body = data[: -2 * TAG_BYTES]
         data = body + compute_auth_tag(derive_auth_tag_key(PSK, Key(OWN.public)), body) + data[-TAG_BYTES:]
     core.handle_datagram(data, ADDRESS, 1.0)
-    assert core.relay_router.handle_relayed(data, ADDRESS) is None, "no peer is authenticated yet"
-    answers = [effect.datagram for effect in core.effects if isinstance(effect, SendDatagram)]
+    assert core.relay_router.unwrap_or_forward_datagram(data, ADDRESS) is None, "no peer is authenticated yet"
+    answers = [effect.datagram for effect in core.pending_effects if isinstance(effect, SendDatagram)]
     assert sum(map(len, answers)) <= len(data)
     assert len(core.receive_states) <= 1
 
@@ -95,7 +95,7 @@ def _fragments(data: bytes) -> None:
         unit = reassembly.add(counter, total, index, bytes(length), 0.0)
         assert unit is None or len(unit) <= total * 255
         assert len(reassembly.partial_batches) <= MAX_PARTIAL
-        assert sum(partial.length for partial in reassembly.partial_batches.values()) <= MAX_PARTIAL_BYTES
+        assert sum(partial.received_bytes for partial in reassembly.partial_batches.values()) <= MAX_PARTIAL_BYTES
 
 
 def _seeds() -> list[bytes]:
@@ -103,7 +103,7 @@ def _seeds() -> list[bytes]:
     status = PeerStatus(
         "h2", True, ADDRESS, 0.001, 0.5, 1472, 10, 20, "h3", PathQuality(0.5, None), PathQuality(0.0, 0.001)
     )
-    begun = initiate(OTHER, Key(OWN.public), PSK, local_index=7, ephemeral=b"e" * 32, cookie=None, now=0.0)
+    begun = initiate_handshake(OTHER, Key(OWN.public), PSK, local_index=7, ephemeral=b"e" * 32, cookie=None, now=0.0)
     controls = [
         Probe(1472, 3, 9),
         Probe(0, 3, 9, is_quality_probe=True),

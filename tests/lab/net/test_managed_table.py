@@ -10,7 +10,7 @@ import trio
 from tests.lab.net.hosts import LAB, Place, eventually, underlay
 from weave.errors import EnvironmentFailure
 from weave.net.host.namespace import run_in_netns
-from weave.netlink.nftables import NFPROTO_INET, Element, element_transaction
+from weave.netlink.nftables import NFPROTO_INET, NftSetElement, element_transaction
 from weave.nft.hooks import TableName
 from weave.nft.kernel import Nftables
 from weave.nft.managed import ManagedTable
@@ -86,7 +86,7 @@ async def test_own_changes_start_no_repair_even_if_they_overflow_the_socket(
     await owner.managed.apply()
     owner.ports.add("10.2.0.1")
     owner.managed.update_elements(
-        element_transaction([], [Element(NFPROTO_INET, "test", "ports", bytes([10, 2, 0, 1]))])
+        element_transaction([], [NftSetElement(NFPROTO_INET, "test", "ports", bytes([10, 2, 0, 1]))])
     )
     await trio.sleep(0.5)
     await owner.managed.apply(verify=True)

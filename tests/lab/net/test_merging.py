@@ -32,7 +32,7 @@ def place() -> Iterator[Place]:
 
 def device(place: Place) -> int:
     """Make a TAP device with the addresses and the MAC that the frames are for."""
-    descriptor, takes_large_udp = run_in_netns(place.descriptor, lambda: tap.attach("tap0"))
+    descriptor, takes_large_udp = run_in_netns(place.descriptor, lambda: tap.attach_tap("tap0"))
     if not takes_large_udp:
         os.close(descriptor)
         pytest.skip("this kernel takes no large UDP frames; the sleeve writes none to it")

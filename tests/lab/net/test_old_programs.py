@@ -16,7 +16,7 @@ from weave.cni.netavark import PortMapping
 from weave.controllers.networks.isolation_ruleset import HostIsolationConfig, isolation_tables
 from weave.features.balancing.pools import BackendAddress, Frontend, Pool
 from weave.features.balancing.ruleset import build_table
-from weave.features.balancing.slots import assign_slots
+from weave.features.balancing.slots import assign_hash_slots
 from weave.features.egress.ruleset import EgressBridge, EgressTableContents, egress_tables
 from weave.features.egress.state import SourceRoute
 from weave.features.flows.ruleset import build_flow_counter_table
@@ -56,7 +56,7 @@ pytestmark = LAB
 V4, V6 = ip_network("10.32.0.0/12"), ip_network("fd00:32::/64")
 FIRST, SECOND, SIX = (ip_address(text) for text in ("10.32.0.1", "10.32.0.2", "fd00:32::1"))
 SERVICES = (
-    RequiredInboundPort("udp", 53, is_inbound_from_containers=True),
+    RequiredInboundPort("udp", 53, is_used_by_containers=True),
     RequiredInboundPort("tcp", 6783),
     RequiredInboundPort("esp"),
 )
@@ -91,7 +91,7 @@ TABLES = [
         "weave",
     ),
     *(
-        build_table(name, {frontend: assign_slots(pool) for frontend, pool in POOLS.items()})
+        build_table(name, {frontend: assign_hash_slots(pool) for frontend, pool in POOLS.items()})
         for name in (hooks.SERVICES, hooks.INBOUND, hooks.VIP_DNAT)
     ),
     *return_path_tables(ReturnPathConfig(MEMBERS, [FIRST, SIX], [V4, V6], "weave", MAC, frozenset({MAC}))),

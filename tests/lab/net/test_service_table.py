@@ -17,7 +17,7 @@ from weave.features.balancing.frontend_table import FrontendTable
 from weave.features.balancing.host_table import read_frontends
 from weave.features.balancing.pools import BackendAddress, Frontend, Pool
 from weave.features.balancing.ruleset import Assignments
-from weave.features.balancing.slots import SlotAssignment, assign_slots
+from weave.features.balancing.slots import HashSlotAssignment, assign_hash_slots
 from weave.features.services.namespaces import ServiceClient
 from weave.features.services.tables import ContainerServiceTables, load_services_table
 from weave.net.host.namespace import new_namespace, run_in_netns
@@ -30,16 +30,16 @@ WEBS = [parse_address(f"10.32.1.{number}") for number in range(1, 101)]
 WEB6 = parse_address("fd00::1")
 
 
-def slots(count: int, port: int = 8080, **options: object) -> SlotAssignment:
-    return assign_slots(Pool(tuple(BackendAddress(web, port) for web in WEBS[:count]), **options))
+def slots(count: int, port: int = 8080, **options: object) -> HashSlotAssignment:
+    return assign_hash_slots(Pool(tuple(BackendAddress(web, port) for web in WEBS[:count]), **options))
 
 
 FULL = {
     Frontend(V4, "tcp", 80): slots(100),
     Frontend(V4, "udp", 53): slots(1, 5353),
-    Frontend(V4, "tcp", 81): assign_slots(Pool((BackendAddress(WEBS[0], 1), BackendAddress(WEBS[1], 2)))),
+    Frontend(V4, "tcp", 81): assign_hash_slots(Pool((BackendAddress(WEBS[0], 1), BackendAddress(WEBS[1], 2)))),
     Frontend(V4, "udp", 10000, 20000): slots(2, 10000),
-    Frontend(V6, "tcp", 80): assign_slots(Pool((BackendAddress(WEB6, 8080),))),
+    Frontend(V6, "tcp", 80): assign_hash_slots(Pool((BackendAddress(WEB6, 8080),))),
 }
 
 
@@ -89,9 +89,9 @@ def test_a_table_is_read_as_it_was_written(place: Namespace, by_netlink: bool) -
 
 
 def test_a_service_without_backends_is_read_by_its_address_and_can_be_removed(place: Namespace) -> None:
-    trio.run(load_services_table, place.descriptor, {Frontend(V4, "tcp", 80): SlotAssignment()})
+    trio.run(load_services_table, place.descriptor, {Frontend(V4, "tcp", 80): HashSlotAssignment()})
     content = FrontendTable(SERVICES, place.read())
-    assert content.frontends == {Frontend(V4, "tcp", 0): SlotAssignment()}
+    assert content.frontends == {Frontend(V4, "tcp", 0): HashSlotAssignment()}
     place.send(content.apply(content.changes_to_replace_all({})))
     assert place.read() == {}
 
@@ -157,7 +157,7 @@ async def test_a_table_that_a_container_has_flushed_is_restored(place: Namespace
     client, tables = ServiceClient("", "", "", (), place.path), ContainerServiceTables()
     content = {Frontend(V4, "tcp", 80): slots(2)}
     await tables.track_clients([client], is_complete=True)
-    await tables.apply({client: content})
+    await tables.apply_frontend_changes({client: content})
     await tables.reload_damaged_tables()
     place.run("nft", "flush", "ruleset")
     await tables.reload_damaged_tables()

@@ -16,7 +16,7 @@ from weave.npc.http.proxy import HttpProxy
 
 subprocess.run(["ip", "link", "add", "weave", "type", "bridge"], check=True)
 proxy = HttpProxy(pathlib.Path(sys.argv[1]), "weave", print, print)
-proxy._write_files()
+proxy._write_config_and_maps()
 pid = trio.run(start_proxy, "weave", "02:00:00:00:01:01", 1500, "02:00:00:00:01:02", proxy.directory).pid
 wait_for(lambda: trio.run(proxy._runtime_client.read_pid), bool, "haproxy does not start", 60)
 print(os.listdir(f"/proc/{pid}/root"), pathlib.Path(f"/proc/{pid}/status").read_text())

@@ -303,14 +303,14 @@ class FakeLoadBalancers:
 
 
 class FakePods:
-    """Implements `weave.api.control.PodInterfacesApi`."""
+    """Implements `weave.api.control.PodNetworkSelectionsApi`."""
 
     def __init__(self) -> None:
         self.told: dict[str, Any] = {}
         self.is_used = False
         self.is_complete = False
 
-    async def update(self, data: bytes) -> bool:
+    async def apply_agent_update(self, data: bytes) -> bool:
         message = json.loads(data)
         if message.get("begins"):
             self.told.clear()
@@ -325,13 +325,13 @@ class FakePods:
 class FakeNetworks:
     """One Docker network."""
 
-    def reports(self) -> list[NetworkReport]:
+    def network_reports(self) -> list[NetworkReport]:
         return [{"Name": "shop_default", "Subnets": ["10.40.1.0/24"], "Scope": "global", "Hosts": ["h1", "h2"]}]
 
 
 @dataclass
 class FakeRevocations:
-    passwords: tuple[str, ...] = ("staple",)
+    accepted_passwords: tuple[str, ...] = ("staple",)
     confirms: bool = True
     offline: tuple[str, ...] = ()
     calls: list[object] = field(default_factory=list)
@@ -384,7 +384,7 @@ class FakeControl:
     invitations: InvitationStore = field(default_factory=InvitationStore)
     clusters: SimpleNamespace = field(
         default_factory=lambda: SimpleNamespace(
-            controller=None, service_exports=None, name_controller=FakeClusterName()
+            controller=None, service_export_controller=None, cluster_name_controller=FakeClusterName()
         )
     )
     drain: FakeDrain = field(default_factory=FakeDrain)
@@ -423,7 +423,7 @@ class FakeControl:
             raise NotFound(f"{source} is nothing on this network")
         return a_trace(source, destination, "ok" if destination == "c2" else "broken")
 
-    async def policies_selecting(self, address: str) -> Sequence[object] | None:
+    async def policies_selecting_ip(self, address: str) -> Sequence[object] | None:
         return [{"policy": "default/db", "direction": "ingress"}]
 
     async def check(
@@ -468,7 +468,7 @@ class FakeControl:
         known = self.the_report["Router"]["Targets"]
         self.the_report["Router"]["Targets"] = [target for target in known if target not in targets]
 
-    def invite(self) -> Invitation:
+    def create_invitation(self) -> Invitation:
         return Invitation(
             "a" * 32, "192.0.2.1", 600, has_password=self.the_report["Router"]["Encryption"], id="5f2c9a01"
         )
@@ -568,12 +568,12 @@ class FakeControl:
     def local_cluster(self) -> LocalClusterReport | None:
         return None
 
-    async def wait_for_joined_endpoints_change(self, after: int | None) -> int:
+    async def wait_for_joined_cluster_endpoints(self, after: int | None) -> int:
         if after == 3:
             await trio.sleep_forever()
         return 3
 
-    def joined_endpoints(self) -> Sequence[JoinedClusterEndpointReport]:
+    def joined_cluster_endpoints(self) -> Sequence[JoinedClusterEndpointReport]:
         return []
 
     async def expose(
@@ -585,7 +585,7 @@ class FakeControl:
             self.names += [(EXPOSE, fqdn, item.ip) for item in done]
         return done
 
-    async def hide(self, requests: Sequence[AddressRequest]) -> Sequence[IPInterface]:
+    async def unexpose(self, requests: Sequence[AddressRequest]) -> Sequence[IPInterface]:
         return self.held.pop(EXPOSE, [])
 
     async def _fulfil(self, ident: str, request: AddressRequest) -> IPInterface:
@@ -610,7 +610,7 @@ class FakeControl:
             if any(want is not None and want != have for want, have in zip(wanted, row, strict=True))
         ]
 
-    async def update(self, data: bytes) -> None:
+    async def apply_service_changes(self, data: bytes) -> None:
         self.service_updates.append(data)
 
     def resolve(self, name: str) -> Sequence[IPAddress]:

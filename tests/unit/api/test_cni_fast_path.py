@@ -10,7 +10,7 @@ import trio.testing
 
 from tests.unit.api.fake import FakeControl
 from tests.unit.api.harness import running_server
-from weave.api.server.cni_fast_path import MAX_BODY, serve_fast_path
+from weave.api.server.cni_fast_path import MAX_BODY, serve_cni_request
 
 HEAD = b"POST /cni/weave-net HTTP/1.0\r\nHost: weave\r\nContent-Length: %d\r\n\r\n"
 BODY = b"CNI_COMMAND=ADD\0\0{}"
@@ -108,7 +108,7 @@ def test_what_fails_because_the_router_ends_has_no_answer(status: int, is_ending
 
     async def main() -> tuple[int | None, bytes]:
         client, server = trio.testing.memory_stream_pair()
-        code = await serve_fast_path(
+        code = await serve_cni_request(
             server,
             HEAD % len(BODY) + BODY,
             answer,  # type: ignore[arg-type]

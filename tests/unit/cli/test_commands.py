@@ -14,7 +14,7 @@ from weave import __version__
 from weave.addresses import parse_ip_interface
 from weave.api.control import ContainerAttachment
 from weave.cli.app import COMMANDS, LazyGroup, weave
-from weave.cli.tables import Screen
+from weave.cli.tables import Terminal
 
 PRINTED = [
     (["status"], f"\n{OVERVIEW}\n"),
@@ -435,7 +435,7 @@ def test_help_and_version_have_the_conventional_spellings(run: Run) -> None:
 
 
 def test_on_a_terminal_the_columns_have_headings(busy: FakeControl, run: Run) -> None:
-    with patch("weave.cli.status.commands.detect_terminal", return_value=Screen(80)):
+    with patch("weave.cli.status.commands.detect_terminal", return_value=Terminal(80)):
         assert run("ps").stdout.splitlines()[:2] == [
             "CONTAINER     INTERFACE  MAC                ADDRESSES",
             "weave:expose  weave      7a:00:00:00:00:01  10.32.0.1/12",

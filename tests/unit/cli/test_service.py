@@ -6,7 +6,7 @@ import pytest
 
 from tests.unit.api.fake import FakeControl
 from tests.unit.cli.conftest import Run
-from weave.cli.tables import Screen
+from weave.cli.tables import Terminal
 
 
 def test_a_service_is_added_listed_and_removed(router: FakeControl, run: Run) -> None:
@@ -53,7 +53,7 @@ def test_only_a_terminal_gets_the_standard_terms(
         }
     ]
     assert {"OUTSIDE", "holds"} <= set(run("service", "ls").stdout.split())
-    monkeypatch.setattr("weave.cli.service.detect_terminal", Screen)
+    monkeypatch.setattr("weave.cli.service.detect_terminal", Terminal)
     lines = run("service", "ls").stdout.splitlines()
     assert "options of shop: --sticky" in lines
     assert lines[-4:] == [

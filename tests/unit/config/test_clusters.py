@@ -8,7 +8,7 @@ from weave.config.clusters import refuse_host_ip_in_network_range
 from weave.config.settings import parse_settings
 from weave.errors import LocalError
 from weave.mesh.invitations import JoinSettings
-from weave.net.firewall.ruleset import masqueraded_subnets, nat_table
+from weave.net.firewall.ruleset import nat_table, parse_masqueraded_subnets
 from weave.router.invitation import network_wide_options
 
 NAMED = "--cluster-name west --network-range 10.32.0.0/11"
@@ -31,7 +31,7 @@ def test_a_family_without_a_network_range_stays_in_the_cluster() -> None:
 
 def test_an_invited_host_gets_the_options_of_its_cluster() -> None:
     settings = parse_settings(f"{NAMED} --cluster-peer hub.example --cluster-peer [2001:db8::1]:7000".split(), {})
-    options = JoinSettings.decode(JoinSettings("", (), network_wide_options(settings)).encode()).options
+    options = JoinSettings.decode(JoinSettings("", (), network_wide_options(settings)).encode()).shared_options
     assert parse_settings([f"{name}={value}" for name, value in options.items()], {}) == settings
 
 
@@ -67,7 +67,7 @@ def test_other_clusters_are_exempt_from_masquerading() -> None:
     assert table is not None
     [chain] = table.chains
     assert chain.rules[0].startswith('oifname "weave" ip saddr 10.32.0.0/11 ip saddr != 10.32.0.0/13 accept')
-    assert masqueraded_subnets(rule.split('"')[-2] for rule in chain.rules) == {own}
+    assert parse_masqueraded_subnets(rule.split('"')[-2] for rule in chain.rules) == {own}
 
 
 def test_kube_proxy_cannot_masquerade_packets_to_other_clusters() -> None:

@@ -3,16 +3,16 @@
 import trio
 import trio.testing
 
-from weave.controllers.change_counter import ChangeCounter
+from weave.controllers.change_counter import GenerationCounter
 
 
-async def _watch(generations: ChangeCounter, after: int | None, seen: list[int]) -> None:
+async def _watch(generations: GenerationCounter, after: int | None, seen: list[int]) -> None:
     seen.append(await generations.wait_for_change(after))
 
 
 def test_a_watch_returns_immediately_for_a_stale_generation_and_otherwise_on_change() -> None:
     async def scenario() -> list[int]:
-        generations, seen = ChangeCounter(5), list[int]()
+        generations, seen = GenerationCounter(5), list[int]()
         seen.append(await generations.wait_for_change(None))
         seen.append(await generations.wait_for_change(4))
         async with trio.open_nursery() as nursery:

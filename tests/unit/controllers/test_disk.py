@@ -10,7 +10,7 @@ from trio.testing import MockClock
 from store import MemoryStore
 from store.advice import DatabaseFile
 from store.changes import Change, Put
-from weave.controllers.disk import MAX_BACKOFF_S, BackgroundWriter, WriteErrorTrackingStore
+from weave.controllers.disk import MAX_BACKOFF_S, BackgroundStoreWriter, WriteErrorTrackingStore
 from weave.errors import CannotStore, DiskFull
 from weave.router import reserve
 
@@ -62,7 +62,7 @@ def test_each_start_takes_a_part_of_the_reserve(tmp_path: Path) -> None:
 
 async def test_background_writes_are_stored_when_disk_space_is_available(autojump_clock: MockClock) -> None:
     store = FullStore()
-    persister = BackgroundWriter(WriteErrorTrackingStore(store))
+    persister = BackgroundStoreWriter(WriteErrorTrackingStore(store))
     async with trio.open_nursery() as nursery:
         nursery.start_soon(persister.reconciler.run)
         persister.enqueue([ROW])

@@ -69,23 +69,23 @@ async def test_each_request_gets_its_response(wire: Wire, autojump_clock: MockCl
 
 async def test_a_failed_request_does_not_crash_the_router(wire: Wire, autojump_clock: MockClock) -> None:
     assert await call(wire, {"n": 0}, {"n": "x"}, {"n": 5}) == [None, None, 20]
-    assert wire.ends[H2].rejection_counts == {"failed test": 1, "malformed test": 1}
+    assert wire.ends[H2].dropped_message_counts == {"failed test": 1, "malformed test": 1}
 
 
 def test_a_message_without_meaning_is_counted(wire: Wire) -> None:
     wire.ends[H1].receive_message(H2, b"nonsense")
-    assert wire.ends[H1].rejection_counts == {"malformed test": 1}
+    assert wire.ends[H1].dropped_message_counts == {"malformed test": 1}
 
 
 def test_pending_requests_are_bounded(wire: Wire) -> None:
     for _ in range(MAX_QUEUED + 2):
         wire.ends[H1].receive_message(H2, pack({"q": 1}))
-    assert wire.ends[H1].rejection_counts == {"too many questions of kind test": 2}
+    assert wire.ends[H1].dropped_message_counts == {"too many questions of kind test": 2}
 
 
 def test_an_unsolicited_response_is_dropped(wire: Wire) -> None:
     wire.ends[H1].receive_message(H2, pack({"a": 1}))
-    assert not wire.ends[H1].rejection_counts
+    assert not wire.ends[H1].dropped_message_counts
 
 
 HOSTS = {name: PeerName(f"02:00:00:00:00:0{number}") for number, name in enumerate(("good", "odd", "hurried", "mute"))}

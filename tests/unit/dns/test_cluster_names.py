@@ -19,7 +19,7 @@ def cluster_responder() -> Responder:
     record_store = small_catalogue()
     record_store.cluster = ClusterZone("cluster.local", [ip_network("10.32.0.0/12")])
     for document in (*DOCUMENTS, INSIDE):
-        record_store.cluster.put(str(document["name"]), parse_service(document))
+        record_store.cluster.set_service_records(str(document["name"]), parse_service(document))
     record_store.kubernetes_services_changed()
     return Responder(record_store, clients=RANGES)
 
@@ -52,7 +52,7 @@ def test_a_deleted_service_is_not_answered_from_a_cached_reply() -> None:
     responder = cluster_responder()
     assert records(ask(responder, "kubernetes.default.svc.cluster.local"))
     assert responder._record_store.cluster is not None
-    responder._record_store.cluster.put("kubernetes", None)
+    responder._record_store.cluster.set_service_records("kubernetes", None)
     responder._record_store.kubernetes_services_changed()
     assert rcode(ask(responder, "kubernetes.default.svc.cluster.local")) == "NXDOMAIN"
 
@@ -66,7 +66,7 @@ def aliases(responder: Responder, **targets: str) -> Responder:
     """Add services of type ExternalName."""
     assert responder._record_store.cluster is not None
     for name, target in targets.items():
-        responder._record_store.cluster.put(
+        responder._record_store.cluster.set_service_records(
             name, parse_service({"namespace": "default", "name": name, "external_name": target})
         )
     responder._record_store.kubernetes_services_changed()

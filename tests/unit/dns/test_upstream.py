@@ -305,7 +305,7 @@ async def test_a_lack_of_descriptors_is_not_a_failure_of_the_servers(tmp_path: P
             await upstream._reload_resolv_conf()
             await upstream.resolve(parse_query(make_query("example.com.").to_wire()), 512)
         assert upstream.servers == (UPSTREAMS[0],)
-        assert (upstream.upstream_counters["upstream_overload"], upstream.upstream_counters["upstream_errors"]) == (
-            2,
-            0,
-        )
+        assert (
+            upstream.query_counts_by_metric["upstream_overload"],
+            upstream.query_counts_by_metric["upstream_errors"],
+        ) == (2, 0)

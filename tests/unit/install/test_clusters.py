@@ -13,8 +13,8 @@ from weave.errors import LocalError
 from weave.install import clusters, joining
 from weave.mesh.handshake.reasons import RefusalReason
 
-REQUEST = clusters.JoinRequest(Cluster("east", (ip_network("10.40.0.0/16"),)), ("192.0.2.1",))
-NETWORK: Any = SimpleNamespace(password="", options={})
+REQUEST = clusters.ClusterJoinRequest(Cluster("east", (ip_network("10.40.0.0/16"),)), ("192.0.2.1",))
+NETWORK: Any = SimpleNamespace(password="", shared_options={})
 REPORT: Any = {"Clusters": [{"Name": "east"}], "IPAM": {"Range": "10.40.0.0/16"}, "IPAM6": None}
 
 
@@ -55,7 +55,7 @@ def test_a_new_site_keeps_its_token_if_no_range_is_offered(
 ) -> None:
     monkeypatch.setattr(joining, "fetch_hello", lambda *_: SimpleNamespace(features=features))
     with pytest.raises(LocalError, match=message):
-        clusters.redeem_invitation(replace(REQUEST, uses_offered_range=True), "token", Mock())
+        clusters.redeem_invitation(replace(REQUEST, uses_inviter_offered_range=True), "token", Mock())
     fetch_settings.assert_not_called()
 
 

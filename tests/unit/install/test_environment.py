@@ -3,7 +3,14 @@
 import pytest
 
 from weave.errors import LocalError
-from weave.install.environment import OPTIONS, PEERS, add_peers, apply_join_settings, is_unedited, read_variable
+from weave.install.environment import (
+    OPTIONS,
+    PEERS,
+    add_peers,
+    apply_join_settings,
+    matches_options_template,
+    read_variable,
+)
 from weave.mesh.invitations import JoinSettings
 
 
@@ -50,6 +57,6 @@ def test_only_manual_changes_count_as_edits() -> None:
     joined = apply_join_settings(add_peers(template, ["h1"]), network)
     assert read_variable(joined, PEERS) == ["h1"]
     assert read_variable(joined, OPTIONS)[-1] == "--vxlan-port=7"
-    assert is_unedited(joined, template)
-    assert not is_unedited(joined.replace("--vxlan", "--mtu=1400 --vxlan"), template)
-    assert not is_unedited(joined + "COLOUR=red\n", template)
+    assert matches_options_template(joined, template)
+    assert not matches_options_template(joined.replace("--vxlan", "--mtu=1400 --vxlan"), template)
+    assert not matches_options_template(joined + "COLOUR=red\n", template)

@@ -48,7 +48,7 @@ async def test_a_wrong_or_an_old_token_gets_nothing():
         for service, token in ((fresh, OTHER), (old, TOKEN)):
             with pytest.raises(LocalError, match="does not accept this token"):
                 await _request_settings(address_of(service), token)
-        await until(lambda: fresh.handshake_failures["wrong_password"])
+        await until(lambda: fresh.handshake_failure_counts["wrong_password"])
         assert await _request_settings(address_of(fresh), TOKEN) == SETTINGS
 
 
@@ -91,13 +91,13 @@ def test_a_router_that_does_not_run_is_named():
 
 async def test_options_that_the_new_host_refuses_leave_the_token_valid():
     def refuse(preview: JoinSettings) -> None:
-        raise LocalError(f"cannot use {preview.options['--vxlan-port']}")
+        raise LocalError(f"cannot use {preview.shared_options['--vxlan-port']}")
 
     service = inviting()
     service.hello_features_hook.subscribe(lambda: {JOIN_PREVIEW: replace(SETTINGS, password="").encode()})
     async with running(service):
         with pytest.raises(LocalError, match=r"^cannot use 7000$"):
             await _request_settings(address_of(service), TOKEN, check=make_settings_validator(refuse))
-        await until(lambda: service.handshake_failures["join_cancelled"])
+        await until(lambda: service.handshake_failure_counts["join_cancelled"])
         assert not service.inbound_refusals
         assert await _request_settings(address_of(service), TOKEN) == SETTINGS

@@ -7,18 +7,18 @@ import pytest
 
 from weave.errors import LocalError
 from weave.install import files
-from weave.install.layout import Package, post_install_instructions, start_command
+from weave.install.layout import PackageLayout, post_install_instructions, start_command
 from weave.mesh.invitations import JoinSettings
 
 
 @pytest.fixture
-def package(tmp_path: Path) -> Package:
+def package(tmp_path: Path) -> PackageLayout:
     """A package in a virtual environment of pipx, with its man page."""
     home = tmp_path / "home" / "pipx" / "weave"
     for name in ("bin/weave", "share/man/man1/weave.1"):
         (home / name).parent.mkdir(parents=True)
         (home / name).touch()
-    return Package(home / "bin", home / "share")
+    return PackageLayout(home / "bin", home / "share")
 
 
 @pytest.fixture
@@ -31,7 +31,7 @@ def _files(root: Path) -> list[str]:
     return sorted(str(path.relative_to(root)) for path in root.rglob("*") if path.is_symlink() or path.is_file())
 
 
-def test_writes_a_service_for_the_place_where_weave_is_installed(package: Package, root: Path) -> None:
+def test_writes_a_service_for_the_place_where_weave_is_installed(package: PackageLayout, root: Path) -> None:
     lines = list(files.install(package, root, []))
     assert _files(root) == [
         "etc/systemd/system/weave-npc.service",
@@ -48,7 +48,7 @@ def test_writes_a_service_for_the_place_where_weave_is_installed(package: Packag
     assert len((root / "etc/weave/password").read_text().splitlines()[0]) >= 32
 
 
-def test_an_update_leaves_options_and_password_alone(package: Package, root: Path) -> None:
+def test_an_update_leaves_options_and_password_alone(package: PackageLayout, root: Path) -> None:
     list(files.install(package, root, []))
     password = (root / "etc/weave/password").read_text()
     (root / "etc/weave/weave.env").write_text("WEAVE_OPTIONS=--mtu=1400\n")
@@ -59,7 +59,7 @@ def test_an_update_leaves_options_and_password_alone(package: Package, root: Pat
     assert "ExecStart" in (root / "etc/systemd/system/weave.service").read_text()
 
 
-def test_naming_a_peer_takes_effect_at_any_time(package: Package, root: Path) -> None:
+def test_naming_a_peer_takes_effect_at_any_time(package: PackageLayout, root: Path) -> None:
     list(files.install(package, root, []))
     (root / "etc/weave/weave.env").chmod(0o640)
     for peers, output in ((["h2"], "WEAVE_PEERS=h2"), (["h2", "192.0.2.3"], "WEAVE_PEERS=h2 192.0.2.3")):
@@ -69,7 +69,9 @@ def test_naming_a_peer_takes_effect_at_any_time(package: Package, root: Path) ->
     assert (root / "etc/weave/weave.env").stat().st_mode & 0o777 == 0o640
 
 
-def test_options_that_cannot_be_changed_are_named_before_anything_is_written(package: Package, root: Path) -> None:
+def test_options_that_cannot_be_changed_are_named_before_anything_is_written(
+    package: PackageLayout, root: Path
+) -> None:
     (root / "etc/weave").mkdir(parents=True)
     (root / "etc/weave/weave.env").write_text("WEAVE_OPTIONS=\nWEAVE_PEERS=h1 \\\n  h2\n")
     with pytest.raises(LocalError, match=r"line 2 of /etc/weave/weave\.env"):
@@ -77,18 +79,18 @@ def test_options_that_cannot_be_changed_are_named_before_anything_is_written(pac
     assert _files(root) == ["etc/weave/weave.env"]
 
 
-def test_a_host_that_names_peers_gets_no_password_of_its_own(package: Package, root: Path) -> None:
+def test_a_host_that_names_peers_gets_no_password_of_its_own(package: PackageLayout, root: Path) -> None:
     list(files.install(package, root, ["h1"]))
     assert not (root / "etc/weave/password").exists()
-    assert files.lacks_password(root)
+    assert files.is_password_file_missing(root)
     list(files.install(package, root, []))  # it is the first one after all
-    assert not files.lacks_password(root)
+    assert not files.is_password_file_missing(root)
 
 
 NETWORK = JoinSettings("remote", ("192.0.2.2",), {"--ipalloc-range": "10.0.0.0/16"})
 
 
-def test_a_host_that_joins_has_the_password_and_the_options_of_the_network(package: Package, root: Path) -> None:
+def test_a_host_that_joins_has_the_password_and_the_options_of_the_network(package: PackageLayout, root: Path) -> None:
     list(files.install(package, root, []))
     options = root / "etc/weave/weave.env"
     options.write_text(options.read_text().replace("OPTIONS=", "OPTIONS=--ipalloc-range 10.9.0.0/16 --mtu=1400 ", 1))
@@ -104,15 +106,15 @@ def test_a_host_that_joins_has_the_password_and_the_options_of_the_network(packa
     ]
 
 
-def test_a_host_that_joins_an_open_network_uses_no_password(package: Package, root: Path) -> None:
+def test_a_host_that_joins_an_open_network_uses_no_password(package: PackageLayout, root: Path) -> None:
     list(files.install(package, root, ["h1"], JoinSettings("", (), {})))
     assert files.router_arguments(root) == ["h1"]
-    assert not files.lacks_password(root)
+    assert not files.is_password_file_missing(root)
 
 
 @pytest.mark.parametrize("network", [None, NETWORK])
 def test_undo_removes_everything_but_what_was_changed(
-    network: JoinSettings | None, package: Package, root: Path
+    network: JoinSettings | None, package: PackageLayout, root: Path
 ) -> None:
     list(files.install(package, root, ["h2"], network))
     (root / "var/lib/weave").mkdir(parents=True)
@@ -133,7 +135,7 @@ def test_undo_removes_everything_but_what_was_changed(
     assert _files(root) == ["etc/weave/password", "etc/weave/weave.env"]
 
 
-def test_a_foreign_file_is_not_replaced_by_a_link(package: Package, root: Path) -> None:
+def test_a_foreign_file_is_not_replaced_by_a_link(package: PackageLayout, root: Path) -> None:
     (root / "usr/local/bin").mkdir(parents=True)
     (root / "usr/local/bin/weave").write_text("Weave Net's script")
     assert "kept /usr/local/bin/weave, which weave did not create" in list(files.install(package, root, []))
@@ -141,7 +143,7 @@ def test_a_foreign_file_is_not_replaced_by_a_link(package: Package, root: Path) 
 
 
 def test_a_service_is_made_where_usr_is_read_only(
-    package: Package, root: Path, monkeypatch: pytest.MonkeyPatch
+    package: PackageLayout, root: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def refuse(path: Path, target: Path) -> None:
         raise OSError(errno.EROFS, "Read-only file system", str(path))
@@ -155,7 +157,7 @@ def test_a_service_is_made_where_usr_is_read_only(
 
 
 def test_a_package_of_the_distribution_brings_its_own_units(root: Path) -> None:
-    list(files.install(Package(Path("/usr/lib/weave/bin"), Path("/usr/lib/weave/share")), root, []))
+    list(files.install(PackageLayout(Path("/usr/lib/weave/bin"), Path("/usr/lib/weave/share")), root, []))
     assert _files(root) == ["etc/weave/password", "etc/weave/weave.env"]
 
 

@@ -6,7 +6,12 @@ from pathlib import Path
 import pytest
 
 from weave.errors import EnvironmentFailure
-from weave.install.requirements import check_architecture, check_kernel, check_selinux, check_sqlite
+from weave.install.requirements import (
+    check_architecture,
+    check_kernel_version,
+    check_selinux_allows_exec,
+    check_sqlite_version,
+)
 
 ROOT = Path(__file__).parents[3]
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]
@@ -18,9 +23,9 @@ def test_no_upper_bound_keeps_a_security_update_away() -> None:
 
 def test_an_outdated_host_gets_an_error_with_the_fix() -> None:
     with pytest.raises(EnvironmentFailure, match=r"has SQLite 3\.34\.1, and the state file needs 3\.37\.0.*; install"):
-        check_sqlite((3, 34, 1))
+        check_sqlite_version((3, 34, 1))
     with pytest.raises(EnvironmentFailure, match=r"runs Linux 4\.19\.0-27-amd64, and weave needs 5\.4.*; update"):
-        check_kernel("4.19.0-27-amd64")
+        check_kernel_version("4.19.0-27-amd64")
 
 
 @pytest.mark.parametrize(
@@ -34,12 +39,12 @@ def test_an_unsupported_architecture_is_refused(machine: str, bits: int) -> None
 @pytest.mark.parametrize("place", ["/root/.local/share/uv/tools/weave-network/bin/weave", "/home/me/venv/bin/weave"])
 def test_selinux_keeps_systemd_out_of_home_directories(place: str) -> None:
     elsewhere = Path("/opt/weave/bin/weave")
-    check_selinux([elsewhere, Path(place)], has_selinux=False)
-    check_selinux([elsewhere], has_selinux=True)
+    check_selinux_allows_exec([elsewhere, Path(place)], has_selinux=False)
+    check_selinux_allows_exec([elsewhere], has_selinux=True)
     with pytest.raises(EnvironmentFailure, match=f"does not let systemd start {place}.*below /opt"):
-        check_selinux([elsewhere, Path(place)], has_selinux=True)
+        check_selinux_allows_exec([elsewhere, Path(place)], has_selinux=True)
 
 
 @pytest.mark.parametrize("kernel", ["5.4.0", "6.1.0-40-cloud-amd64", "10.0", "unknown"])
 def test_a_newer_host_is_accepted(kernel: str) -> None:
-    check_kernel(kernel)
+    check_kernel_version(kernel)

@@ -35,7 +35,7 @@ def lower_version_wins(self: Ring, new: OwnedRange) -> bool:
     old = self.get(new.block)
     if old is not None and (old.precedence == new.precedence or (old.version > 0 and old.precedence < new.precedence)):
         return False
-    self.changed_block_count += old is None or old.version == 0
+    self.reassigned_block_count += old is None or old.version == 0
     self._put(new)
     return True
 

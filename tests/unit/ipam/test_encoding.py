@@ -16,16 +16,16 @@ from weave.ipam.bootstrap.initial_allocation import InitialAllocation
 from weave.ipam.bootstrap.paxos import NO_BALLOT, Ballot, Vote
 from weave.ipam.encoding import codec, entries, messages
 from weave.ipam.encoding.messages import (
-    HandoverMessage,
     Message,
-    RingViewRequest,
-    RingViewResponse,
+    PeerRangesRequest,
+    PeerRangesResponse,
+    RangeHandoverMessage,
     SpaceDenial,
     SpaceDenialReason,
     SpaceGrant,
     SpaceRequest,
 )
-from weave.ipam.encoding.rows import RowCodec
+from weave.ipam.encoding.rows import IpamRowCodec
 from weave.ipam.ring import OwnedRange
 from weave.ipam.space import Allocation
 
@@ -126,13 +126,13 @@ def all_messages(address_range: AllocationRange) -> list[Message]:
     used = ((address_range.start, address_range.start + 3), (address_range.end - 1, address_range.end))
     return [
         SpaceRequest(7, address_range.start + 1, address_range.end),
-        SpaceRequest(7, address_range.start, address_range.start + 2, is_reclaim=True),
+        SpaceRequest(7, address_range.start, address_range.start + 2, is_used_by_sender=True),
         SpaceGrant(8, ranges),
         SpaceDenial(9, SpaceDenialReason.IN_USE, "c1", ranges),
-        RingViewRequest(10, peer(5)),
-        RingViewResponse(11, ()),
-        RingViewResponse(11, ranges, used),
-        HandoverMessage(1 << 62, ranges),
+        PeerRangesRequest(10, peer(5)),
+        PeerRangesResponse(11, ()),
+        PeerRangesResponse(11, ranges, used),
+        RangeHandoverMessage(1 << 62, ranges),
     ]
 
 
@@ -169,7 +169,10 @@ def test_request_outside_of_the_range_is_refused(low: int, high: int) -> None:
 
 
 def tables_of(address_range: AllocationRange, vote: Vote | None = None) -> dict[str, dict[bytes, bytes]]:
-    rows, initial = RowCodec(address_range), InitialAllocation.divide_among(address_range.network, [peer(1), peer(2)])
+    rows, initial = (
+        IpamRowCodec(address_range),
+        InitialAllocation.divide_among(address_range.network, [peer(1), peer(2)]),
+    )
     changes = [
         *rows.put_initial_allocation(initial),
         rows.put_range(initial.ring_id, a_range(address_range)),
@@ -186,7 +189,7 @@ def tables_of(address_range: AllocationRange, vote: Vote | None = None) -> dict[
 @BOTH
 def test_rows_round_trip(address_range: AllocationRange) -> None:
     vote = Vote(3, False, Ballot(5, peer(1)), NO_BALLOT, ())
-    stored = RowCodec(address_range).read(tables_of(address_range, vote))
+    stored = IpamRowCodec(address_range).read(tables_of(address_range, vote))
     assert stored.initial_allocation == InitialAllocation.divide_among(address_range.network, [peer(1), peer(2)])
     assert stored.ranges == (a_range(address_range),)
     assert stored.allocations == ((address_range.start + 9, Allocation("c1", 24)),)
@@ -194,12 +197,12 @@ def test_rows_round_trip(address_range: AllocationRange) -> None:
 
 
 def test_empty_tables_are_a_first_start() -> None:
-    stored = RowCodec(V4).read({})
+    stored = IpamRowCodec(V4).read({})
     assert (stored.initial_allocation, stored.ranges, stored.allocations, stored.vote) == (None, (), (), None)
 
 
 def test_forgetting_an_address_deletes_its_row() -> None:
-    rows = RowCodec(V4)
+    rows = IpamRowCodec(V4)
     used = rows.put_allocation(V4.start, Allocation("c1", 24))
     assert rows.delete_address(V4.start) == Delete(used.table, used.key)
 
@@ -207,7 +210,7 @@ def test_forgetting_an_address_deletes_its_row() -> None:
 @pytest.mark.parametrize("other", [ip_network("10.32.0.0/13"), ip_network("10.0.0.0/8")])
 def test_state_of_another_range_is_rejected_with_both_fixes(other: IPNetwork) -> None:
     with pytest.raises(LocalError, match=r"--ipalloc-range 10\.32\.0\.0/12.*weave reset"):
-        RowCodec(AllocationRange(other)).read(tables_of(V4))
+        IpamRowCodec(AllocationRange(other)).read(tables_of(V4))
 
 
 @pytest.mark.slow
@@ -220,6 +223,6 @@ def test_damaged_rows_are_refused_with_advice_or_read(table: str, at: int, flip:
     spoilt[at % len(value)] ^= flip
     rows[key] = bytes(spoilt)
     try:
-        RowCodec(V4).read(tables)
+        IpamRowCodec(V4).read(tables)
     except LocalError as exc:
         assert "weave reset" in str(exc)  # noqa: PT017 - both outcomes are right

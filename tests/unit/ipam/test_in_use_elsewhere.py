@@ -85,7 +85,7 @@ def test_peer_that_comes_back_gets_its_addresses_and_the_others_are_free_again()
     wait(cluster, 3)
     assert owners(cluster, 1)[16] == "2"
     assert core_of(cluster, 2).view().conflicts == ()
-    assert core_of(cluster, 1).space.reserved_for_dead_peers == {}
+    assert core_of(cluster, 1).space.dead_peer_by_reserved_ip == {}
     wait(cluster, limits.RETURN_HOLD_S + limits.TAKEOVER_HOLD_S)
     assert allocated(cluster, 1, "new", ip_network("10.32.0.128/30"), within=1) == "10.32.0.130/30"
     assert int(ip_address("10.32.0.129")) in core_of(cluster, 1).space.free_space

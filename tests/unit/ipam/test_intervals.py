@@ -66,11 +66,11 @@ def test_around_is_the_interval_of_a_member(changes: list[tuple[bool, tuple[int,
 @given(CHANGES, st.integers(1, 5))
 def test_condensed_intervals_contain_all_members(changes: list[tuple[bool, tuple[int, int]]], most: int) -> None:
     intervals, _ = build(changes)
-    found = intervals.coalesce(most)
+    found = intervals.covering_intervals(most)
     assert len(found) <= most
     assert all(any(low <= start and end <= high for low, high in found) for start, end in intervals)
 
 
 def test_condensing_closes_the_smallest_gaps() -> None:
     intervals = IntervalSet([(0, 2), (9, 10), (12, 13), (14, 15)])
-    assert intervals.coalesce(2) == ((0, 2), (9, 15))
+    assert intervals.covering_intervals(2) == ((0, 2), (9, 15))

@@ -40,7 +40,7 @@ class Electors:
         return links
 
     def want(self, name: PeerName) -> None:
-        self.paxos[name].set_ring_needed(True, False, self.now)
+        self.paxos[name].set_awaiting_ring(True, False, self.now)
 
     def step(self, name: PeerName) -> None:
         """Let an elector act; its state is stored before it is published."""
@@ -49,7 +49,7 @@ class Electors:
         paxos.step(self.now)
         self.stored[name] = paxos.vote
         self.known[name][name] = paxos.vote
-        decision = paxos.chosen_peers()
+        decision = paxos.chosen_initial_peers()
         if decision is not None:
             self.decisions.add(decision)
             self.knowing.add(name)
@@ -121,11 +121,11 @@ def test_single_elector_decides_at_once() -> None:
 
 def test_minority_never_decides() -> None:
     paxos = Paxos(peer(1), 3, None, Random(1))
-    paxos.set_ring_needed(True, False, 0.0)
+    paxos.set_awaiting_ring(True, False, 0.0)
     for now in range(100):
         paxos.reschedule_ballot(float(now))
         paxos.step(float(now))
-    assert paxos.chosen_peers() is None
+    assert paxos.chosen_initial_peers() is None
     assert (paxos.quorum, paxos.voters()) == (2, [peer(1)])
 
 
@@ -133,7 +133,7 @@ def test_election_waits_for_the_expected_beyond_the_quorum() -> None:
     paxos = Paxos(peer(1), 3, None, Random(1))
     paxos.peers_changed(frozenset({peer(2), peer(3)}))
     paxos.receive(peer(2), Vote(3))
-    paxos.set_ring_needed(True, False, 0.0)
+    paxos.set_awaiting_ring(True, False, 0.0)
     paxos.step(0.0)
     assert paxos.vote.promised_ballot == NO_BALLOT
     paxos.receive(peer(3), Vote(3))
@@ -147,7 +147,7 @@ def test_proposer_adopts_a_possibly_decided_value() -> None:
     paxos.peers_changed(frozenset({peer(2), peer(3)}))
     old = Ballot(4, peer(3))
     paxos.receive(peer(2), Vote(3, promised_ballot=old, accepted_ballot=old, accepted_value=(peer(2), peer(3))))
-    paxos.set_ring_needed(True, False, 0.0)
+    paxos.set_awaiting_ring(True, False, 0.0)
     paxos.step(0.0)
     mine = paxos.vote.promised_ballot
     if mine.proposer != peer(1):  # it followed the old ballot; now it is its own turn

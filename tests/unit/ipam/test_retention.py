@@ -31,7 +31,7 @@ def record(publisher: int, *, owner: int, version: int, writer: int) -> Entry:
 
 
 HINT = (peer(9), KEYS.hint, encode_free_space(INITIAL.ring_id, 0))
-VOTE = (peer(9), KEYS.vote, encode_vote(NETWORK, Vote(expected_voters=2)))
+VOTE = (peer(9), KEYS.vote, encode_vote(NETWORK, Vote(expected_voter_count=2)))
 HANDOVER = record(2, owner=3, version=1, writer=2)
 CONFIRMED = record(3, owner=3, version=1, writer=2)
 

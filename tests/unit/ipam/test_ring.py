@@ -92,7 +92,7 @@ def test_segments_agree_with_address_lookups(ranges: list[OwnedRange]) -> None:
         ring.merge(range_)
     seen = [(address, segment.range) for segment in ring.segments() for address in range(segment.start, segment.end)]
     assert seen == [(address, ring.range_at(address)) for address in range(BASE, BASE + 256)]
-    assert ring.changed_block_count == len(ring.ranges())
+    assert ring.reassigned_block_count == len(ring.ranges())
 
 
 @pytest.mark.slow

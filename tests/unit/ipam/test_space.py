@@ -76,7 +76,7 @@ class SpaceMachine(RuleBasedStateMachine):
     @rule(bounds=BOUNDS)
     def mark_suspect(self, bounds: tuple[int, int]) -> None:
         self.suspect.append((self.now + 10, *bounds))
-        self.space.mark_possibly_used(*bounds, self.now + 10)
+        self.space.exclude_from_auto_allocation(*bounds, self.now + 10)
 
     @rule(address=ADDRESSES, peers=st.frozensets(st.sampled_from((peer(2), peer(3)))))
     def announce(self, address: int, peers: frozenset[PeerName]) -> None:
@@ -125,7 +125,7 @@ class SpaceMachine(RuleBasedStateMachine):
 
     @invariant()
     def last_resort_is_what_was_freed_first_then_what_is_reserved(self) -> None:
-        found = self.space.last_resort_ip(BASE, BASE + SIZE)
+        found = self.space.next_fallback_address(BASE, BASE + SIZE)
         if self.space.free_space.size:
             assert found == self.space.free_space.lowest_between(BASE, BASE + SIZE)
             return
@@ -190,7 +190,7 @@ def test_space_that_was_taken_over_comes_last_and_from_its_other_end(
     taken = OwnedRange(AddressBlock(BASE, 4), peer(1), 101, writer)
     space.set_owned_segments([RingSegment(BASE, BASE + 4, taken, takeover_count=1), *segments([(BASE + 4, BASE + 6)])])
     given = []
-    for choose in (space.next_free_address, space.last_resort_ip):
+    for choose in (space.next_free_address, space.next_fallback_address):
         while (address := choose(BASE, BASE + SIZE, from_top=from_top)) is not None:
             space.allocate(address, Allocation("c", 24))
             given.append(address - BASE)
@@ -203,7 +203,7 @@ def test_second_takeover_reverses_the_allocation_direction_again() -> None:
         [RingSegment(BASE, BASE + 4, OwnedRange(AddressBlock(BASE, 4), peer(1), 201, peer(1)), takeover_count=2)]
     )
     assert space.next_free_address(BASE, BASE + SIZE) is None
-    assert space.last_resort_ip(BASE, BASE + SIZE) == BASE
+    assert space.next_fallback_address(BASE, BASE + SIZE) == BASE
 
 
 def test_skipped_addresses_are_never_allocated() -> None:
@@ -217,7 +217,7 @@ def test_skipped_addresses_are_never_allocated() -> None:
     assert space.next_free_address(BASE, BASE + SIZE, skip, from_top=True) == BASE + 3
     for address in range(BASE, BASE + 6):
         space.reserve_for_peer(address, peer(2))
-    assert space.last_resort_ip(BASE, BASE + SIZE, skip) == BASE + 2
+    assert space.next_fallback_address(BASE, BASE + SIZE, skip) == BASE + 2
 
 
 def test_space_in_a_copied_state_file_is_a_last_resort_but_not_what_was_added_since() -> None:
@@ -225,7 +225,7 @@ def test_space_in_a_copied_state_file_is_a_last_resort_but_not_what_was_added_si
     space.set_owned_segments(segments([(BASE, BASE + 8)]))
     space.mark_shared_with_clone()
     assert space.next_free_address(BASE, BASE + SIZE) is None
-    assert space.last_resort_ip(BASE, BASE + SIZE) == BASE + 7
+    assert space.next_fallback_address(BASE, BASE + SIZE) == BASE + 7
     space.set_owned_segments(segments([(BASE, BASE + 8), (BASE + 8, BASE + 16)]))
     assert space.next_free_address(BASE, BASE + SIZE) == BASE + 8
     granted = space.largest_grantable_block(segments([(BASE, BASE + 16)]), BASE, BASE + SIZE)

@@ -19,7 +19,7 @@ A, B = peer(1), peer(2)
 
 def searching() -> SpaceRequester:
     requests = SpaceRequester(Random(1))
-    requests.set_needed_intervals([BOUNDS])
+    requests.set_intervals_to_request([BOUNDS])
     return requests
 
 
@@ -50,7 +50,7 @@ def test_a_grant_makes_earlier_denials_obsolete() -> None:
     requests.record_reply(A, query(requests, A), granted=False)
     requests.record_reply(B, query(requests, B), granted=True)
     query(requests, A)
-    assert requests.awaited_peers() == {A}
+    assert requests.peers_yet_to_reply() == {A}
 
 
 def test_a_peer_that_has_denied_is_awaited_again_only_if_it_may_have_free_space() -> None:
@@ -58,11 +58,11 @@ def test_a_peer_that_has_denied_is_awaited_again_only_if_it_may_have_free_space(
     requests.record_reply(A, query(requests, A), granted=False)
     requests.advance_searches(lambda _: {A: 1.0}, 0.0)
     nonce = query(requests, A, SPACE_BACKOFF_MAX_S)
-    assert requests.awaited_peers() == set()
+    assert requests.peers_yet_to_reply() == set()
     requests.record_reply(A, nonce, granted=False)
     requests.retry_peers([A], SPACE_BACKOFF_MAX_S)
     query(requests, A, SPACE_BACKOFF_MAX_S)
-    assert requests.awaited_peers() == {A}
+    assert requests.peers_yet_to_reply() == {A}
 
 
 def denied(reason: SpaceDenialReason) -> IpamCore:

@@ -189,7 +189,7 @@ async def test_mutual_tls(pki, tmp_path):
     ca, _, (cert, key, *_) = pki
 
     async with serving(lambda request: Reply(value={"ok": True}), server_side(pki, tmp_path)) as server:
-        config = ApiConfig(server.url, ca, client_cert_pem=cert, client_key_pem=key, server_name="kube.test")
+        config = ApiConfig(server.url, ca, certificate=cert, key=key, server_name="kube.test")
         async with open_client(config, "tests") as client:
             assert await client.get("/x") == {"ok": True}
 
@@ -231,9 +231,7 @@ async def test_server_that_cannot_prove_its_name_gets_no_token(pki, tmp_path, na
         async with serving(
             lambda request: seen.append(request) or Reply(value={}), server_side(pki, tmp_path)
         ) as server:
-            config = ApiConfig(
-                server.url, ca, token="secret", client_cert_pem=cert, client_key_pem=key, server_name=name
-            )
+            config = ApiConfig(server.url, ca, token="secret", certificate=cert, key=key, server_name=name)
             async with open_client(config, "tests") as client:
                 await client.get("/x")
 

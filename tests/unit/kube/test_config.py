@@ -28,7 +28,7 @@ def encoded(word):
 def test_pod_finds_its_api_server(tmp_path, host, server):
     (tmp_path / "ca.crt").write_text("PEM")
     found = in_cluster_config({"KUBERNETES_SERVICE_HOST": host, "KUBERNETES_SERVICE_PORT": "443"}, tmp_path)
-    assert (found.server, found.ca_pem, found.token_file) == (server, "PEM", tmp_path / "token")
+    assert (found.server, found.authority, found.token_file) == (server, "PEM", tmp_path / "token")
 
 
 def test_outside_of_a_pod_a_kubeconfig_is_asked_for():
@@ -45,7 +45,7 @@ def test_kubeconfig_gives_certificates_inline_and_by_file(tmp_path):
         ),
         tmp_path,
     )
-    assert (found.server, found.ca_pem, found.client_cert_pem, found.client_key_pem, found.server_name) == (
+    assert (found.server, found.authority, found.certificate, found.key, found.server_name) == (
         "https://192.0.2.1:6443",
         "CA",
         "CERT",

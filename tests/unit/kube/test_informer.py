@@ -10,7 +10,7 @@ import trio
 
 from weave.kube import limits
 from weave.kube.failure import ApiFailure
-from weave.kube.informer import Informer, ObjectUpdate, keep_unparsed
+from weave.kube.informer import Informer, ObjectUpdate, identity_parser
 from weave.kube.reflector import InitialListDone, ObjectDeleted, ObjectUpserted, WatchHealth
 from weave.kube.resource import PODS
 from weave.kube.watch import list_and_watch, retry_until_done
@@ -47,7 +47,7 @@ async def test_subscribers_see_whole_batches_and_only_real_changes():
 
 
 async def test_empty_initial_list_notifies_once():
-    informer, calls = Informer(keep_unparsed), []
+    informer, calls = Informer(identity_parser), []
     informer.subscribe(calls.append)
     assert not informer.is_synced
     await informer.apply([InitialListDone()])
@@ -64,7 +64,7 @@ async def test_object_that_the_parser_skips_counts_as_deleted():
 
 
 async def test_index_follows_moves_and_deletions():
-    informer = Informer(keep_unparsed, index=node_of)
+    informer = Informer(identity_parser, index=node_of)
     await informer.apply([ObjectUpserted("b", pod("b")), ObjectUpserted("a", pod("a"))])
     assert informer.lookup_by_index("n1") == [pod("a"), pod("b")]
     await informer.apply([ObjectUpserted("a", pod("a", 2, "n2")), ObjectDeleted("b")])

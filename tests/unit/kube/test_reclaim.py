@@ -36,7 +36,7 @@ def test_deleted_node_is_claimed_taken_over_and_removed():
     assert agent.next_step(record, {"na", "nb"}, NO_PEERS, 0.0) == WaitForClusterChange(limits.POLL_RECORD_S)
     assert agent.next_step(record, {"na"}, NO_PEERS, 1.0) == ClaimPeerRanges("b", "nb")
     record = claim_member_takeover(record, "b", "a")
-    agent.record_claim("b", 1.0)
+    agent.record_own_takeover_claim("b", 1.0)
     assert agent.next_step(record, {"na"}, NO_PEERS, 2.0) == TakeOverPeerRanges("b")
     assert isinstance(agent.next_step(remove_leaving_member(record, "b"), {"na"}, NO_PEERS, 3.0), WaitForClusterChange)
 
@@ -65,7 +65,7 @@ def test_claim_of_another_agent_is_respected_until_it_stalls():
 def test_claim_of_a_removed_agent_is_taken_over_immediately():
     record = claim_member_takeover(claim_member_takeover(cluster("a", "b", "c"), "c", "b"), "b", "a")
     agent = IpRangeReclaimer("a", "b")
-    agent.record_claim("b", 0.0)
+    agent.record_own_takeover_claim("b", 0.0)
     assert agent.next_step(remove_leaving_member(record, "b"), {"na"}, NO_PEERS, 1.0) == ClaimPeerRanges("c", "")
 
 
@@ -76,13 +76,13 @@ def test_restarted_agent_renews_its_claim_before_acting():
 
 def test_claim_is_not_acted_on_late():
     record, agent = claim_member_takeover(cluster("a", "b"), "b", "a"), IpRangeReclaimer("a", "b")
-    agent.record_claim("b", 0.0)
+    agent.record_own_takeover_claim("b", 0.0)
     assert agent.next_step(record, {"na"}, NO_PEERS, limits.CLAIM_VALID_S) == ClaimPeerRanges("b", "")
 
 
 def test_peer_that_is_reachable_is_tried_again_later():
     record, agent = claim_member_takeover(cluster("a", "b"), "b", "a"), IpRangeReclaimer("a", "b")
-    agent.record_claim("b", 0.0)
+    agent.record_own_takeover_claim("b", 0.0)
     assert agent.next_step(record, {"na"}, NO_PEERS, 1.0) == TakeOverPeerRanges("b")
     agent.postpone_takeover("b", 1.0)
     assert isinstance(agent.next_step(record, {"na"}, NO_PEERS, 2.0), WaitForClusterChange)
@@ -153,7 +153,7 @@ class Simulation:
             case LocalPeerRemoved():
                 raise AssertionError(f"{me} still runs, and was put out")
             case ClaimPeerRanges(peer, _) if self.write(claim_member_takeover(record, peer, me), version):
-                agent.record_claim(peer, asked)
+                agent.record_own_takeover_claim(peer, asked)
             case TakeOverPeerRanges(peer) if me in self.alive:
                 assert peer not in self.alive
                 others = {other for other, busy in self.acting.items() if busy == peer and other in self.alive}

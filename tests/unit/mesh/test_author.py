@@ -114,4 +114,4 @@ def test_keys_that_a_floor_removed_are_named() -> None:
     author.write(b"stays", b"v")
     author.write(b"gone", b"v")
     author.write(b"gone", None)
-    assert author.purge_tombstones().dropped_keys == (b"gone",)
+    assert author.purge_tombstones().keys_below_min_version == (b"gone",)

@@ -63,7 +63,7 @@ def test_merge_is_idempotent_and_reports_each_change_once(parts: list[GossipEntr
     channel = merged(parts)
     root = channel.root_hash
     for each in [held for owned in list(channel.entries_by_owner.values()) for held in list(owned.entries.values())]:
-        assert not channel.put(each).is_new
+        assert not channel.put(each).is_entry_accepted
     assert channel.root_hash == root
 
 
@@ -103,7 +103,7 @@ def test_hashes_equal_those_computed_from_scratch(parts: list[GossipEntry]) -> N
 def test_is_new_agrees_with_put(parts: list[GossipEntry]) -> None:
     channel = merged()
     for each in parts:
-        assert channel.is_newer_than_replica(each) == channel.put(each).is_new
+        assert channel.is_newer_than_replica(each) == channel.put(each).is_entry_accepted
 
 
 def test_higher_version_wins() -> None:
@@ -114,7 +114,7 @@ def test_higher_version_wins() -> None:
 def test_two_contents_of_one_version_are_reported_and_the_larger_wins() -> None:
     channel = merged([entry(1, b"a", 5, b"x")])
     assert channel.put(entry(1, b"a", 5, b"y")).rejection_reason == "two contents of one version"
-    assert not channel.put(entry(1, b"a", 5, b"x")).is_new
+    assert not channel.put(entry(1, b"a", 5, b"x")).is_entry_accepted
 
 
 def test_tombstone_withdraws() -> None:
@@ -125,7 +125,7 @@ def test_tombstone_withdraws() -> None:
 
 def test_tombstone_of_an_unknown_key_is_kept_but_not_reported() -> None:
     reported = merged().put(entry(1, b"a", 6, None))
-    assert reported.is_new
+    assert reported.is_entry_accepted
     assert reported.changes == ()
 
 
@@ -133,7 +133,7 @@ def test_floor_removes_entries_that_are_not_above_it() -> None:
     channel = merged([entry(1, b"a", 3, b"x"), entry(1, b"b", 5, b"y"), entry(2, b"a", 1, b"z")])
     reported = channel.put(entry(1, MIN_VERSION_KEY, 4, b""))
     assert [(change.key, change.value) for change in reported.changes] == [(b"a", None)]
-    assert not channel.put(entry(1, b"c", 4, b"late")).is_new
+    assert not channel.put(entry(1, b"c", 4, b"late")).is_entry_accepted
 
 
 def test_rewrite_above_the_floor_is_not_reported_as_a_change() -> None:
@@ -178,4 +178,4 @@ def test_owner_with_too_many_entries_is_refused_the_next(monkeypatch: object) ->
     monkeypatch.setattr(limits, "MAX_ENTRIES_PER_OWNER", 2)  # type: ignore[attr-defined]
     channel = merged([entry(1, b"a", 1, b"x"), entry(1, b"b", 2, b"x")])
     assert channel.put(entry(1, b"c", 3, b"x")).rejection_reason == "too many entries"
-    assert channel.put(entry(1, b"a", 4, b"y")).is_new
+    assert channel.put(entry(1, b"a", 4, b"y")).is_entry_accepted

@@ -17,7 +17,7 @@ def little_room(monkeypatch: pytest.MonkeyPatch) -> None:
 def filled() -> GossipChannel:
     channel = GossipChannel("dns")
     for number in range(3):
-        assert channel.put(entry(1, b"%d" % number, number + 1, b"x" * 500)).is_new
+        assert channel.put(entry(1, b"%d" % number, number + 1, b"x" * 500)).is_entry_accepted
     return channel
 
 
@@ -25,13 +25,13 @@ def test_owner_whose_entries_are_too_long_is_refused_the_next() -> None:
     channel = filled()
     assert channel.put(entry(1, b"more", 9, b"x" * 500)).rejection_reason == "too many entries"
     assert channel.put(entry(1, b"0", 9, b"x" * 1500)).rejection_reason == "too many entries"
-    assert channel.put(entry(2, b"more", 9, b"x" * 500)).is_new, "another owner has its own room"
+    assert channel.put(entry(2, b"more", 9, b"x" * 500)).is_entry_accepted, "another owner has its own room"
 
 
 def test_what_is_withdrawn_makes_room() -> None:
     channel = filled()
-    assert channel.put(entry(1, b"0", 9, None)).is_new
-    assert channel.put(entry(1, b"more", 10, b"x" * 400)).is_new
+    assert channel.put(entry(1, b"0", 9, None)).is_entry_accepted
+    assert channel.put(entry(1, b"more", 10, b"x" * 400)).is_entry_accepted
     held = channel.entries_of(name(1))
     assert held is not None
     assert held.size_bytes == sum(each.size_bytes for each in held.entries.values())

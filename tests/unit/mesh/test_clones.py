@@ -21,10 +21,10 @@ def test_a_clone_of_another_peer_is_forgotten_when_it_is_seen_no_more() -> None:
 
 def test_a_suspect_is_dialled_for_a_while_and_then_left_alone() -> None:
     clones = CloneTracker()
-    clones.add_suspect_addresses(THERE, 0.0)
+    clones.schedule_clone_dials(THERE, 0.0)
     dialled, now = 0, 0.0
     while (now := clones.deadline(now)) < inf:
-        dialled += clones.due_suspect_addresses(now) == THERE
+        dialled += clones.clone_addresses_to_dial(now) == THERE
     assert dialled == 3
     assert not clones.was_local_peer_clone_seen(0.0)
 
@@ -33,24 +33,24 @@ def test_many_reports_of_a_suspect_cause_few_dials_and_an_empty_one_changes_noth
     clones = CloneTracker()
     dialled = 0
     for tenth in range(100):
-        clones.add_suspect_addresses(THERE, tenth / 10)
-        clones.add_suspect_addresses((), tenth / 10)
-        dialled += clones.due_suspect_addresses(tenth / 10) == THERE
+        clones.schedule_clone_dials(THERE, tenth / 10)
+        clones.schedule_clone_dials((), tenth / 10)
+        dialled += clones.clone_addresses_to_dial(tenth / 10) == THERE
     assert dialled == 10
 
 
 def test_a_clone_that_answered_is_dialled_until_it_has_been_silent_for_long_enough() -> None:
     clones = CloneTracker()
-    clones.add_suspect_addresses(THERE, 0.0)
+    clones.schedule_clone_dials(THERE, 0.0)
     clones.record_local_peer_clone(1.0, has_handshake=True)
     now = 1.0
     while now < 100.0:
         now = clones.deadline(now)
-        if clones.due_suspect_addresses(now):
+        if clones.clone_addresses_to_dial(now):
             clones.record_local_peer_clone(now, has_handshake=True)
     last = now
     while (now := clones.deadline(now)) < inf and clones.is_local_peer_clone_alive(now):
-        assert clones.due_suspect_addresses(now) == THERE
+        assert clones.clone_addresses_to_dial(now) == THERE
     assert now == last + limits.CLONE_TIMEOUT_S
     assert clones.was_local_peer_clone_seen(now)
 
@@ -71,7 +71,7 @@ def test_peer_dials_the_reported_address_of_its_previous_process() -> None:
     wiring.connect(hub, copy)
     wiring.run(1)
     assert copy.dialled == ["10.0.0.2:6783"]
-    assert original.core.has_clone()
+    assert original.core.is_local_peer_cloned()
 
 
 def test_two_machines_that_cannot_reach_each_other_learn_of_each_other_from_a_third() -> None:
@@ -82,11 +82,11 @@ def test_two_machines_that_cannot_reach_each_other_learn_of_each_other_from_a_th
     copy = wiring.add(2, uid=105)
     wiring.connect(hub, copy)
     wiring.run(1)
-    assert original.core.has_clone()
-    assert not copy.core.has_clone(), "it may have been a restart"
+    assert original.core.is_local_peer_cloned()
+    assert not copy.core.is_local_peer_cloned(), "it may have been a restart"
     wiring.connect(original, hub)
     wiring.run(1)
-    assert copy.core.has_clone()
+    assert copy.core.is_local_peer_cloned()
     assert any("IP allocation is suspended on both" in warning.text for warning in copy.core.warnings())
     wiring.run(limits.CLONE_WITNESSED_S)
     assert copy.core.warnings() == []
@@ -97,25 +97,25 @@ def test_two_machines_that_cannot_reach_each_other_learn_of_each_other_from_a_th
 
 def test_newer_entries_of_a_previous_process_cause_one_bump_and_no_clone_warning() -> None:
     own = LocalVersionTracker(3)
-    assert not own.is_foreign_version(2 << 32)
+    assert not own.is_unknown_own_version(2 << 32)
     for version in ((7 << 32) + 5, (9 << 32) + 1, 7 << 32):
-        assert own.is_foreign_version(version)
-        assert not own.record_foreign_version(version, 0.0)
+        assert own.is_unknown_own_version(version)
+        assert not own.record_unknown_own_version(version, 0.0)
     assert own.bump_incarnation(own.next_incarnation_bump_at)
     assert own.incarnation == 9 + INCARNATION_BUMP
     assert own.next_incarnation_bump_at == inf
-    assert not own.record_foreign_version((8 << 32) + 1, 2.0), "a late entry of the same runs"
+    assert not own.record_unknown_own_version((8 << 32) + 1, 2.0), "a late entry of the same runs"
 
 
 def test_two_clones_detect_each_other_and_back_off() -> None:
     clones = LocalVersionTracker(3), LocalVersionTracker(3)
-    clones[0].record_foreign_version(4 << 32, 0.0)
+    clones[0].record_unknown_own_version(4 << 32, 0.0)
     proofs, leaps = [0, 0], []
     while (now := min(each.next_incarnation_bump_at for each in clones)) < 4000.0:
         mover = clones.index(min(clones, key=lambda each: each.next_incarnation_bump_at))
         if clones[mover].bump_incarnation(now):
             leaps.append(now)
-            proofs[1 - mover] += clones[1 - mover].record_foreign_version(clones[mover].first_version + 1, now)
+            proofs[1 - mover] += clones[1 - mover].record_unknown_own_version(clones[mover].first_version + 1, now)
     assert min(proofs) > 3
     assert leaps[3] < 10.0
     assert len(leaps) < 40

@@ -128,20 +128,20 @@ def test_unicast_to_ourselves_is_delivered_at_once() -> None:
 def test_unicast_without_a_route_is_dropped_and_counted() -> None:
     wiring, peers = chain(2)
     wiring.send(peers[0], name(77), b"hello")
-    assert peers[0].core.rejection_counts["unicast without a route"] == 1
+    assert peers[0].core.message_rejection_counts["unicast without a route"] == 1
 
 
 def test_unicast_under_anothers_name_is_refused() -> None:
     wiring, one, _two, conn = pair()
     wiring.inject(one, conn, messages.Unicast(name(3), name(1), 0, "test", b"forged"))
     assert one.mail == []
-    assert one.core.rejection_counts["unicast under another's name"] == 1
+    assert one.core.message_rejection_counts["unicast under another's name"] == 1
 
 
 def test_unicast_in_a_loop_ends() -> None:
     wiring, one, _, conn = pair()
     wiring.inject(one, conn, messages.Unicast(name(2), name(1), limits.MAX_HOPS, "test", b"round"))
-    assert one.core.rejection_counts["unicast in a loop"] == 1
+    assert one.core.message_rejection_counts["unicast in a loop"] == 1
 
 
 def test_peer_without_a_path_is_unreachable_at_once() -> None:
@@ -362,7 +362,7 @@ def test_forged_entry_is_refused_counted_and_costs_nothing_else() -> None:
         one, conn, messages.GossipDelta("dns", (messages.GossipEntryBatch(name(2), two.me.identity, (forged, good)),))
     )
     assert one.delivered("dns") == {(name(2), b"good"): b"v"}
-    assert one.core.rejection_counts["bad signature"] == 1
+    assert one.core.message_rejection_counts["bad signature"] == 1
     assert one.core.connections()
 
 
@@ -378,7 +378,7 @@ def test_second_key_under_a_name_is_refused(identity: bytes, reason: str) -> Non
     wiring, one, _, conn = pair()
     forged = write_entry("dns", name(2), b"k", 99 << 32, b"v", FakeSigner(identity))
     wiring.inject(one, conn, messages.GossipDelta("dns", (messages.GossipEntryBatch(name(2), identity, (forged,)),)))
-    assert one.core.rejection_counts[reason] == 1
+    assert one.core.message_rejection_counts[reason] == 1
     assert one.delivered("dns") == {}
 
 
@@ -390,7 +390,7 @@ def test_unknown_owner_must_prove_its_name(identity: bytes, reason: str) -> None
     wiring, one, _, conn = pair()
     forged = write_entry("dns", name(7), b"k", 1 << 32, b"v", FakeSigner(identity))
     wiring.inject(one, conn, messages.GossipDelta("dns", (messages.GossipEntryBatch(name(7), identity, (forged,)),)))
-    assert one.core.rejection_counts[reason] == 1
+    assert one.core.message_rejection_counts[reason] == 1
 
 
 def test_identity_that_signed_nothing_is_not_held() -> None:
@@ -398,7 +398,7 @@ def test_identity_that_signed_nothing_is_not_held() -> None:
     forged = GossipEntry(name(9), b"k", 1 << 32, b"v", b"no signature")
     delta = messages.GossipDelta("dns", (messages.GossipEntryBatch(name(9), identity_of(name(9)), (forged,)),))
     wiring.inject(one, conn, delta)
-    assert one.core.rejection_counts["bad signature"] == 1
+    assert one.core.message_rejection_counts["bad signature"] == 1
     assert one.core.identity_of(name(9)) is None
 
 
@@ -429,7 +429,7 @@ def test_unknown_channels_and_messages_are_skipped() -> None:
     wiring.inject(one, conn, messages.GossipDelta("later", (), None))
     wiring.inject(one, conn, messages.Digest("later", (0,) * limits.DIGEST_BUCKETS))
     wiring.inject(one, conn, messages.UnknownMessage(99))
-    assert one.core.rejection_counts["message of a later version"] == 1
+    assert one.core.message_rejection_counts["message of a later version"] == 1
     wiring.run(10)
     assert len(one.core.connections()) == 1
 
@@ -441,7 +441,7 @@ def test_bad_topology_record_is_refused_and_the_peer_stays() -> None:
     wiring.inject(
         one, conn, messages.GossipDelta("topology", (messages.GossipEntryBatch(name(2), two.me.identity, (bad,)),))
     )
-    assert one.core.rejection_counts["malformed peer record"] == 1
+    assert one.core.message_rejection_counts["malformed peer record"] == 1
     wiring.run(12)
     assert one.core.is_reachable(name(2))
     assert [view.nickname for view in one.core.peers()] == ["h1", "h2"]
@@ -479,7 +479,7 @@ def test_unicast_waits_for_a_congested_connection_up_to_a_bound() -> None:
     wiring.do(one, one.core.set_congested(conn, True, wiring.now))
     for number in range(limits.MAX_UNICASTS_HELD + 5):
         wiring.send(one, name(2), b"%d" % number)
-    assert one.core.rejection_counts["unicast over a congested link"] == 5
+    assert one.core.message_rejection_counts["unicast over a congested link"] == 5
     wiring.do(one, one.core.set_congested(conn, False, wiring.now))
     wiring.run(0.1)
     assert [mail.payload for mail in two.mail][:2] == [b"0", b"1"]
@@ -488,7 +488,7 @@ def test_unicast_waits_for_a_congested_connection_up_to_a_bound() -> None:
 
 def test_changed_underlay_addresses_are_published() -> None:
     wiring, one, two, _ = pair()
-    wiring.do(one, one.core.advertise(("192.0.2.7",), wiring.now))
+    wiring.do(one, one.core.advertise_underlay_addresses(("192.0.2.7",), wiring.now))
     wiring.run(0.5)
     assert two.core.peers()[0].addresses == ("192.0.2.7",)
     assert len(two.reach) > 1
@@ -538,7 +538,7 @@ def test_hub_publishes_as_many_links_as_others_take(
     record = topology.decode_links(name(1), value)
     assert len(record.established_peers) == min(count, most)
     assert {link.address for link in record.links} == ({"198.51.100.99:40000"} if bytes_ > 1000 else {""})
-    assert sum(hub.rejection_counts.values()) == (count > most)
+    assert sum(hub.message_rejection_counts.values()) == (count > most)
 
 
 @pytest.mark.slow

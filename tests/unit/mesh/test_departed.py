@@ -32,7 +32,7 @@ def visit(
         wiring.publish(visitor, *entry)
         wiring.run(0.5)
     if reset:
-        wiring.do(visitor, visitor.core.withdraw_entries(wiring.now))
+        wiring.do(visitor, visitor.core.withdraw_gossip_entries(wiring.now))
         wiring.run(0.3)
     wiring.disconnect(visitor, conn)
     wiring.peers.remove(visitor)
@@ -96,7 +96,7 @@ def test_host_that_missed_a_deletion_does_not_bring_the_value_back() -> None:
     wiring.run(3)
     wiring.disconnect(host, to_stale)
     wiring.publish(writer, "services", b"shop", None)
-    wiring.do(writer, writer.core.withdraw_entries(wiring.now))
+    wiring.do(writer, writer.core.withdraw_gossip_entries(wiring.now))
     wiring.run(1)
     wiring.disconnect(host, to_writer)
     wiring.run(COLLECTED_S)

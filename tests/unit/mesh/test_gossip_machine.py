@@ -78,7 +78,7 @@ class GossipMachine(RuleBasedStateMachine):
 
     @invariant()
     def no_entry_is_rejected(self) -> None:
-        assert all(not peer.core.rejection_counts for peer in self.peers)
+        assert all(not peer.core.message_rejection_counts for peer in self.peers)
 
     def teardown(self) -> None:
         if not hasattr(self, "peers"):

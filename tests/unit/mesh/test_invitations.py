@@ -116,7 +116,7 @@ def test_nothing_gets_into_the_configuration_that_does_not_belong_there(changes:
 
 def test_what_a_later_version_adds_is_ignored():
     later = {**VALID, "colour": "red", "options": {"--wipe": "yes", "--vxlan-port": "7000"}}
-    assert JoinSettings.decode(pack(later)).options == {"--vxlan-port": "7000"}
+    assert JoinSettings.decode(pack(later)).shared_options == {"--vxlan-port": "7000"}
 
 
 def test_an_invitation_has_the_id_by_which_it_is_listed() -> None:

@@ -85,7 +85,7 @@ def test_bad_entry_does_not_cost_the_good_ones_beside_it() -> None:
     delta = decode(wire.pack(fields))
     assert isinstance(delta, GossipDelta)
     assert delta.batches[0].entries == (good,)
-    assert delta.malformed_count == 5
+    assert delta.malformed_entry_count == 5
 
 
 def test_oversized_value_is_refused_alone() -> None:
@@ -114,5 +114,7 @@ def test_a_large_delta_is_merged_in_pieces_of_bounded_size() -> None:
     assert [each for piece in found for group in piece.batches for each in group.entries] == [
         each for group in groups for each in group.entries
     ]
-    assert [(piece.root_hash, piece.malformed_count) for piece in found] == [(None, 0)] * (len(found) - 1) + [(42, 3)]
+    assert [(piece.root_hash, piece.malformed_entry_count) for piece in found] == [(None, 0)] * (len(found) - 1) + [
+        (42, 3)
+    ]
     assert list(split_delta(GossipDelta("dns", (), 42))) == [GossipDelta("dns", (), 42)]

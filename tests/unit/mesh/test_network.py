@@ -39,5 +39,5 @@ def test_cached_views_equal_new_views_after_any_change() -> None:
             case 2:
                 network.set_own_links(linked)
             case _:
-                network.refresh()
+                network.recompute_graph()
         assert network.peers() == [network._peer_view(name) for name in sorted(network.nicknames())]

@@ -3,10 +3,10 @@
 import pytest
 import trio
 
-from weave.mesh.link import LinkClosed
+from weave.mesh.link import ConnectionClosed
 from weave.mesh.sockets import remote_host
 
 
 async def test_a_connection_that_was_reset_is_closed() -> None:
-    with trio.socket.socket() as sock, pytest.raises(LinkClosed, match="not connected"):
+    with trio.socket.socket() as sock, pytest.raises(ConnectionClosed, match="not connected"):
         remote_host(trio.SocketStream(sock))

@@ -13,7 +13,7 @@ def test_a_retiring_peer_is_forgotten_after_it_disconnects() -> None:
     wiring.run(3)
     assert one.delivered("dns") == {(name(3), b"k"): b"v"}
 
-    wiring.do(three, three.core.withdraw_entries(wiring.now))
+    wiring.do(three, three.core.withdraw_gossip_entries(wiring.now))
     wiring.run(0.1)
     assert one.delivered("dns") == one.delivered("endpoints") == {}
     assert one.delivered("ipam") == {(name(3), b"k"): b"v"}, "durable entries are not withdrawn"

@@ -9,7 +9,7 @@ import trio.testing
 from tests.unit.mesh.handshake.pairs import ALICE, BOB, End
 from weave.mesh.handshake.exchange import Handshake, HandshakeRefused
 from weave.mesh.handshake.reasons import RefusalReason
-from weave.mesh.link import LinkClosed, run_handshake
+from weave.mesh.link import ConnectionClosed, run_handshake
 
 
 class Slow(trio.abc.Stream):
@@ -50,7 +50,7 @@ async def test_client_that_does_not_read_the_verdict_loses_the_connection(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
     handshake = End(BOB).handshake(initiator=False)
-    with pytest.raises(LinkClosed, match="did not complete within"):
+    with pytest.raises(ConnectionClosed, match="did not complete within"):
         await answer(Slow(takes=1), handshake)
     assert handshake.result is not None
 

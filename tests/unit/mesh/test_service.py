@@ -44,7 +44,7 @@ async def test_connection_has_tcp_keepalive():
     async with linked() as (a, b):
         for service in (a, b):
             [view] = service.core.connections()
-            kept = service.link(view.connection_id).stream
+            kept = service.connection_transport(view.connection_id).stream
             assert kept.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE) == 1
             assert kept.getsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE) == limits.KEEPALIVE_IDLE_S
 
@@ -52,7 +52,7 @@ async def test_connection_has_tcp_keepalive():
 async def test_silence_of_a_host_is_that_of_its_kernel():
     async with linked() as (a, b):
         [view] = a.core.connections()
-        link = a.link(view.connection_id)
+        link = a.connection_transport(view.connection_id)
         await until(lambda: link.seconds_since_received() > 0.1)
         sent_at = trio.current_time()
         b.publish("dns", b"key", b"value")
@@ -66,7 +66,9 @@ async def test_a_connection_to_a_host_that_no_longer_answers_ends(monkeypatch):
     async with running(a, b):
         b.connect([address_of(a)])
         await until(lambda: connected_to(b) == {"a"})
-        monkeypatch.setattr(service_module.Link, "seconds_since_received", lambda _: limits.HOST_DEAD_AFTER_S)
+        monkeypatch.setattr(
+            service_module.ConnectionTransport, "seconds_since_received", lambda _: limits.HOST_DEAD_AFTER_S
+        )
         await until(lambda: b.closed_connection_count)
 
 
@@ -84,9 +86,9 @@ async def test_a_copied_disk_is_refused_and_named():
     a, b = make_service("a", seed=seed), make_service("b", seed=seed)
     async with running(a, b):
         b.connect([address_of(a)])
-        await until(lambda: a.inbound_refusals and b.core.has_clone())
+        await until(lambda: a.inbound_refusals and b.core.is_local_peer_cloned())
         assert a.inbound_refusals[0].failure.code == FailureCode.CLONED
-        assert a.core.has_clone()
+        assert a.core.is_local_peer_cloned()
 
 
 async def test_two_machines_with_one_key_report_each_other():
@@ -111,10 +113,10 @@ async def test_a_suspension_is_reported_once_before_the_next_request(monkeypatch
     service = make_service("a")
     reported = []
     service.on_local_event.subscribe(reported.append)
-    service.detect_resume()
+    service.detect_resume_from_suspend()
     slept[0] += limits.SUSPENDED_S + 1
-    service.detect_resume()
-    service.detect_resume()
+    service.detect_resume_from_suspend()
+    service.detect_resume_from_suspend()
     assert reported == [ResumedFromSuspend()]
 
 
@@ -125,7 +127,7 @@ async def test_stalled_process_counts_as_a_suspend(monkeypatch):
     service.core.start(trio.current_time())
     due = service.core.deadline()
     monkeypatch.setattr(service_module.trio, "current_time", lambda: due + limits.SUSPENDED_S + 1)
-    service.detect_resume()
+    service.detect_resume_from_suspend()
     monkeypatch.undo()
     assert reported == [ResumedFromSuspend()]
 
@@ -137,7 +139,7 @@ async def test_others_go_on_when_a_peer_leaves_for_good():
         async with running(b):
             b.connect([address_of(a)])
             await until(lambda: connected_to(a) == {"b"})
-            await b.withdraw_entries()
+            await b.withdraw_gossip_entries()
         await until(lambda: left not in a.core.nicknames() and not a.core.is_reachable(left))
 
 
@@ -164,7 +166,7 @@ async def test_unknown_client_is_rejected_and_counted_and_peers_still_join(noise
                 await stream.send_eof()
             except trio.BrokenResourceError:
                 pass  # the connection was closed before all data was sent
-            await until(lambda: sum(a.handshake_failures.values()) == 1)
+            await until(lambda: sum(a.handshake_failure_counts.values()) == 1)
         b.connect([address_of(a)])
         await until(lambda: connected_to(a) == {"b"})
 
@@ -177,8 +179,8 @@ async def test_idle_clients_lose_their_handshake_slots(monkeypatch):
     a, b = make_service("a"), make_service("b")
     async with running(a, b):
         outsiders = [await trio.open_tcp_stream("127.0.0.1", a._config.port) for _ in range(8)]
-        await until(lambda: a.handshake_failures["too many at once"] >= 4)
-        await until(lambda: a.handshake_failures["timeout"] >= 4)
+        await until(lambda: a.handshake_failure_counts["too many at once"] >= 4)
+        await until(lambda: a.handshake_failure_counts["timeout"] >= 4)
         b.connect([address_of(a)])
         await until(lambda: connected_to(a) == {"b"})
         for outsider in outsiders:
@@ -192,7 +194,7 @@ async def test_a_peer_that_breaks_the_framing_loses_its_connection_and_nothing_e
         b.connect([address_of(a)])
         c.connect([address_of(a)])
         await until(lambda: connected_to(a) == {"b", "c"} and connected_to(b) == {"a", "c"})
-        link = next(iter(b._links.values()))
+        link = next(iter(b._transports_by_connection_id.values()))
         await link.stream.socket.send(b"\0\x20" + os.urandom(32))  # beside the writer, which may be busy
         await until(lambda: a.closed_connection_count + c.closed_connection_count >= 1)
         await until(lambda: connected_to(a) == {"b", "c"})
@@ -216,7 +218,7 @@ async def test_memory_stays_bounded_under_a_flood_of_unknown_clients(monkeypatch
         _, peak = tracemalloc.get_traced_memory()
         tracemalloc.stop()
         assert peak < 8 << 20
-        assert sum(a.handshake_failures.values()) == 20
+        assert sum(a.handshake_failure_counts.values()) == 20
 
 
 async def test_a_port_in_use_is_an_error_with_a_fix():
@@ -233,10 +235,10 @@ async def test_malformed_message_is_dropped_and_the_link_stays_up():
     async with running(a, b):
         b.connect([address_of(a)])
         await until(lambda: connected_to(a) == {"b"})
-        link = next(iter(b._links.values()))
+        link = next(iter(b._transports_by_connection_id.values()))
         link._outbox.append(b"\xc1 no message")
         link._wakeup.set()
-        await until(lambda: a.core.rejection_counts["malformed message"] == 1)
+        await until(lambda: a.core.message_rejection_counts["malformed message"] == 1)
         b.publish("dns", b"key", b"value")
         await until(lambda: a.core.gossip_entries("dns"))
         assert a.closed_connection_count == 0

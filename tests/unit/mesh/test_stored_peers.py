@@ -60,7 +60,7 @@ def test_forgotten_peer_is_not_dialled_after_a_restart(is_connected: bool) -> No
 
 def test_peer_that_was_reset_is_not_dialled() -> None:
     wiring, one, two, conn = pair()
-    wiring.do(two, two.core.withdraw_entries(wiring.now))
+    wiring.do(two, two.core.withdraw_gossip_entries(wiring.now))
     wiring.run(0.3)
     wiring.disconnect(one, conn)
     wiring.run(30)

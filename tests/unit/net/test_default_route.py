@@ -23,8 +23,8 @@ def metric_of(message: Message) -> int:
 def test_replaced_default_route_becomes_the_first_fallback() -> None:
     for others, metric in ([], 6784), ([listed("0.0.0.0/0", 6784)], 6783), ([listed("0.0.0.0/0", 100)], 99):
         [[added, deleted]] = plan_default_route_demotion([listed("172.17.0.0/16"), listed("0.0.0.0/0"), *others], 4)
-        assert (added.kind, metric_of(added)) == (RTM_NEWROUTE, metric)
-        assert (deleted.kind, metric_of(deleted)) == (RTM_DELROUTE, 0)
+        assert (added.message_type, metric_of(added)) == (RTM_NEWROUTE, metric)
+        assert (deleted.message_type, metric_of(deleted)) == (RTM_DELROUTE, 0)
 
 
 def test_routes_without_a_conflict_stay() -> None:

@@ -39,14 +39,14 @@ class Kernel:
     def query(self, message: Message, subject: str) -> bytes:
         if self.card is None:
             raise NetlinkFailure(subject, errno.ENODEV)
-        if message.kind == nl.RTM_GETROUTE:
+        if message.message_type == nl.RTM_GETROUTE:
             return (
                 messages.ROUTE.pack(nl.AF_INET, 32, 0, 0, 0, 0, 0, 0, 0)
                 + codec.attribute(nl.RTA_DST, THERE.packed)
                 + codec.u32(nl.RTA_OIF, self.card)
                 + codec.attribute(nl.RTA_PREFSRC, HERE.packed)
             )
-        if message.kind == nl.RTM_GETNEIGH:
+        if message.message_type == nl.RTM_GETNEIGH:
             return messages.set_neighbour(self.card, THERE.packed, mac_bytes(MAC)).body
         return (
             messages.LINK.pack(0, 0, self.card, nl.IFF_UP, 0)

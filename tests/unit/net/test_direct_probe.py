@@ -36,7 +36,7 @@ class Hosts:
         dice = random.Random(1)
         self.proofs = {name: DirectProbeCore(name, NETWORKS[0], dice.randbytes) for name in (A, B)}
         for name, proof in self.proofs.items():
-            proof.mtu = MTU
+            proof.overlay_mtu = MTU
             self.carry(name, proof.set_peers([OTHER[name]], self.now))
 
     def carry(self, source: PeerName, sends: list[SendDirectProbe]) -> None:
@@ -82,7 +82,7 @@ def test_both_ends_stop_when_packets_are_lost_and_return(passes: Passes, says: s
     hosts.passes = passes
     hosts.run(FAILED_S * (2 if "large" in says else 1))
     assert hosts.using() == set()
-    assert says in hosts.proofs[A].unverified_reason(B)
+    assert says in hosts.proofs[A].probe_failure_reason(B)
     hosts.passes = lambda _source, _frame: True
     hosts.run(RETURNED_S)
     assert hosts.using() == {A, B}
@@ -94,7 +94,7 @@ def test_both_ends_stop_within_seconds_and_return_after_a_short_interruption() -
     hosts.passes = lambda _source, _frame: False
     hosts.run(DOUBTED_S)
     assert hosts.using() == set()
-    assert "not answered" in hosts.proofs[A].unverified_reason(B)
+    assert "not answered" in hosts.proofs[A].probe_failure_reason(B)
     hosts.passes = lambda _source, _frame: True
     hosts.run(PROVEN_S)
     assert hosts.using() == {A, B}
@@ -127,7 +127,7 @@ def test_removed_peer_must_be_verified_again() -> None:
 def test_probe_is_a_valid_ip_packet_of_the_requested_size(network: object, packet: int) -> None:
     assert network in NETWORKS
     known = next(item for item in NETWORKS if item == network)
-    probe = VxlanProbe(REQUEST, has_sender_verified_path=True, token=b"12345678")
+    probe = VxlanProbe(REQUEST, has_sender_verified_path=True, echo_token=b"12345678")
     frame = encode(probe, B, A, known, packet=packet)
     assert decode(frame) == (A, probe)
     ip, header = frame[ETHERNET_BYTES:], IP_BYTES[known.version]

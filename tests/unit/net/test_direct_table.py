@@ -21,13 +21,13 @@ HERE = Mac(b"\2\0\0\0\0\6")
 
 
 def test_announced_containers_get_packets_directly_after_a_while() -> None:
-    containers = DirectContainerMaps(RULES.networks)
+    containers = DirectContainerMaps(RULES.container_networks)
     addresses = tuple(map(ip_interface, ("10.32.0.5/12", "10.32.0.5/16", "fd00::5/64", "192.168.7.7/24")))
     endpoint = Endpoint("02:00:00:00:00:05", addresses, "c5", "ethwe", PEER)
     host = Endpoint(PEER, (ip_interface("10.32.0.9/12"),), "weave:expose", "weave", PEER)
     containers.set_endpoints([endpoint, host], 0.0)
     assert containers.plan_update([PEER], {}, ELIGIBLE_AFTER_S / 2).added == []
-    assert containers.next_endpoint_eligible_at(1.0) == ELIGIBLE_AFTER_S
+    assert containers.next_endpoint_routable_at(1.0) == ELIGIBLE_AFTER_S
     found = containers.plan_update([PEER], {}, ELIGIBLE_AFTER_S)
     assert [item.set_name for item in found.added] == ["remote4", "remote6"]  # no external or host address
     text = table_replacement_script(direct_table(RULES, {}, containers.remote_nft_map_elements()))
@@ -40,7 +40,7 @@ def test_announced_containers_get_packets_directly_after_a_while() -> None:
 
 
 def test_addresses_of_this_host_are_never_sent_away() -> None:
-    containers = DirectContainerMaps(RULES.networks)
+    containers = DirectContainerMaps(RULES.container_networks)
     address = ip_interface("10.32.0.5/12")
     containers.set_endpoints([Endpoint("02:00:00:00:00:05", (address,), "c5", "ethwe", PEER)], 0.0)
     found = containers.plan_update([PEER], {Packed(address.packed): HERE}, ELIGIBLE_AFTER_S)
@@ -52,8 +52,8 @@ def test_addresses_of_this_host_are_never_sent_away() -> None:
 
 def test_table_has_no_hook_without_peers() -> None:
     text = direct_table(
-        DirectRuleInputs(RULES.bridge_mac, RULES.vxlan_devices, 9, RULES.networks, {}), {}, []
-    ).structure_text
+        DirectRuleInputs(RULES.bridge_mac, RULES.vxlan_devices, 9, RULES.container_networks, {}), {}, []
+    ).text_without_elements
     assert "hook" not in text
 
 
@@ -68,7 +68,7 @@ def test_both_hosts_must_allow_the_lan() -> None:
 
 
 async def test_removed_peer_has_a_reason() -> None:
-    links = DirectLinks(DatapathConfig(PeerName(RULES.bridge_mac)), RULES.networks, dict)
+    links = DirectLinks(DatapathConfig(PeerName(RULES.bridge_mac)), RULES.container_networks, dict)
     assert "has left" in links.link_unused_reason(PEER)
     links.set_peers({PEER: DirectPeer(ip_address("192.0.2.2"), (LAN,), (LAN,), is_reachable=True)}, (), 1450)
     assert links.inactive_reasons() == {PEER: links.link_unused_reason(PEER)}

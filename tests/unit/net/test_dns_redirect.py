@@ -4,7 +4,7 @@ from ipaddress import ip_address
 
 import pytest
 
-from weave.net.containers.dns_redirect import redirect_rules
+from weave.net.containers.dns_redirect import dns_redirect_nft_script
 
 
 @pytest.mark.parametrize(
@@ -15,6 +15,6 @@ from weave.net.containers.dns_redirect import redirect_rules
     ],
 )
 def test_docker_fallback_servers_are_redirected(servers: list[str], asked: str) -> None:
-    rules = redirect_rules(servers, ip_address("10.32.0.1"))
+    rules = dns_redirect_nft_script(servers, ip_address("10.32.0.1"))
     assert f"ip daddr {asked} meta l4proto {{ tcp, udp }} th dport 53 dnat to 10.32.0.1" in rules
     assert "type nat hook output priority -100" in rules

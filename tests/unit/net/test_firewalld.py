@@ -18,11 +18,11 @@ from weave.net.host_firewall.firewalld import (
     plan_file_changes,
     runtime_only_settings,
 )
-from weave.net.host_firewall.firewalld_files import Firewalld
+from weave.net.host_firewall.firewalld_files import FirewalldConfigManager
 from weave.net.model import RequiredInboundPort
 
 SERVICES = (
-    RequiredInboundPort("udp", 53, is_inbound_from_containers=True),
+    RequiredInboundPort("udp", 53, is_used_by_containers=True),
     RequiredInboundPort("tcp", 6783),
     RequiredInboundPort("esp"),
 )
@@ -141,7 +141,7 @@ def directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 def reconciled(directory: Path) -> list[str]:
     """Start a router on a host with firewalld; return what it changed."""
     (directory / "calls").write_text("")
-    trio.run(Firewalld(None, directory).reconcile, "weave", [], SERVICES)
+    trio.run(FirewalldConfigManager(None, directory).reconcile, "weave", [], SERVICES)
     return [line for line in (directory / "calls").read_text().splitlines() if "reload" in line]
 
 

@@ -3,7 +3,7 @@
 from ipaddress import ip_address, ip_network
 
 from weave.addresses import IPAddress
-from weave.net.firewall.ruleset import masqueraded_subnets, nat_table, vxlan_filter_table
+from weave.net.firewall.ruleset import nat_table, parse_masqueraded_subnets, vxlan_filter_table
 from weave.nft.table import Table, element_diff_script
 
 ONE, TWO, SIX = ip_address("192.0.2.1"), ip_address("192.0.2.2"), ip_address("2001:db8::1")
@@ -53,7 +53,7 @@ def test_host_sends_no_redirects_while_it_isolates_subnets() -> None:
         ("drop", "ICMP redirects"),
         ("drop", "ICMPv6 redirects"),
     ]
-    assert "redirects" not in guard(ONE).structure_text
+    assert "redirects" not in guard(ONE).text_without_elements
 
 
 def test_forwarded_vxlan_is_never_masqueraded() -> None:
@@ -67,19 +67,19 @@ def test_no_exposed_subnet_means_no_nat_table() -> None:
 
 def test_masqueraded_subnets_are_read_back_from_comments() -> None:
     found = rules(nat_table([SUBNET, ip_network("fd00::/64")], bridge="weave"), "source_nat")
-    assert masqueraded_subnets(comment for _, comment in found) == {SUBNET, ip_network("fd00::/64")}
+    assert parse_masqueraded_subnets(comment for _, comment in found) == {SUBNET, ip_network("fd00::/64")}
     assert {flag for flag, _ in found} == {"fully-random"}
-    assert masqueraded_subnets([f"masquerade {SUBNET} in, ports at random 0a1b2c3d"]) == {SUBNET}, (
+    assert parse_masqueraded_subnets([f"masquerade {SUBNET} in, ports at random 0a1b2c3d"]) == {SUBNET}, (
         "as older versions wrote"
     )
-    assert masqueraded_subnets(["masquerade nonsense in 1", "masquerade", "y", ""]) == frozenset()
+    assert parse_masqueraded_subnets(["masquerade nonsense in 1", "masquerade", "y", ""]) == frozenset()
 
 
 def test_local_containers_are_exempt_before_masquerading() -> None:
     table, more = (nat_table([SUBNET], bridge="weave", local=frozenset(local)) for local in ([ONE], [ONE, TWO]))
     comments = [comment for _, comment in rules(table, "keep_source", "source_nat")]
     assert [comment.split(" ")[0] for comment in comments] == ["keep", "keep", "keep", "masquerade", "masquerade"]
-    assert masqueraded_subnets(comments) == {SUBNET}
+    assert parse_masqueraded_subnets(comments) == {SUBNET}
     assert table is not None
     assert more is not None
     assert element_diff_script(table, more) == "add element inet weave_nat local4 { 192.0.2.2 }\n"

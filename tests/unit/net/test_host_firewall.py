@@ -32,7 +32,7 @@ V4, V6 = ip_network("10.32.0.0/12"), ip_network("fd00:32::/64")
 PLAIN = forwarding_rules("weave", [], [])
 EXPOSED = forwarding_rules("weave", [V6, V4], ["docker0"])
 SERVICES = (
-    RequiredInboundPort("udp", 53, is_inbound_from_containers=True),
+    RequiredInboundPort("udp", 53, is_used_by_containers=True),
     RequiredInboundPort("tcp", 6783),
     RequiredInboundPort("esp"),
 )
@@ -210,7 +210,7 @@ def test_tables_of_iptables_and_tables_that_drop_are_found():
         TableName("ip", "former"),
         TableName("ip6", "filter"),
     ]
-    assert nftables.accepting_base_chains(listing) == [(TableName("inet", "open"), "forward")]
+    assert nftables.accept_policy_base_chains(listing) == [(TableName("inet", "open"), "forward")]
     assert nftables.is_managed_by_firewalld(listing)
     assert [
         table_name.family
@@ -234,7 +234,7 @@ def test_a_table_of_nftables_is_read():
             rule("DOCKER-USER", 7, {"counter": {}}, {"xt": {"type": "target", "name": "REJECT"}}),
         ]
     }
-    assert nftables.read_table(listing) == FilterTable(
+    assert nftables.parse_filter_table(listing) == FilterTable(
         {"FORWARD": (NetfilterHook.FORWARD, True), "in": (NetfilterHook.INPUT, True)},
         (
             DropOrJumpRule("FORWARD", 8, "WEAVE-FORWARD", is_catch_all=True),
@@ -244,17 +244,17 @@ def test_a_table_of_nftables_is_read():
         ),
         {"WEAVE-FORWARD": ("3/4",)},
     )
-    assert nftables.read_table({}) == FilterTable({}, (), {})
+    assert nftables.parse_filter_table({}) == FilterTable({}, (), {})
 
 
 @pytest.mark.parametrize("listing", [{"nftables": 1}, {"nftables": [{"chain": {}}]}, {"nftables": [{"rule": 5}]}])
 def test_what_nft_does_not_print_today_is_a_failure_to_report(listing):
     with pytest.raises(EnvironmentFailure, match=r"install nftables 1\.0"):
-        nftables.read_table(listing)
+        nftables.parse_filter_table(listing)
 
 
 def test_a_table_of_iptables_is_read():
-    table = iptables.read_table(SAVED)
+    table = iptables.parse_filter_table(SAVED)
     assert default_drop_chains(table, NetfilterHook.FORWARD) == {"FORWARD": 4}
     assert default_drop_chains(table, NetfilterHook.INPUT) == {"INPUT": 0}
     assert table.jumps_to_weave(NetfilterHook.FORWARD) == (

@@ -4,7 +4,7 @@ import pytest
 
 from weave.names import PeerName
 from weave.net.limits import MTU_RAISE_S
-from weave.net.mtu import SegmentMtu, adjusted_mtu, read_claim
+from weave.net.mtu import SegmentMtu, new_container_mtu, read_claim
 
 H2, H3 = PeerName("02:00:00:00:00:02"), PeerName("02:00:00:00:00:03")
 
@@ -76,4 +76,4 @@ def test_nonsense_is_no_claim(value: object, claim: int | None) -> None:
 def test_interfaces_follow_the_overlay_mtu_unless_configured_smaller(
     has: int, before: int, after: int, gets: int | None
 ) -> None:
-    assert adjusted_mtu(has, before, after) == gets
+    assert new_container_mtu(has, before, after) == gets

@@ -60,7 +60,7 @@ def test_what_is_missing_is_made_bridge_first() -> None:
             AlterDevice("weave", 3, "bridge", options={nl.IFLA_BR_MCAST_SNOOPING: b"\1"}),
         ),
         (changed("vxlan-6784", master="docker0"), AlterDevice("vxlan-6784", 4, "vxlan", master="weave")),
-        (changed("vxlan-6784", group=0), AlterDevice("vxlan-6784", 4, "vxlan", group=TUNNELS)),
+        (changed("vxlan-6784", link_group=0), AlterDevice("vxlan-6784", 4, "vxlan", link_group=TUNNELS)),
         (
             changed("vxlan-6784", is_link_local_disabled=False),
             AlterDevice("vxlan-6784", 4, "vxlan", remove_link_local=True),
@@ -84,4 +84,4 @@ def test_ipv6_underlay_gets_a_device_of_its_own_isolated_like_the_other() -> Non
     both = desired_devices(DatapathConfig(PeerName("02:00:00:00:00:0a")), 1430, {4, 6}, ipv6=True)
     assert [desired.name for desired in both] == ["weave", "vxlan-6784", "vxlan6-6784"]
     assert all(desired.port_options[nl.IFLA_BRPORT_ISOLATED] == b"\1" for desired in both[1:])
-    assert nl.IFLA_VXLAN_LOCAL6 in both[2].write_only_options
+    assert nl.IFLA_VXLAN_LOCAL6 in both[2].unreported_options

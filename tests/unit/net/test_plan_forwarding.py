@@ -33,7 +33,7 @@ def wanted(endpoints: Sequence[Endpoint], local: LocalMacsAndIps = NO_LOCAL) -> 
     """Return what is wanted once everything is named."""
     made = DesiredForwarding()
     made.set_vteps(VTEPS)
-    made.set_local_entries(local, (), ())
+    made.set_local_macs_and_ips(local, (), ())
     set_endpoints(made, endpoints)
     return made
 
@@ -95,7 +95,7 @@ def test_adopted_entries_stay_until_remotes_and_endpoints_are_set() -> None:
         frozenset(), {MAC1: packed("192.0.2.9"), MAC2: packed("192.0.2.9")}, {packed("10.32.0.1"): MAC1}
     )
     made = DesiredForwarding()
-    made.set_local_entries(LocalMacsAndIps(frozenset({MAC2}), {}, frozenset()), [MAC2], ())
+    made.set_local_macs_and_ips(LocalMacsAndIps(frozenset({MAC2}), {}, frozenset()), [MAC2], ())
     after = reached(made, left)
     assert (after.vtep_by_mac, after.neighbours) == ({MAC1: packed("192.0.2.9")}, left.neighbours)
     made.set_vteps(VTEPS)
@@ -107,7 +107,7 @@ def test_adopted_entries_stay_until_remotes_and_endpoints_are_set() -> None:
 def test_detached_address_is_removed_before_peers_are_set() -> None:
     made, address, other = DesiredForwarding(), packed("10.32.0.1"), packed("10.40.0.1")
     state = ForwardingEntries(frozenset(), {}, {address: MAC1, other: MAC2})
-    made.set_local_entries(NO_LOCAL, (MAC1,), (address,))
+    made.set_local_macs_and_ips(NO_LOCAL, (MAC1,), (address,))
     assert apply(merge_changes(made.plan_changes(state)), state).neighbours == {other: MAC2}
 
 
@@ -201,7 +201,7 @@ def test_incremental_changes_converge_to_the_desired_state(steps: list[object]) 
                 step.container_macs_by_ip.keys() | local.container_macs_by_ip.keys(),
             )
             local = step
-            made.set_local_entries(local, macs_, addresses)
+            made.set_local_macs_and_ips(local, macs_, addresses)
         state = reached(made, state)
         assert state == at_once(places, endpoints, local)
 

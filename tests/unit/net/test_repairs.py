@@ -10,11 +10,11 @@ def test_repairs_are_reported_until_they_expire() -> None:
     for at in (1.0, 5.0):
         repairs.record("firewall", "dropped packets", at)
     repairs.record("bridge", "was down", 9)
-    assert [(item.repaired_at, item.changed_component) for item in repairs.recent_repairs(10)] == [
+    assert [(item.repaired_at, item.drifted_component) for item in repairs.recent_repairs(10)] == [
         (9, "bridge"),
         (5, "firewall"),
     ]
-    assert [item.changed_component for item in repairs.recent_repairs(RECENT_S + 6)] == ["bridge"]
+    assert [item.drifted_component for item in repairs.recent_repairs(RECENT_S + 6)] == ["bridge"]
 
 
 def test_number_of_repairs_is_bounded() -> None:

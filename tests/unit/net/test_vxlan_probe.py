@@ -67,7 +67,7 @@ class Hosts:
 
     def carry(self, source: PeerName, emits: list[SendVxlanProbe]) -> None:
         for emit in emits:
-            assert emit.address == ADDRESS[OTHER[source]]
+            assert emit.vtep_address == ADDRESS[OTHER[source]]
             if self.passes(source, emit.datagram):
                 target = OTHER[source]
                 self.carry(target, self.proofs[target].handle_frame(emit.datagram[VXLAN_BYTES:], self.now))
@@ -212,7 +212,7 @@ def test_unlisted_peer_is_neither_probed_nor_answered() -> None:
     proof = hosts.proofs[A]
     assert proof.set_paths({}, hosts.now) == []
     assert (proof.next_tick_at(), proof.broken_path_reasons) == (inf, {})
-    probe = encode(VxlanProbe(REQUEST, has_sender_verified_path=True, token=b"t" * 8), A, B, vni=VNI)
+    probe = encode(VxlanProbe(REQUEST, has_sender_verified_path=True, echo_token=b"t" * 8), A, B, vni=VNI)
     assert proof.handle_frame(probe[VXLAN_BYTES:], hosts.now) == []
     assert proof.invalid_frame_count == 1
 
@@ -221,7 +221,7 @@ def test_with_many_peers_each_is_probed_less_often() -> None:
     proof = VxlanProbeCore(A, VNI, random.Random(1).randbytes)
     peers = [PeerName(f"02:00:00:00:01:{number:02x}") for number in range(80)]
     proof.set_paths({peer: VxlanPath(ADDRESS[B], reachable=True) for peer in peers}, 0.0)
-    assert {proof._path_states[peer].monitor.probe_interval_factor for peer in peers} == {40.0}
+    assert {proof._path_states[peer].tunnel_monitor.probe_interval_factor for peer in peers} == {40.0}
 
 
 def test_path_is_probed_immediately_when_the_control_connection_breaks() -> None:
@@ -236,7 +236,7 @@ def test_path_is_probed_immediately_when_the_control_connection_breaks() -> None
 
 
 def test_a_probe_travels_as_vxlan_does() -> None:
-    probe = VxlanProbe(ANSWER, has_sender_verified_path=True, token=b"12345678")
+    probe = VxlanProbe(ANSWER, has_sender_verified_path=True, echo_token=b"12345678")
     data = encode(probe, B, A, vni=VNI, packet=MTU)
     assert data[:VXLAN_BYTES].hex() == "08000000001a8000"
     assert len(data) == VXLAN_BYTES + ETHERNET_BYTES + MTU

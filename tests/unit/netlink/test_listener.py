@@ -25,5 +25,5 @@ def test_queued_notifications_are_received_together() -> None:
         there.send(notices[2])
         taken = receive_notifications(here)
         assert taken is not None
-        assert [notice.kind for notice in taken] == [16, 17, 18]
+        assert [notice.message_type for notice in taken] == [16, 17, 18]
         assert receive_notifications(here) == []

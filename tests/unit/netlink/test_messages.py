@@ -19,7 +19,7 @@ def decoded(name: str, message: codec.Message) -> Any:
 
     layout = getattr(import_module(f"pyroute2.netlink.rtnl.{name}"), name)
     body = message.body
-    found = layout(codec.HEADER.pack(16 + len(body), message.kind, message.flags, 1, 0) + body)
+    found = layout(codec.HEADER.pack(16 + len(body), message.message_type, message.flags, 1, 0) + body)
     found.decode()
     return found
 

@@ -9,7 +9,7 @@ from weave.netlink.nftables import (
     ELEMENTS_PER_MESSAGE,
     NFPROTO_BRIDGE,
     NFPROTO_INET,
-    Element,
+    NftSetElement,
     TableFingerprint,
     changed_table_name,
     element_transaction,
@@ -23,12 +23,14 @@ from weave.netlink.nftables import (
 BEGIN, ADD, REMOVE, END, GENERATION = 0x10, 0xA0C, 0xA0E, 0x11, 0xA0F
 
 
-def elements(count: int, name: str = "admitted4") -> list[Element]:
-    return [Element(NFPROTO_BRIDGE, "weave-npc", name, (0x0A200000 + number).to_bytes(4)) for number in range(count)]
+def elements(count: int, name: str = "admitted4") -> list[NftSetElement]:
+    return [
+        NftSetElement(NFPROTO_BRIDGE, "weave-npc", name, (0x0A200000 + number).to_bytes(4)) for number in range(count)
+    ]
 
 
 def kinds(messages: list[Message]) -> list[int]:
-    return [message.kind for message in messages]
+    return [message.message_type for message in messages]
 
 
 def test_a_transaction_removes_before_it_adds() -> None:
@@ -49,7 +51,9 @@ def test_many_elements_are_several_messages() -> None:
 
 
 def test_an_element_of_a_map_names_its_chain() -> None:
-    [_, message, _] = element_transaction([], [Element(NFPROTO_INET, "weave-npc", "ingress4", bytes(4), "ingress-abc")])
+    [_, message, _] = element_transaction(
+        [], [NftSetElement(NFPROTO_INET, "weave-npc", "ingress4", bytes(4), "ingress-abc")]
+    )
     assert b"ingress-abc\0" in message.body
     assert (-4).to_bytes(4, "big", signed=True) in message.body
     assert message.body[0] == NFPROTO_INET

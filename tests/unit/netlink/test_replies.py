@@ -45,14 +45,14 @@ def test_a_link_is_read_with_its_port_and_its_far_end() -> None:
     link = replies.read_link(LINK)
     assert (link.index, link.name, link.kind, link.is_up) == (12, "vethwe1", "veth", True)
     assert (link.mtu, link.mac) == (1450, MAC)
-    assert (link.master, link.peer_index, link.peer_nsid, link.alias, link.ipv6_addr_gen_mode) == (
+    assert (link.master, link.veth_peer_index, link.peer_nsid, link.alias, link.ipv6_addr_gen_mode) == (
         3,
         2,
         4,
         "c1 eth0",
         1,
     )
-    assert link.port_options == {nl.IFLA_BRPORT_MODE: b"\1"}
+    assert link.bridge_port_options == {nl.IFLA_BRPORT_MODE: b"\1"}
 
 
 def test_a_link_cut_anywhere_is_read_or_refused() -> None:

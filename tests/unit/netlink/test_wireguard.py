@@ -18,7 +18,7 @@ def decoded(message: codec.Message) -> Any:
     from pyroute2.netlink.generic.wireguard import wgmsg
 
     body = message.body
-    found = wgmsg(codec.HEADER.pack(16 + len(body), message.kind, message.flags, 1, 0) + body)
+    found = wgmsg(codec.HEADER.pack(16 + len(body), message.message_type, message.flags, 1, 0) + body)
     found.decode()
     return found
 

@@ -117,6 +117,10 @@ def test_keys_are_not_shown() -> None:
 
 
 def test_requests_have_the_numbers_of_the_header() -> None:
-    kinds = [xfrm.dump_associations().kind, xfrm.dump_policies().kind, xfrm.delete_association(TWO, 1).kind]
+    kinds = [
+        xfrm.dump_associations().message_type,
+        xfrm.dump_policies().message_type,
+        xfrm.delete_association(TWO, 1).message_type,
+    ]
     assert kinds == [0x12, 0x15, 0x11]
     assert codec.HEADER.size == 16

@@ -6,7 +6,16 @@ from pathlib import Path
 import pytest
 
 from weave.nft import hooks
-from weave.nft.hooks import BASE_CHAINS, GUARD, NAT, PORTS, TableOwner, hook_declaration, hook_of, tables_owned_by
+from weave.nft.hooks import (
+    BASE_CHAINS,
+    GUARD,
+    NAT,
+    PORTS,
+    TableOwner,
+    hook_declaration,
+    lookup_base_chain,
+    tables_owned_by,
+)
 
 ROOT = Path(__file__).resolve().parents[3]
 
@@ -20,7 +29,9 @@ def test_chains_are_listed_in_the_order_in_which_the_kernel_calls_them() -> None
 
 def test_a_chain_declares_its_hook_and_priority() -> None:
     assert hook_declaration(GUARD, "untracked") == "type filter hook prerouting priority -300; policy accept;"
-    assert hook_of(NAT, "keep_source")[1].priority < hook_of(NAT, "source_nat")[1].priority, "the first SNAT wins"
+    assert lookup_base_chain(NAT, "keep_source")[1].priority < lookup_base_chain(NAT, "source_nat")[1].priority, (
+        "the first SNAT wins"
+    )
     with pytest.raises(KeyError):
         hook_declaration(PORTS, "unknown")
 

@@ -15,7 +15,7 @@ from weave.netlink.connection import NetlinkFailure
 from weave.netlink.nftables import (
     NFPROTO_BRIDGE,
     NFPROTO_INET,
-    Element,
+    NftSetElement,
     add_elements,
     delete_table,
     element_transaction,
@@ -32,14 +32,14 @@ from weave.nft.table import (
     SetUpdateMethod,
     Table,
     TableSchema,
-    elements_match,
+    listing_has_desired_elements,
     parse_elements,
     table_deletion_script,
     table_replacement_script,
 )
 
 NAME = TableName("inet", "test")
-UPDATE = element_transaction([], [Element(NFPROTO_INET, "test", "ports", b"\0P")])
+UPDATE = element_transaction([], [NftSetElement(NFPROTO_INET, "test", "ports", b"\0P")])
 
 
 def table(*peers: str, rule: str = "accept") -> Table:
@@ -100,7 +100,7 @@ class FakeKernel(Nftables):
         return self.stored.get(name, [])
 
     def notify(self, message: Message) -> None:
-        self.watcher([KernelReply(message.kind, 0, 0, message.body)])
+        self.watcher([KernelReply(message.message_type, 0, 0, message.body)])
 
 
 class Owner:
@@ -169,7 +169,7 @@ async def test_a_table_waits_for_the_table_that_must_be_restored_first(
     owner: Owner, nursery: trio.Nursery, autojump_clock: MockClock
 ) -> None:
     first = ManagedTable("first", [NAME], lambda: [table("10.9.9.9")], impact="packets leak", kernel=owner.kernel)
-    owner.managed.add_restore_dependency(first)
+    owner.managed.restore_after(first)
     await owner.start(nursery)
     owner.kernel.actual = None
     owner.kernel.notify(delete_table(NFPROTO_INET, "test"))
@@ -197,7 +197,7 @@ async def test_deleted_table_is_restored_within_a_second_without_polling(
     [
         delete_table(NFPROTO_INET, "other"),
         delete_table(NFPROTO_BRIDGE, "test"),
-        *add_elements([Element(NFPROTO_INET, "test", "seen", b"1234")]),
+        *add_elements([NftSetElement(NFPROTO_INET, "test", "seen", b"1234")]),
     ],
 )
 async def test_other_tables_and_dynamic_elements_are_not_damage(
@@ -302,9 +302,9 @@ def test_digest_depends_on_rules_but_not_on_elements() -> None:
 
 def test_listing_with_the_described_elements_is_recognised() -> None:
     listing = "table inet test {\n\tset peers {\n\t\telements = { 10.0.0.1 }\n\t}\n\n\tset seen {\n\t}\n}"
-    assert elements_match(listing, table("10.0.0.1"))
-    assert not elements_match(listing, table("10.0.0.2"))
-    assert not elements_match(listing, table())
+    assert listing_has_desired_elements(listing, table("10.0.0.1"))
+    assert not listing_has_desired_elements(listing, table("10.0.0.2"))
+    assert not listing_has_desired_elements(listing, table())
 
 
 def test_listed_elements_keep_counters_and_lifetimes() -> None:

@@ -58,7 +58,7 @@ def test_responder_finds_the_key_among_several(local: list[str], found: int) -> 
     responder.read_message(initiator.write_message())
     initiator.read_message(responder.write_message())
     assert responder.read_message(initiator.write_message(b"hi")) == b"hi"
-    assert responder.psk_index == found
+    assert responder.active_psk_index == found
     assert responder.split()[0].encrypt(b"") == initiator.split()[1].encrypt(b"")
 
 

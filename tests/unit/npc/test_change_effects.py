@@ -8,7 +8,7 @@ import pytest
 from tests.unit.npc.flows import end_at, flow, owners_of
 from weave.addresses import ip_address
 from weave.cli.policy.deny_check import verify_deny_assertions
-from weave.cli.policy.flow_history import CollectedFlows
+from weave.cli.policy.flow_history import CollectedFlowHistory
 from weave.errors import LocalError
 from weave.npc.explain.change_effects import newly_allowed_traffic
 from weave.npc.explain.connection import connection_verdict_text
@@ -49,7 +49,7 @@ def cluster(*policies: Any) -> ClusterSnapshot:
 
 
 WEB, CLIENT, JOB = (end_at(cluster(), pod.addresses[0]) for pod in PODS.values())
-HISTORY = CollectedFlows([flow(CLIENT, WEB), flow(JOB, WEB)], owners_of(cluster()), ())
+HISTORY = CollectedFlowHistory([flow(CLIENT, WEB), flow(JOB, WEB)], owners_of(cluster()), ())
 
 
 def test_new_ports_and_lifted_http_rules_are_listed() -> None:
@@ -86,7 +86,7 @@ def test_deny_must_take_effect(word: str, others: Any, reason: str, monkeypatch:
     def unknown(*_: str) -> tuple[str, str]:
         raise LocalError("unknown name")
 
-    monkeypatch.setattr("weave.cli.policy.deny_check.expand_services", list)
+    monkeypatch.setattr("weave.cli.policy.deny_check.expand_services_to_backends", list)
     monkeypatch.setattr("weave.cli.policy.deny_check.resolve_endpoint_addresses", unknown)
     new = policy("new", "client")
     arguments = ([word], cluster(new, *others), replace(cluster(new), pods={}), HISTORY, "default")

@@ -6,8 +6,8 @@ from typing import Any
 import pytest
 
 from weave.addresses import ip_address, ip_network
-from weave.npc.endpoints import HOST, MeshHost, RouterEndpoint
-from weave.npc.explain.unmatched import find_unmatchable_rule_peers
+from weave.npc.endpoints import HOST, MeshHost, NetworkEndpoint
+from weave.npc.explain.unmatched import unmatchable_peer_warnings
 from weave.npc.placement import CompilerInputBuilder, PodSource
 from weave.npc.policy.domains import matches_domain, parse_fqdn_match_pattern
 from weave.npc.policy.evaluator import evaluate
@@ -66,7 +66,7 @@ def cluster(**spec: Any) -> ClusterSnapshot:
         MeshHost("p1", "h1", frozenset(ip_address(ENDS[name]) for name in LOCAL), is_local=True),
         MeshHost("p2", "h2", frozenset(ip_address(ENDS[name]) for name in ("remote", "docker0"))),
     ]
-    bridge = RouterEndpoint("mac", HOST, (ip_address(ENDS["remote bridge"]),), False, "h2", peer="p2")
+    bridge = NetworkEndpoint("mac", HOST, (ip_address(ENDS["remote bridge"]),), False, "h2", peer_name="p2")
     known = add_undeclared_namespaces(build_snapshot([parse_manifest(one) for one in objects]))
     return CompilerInputBuilder(PodSource.KUBERNETES).build(known, [bridge], hosts).cluster
 
@@ -192,7 +192,7 @@ def test_a_rule_that_matches_nothing_is_reported(spec: Any, words: str) -> None:
     known = cluster(**spec)
     [warning] = [
         *(text for policy in known.policies.values() for text in policy.problems),
-        *(text for _, text in find_unmatchable_rule_peers(known)),
+        *(text for _, text in unmatchable_peer_warnings(known)),
     ]
     assert words in warning
 

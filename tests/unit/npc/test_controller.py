@@ -12,7 +12,7 @@ from weave.nft.hooks import OWN, STEERING
 from weave.npc import controller as controller_module
 from weave.npc.controller import MAX_BACKOFF_S, PolicyController
 from weave.npc.kernel import enforcer as enforcer_module
-from weave.npc.kernel.enforcer import POLL_INTERVAL_S, Enforcer, EnforcerOptions
+from weave.npc.kernel.enforcer import POLL_INTERVAL_S, RulesetEnforcer, RulesetEnforcerOptions
 from weave.npc.kernel.netlink import PolicyNetlink
 from weave.npc.metrics import render_metrics
 from weave.npc.placement import PodSource
@@ -56,7 +56,7 @@ def kernel(monkeypatch):
     monkeypatch.setattr(enforcer_module.nft, "load", made.load)
     monkeypatch.setattr(enforcer_module, "remove", made.remove)
     monkeypatch.setattr(controller_module, "passes_dry_run", succeed)
-    monkeypatch.setattr(Enforcer, "_watch", succeed)
+    monkeypatch.setattr(RulesetEnforcer, "_watch", succeed)
     for module in (enforcer_module, controller_module):
         monkeypatch.setattr(module, "enable_bridge_netfilter", lambda: None)
     return made
@@ -68,7 +68,7 @@ def start(nursery, kernel, path, mode=PodSource.KUBERNETES):
         path / "router",
         mode,
         cast(PolicyNetlink, kernel),
-        EnforcerOptions(),
+        RulesetEnforcerOptions(),
         http_proxy_directory=path,
         learned_addresses_file=path / "domains",
     )

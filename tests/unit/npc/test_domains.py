@@ -8,7 +8,7 @@ from dnslib import AAAA, CNAME, RR, A, DNSQuestion, DNSRecord
 from hypothesis import given
 from hypothesis import strategies as st
 
-from weave.npc.domains.message import ResolvedName, parse_dns_reply
+from weave.npc.domains.message import DnsResolution, parse_dns_reply
 from weave.npc.domains.packets import TCP, UDP, parse_packet, prepare_for_reinjection
 from weave.npc.domains.streams import TcpReassembler
 from weave.npc.policy.domains import matching_patterns
@@ -38,7 +38,7 @@ def test_addresses_of_a_name_and_of_its_aliases():
             ("evil.example", A("192.0.2.9"), 60),
         )
     )
-    assert output == ResolvedName("api.example.org", (ONE, TWO), 20)
+    assert output == DnsResolution("api.example.org", (ONE, TWO), 20)
 
 
 @pytest.mark.parametrize("address", ["127.0.0.1", "169.254.169.254", "224.0.0.1", "0.0.0.0"])

@@ -10,16 +10,16 @@ import trio.testing
 from weave.errors import EnvironmentFailure
 from weave.net.naming import veth_alias
 from weave.netlink.sock_diag import TcpSocket, TcpState
-from weave.npc.endpoints import HOST, RouterEndpoint
+from weave.npc.endpoints import HOST, NetworkEndpoint
 from weave.npc.http.config import HTTP1_MARK, HTTP2_MARK, render_configuration
 from weave.npc.http.denial_log import DeniedRequest, UpstreamConnectFailure, parse_log_line
 from weave.npc.http.host import describe_haproxy_known_bugs, require_version
 from weave.npc.http.orphans import find_orphaned_connections, find_refused_connections
 from weave.npc.http.proxy import (
     HttpProxy,
-    compute_static_routes,
     map_container_ips_to_host_ips,
     map_servers_to_bridge_ports,
+    static_routes_and_neighbours,
 )
 from weave.npc.policy.model import RemoteClusterEndpoint
 from weave.npc.ruleset.requests import HttpRuleset, PortHttpRules
@@ -57,16 +57,16 @@ async def test_a_disabled_proxy_steers_nothing_and_names_the_chart_value(
 
 
 def test_proxy_gets_static_neighbours_for_remote_endpoints() -> None:
-    far = RouterEndpoint(
+    far = NetworkEndpoint(
         "02:00:00:00:00:01",
         "c",
         (ip_address("10.32.0.9"), ip_address("fd00::9")),
         is_local=False,
-        nickname="h2",
+        peer_nickname="h2",
         subnets=("10.32.0.0/12",),
     )
     east = RemoteClusterEndpoint("east", (ip_address("10.48.0.1"),), {}, mac="02:00:00:00:00:02")
-    assert compute_static_routes([far], [east]) == {
+    assert static_routes_and_neighbours([far], [east]) == {
         "route 10.48.0.1",
         "neigh 10.48.0.1 lladdr 02:00:00:00:00:02 nud permanent",
         "route 10.32.0.0/12",
@@ -76,23 +76,23 @@ def test_proxy_gets_static_neighbours_for_remote_endpoints() -> None:
 
 
 def test_masqueraded_clients_get_the_host_address_in_the_subnet_of_the_server() -> None:
-    host = RouterEndpoint(
+    host = NetworkEndpoint(
         "02:00:00:00:00:01",
         HOST,
         (ip_address("10.2.0.1"), ip_address("10.3.0.1")),
         is_local=True,
-        nickname="h1",
+        peer_nickname="h1",
         subnets=("10.2.0.0/16", "10.3.0.0/16"),
     )
-    web = RouterEndpoint(
-        "02:00:00:00:00:02", "web", (ip_address("10.3.0.9"), ip_address("fd00::9")), is_local=True, nickname="h1"
+    web = NetworkEndpoint(
+        "02:00:00:00:00:02", "web", (ip_address("10.3.0.9"), ip_address("fd00::9")), is_local=True, peer_nickname="h1"
     )
     assert map_container_ips_to_host_ips([host, web]) == {"10.3.0.9": "10.3.0.1"}
 
 
 def test_a_server_has_a_bridge_port_only_if_that_port_exists() -> None:
-    web = RouterEndpoint(
-        "02:00:00:00:00:02", "web", (ip_address("10.32.0.1"),), is_local=True, nickname="h1", interface="eth0"
+    web = NetworkEndpoint(
+        "02:00:00:00:00:02", "web", (ip_address("10.32.0.1"),), is_local=True, peer_nickname="h1", interface="eth0"
     )
     port, tunnel = {"ifname": "vethwe1", "ifalias": veth_alias("web", "eth0")}, {"ifname": "vxlan-6784"}
     assert map_servers_to_bridge_ports(PLAN, [web], [port, tunnel]) == {"10.32.0.1 . 80": "vethwe1"}
@@ -129,7 +129,7 @@ CONNECTING = UPSTREAM._replace(state=TcpState.SYN_SENT)
         ([CLIENT, UPSTREAM._replace(local_ip=HOST_IP)], False),
         ([CLIENT, CONNECTING], False),
         ([CLIENT._replace(mark=0)], False),
-        ([CLIENT._replace(queued_bytes=1)], False),
+        ([CLIENT._replace(recv_and_send_queue_bytes=1)], False),
     ],
 )
 def test_a_connection_is_orphaned_without_an_upstream_connection(sockets: list[TcpSocket], is_orphaned: bool) -> None:

@@ -15,7 +15,7 @@ from weave.addresses import ip_address, ip_network
 from weave.errors import RemoteError
 from weave.labels import NAMESPACE, POD_NAME, POD_NAMESPACE, PodLabels
 from weave.npc.endpoints import parse_cluster_identity, parse_joined_cluster_endpoints
-from weave.npc.explain.unmatched import find_unmatchable_rule_peers
+from weave.npc.explain.unmatched import unmatchable_peer_warnings
 from weave.npc.policy.evaluator import evaluate
 from weave.npc.policy.groups import EndpointGroupKind, PortEquivalenceClass, collect_references, group_endpoints
 from weave.npc.policy.manifests import add_undeclared_namespaces, build_snapshot, parse_manifest
@@ -209,7 +209,7 @@ def test_selectors_with_a_cluster(peer: Any, matched: set[str], warning: str) ->
     known = cluster(cilium(egress=[{"toEndpoints": [peer]}]))
     assert allowed(known) == matched
     assert allowed(cluster(cilium(ingress=[{"fromEndpoints": [peer]}])), is_ingress=True) == matched
-    assert [warning in text for _, text in find_unmatchable_rule_peers(known)] == ([True] if warning else [])
+    assert [warning in text for _, text in unmatchable_peer_warnings(known)] == ([True] if warning else [])
 
 
 @pytest.mark.parametrize(
@@ -234,7 +234,7 @@ def test_without_a_cluster_name_a_selector_for_a_cluster_fails_closed() -> None:
     rule = {"toEndpoints": [selector("east")]}
     known = cluster(cilium(egress=[rule]), {})
     assert allowed(known) == allowed(cluster(cilium(egress=[ALL], egressDeny=[rule]), {})) == set()
-    assert ["no --cluster-name" in text for _, text in find_unmatchable_rule_peers(known)] == [True]
+    assert ["no --cluster-name" in text for _, text in unmatchable_peer_warnings(known)] == [True]
     assert allowed(cluster(cilium(egress=[{"toEndpoints": [EVERY_CLUSTER]}]), {})) == {"db"}
 
 
@@ -281,7 +281,7 @@ def test_pods_of_other_clusters_are_selected_by_their_shared_labels(
     known = cluster(cilium(egress=[rule]), response)
     assert allowed(known) == ({"south pod"} if is_allowed else set())
     assert ("south pod" not in allowed(cluster(cilium(egress=[ALL], egressDeny=[rule]), response))) is is_denied
-    assert [warning in text for _, text in find_unmatchable_rule_peers(known)] == ([True] if warning else [])
+    assert [warning in text for _, text in unmatchable_peer_warnings(known)] == ([True] if warning else [])
 
 
 def test_shared_labels_do_not_select_the_cluster() -> None:

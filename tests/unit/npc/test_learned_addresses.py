@@ -7,7 +7,7 @@ import pytest
 from weave.npc.domains import addresses as addresses_module
 from weave.npc.domains.addresses import GRACE_S, RECHECK_S, LearnedAddressCache
 from weave.npc.domains.journal import SPARE_LINES, LearnedAddressJournal
-from weave.npc.domains.message import ResolvedName
+from weave.npc.domains.message import DnsResolution
 
 A, B, V6 = ip_address("192.0.2.1"), ip_address("192.0.2.2"), ip_address("2001:db8::1")
 
@@ -18,18 +18,18 @@ def peers(*rules):
 
 def cache_for(*rules, min_lifetime_s=0.0):
     cache = LearnedAddressCache(min_lifetime_s)
-    cache.set_domain_pattern_groups(peers(*rules))
+    cache.set_policy_peer_patterns(peers(*rules))
     return cache
 
 
 def learn(cache, name, *addresses, ttl_s=10, now=0.0):
-    return cache.learn(ResolvedName(name, addresses, ttl_s), now)
+    return cache.learn(DnsResolution(name, addresses, ttl_s), now)
 
 
 def test_an_address_is_new_once_for_each_matching_pattern():
     cache = cache_for("a.x.org", "*.x.org")
     learn(cache, "a.x.org", A)
-    assert learn(cache, "a.x.org", A, V6).newly_allowed == [("a.x.org", V6), ("*.x.org", V6)]
+    assert learn(cache, "a.x.org", A, V6).new_pattern_ip_pairs == [("a.x.org", V6), ("*.x.org", V6)]
     assert learn(cache, "x.org", B) == ([], [])
     assert cache.addresses_by_pattern == {"a.x.org": {A, V6}, "*.x.org": {A, V6}}
 
@@ -62,7 +62,7 @@ def test_edited_rules_get_the_addresses_of_the_names_that_they_match():
         ([], {}),
         (["*.org", "b?.x.org c.x.org"], {"*.org": {A, B}, "b?.x.org": {B}}),
     ]:
-        cache.set_domain_pattern_groups(peers(*rules))
+        cache.set_policy_peer_patterns(peers(*rules))
         assert cache.addresses_by_pattern == known
 
 
@@ -70,7 +70,7 @@ def test_a_pattern_has_a_bounded_number_of_addresses(monkeypatch):
     monkeypatch.setattr(addresses_module, "MAX_ADDRESSES", 2)
     cache = cache_for("*.x.org")
     learn(cache, "a.x.org", A, B, V6)
-    assert (cache.addresses_by_pattern, cache.ips_over_limit_count, len(cache)) == ({"*.x.org": {A, B}}, 1, 2)
+    assert (cache.addresses_by_pattern, cache.ips_rejected_by_limit_count, len(cache)) == ({"*.x.org": {A, B}}, 1, 2)
 
 
 def test_many_names_neither_grow_the_cache_nor_block_new_addresses(monkeypatch):
@@ -79,7 +79,7 @@ def test_many_names_neither_grow_the_cache_nor_block_new_addresses(monkeypatch):
     for number in range(50):
         learn(cache, f"n{number}.x.org", A)
     learn(cache, "deep.b.x.org", B)
-    cache.set_domain_pattern_groups(peers("*.x.org", "?.x.org"))
+    cache.set_policy_peer_patterns(peers("*.x.org", "?.x.org"))
     assert (cache.addresses_by_pattern, len(cache)) == ({"*.x.org": {A, B}, "?.x.org": {A}}, 7)
 
 
@@ -88,16 +88,16 @@ def test_kernel_sets_never_give_a_rule_the_address_of_another_rule():
     cache.import_nft_set_addresses({("a.org", "b.org"): {A, B}, ("a.org",): {A}}, 0.0)
     assert cache.addresses_by_pattern["a.org"] == {A}
     assert B in cache.addresses_by_pattern["b.org"]
-    cache.set_domain_pattern_groups(peers("b.org"))
+    cache.set_policy_peer_patterns(peers("b.org"))
     assert cache.addresses_by_pattern == {"b.org": {B}}
 
 
 def test_an_address_of_unknown_name_stays_only_in_rules_with_all_possible_names():
     cache = cache_for("a.org b.org")
     cache.import_nft_set_addresses({("a.org", "b.org"): {A}}, 0.0)
-    cache.set_domain_pattern_groups(peers("a.org b.org c.org"))
+    cache.set_policy_peer_patterns(peers("a.org b.org c.org"))
     assert cache.addresses_by_pattern == {"a.org": {A}, "b.org": {A}}
-    cache.set_domain_pattern_groups(peers("a.org", "b.org"))
+    cache.set_policy_peer_patterns(peers("a.org", "b.org"))
     assert cache.addresses_by_pattern == {}
 
 
@@ -152,7 +152,7 @@ def test_renewals_do_not_grow_the_file(tmp_path):
 def test_a_write_error_is_reported_until_a_rewrite_succeeds(tmp_path):
     path = tmp_path / "missing" / "file"
     cache, journal = journalled(path)
-    assert journal.error.startswith(f"cannot write {path}")
+    assert journal.write_error.startswith(f"cannot write {path}")
     path.parent.mkdir()
     journal.rewrite()
-    assert (journal.error, restarted(path).addresses_by_pattern) == ("", cache.addresses_by_pattern)
+    assert (journal.write_error, restarted(path).addresses_by_pattern) == ("", cache.addresses_by_pattern)

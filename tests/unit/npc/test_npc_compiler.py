@@ -152,7 +152,7 @@ def test_what_selects_no_pod_of_this_host_costs_nothing() -> None:
         PolicyRuleset(),
         dispatch_maps={"egress4": {}, "egress6": {}, "ingress4": {}, "ingress6": {}},
         policy_selected_addresses={4: frozenset(), 6: frozenset()},
-        admitted_addresses={4: frozenset(), 6: frozenset()},
+        bridge_allowlist_ips={4: frozenset(), 6: frozenset()},
     )
 
 
@@ -167,7 +167,7 @@ def test_a_pod_more_changes_elements_alone() -> None:
         more, pods={**more.pods, NamespacedName("default", "c"): Pod("default", "c", {}, (OUTSIDE[0] + 1,))}
     )
     change = diff_rulesets(compiled(more), compiled(third))
-    assert not change.is_structural
+    assert not change.adds_or_removes_chains_or_sets
     assert sorted(element.set_name for element in change.added_elements) == ["admitted4", "ingress4", "itself4"]
 
 
@@ -191,7 +191,7 @@ def test_a_local_pod_is_compiled_again_when_its_labels_or_addresses_change() -> 
 
 @pytest.mark.parametrize(("old", "new"), [("ab", "abc"), ("abc", "ab"), ("ab", "bc"), ("a", "bc"), ("bc", "a")])
 def test_a_diff_has_exactly_the_removed_and_the_added_elements(old: str, new: str) -> None:
-    change = diff_rulesets(*(PolicyRuleset(admitted_addresses={4: frozenset(keys)}) for keys in (old, new)))
+    change = diff_rulesets(*(PolicyRuleset(bridge_allowlist_ips={4: frozenset(keys)}) for keys in (old, new)))
     assert [element.key for element in change.removed_elements] == sorted({*old} - {*new})
     assert [element.key for element in change.added_elements] == sorted({*new} - {*old})
 

@@ -7,7 +7,7 @@ import pytest
 
 from weave.errors import RemoteError
 from weave.labels import POD_NAME, POD_NAMESPACE
-from weave.npc.endpoints import GRACE_S, HOST, EndpointStore, RouterEndpoint, parse_router_endpoints
+from weave.npc.endpoints import GRACE_S, HOST, EndpointStore, NetworkEndpoint, parse_router_endpoints
 from weave.npc.placement import CompilerInputBuilder, PodSource
 from weave.npc.policy.fields import MAX_NAME_CHARACTERS
 from weave.npc.policy.model import ClusterSnapshot, ContainerPort, Namespace, NamespacedName, Pod, Protocol
@@ -19,14 +19,16 @@ SPACES = {"x": Namespace("x", {})}
 OF_POD = {POD_NAMESPACE: "x", POD_NAME: "web"}
 
 
-def endpoint(container: str, *addresses: object, is_local: bool = True, mac: str = "", **labels: str) -> RouterEndpoint:
-    return RouterEndpoint(
+def endpoint(
+    container: str, *addresses: object, is_local: bool = True, mac: str = "", **labels: str
+) -> NetworkEndpoint:
+    return NetworkEndpoint(
         mac or f"mac of {container}", container, tuple(map(ip_address, addresses)), is_local, "h1", labels
     )
 
 
-def elsewhere(container: str, address: object, host: str, peer: str = "p", **labels: str) -> RouterEndpoint:
-    return replace(endpoint(container, address, is_local=False, **labels), nickname=host, peer=peer)
+def elsewhere(container: str, address: object, host: str, peer: str = "p", **labels: str) -> NetworkEndpoint:
+    return replace(endpoint(container, address, is_local=False, **labels), peer_nickname=host, peer_name=peer)
 
 
 def raw(**changes: object) -> dict[str, object]:
@@ -204,14 +206,14 @@ def test_what_did_not_change_is_the_same_object(mode: PodSource) -> None:
 def test_router_endpoints_are_parsed() -> None:
     generation, [found] = parse_router_endpoints({"generation": 3, "endpoints": [raw()]})
     assert generation == 3
-    assert found == RouterEndpoint(
+    assert found == NetworkEndpoint(
         "02:00:00:00:00:01",
         "c",
         (ONE,),
         is_local=True,
-        nickname="h1",
+        peer_nickname="h1",
         labels={"app": "web"},
-        peer="p",
+        peer_name="p",
         subnets=("10.32.0.0/12",),
         interface="ethwe",
     )

@@ -16,8 +16,8 @@ from tests.unit.npc.test_npc_source import pod, policy, upsert
 from weave.api.client import Client, Refused
 from weave.labels import MAX_VALUE_CHARACTERS, POD_NAME, POD_NAMESPACE
 from weave.npc.controller import PolicyController
-from weave.npc.endpoints import EndpointStore, RouterEndpoint
-from weave.npc.kernel.enforcer import EnforcerOptions
+from weave.npc.endpoints import EndpointStore, NetworkEndpoint
+from weave.npc.kernel.enforcer import RulesetEnforcerOptions
 from weave.npc.kernel.netlink import PolicyNetlink
 from weave.npc.metrics import render_metrics
 from weave.npc.placement import CompilerInputBuilder, PodSource
@@ -153,7 +153,11 @@ class FakeKernel:
 def controller(tmp_path: Path) -> PolicyController:
     """Return a controller as after it enforced a policy, on no kernel."""
     made = PolicyController(
-        NoSource(), tmp_path / "router", PodSource.KUBERNETES, cast(PolicyNetlink, FakeKernel()), EnforcerOptions()
+        NoSource(),
+        tmp_path / "router",
+        PodSource.KUBERNETES,
+        cast(PolicyNetlink, FakeKernel()),
+        RulesetEnforcerOptions(),
     )
     made.policy_store.apply([upsert(pod()), upsert(policy()), upsert(policy("odd", {"podSelector": {}, "what": 1}))])
     made.endpoint_store.replace_endpoints([])
@@ -166,7 +170,7 @@ def controller(tmp_path: Path) -> PolicyController:
 def test_metrics_keep_the_names_of_weave_net_and_of_older_versions(tmp_path: Path) -> None:
     made = controller(tmp_path)
     made.enforcer.update_counters.failed_updates = 3
-    made.denied_packet_counts["tcp", "80"] = 2
+    made.denied_packets_by_port["tcp", "80"] = 2
     lines = render_metrics(made, {}).splitlines()
     assert "weavenpc_policy_enforcement_errors 3.0" in lines
     assert "weavenpc_policy_enforcement_errors_total 3.0" in lines
@@ -212,8 +216,8 @@ def test_the_state_can_be_evaluated_elsewhere(tmp_path: Path) -> None:
     [
         {"container": "c" * 255},
         {"container": ""},
-        {"nickname": "h" * 255},
-        {"container": "c" * 255, "nickname": "h" * 255},
+        {"peer_nickname": "h" * 255},
+        {"container": "c" * 255, "peer_nickname": "h" * 255},
         {"labels": {"weave.local/namespace": "n" * MAX_VALUE_CHARACTERS}},
         {"labels": {"app": "a" * MAX_VALUE_CHARACTERS}},
         {"labels": {POD_NAMESPACE: "x", POD_NAME: "n" * MAX_VALUE_CHARACTERS}},
@@ -221,8 +225,8 @@ def test_the_state_can_be_evaluated_elsewhere(tmp_path: Path) -> None:
 )
 def test_state_is_parsable_for_any_endpoint(tmp_path: Path, parts: dict[str, Any]) -> None:
     made = controller(tmp_path)
-    one = RouterEndpoint("m1", "c", (ip_address("10.32.0.1"),), is_local=False, nickname="h1", peer="p1")
-    far = replace(one, **{"mac": "m2", "addresses": (ip_address("10.32.0.2"),), "peer": "p2", **parts})
+    one = NetworkEndpoint("m1", "c", (ip_address("10.32.0.1"),), is_local=False, peer_nickname="h1", peer_name="p1")
+    far = replace(one, **{"mac": "m2", "addresses": (ip_address("10.32.0.2"),), "peer_name": "p2", **parts})
     made.compiler_input = CompilerInputBuilder(PodSource.CONTAINERS).build(made.policy_store.snapshot, [one, far])
     [state] = asking(made, tmp_path / "npc.sock", {"words": ["policy", "state"]})
     assert build_snapshot([parse_manifest(manifest) for manifest in state["manifests"]]) == made.compiler_input.cluster

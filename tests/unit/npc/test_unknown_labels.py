@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from tests.unit.npc.random_clusters import clusters
 from tests.unit.npc.test_npc_compiler import packets
 from weave.labels import LABELS_UNKNOWN
-from weave.npc.endpoints import RouterEndpoint
+from weave.npc.endpoints import NetworkEndpoint
 from weave.npc.placement import CompilerInputBuilder, PodSource
 from weave.npc.policy.evaluator import evaluate
 from weave.npc.policy.joined import joined_cluster_addresses
@@ -33,7 +33,7 @@ from weave.npc.policy.unknown_labels import UnknownLabelRewriter
 UNKNOWN = {LABELS_UNKNOWN: "true"}
 LOST, DB, WEB = (ip_address(f"10.32.0.{number}") for number in (1, 2, 3))
 ENDPOINTS = [
-    RouterEndpoint(name, name, (address,), True, "h1", labels)
+    NetworkEndpoint(name, name, (address,), True, "h1", labels)
     for name, address, labels in (("lost", LOST, UNKNOWN), ("db", DB, {"app": "db"}), ("web", WEB, {"app": "web"}))
 ]
 IS_DB = Selector((Requirement("app", Operator.IN, frozenset({"db"})),))

@@ -223,7 +223,9 @@ def test_containers_have_their_workload_and_network():
     net = Network(1)
     net.add("web", 2, {})
     net.the_report["Endpoints"][1]["Addresses"] = ["10.40.1.7/24"]
-    rows = json.loads(OverviewRenderer(json.dumps).render(net.the_report, net.networks.reports())[0])["Containers"]
+    rows = json.loads(OverviewRenderer(json.dumps).render(net.the_report, net.networks.network_reports())[0])[
+        "Containers"
+    ]
     assert [row["Network"] for row in rows] == ["10.32.0.0/12", "shop_default"]
     assert (rows[0]["Title"], rows[0]["Workload"]) == ("web-1", "web")
 

@@ -16,7 +16,7 @@ def components() -> Any:
     """The components of a router without peers."""
     components = Mock(state_store=MemoryStore(), settings=SimpleNamespace(port=6783))
     components.hosts.nicknames = components.mesh.core.nicknames = dict
-    components.mesh.core.has_clone.return_value = False
+    components.mesh.core.is_local_peer_cloned.return_value = False
     components.store_writer.reconciler.reconcile_now = AsyncMock()
     return components
 
@@ -44,7 +44,7 @@ async def test_a_router_without_ipam_refuses_a_handover_only_while_a_clone_runs(
     components.ipam = None
     control = RouterControl(components, Mock())
     await control.hand_over_ranges()
-    components.mesh.core.has_clone.return_value = True
+    components.mesh.core.is_local_peer_cloned.return_value = True
     with pytest.raises(Conflict, match="another machine runs with the key of this peer"):
         await control.hand_over_ranges()
 

@@ -48,5 +48,5 @@ def test_entry_at_the_limit_is_published() -> None:
 def test_refused_description_of_this_peer_changes_nothing() -> None:
     peer = Wiring().add(1)
     with pytest.raises(LocalError, match="up to 32"):
-        peer.core.advertise(tuple(f"192.0.2.{number}" for number in range(33)), 0.0)
+        peer.core.advertise_underlay_addresses(tuple(f"192.0.2.{number}" for number in range(33)), 0.0)
     assert peer.core.underlay_addresses() == ("10.0.0.1",)

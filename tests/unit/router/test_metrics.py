@@ -33,8 +33,8 @@ def test_connection_metrics_omit_an_unmeasured_round_trip_and_a_closed_link() ->
     ]
     mesh: Any = SimpleNamespace(
         core=SimpleNamespace(channel_counters=list, connections=lambda: connections),
-        link={1: SimpleNamespace(sent_bytes=5, received_bytes=7)}.get,
-        handshake_failures={},
+        connection_transport={1: SimpleNamespace(sent_bytes=5, received_bytes=7)}.get,
+        handshake_failure_counts={},
     )
     assert [(sample.name, dict(sample.labels)["peer"], sample.value) for sample in mesh_metrics(mesh)] == [
         ("weave_connection_sent_bytes_total", "new", 5),

@@ -14,7 +14,7 @@ from weave.router.state import (
     SEED_KEY,
     SELF_TABLE,
     LocalPeerState,
-    incarnation_to_put,
+    incarnation_store_write,
     load_local_peer_state,
     persist_dial_targets,
 )
@@ -92,7 +92,7 @@ def test_state_file_of_a_version_that_noted_nothing_is_no_copy(tmp_path: Path) -
     async def scenario() -> MemoryStore:
         store = MemoryStore()
         await load_local_peer_state(store)
-        await store.commit([incarnation_to_put(7)])
+        await store.commit([incarnation_store_write(7)])
         return store
 
     store = trio.run(scenario)
@@ -113,7 +113,7 @@ def test_disk_that_takes_no_note_keeps_the_router_from_nothing(tmp_path: Path) -
 async def test_only_evidence_at_the_first_start_counts(first: str) -> None:
     store = MemoryStore()
     await load_local_peer_state(store, evidence=first)
-    assert (await load_local_peer_state(store, evidence="the router's own bridge")).lost_state_evidence == first
+    assert (await load_local_peer_state(store, evidence="the router's own bridge")).state_file_loss_evidence == first
 
 
 async def test_a_damaged_identity_is_not_replaced() -> None:

@@ -47,7 +47,7 @@ async def _handle_cni_request(call: ApiCall) -> ApiReply:
 
 
 async def _update_pod_networks(call: ApiCall) -> ApiReply:
-    return ApiReply(json_value={"complete": await call.components.pod_interfaces.update(call.body)})
+    return ApiReply(json_value={"complete": await call.components.pod_interfaces.apply_agent_update(call.body)})
 
 
 def _attachment_to_json(attachment: ContainerAttachment) -> dict[str, object]:
@@ -76,8 +76,8 @@ async def _attach(call: ApiCall) -> ApiReply:
             default_fqdn=call.text_argument("own_fqdn"),
             mac=_parse_mac(call.text_argument("mac")),
             mtu=call.int_argument("mtu"),
-            default_route=call.flag("default_route"),
-            multicast_route=call.flag("multicast_route", default=True),
+            default_route=call.bool_argument("default_route"),
+            multicast_route=call.bool_argument("multicast_route", default=True),
             labels=parse_labels(call.list_argument("labels")),
         )
     )
@@ -128,7 +128,7 @@ def _addresses_reply(addresses: object) -> ApiReply:
     return ApiReply(" ".join(str(address.ip) for address in addresses), {"addresses": [str(a) for a in addresses]})
 
 
-async def _list_attachments(call: ApiCall) -> ApiReply:
+async def _list_all_attachments(call: ApiCall) -> ApiReply:
     return ApiReply(
         json_value=[_attachment_to_json(attachment) for attachment in call.components.containers.attachments()]
     )
@@ -181,7 +181,7 @@ async def _list_endpoints(call: ApiCall) -> ApiReply:
     with trio.move_on_after(WATCH_S) as waiting:
         async with trio.open_nursery() as nursery:
             if joined_after is not None:
-                nursery.start_soon(_cancel_on_joined_endpoints_change, call, joined_after, waiting)
+                nursery.start_soon(_cancel_on_joined_cluster_change, call, joined_after, waiting)
             snapshot = await call.control.endpoints(after)
             waiting.cancel()
     generation, endpoints = snapshot or await call.control.endpoints(None)
@@ -189,7 +189,7 @@ async def _list_endpoints(call: ApiCall) -> ApiReply:
     is_synced = call.control.are_endpoints_synced()
     return ApiReply(
         json_value={
-            **await _joined_endpoints_to_json(call, after, joined_after),
+            **await _joined_cluster_json_fields(call, after, joined_after),
             "generation": generation,
             "endpoints": [_endpoint_to_json(endpoint) for endpoint in endpoints],
             "hosts": [
@@ -207,12 +207,12 @@ async def _list_endpoints(call: ApiCall) -> ApiReply:
     )
 
 
-async def _cancel_on_joined_endpoints_change(call: ApiCall, joined_after: int, waiting: trio.CancelScope) -> None:
-    await call.control.wait_for_joined_endpoints_change(joined_after)
+async def _cancel_on_joined_cluster_change(call: ApiCall, joined_after: int, waiting: trio.CancelScope) -> None:
+    await call.control.wait_for_joined_cluster_endpoints(joined_after)
     waiting.cancel()
 
 
-async def _joined_endpoints_to_json(call: ApiCall, after: int | None, joined_after: int | None) -> dict[str, object]:
+async def _joined_cluster_json_fields(call: ApiCall, after: int | None, joined_after: int | None) -> dict[str, object]:
     """Return the fields about joined clusters in the response to `GET /endpoints`.
 
     In a long poll (`after` is set), the endpoints of other clusters are included only if the client's copy is outdated:
@@ -221,10 +221,10 @@ async def _joined_endpoints_to_json(call: ApiCall, after: int | None, joined_aft
     cluster = call.control.local_cluster()
     if cluster is None:
         return {}
-    generation = await call.control.wait_for_joined_endpoints_change(None)
+    generation = await call.control.wait_for_joined_cluster_endpoints(None)
     value: dict[str, object] = {"cluster": cluster, "joined_generation": generation}
     if after is None or joined_after not in (None, generation):
-        value["joined_endpoints"] = call.control.joined_endpoints()
+        value["joined_endpoints"] = call.control.joined_cluster_endpoints()
     return value
 
 
@@ -243,7 +243,7 @@ def _endpoint_to_json(endpoint: EndpointReport) -> dict[str, object]:
 
 async def _expose_host(call: ApiCall) -> ApiReply:
     requests = parse_address_requests(call.list_argument("addresses")) or (DEFAULT_REQUEST,)
-    masquerade = call.flag("masquerade", default=True)
+    masquerade = call.bool_argument("masquerade", default=True)
     return _addresses_reply(
         await call.components.exposure.expose(requests, call.text_argument("fqdn"), masquerade=masquerade)
     )
@@ -251,13 +251,13 @@ async def _expose_host(call: ApiCall) -> ApiReply:
 
 async def _expose_address(call: ApiCall) -> ApiReply:
     requests = parse_address_requests([str(call.cidr_from_url_path())])
-    await call.components.exposure.expose(requests, None, masquerade=not call.flag("skipNAT"))
+    await call.components.exposure.expose(requests, None, masquerade=not call.bool_argument("skipNAT"))
     return DONE
 
 
 async def _unexpose_host(call: ApiCall) -> ApiReply:
     return _addresses_reply(
-        await call.components.exposure.hide(parse_address_requests(call.list_argument("addresses")))
+        await call.components.exposure.unexpose(parse_address_requests(call.list_argument("addresses")))
     )
 
 
@@ -291,7 +291,7 @@ OPERATIONS = (
         "GET",
         "/attachments",
         "List the attached containers",
-        _list_attachments,
+        _list_all_attachments,
         "a list of attachments",
         openapi_tag="containers",
     ),

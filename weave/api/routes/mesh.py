@@ -9,7 +9,7 @@ _PEERS = "Hosts as name or address, optionally with :port."
 
 
 async def _connect_peers(call: ApiCall) -> ApiReply:
-    await call.control.connect(call.list_argument("peer"), replace=call.flag("replace"))
+    await call.control.connect(call.list_argument("peer"), replace=call.bool_argument("replace"))
     return DONE
 
 
@@ -19,7 +19,7 @@ async def _forget_peers(call: ApiCall) -> ApiReply:
 
 
 async def _create_invitation(call: ApiCall) -> ApiReply:
-    invitation = call.control.invite()
+    invitation = call.control.create_invitation()
     return ApiReply(invitation.token, asdict(invitation))
 
 
@@ -35,7 +35,7 @@ async def _take_over_ranges(call: ApiCall) -> ApiReply:
 
 
 async def _stop_router(call: ApiCall) -> ApiReply:
-    await call.control.stop(wipe=call.flag("wipe"))
+    await call.control.stop(wipe=call.bool_argument("wipe"))
     return DONE
 
 

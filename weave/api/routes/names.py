@@ -61,8 +61,8 @@ async def _remove_dns_name(call: ApiCall) -> ApiReply:
     return DONE
 
 
-async def _update_service_names(call: ApiCall) -> ApiReply:
-    await call.components.kube_service_dns.update(call.body)
+async def _update_kube_service_dns(call: ApiCall) -> ApiReply:
+    await call.components.kube_service_dns.apply_service_changes(call.body)
     return DONE
 
 
@@ -121,7 +121,7 @@ OPERATIONS = (
         "POST",
         "/services",
         "Sync the DNS names of Kubernetes services",
-        _update_service_names,
+        _update_kube_service_dns,
         "nothing",
         openapi_tag="names",
         takes_raw_body=True,

@@ -24,7 +24,7 @@ async def _get_status_page(call: ApiCall) -> ApiReply:
     report = call.control.report()
     value = status_page_to_json(report, name)
     if value is None:
-        raise FeatureDisabled(f"no status available: this router runs without {PARTS[name].feature_description}")
+        raise FeatureDisabled(f"no status available: this router runs without {PARTS[name].required_feature_name}")
     return ApiReply(render_status_page(report, name), value, status=200 if call.control.is_ready else 503)
 
 

@@ -115,7 +115,7 @@ class _RouteHandler:
             deadline_s = float(call.int_argument("timeout") or deadline_s)
             with trio.fail_after(deadline_s):
                 reply = await (
-                    _run_until_disconnected(call, request.receive)
+                    _handle_or_cancel_on_disconnect(call, request.receive)
                     if operation.may_wait_for_peers
                     else operation.handler(call)
                 )
@@ -125,7 +125,7 @@ class _RouteHandler:
         return None if reply is None else reply.to_response(wants_json=wants_json)
 
 
-async def _run_until_disconnected(call: ApiCall, receive: Receive) -> ApiReply | None:
+async def _handle_or_cancel_on_disconnect(call: ApiCall, receive: Receive) -> ApiReply | None:
     """Run the handler; cancel it and return None if the client disconnects."""
     reply: ApiReply | None = None
     async with trio.open_nursery() as nursery:

@@ -34,7 +34,7 @@ class RequestLimitMiddleware:
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Read one request and forward it to the inner application, or reject it if it exceeds a limit."""
-        upload = _RequestBodyUpload()
+        upload = _RequestBodyReader()
         with trio.move_on_after(BODY_DEADLINE_S):
             await upload.read(receive)
         if upload.is_disconnected:
@@ -50,7 +50,7 @@ class RequestLimitMiddleware:
         finally:
             self.active_request_count -= 1
 
-    def _check_limits(self, upload: "_RequestBodyUpload") -> Response | None:
+    def _check_limits(self, upload: "_RequestBodyReader") -> Response | None:
         if upload.size_with_chunk_overhead > MAX_COST or len(upload.body) > MAX_BODY:
             return error_response(413, "too-large", f"body too large: a request may carry up to {MAX_BODY} bytes")
         if not upload.is_complete:
@@ -61,7 +61,7 @@ class RequestLimitMiddleware:
 
 
 @dataclass(slots=True)
-class _RequestBodyUpload:
+class _RequestBodyReader:
     """The body of a request that is being received."""
 
     body: bytearray = field(default_factory=bytearray)

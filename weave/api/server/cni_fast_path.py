@@ -34,12 +34,12 @@ async def read_initial_data(stream: trio.SocketStream) -> bytes:
     return b""
 
 
-def takes_fast_path(initial_data: bytes) -> bool:
+def is_cni_request(initial_data: bytes) -> bool:
     """Return whether the first bytes of a connection (`initial_data`) start a request from a CNI executable."""
     return _match_request_head(initial_data) is not None
 
 
-async def serve_fast_path(
+async def serve_cni_request(
     stream: trio.SocketStream, initial_data: bytes, answer: Answerer, *, is_busy: bool, is_ending: Callable[[], bool]
 ) -> int | None:
     """Read and answer a CNI request; return the HTTP status, or None if no response was sent.
@@ -56,7 +56,7 @@ async def serve_fast_path(
     if is_busy or body is None:
         await _send(stream, _BUSY if is_busy else _TOO_LARGE)
         return 503 if is_busy else 413
-    result = await _answer_until_disconnected(stream, plugin, body, answer)
+    result = await _handle_or_cancel_on_disconnect(stream, plugin, body, answer)
     if result is None or (result[0] != 0 and is_ending()):
         return None
     content = f"{result[0]}\n{result[1]}".encode()
@@ -75,7 +75,7 @@ def _match_request_head(initial_data: bytes) -> re.Match[bytes] | None:
 async def _read_cni_request(stream: trio.SocketStream, initial_data: bytes) -> tuple[str, bytes | None] | None:
     """Read a CNI request; return the plugin name and the body. Return None if the client disconnects."""
     head = _match_request_head(initial_data)
-    assert head is not None, "the caller has checked `takes_fast_path`"
+    assert head is not None, "the caller has checked `is_cni_request`"
     length = int(head[2])
     body = bytearray(initial_data[head.end() :])
     if length > MAX_BODY:
@@ -88,7 +88,7 @@ async def _read_cni_request(stream: trio.SocketStream, initial_data: bytes) -> t
     return head[1].decode(), bytes(body[:length])
 
 
-async def _answer_until_disconnected(
+async def _handle_or_cancel_on_disconnect(
     stream: trio.SocketStream, plugin: str, body: bytes, answer: Answerer
 ) -> tuple[int, str] | None:
     """Return the CNI response. If the client disconnects first, cancel the CNI operation and return None."""

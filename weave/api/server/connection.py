@@ -56,7 +56,7 @@ class WriteTimeoutStream:
         self._stream.socket.close()
 
 
-class ServerState:
+class SharedServerState:
     """The application, the settings and the state that all connections of a server share."""
 
     def __init__(self, app: ASGIApp, log: logging.Logger, idle_deadline_s: float) -> None:
@@ -74,7 +74,9 @@ class ServerState:
             scope.cancel()
 
 
-async def serve_connection(server_state: ServerState, stream: WriteTimeoutStream, initial_data: bytes = b"") -> None:
+async def serve_connection(
+    server_state: SharedServerState, stream: WriteTimeoutStream, initial_data: bytes = b""
+) -> None:
     """Serve requests until either side closes the connection; `initial_data` holds the bytes already received."""
     wire = h11.Connection(h11.SERVER, max_incomplete_event_size=MAX_HEAD_BYTES)
     if initial_data:  # to h11, empty data means that the client has closed the connection
@@ -94,7 +96,7 @@ async def serve_connection(server_state: ServerState, stream: WriteTimeoutStream
 
 
 async def _read_request_head(
-    server_state: ServerState, stream: WriteTimeoutStream, http: h11.Connection
+    server_state: SharedServerState, stream: WriteTimeoutStream, http: h11.Connection
 ) -> h11.Request | None:
     """Return the next request's request line and headers; None if no request arrives, or if it is invalid."""
     with trio.move_on_after(server_state.idle_timeout_s) as scope:
@@ -134,7 +136,7 @@ class _HttpExchange:
     """One request and its response."""
 
     def __init__(
-        self, server_state: ServerState, stream: WriteTimeoutStream, http: h11.Connection, request: h11.Request
+        self, server_state: SharedServerState, stream: WriteTimeoutStream, http: h11.Connection, request: h11.Request
     ) -> None:
         self._server_state = server_state
         self._stream = stream

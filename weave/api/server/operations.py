@@ -114,7 +114,7 @@ class ApiCall:
         assert isinstance(value, tuple)
         return value
 
-    def flag(self, name: str, *, default: bool = False) -> bool:
+    def bool_argument(self, name: str, *, default: bool = False) -> bool:
         """Return a boolean argument of the request; `default` if it was not given."""
         value = self.arguments.get(name, default)
         assert isinstance(value, bool)

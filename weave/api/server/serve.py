@@ -21,8 +21,8 @@ from weave.addresses import ip_address
 from weave.api.control import Control
 from weave.api.server.app import ApiStatistics, build_app
 from weave.api.server.body_limit import MAX_REQUESTS
-from weave.api.server.cni_fast_path import FAST_PATH, Answerer, read_initial_data, serve_fast_path, takes_fast_path
-from weave.api.server.connection import ServerState, WriteTimeoutStream, serve_connection
+from weave.api.server.cni_fast_path import FAST_PATH, Answerer, is_cni_request, read_initial_data, serve_cni_request
+from weave.api.server.connection import SharedServerState, WriteTimeoutStream, serve_connection
 from weave.api.server.operations import Operation
 from weave.api.server.sockets import device_and_inode, listen_tcp, listen_unix, remove_unix_socket
 from weave.logs import RateLimit, fields
@@ -73,7 +73,7 @@ async def serve_app(
         bound_file = device_and_inode(socket_path)
         try:
             max_connections = max_concurrent_operations("api", MAX_LOCAL_CONNECTIONS)
-            server = _Server(ServerState(app, log, IDLE_DEADLINE_S), statistics, max_connections, cni)
+            server = _Server(SharedServerState(app, log, IDLE_DEADLINE_S), statistics, max_connections, cni)
             await server.run(listener, lambda: task_status.started(None))
         finally:
             remove_unix_socket(socket_path, bound_file)
@@ -99,7 +99,7 @@ async def serve_metrics_port(
         app = build_app(
             control, statistics, pages, only_public=True, only_path=only_path, is_loopback=ip_address(host).is_loopback
         )
-        shared = ServerState(app, log, IDLE_DEADLINE_S)
+        shared = SharedServerState(app, log, IDLE_DEADLINE_S)
         server = _Server(shared, statistics, max_concurrent_operations("metrics", MAX_PUBLIC_CONNECTIONS))
         await server.run(listener, lambda: task_status.started(bound))
 
@@ -108,14 +108,14 @@ async def serve_metrics_port(
 class _Server:
     """One listening socket and its connections."""
 
-    state: ServerState
+    state: SharedServerState
     statistics: ApiStatistics
     max_connections: int
     handle_cni: Answerer | None = None
     """Answers requests of the CNI executables; None if this socket does not serve them."""
-    active_cni_requests: int = 0
+    active_cni_request_count: int = 0
     shutdown_started: trio.Event = field(default_factory=trio.Event)
-    streams: set[WriteTimeoutStream] = field(default_factory=set)
+    client_streams: set[WriteTimeoutStream] = field(default_factory=set)
     error_log_rate_limit: RateLimit = field(default_factory=RateLimit)
 
     async def run(self, listener: socket.socket, started: Callable[[], None]) -> None:
@@ -123,7 +123,7 @@ class _Server:
         listener.setblocking(False)
         accepting = trio.SocketListener(trio.socket.from_stdlib_socket(listener))
         async with trio.open_nursery() as nursery:
-            connections = await nursery.start(self._run_connections)
+            connections = await nursery.start(self._run_connection_nursery)
             try:
                 await nursery.start(
                     partial(trio.serve_listeners, self._serve_connection, [accepting], handler_nursery=connections)
@@ -133,7 +133,9 @@ class _Server:
             finally:
                 self.shutdown_started.set()
 
-    async def _run_connections(self, task_status: trio.TaskStatus[trio.Nursery] = trio.TASK_STATUS_IGNORED) -> None:
+    async def _run_connection_nursery(
+        self, task_status: trio.TaskStatus[trio.Nursery] = trio.TASK_STATUS_IGNORED
+    ) -> None:
         """Run the trio nursery that serves the connections. On shutdown, give them `GRACE_S` seconds to finish."""
         with trio.CancelScope(shield=True):
             async with trio.open_nursery() as guard:
@@ -147,31 +149,31 @@ class _Server:
 
     async def _abort_after_grace_period(self, connections: trio.CancelScope) -> None:
         await trio.sleep(GRACE_S)
-        for stream in list(self.streams):
+        for stream in list(self.client_streams):
             stream.abort()
         connections.cancel()
 
     async def _serve_connection(self, accepted: trio.SocketStream) -> None:
         """Serve one connection. An error ends only this connection."""
-        if len(self.streams) >= self.max_connections:
+        if len(self.client_streams) >= self.max_connections:
             self.statistics.refused_connection_count += 1
             await _refuse_connection(accepted)
             return
         stream = WriteTimeoutStream(accepted)
-        self.streams.add(stream)
+        self.client_streams.add(stream)
         try:
             initial_data = b"" if self.handle_cni is None else await self._read_initial_data(accepted)
-            if self.handle_cni is not None and takes_fast_path(initial_data):
+            if self.handle_cni is not None and is_cni_request(initial_data):
                 await self._serve_cni(accepted, initial_data, self.handle_cni)
             else:
                 await serve_connection(self.state, stream, initial_data)
         except* (trio.BrokenResourceError, trio.ClosedResourceError):
             log.debug("an API connection ended early: the client disconnected, or the router is stopping")
         except* Exception as group:  # noqa: BLE001 - a supervisor: one connection never ends the router
-            self._log_failure(first_error(group))
+            self._record_connection_error(first_error(group))
         finally:
             stream.abort()
-            self.streams.discard(stream)
+            self.client_streams.discard(stream)
 
     async def _read_initial_data(self, accepted: trio.SocketStream) -> bytes:
         """Return the first bytes of a connection. A shutdown ends the wait, as it does for other idle connections."""
@@ -185,24 +187,24 @@ class _Server:
 
     async def _serve_cni(self, accepted: trio.SocketStream, initial_data: bytes, answerer: Answerer) -> None:
         began = trio.current_time()
-        self.active_cni_requests += 1
+        self.active_cni_request_count += 1
         try:
-            status = await serve_fast_path(
+            status = await serve_cni_request(
                 accepted,
                 initial_data,
                 answerer,
                 is_ending=self.shutdown_started.is_set,
-                is_busy=self.active_cni_requests > MAX_REQUESTS,
+                is_busy=self.active_cni_request_count > MAX_REQUESTS,
             )
         finally:
-            self.active_cni_requests -= 1
+            self.active_cni_request_count -= 1
         if status is not None:
             self.statistics.record_request("POST", FAST_PATH, status, trio.current_time() - began)
 
-    def _log_failure(self, error: Exception) -> None:
+    def _record_connection_error(self, error: Exception) -> None:
         """Count and log an error that ended a connection."""
         self.statistics.failed_connection_count += 1
-        held_back = self.error_log_rate_limit.admit_event("connection", trio.current_time())
+        held_back = self.error_log_rate_limit.admit_log_event("connection", trio.current_time())
         if held_back is not None:
             log.warning("cannot serve an API client connection", extra=fields(reason=repr(error), held_back=held_back))
 

@@ -47,11 +47,11 @@ def diagnose_name(report: "Report", query: str, addresses: Sequence[str] = ()) -
     if len(name) > MAX_NAME_CHARACTERS:
         return NameDiagnosis(False, (f"A name has at most {MAX_NAME_CHARACTERS - 1} characters.",))
     if is_in_cluster_domain(dns, name):
-        return _diagnose_service(dns, name, addresses)
+        return _diagnose_kube_service_name(dns, name, addresses)
     if addresses and report.get("Clusters") and all(entry["Hostname"] != name for entry in dns["Entries"]):
         full = name if name.endswith(f".{dns['Domain']}") else name + dns["Domain"]  # the domain is optional
         return NameDiagnosis(True, (_describe_resolved_name(full, addresses), *_describe_dns_servers(dns)))
-    if cluster := cluster_name_from_query(report, query):
+    if cluster := joined_cluster_for_dns_name(report, query):
         return NameDiagnosis(
             False,
             (
@@ -76,7 +76,7 @@ def explain_unknown_name(report: "Report", dns: "DnsReport", query: str) -> str:
     """Return why a dotted name is not an endpoint that `weave trace` and `weave check` can inspect."""
     if is_in_cluster_domain(dns, to_fqdn(dns, query)):
         return f"{query} is a Kubernetes service; specify one of its pods (NAMESPACE/POD) instead"
-    if cluster := cluster_name_from_query(report, query):
+    if cluster := joined_cluster_for_dns_name(report, query):
         return (
             f"cannot inspect {query}: the name belongs to the cluster {cluster}; run the command on a host of that "
             "cluster"
@@ -84,7 +84,7 @@ def explain_unknown_name(report: "Report", dns: "DnsReport", query: str) -> str:
     return f"no address is known for {query}. {' '.join(diagnose_name(report, query).messages[:2])}"
 
 
-def cluster_name_from_query(report: "Report", query: str) -> str:
+def joined_cluster_for_dns_name(report: "Report", query: str) -> str:
     """Return the other cluster that qualifies a name, such as `east` for `db.east.weave.local`; empty if none does.
 
     The weave domain is optional. A name that is registered in the local cluster belongs to no other cluster.
@@ -121,7 +121,7 @@ def _diagnose_reverse_lookup(dns: "DnsReport", address: str) -> NameDiagnosis:
     return NameDiagnosis(bool(names), (message, *_describe_dns_servers(dns)))
 
 
-def _diagnose_service(dns: "DnsReport", name: str, addresses: Sequence[str]) -> NameDiagnosis:
+def _diagnose_kube_service_name(dns: "DnsReport", name: str, addresses: Sequence[str]) -> NameDiagnosis:
     if addresses:
         return NameDiagnosis(True, (_describe_resolved_name(name, addresses), *_describe_dns_servers(dns)))
     if not dns["Services"]:

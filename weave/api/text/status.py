@@ -41,7 +41,7 @@ class StatusPage:
     render_lines: Callable[[Report], Iterable[str]]
     extract_json: Callable[[Report], object]
     """Return the data of the page as JSON, None if the service is off."""
-    feature_description: str
+    required_feature_name: str
 
 
 def render_overview(report: Report) -> str:

@@ -13,7 +13,7 @@ from weave.cli.allocation_wait import explain_allocation_delay
 from weave.cli.common import print_addresses, router_client, with_output_options
 from weave.cli.containers.dns import qualify_name
 from weave.cli.containers.resolve import (
-    is_netns_without_dns_name,
+    is_netns_name_invalid_for_dns,
     resolve_container_or_raw_id,
     resolve_running_container,
 )
@@ -171,7 +171,7 @@ def attach(
         from weave.cli.containers.resolver_hint import warn_if_not_using_weave_dns
 
         warn_if_not_using_weave_dns(router, target)
-    if is_netns_without_dns_name(target) and not names and not without_dns:
+    if is_netns_name_invalid_for_dns(target) and not names and not without_dns:
         click.echo(
             f"weave: {target.owner_id} is not a valid DNS name, so no name was registered; give one with -h NAME",
             err=True,
@@ -226,7 +226,7 @@ def _rewrite_container_hosts(target: ResolvedContainer, response: object, extra_
     nargs=-1,
     required=True,
     metavar="[ADDRESS]... CONTAINER",
-    shell_complete=completion.complete_from_report("attached_container_ids"),
+    shell_complete=completion.make_report_completer("attached_container_ids"),
 )
 @click.option("--interface", metavar="NAME", help="Detach only this interface (all).")
 @with_output_options

@@ -8,7 +8,7 @@ import click
 from weave.addresses import parse_address, parse_ip_interface
 from weave.api.client import Client, Refused
 from weave.cli import completion
-from weave.cli.common import CommandGroup, print_json, router_client, with_output_options
+from weave.cli.common import GroupWithSuggestions, print_json, router_client, with_output_options
 from weave.cli.containers.resolve import resolve_container_or_raw_id
 
 EXTERN = "weave:extern"
@@ -16,7 +16,7 @@ EXTERN = "weave:extern"
 _LIKE_AN_ADDRESS = re.compile(r"\d+(\.\d+){3}(/.*)?|[0-9a-f]*:[0-9a-f]*:[0-9a-f:.]*(/.*)?", re.IGNORECASE)
 
 
-@click.group(cls=CommandGroup, epilog="Example: weave dns lookup db")
+@click.group(cls=GroupWithSuggestions, epilog="Example: weave dns lookup db")
 def dns() -> None:
     """List, resolve, add and remove DNS names."""
 
@@ -36,7 +36,7 @@ def list_names(as_json: bool) -> None:
     nargs=-1,
     required=True,
     metavar="[ADDRESS]... [CONTAINER]",
-    shell_complete=completion.complete_from_report("attached_container_ids"),
+    shell_complete=completion.make_report_completer("attached_container_ids"),
 )
 @click.option("-h", "--fqdn", metavar="NAME", help="DNS name to register (the container's name).")
 def dns_add(words: Sequence[str], fqdn: str | None) -> None:
@@ -56,13 +56,13 @@ def dns_add(words: Sequence[str], fqdn: str | None) -> None:
     nargs=-1,
     required=True,
     metavar="[ADDRESS]... [CONTAINER]",
-    shell_complete=completion.complete_from_report("attached_container_ids"),
+    shell_complete=completion.make_report_completer("attached_container_ids"),
 )
 @click.option(
     "-h",
     "--fqdn",
     metavar="NAME",
-    shell_complete=completion.complete_from_report("dns_names"),
+    shell_complete=completion.make_report_completer("dns_names"),
     help="Remove only this name (all).",
 )
 def dns_remove(words: Sequence[str], fqdn: str | None) -> None:
@@ -77,7 +77,7 @@ def dns_remove(words: Sequence[str], fqdn: str | None) -> None:
 
 
 @dns.command(name="lookup", epilog="Example: weave dns lookup c1")
-@click.argument("name", shell_complete=completion.complete_from_report("dns_names"))
+@click.argument("name", shell_complete=completion.make_report_completer("dns_names"))
 @with_output_options
 def dns_lookup(name: str, as_json: bool) -> None:
     """Print the addresses of a DNS name, one per line. The weave domain is optional."""

@@ -59,7 +59,7 @@ def _describe_netns(netns: str | None) -> str:
     return f" at {netns}" if netns else ""
 
 
-def is_netns_without_dns_name(target: ResolvedContainer) -> bool:
+def is_netns_name_invalid_for_dns(target: ResolvedContainer) -> bool:
     """Return whether the target is an `ip netns` namespace with a name that is not a valid DNS label."""
     return target.fqdn is None and target.netns is not None and os.path.dirname(target.netns) in NAMED_NAMESPACES
 

@@ -24,10 +24,10 @@ def is_project_qualified_name(argument: str) -> bool:
 
 def find_workload_endpoints(argument: str) -> "list[EndpointReport]":
     """Return the interfaces of the containers that PROJECT/NAME refers to; empty for any other argument."""
-    from weave.api.workloads import find_endpoints
+    from weave.api.workloads import find_endpoints_by_name
 
     try:
-        return find_endpoints(router_client().report(), argument) if is_project_qualified_name(argument) else []
+        return find_endpoints_by_name(router_client().report(), argument) if is_project_qualified_name(argument) else []
     except Unreachable:  # the caller needs no router, or reports the error with its next request
         return []
 

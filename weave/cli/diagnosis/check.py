@@ -18,8 +18,8 @@ from weave.api.legacy_text import upgrade_legacy_check_report
 from weave.api.text.check import render_check
 from weave.cli import completion
 from weave.cli.common import detect_terminal, print_json, router_client, router_option_hint, with_output_options
-from weave.cli.diagnosis.liveness import check_host_without_router, diagnose_router
-from weave.cli.diagnosis.trace import request_trace_or_check
+from weave.cli.diagnosis.liveness import check_host_while_router_down, diagnose_router
+from weave.cli.diagnosis.trace import request_path_diagnosis
 from weave.cli.watch import watch_page
 from weave.errors import LocalError
 
@@ -44,7 +44,7 @@ def write_support_bundle(path: Path, report: CheckReport, hosts: Mapping[str, Ma
     return len(files)
 
 
-def run_confirmed_fixes(report: CheckReport) -> int:
+def prompt_and_run_fixes(report: CheckReport) -> int:
     """Prompt for each finding, run the confirmed fixes, and return how many fixes succeeded.
 
     Only commands that the local router proposes for this host are run, and never in a shell.
@@ -78,10 +78,10 @@ def _run_fix_command(command: str) -> bool:
 
 @click.command(epilog="Example: weave check web db tcp/5432")
 @click.argument(
-    "source", metavar="[FROM", required=False, shell_complete=completion.complete_from_report("endpoint_names")
+    "source", metavar="[FROM", required=False, shell_complete=completion.make_report_completer("endpoint_names")
 )
 @click.argument(
-    "destination", metavar="TO", required=False, shell_complete=completion.complete_from_report("endpoint_names")
+    "destination", metavar="TO", required=False, shell_complete=completion.make_report_completer("endpoint_names")
 )
 @click.argument("port", metavar="[PROTOCOL/PORT]]", required=False)
 @click.option("-w", "--watch", "is_watching", is_flag=True, help="Repeat the check every 2 s, until ctrl-c.")
@@ -125,7 +125,7 @@ def check(
         watch_page("weave check", lambda: _render_check_report(_run_check(source, destination, port)))
         return
     report = _run_check(source, destination, port)
-    if is_fixing and not is_healthy(report) and run_confirmed_fixes(report):
+    if is_fixing and not is_healthy(report) and prompt_and_run_fixes(report):
         report = _run_check(source, destination, port)
     if archive is not None:
         _save_support_bundle(archive, report)
@@ -139,7 +139,7 @@ def check(
     nargs=-1,
     required=True,
     metavar="[FROM] TO",
-    shell_complete=completion.complete_from_report("endpoint_names"),
+    shell_complete=completion.make_report_completer("endpoint_names"),
 )
 @with_output_options
 def ping(endpoints: tuple[str, ...], as_json: bool) -> None:
@@ -179,10 +179,10 @@ def _run_check(source: str | None, destination: str | None, port: str | None) ->
     """Run the check on the router. If the router does not respond, check only this host."""
     why = diagnose_router(router_client())
     if why is not None:
-        return check_host_without_router(why)
+        return check_host_while_router_down(why)
     if source is None or destination is None:
         return upgrade_legacy_check_report(router_client().request_json("GET", "check"))
-    return upgrade_legacy_check_report(request_trace_or_check("check", source, destination, port))
+    return upgrade_legacy_check_report(request_path_diagnosis("check", source, destination, port))
 
 
 def _save_support_bundle(path: Path, report: CheckReport) -> None:

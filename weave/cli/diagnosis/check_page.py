@@ -13,12 +13,12 @@ from collections.abc import Iterator
 from weave.api.check import LABELS, CheckReport, FindingReport
 from weave.api.findings import BROKEN, WARNING
 from weave.api.text.check import format_probe_results
-from weave.cli.tables import Screen
+from weave.cli.tables import Terminal
 
 COLOURS = {BROKEN: "bad", WARNING: "warning", "repaired": "ok", "note": "ok", "ok": "ok"}
 
 
-def render_page(report: CheckReport, screen: Screen) -> str:
+def render_page(report: CheckReport, screen: Terminal) -> str:
     """Format the result of `weave check` for a terminal."""
     verdict = report["Verdict"]
     findings = report["Findings"]
@@ -36,7 +36,7 @@ def render_page(report: CheckReport, screen: Screen) -> str:
     return "\n".join("".join(f"{line}\n" for line in block) for block in blocks)
 
 
-def finding_lines(finding: FindingReport, screen: Screen, headline: str = "") -> Iterator[str]:
+def finding_lines(finding: FindingReport, screen: Terminal, headline: str = "") -> Iterator[str]:
     """Yield the lines of one finding. The command is not wrapped, so that users can copy it."""
     host = finding["Host"]
     command = finding["Command"]

@@ -77,7 +77,7 @@ def require_router_not_suspended(router: Client) -> None:
         )
 
 
-def check_host_without_router(why: Finding) -> CheckReport:
+def check_host_while_router_down(why: Finding) -> CheckReport:
     """Check this host's sysctls, firewall, routes and bridge directly, because the router does not respond."""
     from weave.features.diagnosis.findings.host import host_findings
     from weave.features.diagnosis.findings.offline import router_down_finding

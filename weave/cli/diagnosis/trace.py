@@ -24,8 +24,8 @@ DEFAULT_PORT = "tcp/80"
 
 
 @click.command(epilog="Example: weave trace web db tcp/5432")
-@click.argument("source", metavar="FROM", shell_complete=completion.complete_from_report("endpoint_names"))
-@click.argument("destination", metavar="TO", shell_complete=completion.complete_from_report("endpoint_names"))
+@click.argument("source", metavar="FROM", shell_complete=completion.make_report_completer("endpoint_names"))
+@click.argument("destination", metavar="TO", shell_complete=completion.make_report_completer("endpoint_names"))
 @click.argument("port", metavar="[PROTOCOL/PORT]", required=False)
 @npc_option
 @with_output_options
@@ -39,7 +39,7 @@ def trace(source: str, destination: str, port: str | None, npc_socket: str, as_j
     from weave.npc.explain.endpoints import parse_port
 
     protocol = parse_port(port or DEFAULT_PORT)
-    result = upgrade_legacy_trace(request_trace_or_check("trace", source, destination, port))
+    result = upgrade_legacy_trace(request_path_diagnosis("trace", source, destination, port))
     if not any(step["Step"] == "policy" for path in result[DIRECTIONS] for step in path["Steps"]) and (
         os.path.exists(npc_socket)
     ):
@@ -57,7 +57,7 @@ def trace(source: str, destination: str, port: str | None, npc_socket: str, as_j
         )
 
 
-def request_trace_or_check(operation: str, source: str, destination: str, port: str | None = None) -> "TraceReport":
+def request_path_diagnosis(operation: str, source: str, destination: str, port: str | None = None) -> "TraceReport":
     """Ask the router to trace or check the path from `source` to `destination`.
 
     If the router does not know a container name, look up the container's ID locally and retry with that ID.
@@ -78,7 +78,7 @@ def request_trace_or_check(operation: str, source: str, destination: str, port: 
 
 def resolve_endpoint_addresses(source: str, destination: str) -> tuple[str, str]:
     """Ask the router to resolve a source and a destination; return their IP addresses."""
-    result = request_trace_or_check("trace", source, destination)
+    result = request_path_diagnosis("trace", source, destination)
     return result["From"]["Address"], result["To"]["Address"]
 
 

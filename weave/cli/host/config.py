@@ -7,7 +7,7 @@ from pathlib import Path
 import click
 
 from weave.api.client import Client, Unreachable
-from weave.cli.common import CommandGroup, print_json, router_client, suggest_similar_name, with_output_options
+from weave.cli.common import GroupWithSuggestions, print_json, router_client, suggest_similar_name, with_output_options
 from weave.cli.host.install import root_option
 from weave.config.options import SHARED_OPTIONS, argparse_actions_by_option
 from weave.errors import EnvironmentFailure, LocalError
@@ -19,7 +19,7 @@ HOST_ROOT = Path("/")
 _OPTIONS_AS_ARGUMENTS = {"ignore_unknown_options": True}
 
 
-@click.group(cls=CommandGroup, epilog="Example: weave config set mtu 1400")
+@click.group(cls=GroupWithSuggestions, epilog="Example: weave config set mtu 1400")
 def config() -> None:
     """Read or change the router options in /etc/weave/weave.env.
 
@@ -110,7 +110,7 @@ def _is_router_running() -> bool:
 def _read_options_file(root: Path) -> tuple[str, list[str]]:
     if not files.is_installed(root):
         raise LocalError(f"{ENVIRONMENT} does not exist; run `weave install`, or pass the options to `weave launch`")
-    return files.read_options(root)
+    return files.read_repaired_options(root)
 
 
 def _parse_option_name(name: str) -> str:

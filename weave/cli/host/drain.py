@@ -46,7 +46,7 @@ def drain(undo: bool, wait: bool, timeout: int | None, as_json: bool) -> None:
         print_json(report)
     if wait and report["Connections"]:
         raise LocalError(
-            f"this host is drained, but after {timeout or DEFAULT_TIMEOUT_S} s {_describe_connections(report)}; "
+            f"this host is drained, but after {timeout or DEFAULT_TIMEOUT_S} s {_describe_open_connections(report)}; "
             "close them, or run `weave drain --wait` again"
         )
     if not as_json:
@@ -61,10 +61,10 @@ def _print_drain_result(report: "DrainReport") -> None:
     for vip in report["Outside"]:
         click.echo(f"{vip['Address']} moved to {vip['Holder']}" if vip["Holder"] else f"{vip['Address']} has no owner")
     if report.get("Connections"):
-        click.echo(_describe_connections(report))
+        click.echo(_describe_open_connections(report))
 
 
-def _describe_connections(report: "DrainReport") -> str:
+def _describe_open_connections(report: "DrainReport") -> str:
     counts = ", ".join(f"{row['Count']} ({row['For']})" for row in report["Connections"])
     return f"open connections still depend on this host: {counts}"
 

@@ -17,7 +17,7 @@ from weave.errors import LocalError
 
 if TYPE_CHECKING:
     from weave.install.joining import JoinSettings
-    from weave.install.layout import Package
+    from weave.install.layout import PackageLayout
 
 MAX_LINES = 100
 MAX_LINE = 4096
@@ -128,7 +128,7 @@ def _install_service(peers: Sequence[str], options: Sequence[str], root: Path, *
     is_scripted = bool(os.environ.get("WEAVE_INSTALL_SCRIPT"))
     if root == Path("/") and not is_scripted and shutil.which("haproxy") is None:
         click.echo("policies with HTTP rules need haproxy, which is not installed (Debian: apt install haproxy)")
-    if files.lacks_password(root):
+    if files.is_password_file_missing(root):
         raise LocalError(
             f"this host has no password yet, and needs the same password as {peers[0]}: run "
             f"`weave invite` there and `weave join {peers[0]}` here, or copy "
@@ -151,7 +151,7 @@ def _install_service(peers: Sequence[str], options: Sequence[str], root: Path, *
     _print_next_steps(steps)
 
 
-def _weave_executable(package: "Package", root: Path) -> str:
+def _weave_executable(package: "PackageLayout", root: Path) -> str:
     """Return the command that runs weave: `weave` if it is on the PATH, otherwise the program's full path."""
     is_linked = shutil.which("weave") if root == Path("/") else os.path.lexists(root / "usr/local/bin/weave")
     return "weave" if is_linked else f"{package.programs_dir}/weave"
@@ -243,7 +243,7 @@ def _uninstall_service(root: Path) -> None:
     from weave.install import files
 
     package = files.installed_package()
-    reset = files.reset_command(package, root)  # first, because it needs the options, which are removed below
+    reset = files.build_reset_command(package, root)  # first, because it needs the options, which are removed below
     for line in files.uninstall_files(package, root):
         click.echo(line)
     if reset is not None:

@@ -128,7 +128,7 @@ def launch(words: Sequence[str], log_file: Path | None, as_json: bool) -> None:
         os.execve(command[0], command, environment)  # noqa: S606 - this same command
     settings = parse_settings(kept, environment)
     api = Client(settings.socket)
-    if _fetch_status_code(api) is not None:
+    if _fetch_router_http_status(api) is not None:
         raise LocalError("weave is already running; you can stop it with `weave stop`.")
     log = log_file or settings.state_dir / "router.log"
     process, start = _spawn_router(_router_command(kept), environment, log)
@@ -141,7 +141,7 @@ def launch(words: Sequence[str], log_file: Path | None, as_json: bool) -> None:
     if not settings.passwords:
         click.echo(
             "weave: this network has no password: any machine that can connect to a host can join; "
-            + _password_advice(settings),
+            + _missing_password_advice(settings),
             err=True,
         )
     report = api.report()["Router"]
@@ -162,7 +162,7 @@ def _symlink_log_file(log: Path, api: Client) -> None:
             link.symlink_to(log)
 
 
-def _password_advice(settings: Settings) -> str:
+def _missing_password_advice(settings: Settings) -> str:
     if start_command(str(settings.socket)) == LAUNCH:
         return "--password-file FILE sets one"
     return f"to use the options of the installed service, run `weave stop`, then `{SERVICE}`"
@@ -211,7 +211,7 @@ def _wait_until_ready(process: "subprocess.Popen[bytes]", api: Client, log: Path
     while time.monotonic() < deadline:
         if process.poll() is not None:
             raise LocalError(f"the router exited: {_read_last_log_line(log, start)} (log: {log})")
-        if _fetch_status_code(api) == 200:
+        if _fetch_router_http_status(api) == 200:
             return
         time.sleep(POLL_S)
     raise LocalError(
@@ -219,7 +219,7 @@ def _wait_until_ready(process: "subprocess.Popen[bytes]", api: Client, log: Path
     )
 
 
-def _fetch_status_code(api: Client) -> int | None:
+def _fetch_router_http_status(api: Client) -> int | None:
     """Return the HTTP status code of `GET /status`; None if no router responds."""
     try:
         return api.request("GET", "status", timeout_s=RESPONSE_TIMEOUT_S).status
@@ -249,7 +249,7 @@ def _stop_router(*, wipe: bool) -> None:
     api.request_or_raise("POST", "stop", body={"wipe": wipe})
     deadline = time.monotonic() + END_DEADLINE_S
     while time.monotonic() < deadline:
-        if _fetch_status_code(api) is None and not _is_running(pid):
+        if _fetch_router_http_status(api) is None and not _is_running(pid):
             return
         time.sleep(POLL_S)
     raise LocalError(f"the router is still running {END_DEADLINE_S:g} s after the request to stop; see its log")

@@ -53,7 +53,7 @@ def invite(as_json: bool) -> None:
     nargs=-1,
     required=True,
     metavar="PEER...",
-    shell_complete=completion.complete_from_report("configured_peer_addresses"),
+    shell_complete=completion.make_report_completer("configured_peer_addresses"),
 )
 def forget(peers: Sequence[str]) -> None:
     """Stop connecting to peers. Established connections are kept."""
@@ -68,7 +68,7 @@ def forget(peers: Sequence[str]) -> None:
 
 @click.command(epilog="Example: weave rmpeer h2   (only if h2 is permanently dead; prefer `weave reset` on h2)")
 @click.argument(
-    "peers", nargs=-1, required=True, metavar="PEER...", shell_complete=completion.complete_from_report("host_names")
+    "peers", nargs=-1, required=True, metavar="PEER...", shell_complete=completion.make_report_completer("host_names")
 )
 @with_output_options
 def rmpeer(peers: Sequence[str], as_json: bool) -> None:

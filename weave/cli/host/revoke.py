@@ -7,11 +7,11 @@ from typing import TYPE_CHECKING, cast
 import click
 
 from weave.cli import completion
-from weave.cli.common import CommandGroup, print_json, router_client, with_output_options
+from weave.cli.common import GroupWithSuggestions, print_json, router_client, with_output_options
 from weave.errors import EnvironmentFailure, LocalError
 
 if TYPE_CHECKING:
-    from weave.api.revocation import RevocationHost, RevocationReport
+    from weave.api.revocation import RevocationHostReport, RevocationReport
 
 NAMES_PER_ITEM = 50
 REVOKE_TIMEOUT_S = 40.0
@@ -19,7 +19,7 @@ REVOKE_TIMEOUT_S = 40.0
 
 
 @click.command(epilog="Example: weave revoke host3")
-@click.argument("peers", nargs=-1, metavar="[PEER]...", shell_complete=completion.complete_from_report("host_names"))
+@click.argument("peers", nargs=-1, metavar="[PEER]...", shell_complete=completion.make_report_completer("host_names"))
 @click.option("--cluster", metavar="NAME", help="Revoke all hosts of this cluster, and remove it from the network.")
 @click.option(
     "--keep",
@@ -77,7 +77,7 @@ def _request_revocation(body: Mapping[str, list[str] | str | bool]) -> "Revocati
     )
 
 
-def _batch_peer_names(hosts: Sequence["RevocationHost"]) -> list[str]:
+def _batch_peer_names(hosts: Sequence["RevocationHostReport"]) -> list[str]:
     """Join the hosts' peer names into comma-separated batches, because the API limits the length of a list."""
     return [
         ",".join(host["Name"] for host in hosts[start : start + NAMES_PER_ITEM])
@@ -104,7 +104,7 @@ def password(as_json: bool) -> None:
         click.echo(secret)
 
 
-@click.group(cls=CommandGroup, epilog="Example: weave invitations ls")
+@click.group(cls=GroupWithSuggestions, epilog="Example: weave invitations ls")
 def invitations() -> None:
     """List or revoke the open invitations of this host."""
 

@@ -13,12 +13,12 @@ import click
 from weave.api.client import Refused, Unreachable
 from weave.cli import completion
 from weave.cli.common import print_json, router_client, with_output_options
-from weave.cli.policy.backends import expand_services
+from weave.cli.policy.backends import expand_services_to_backends
 from weave.cli.policy.controller import fetch_cluster_snapshot, query_npc
 from weave.cli.policy.manifests import (
     manifests_to_snapshot,
     parse_manifest_file,
-    preview_policy_change,
+    preview_change_from_snapshot,
     read_manifest_bytes,
     warn,
 )
@@ -28,7 +28,7 @@ from weave.errors import LocalError
 if TYPE_CHECKING:
     from weave.api.flows import FlowReport, FlowsReport
     from weave.api.policy_change import PolicyChangeReport
-    from weave.cli.policy.flow_history import CollectedFlows
+    from weave.cli.policy.flow_history import CollectedFlowHistory
     from weave.cli.policy.pending_change import PendingPolicyChange
     from weave.npc.policy.model import ClusterSnapshot
     from weave.npc.source.files import FileContents
@@ -52,7 +52,7 @@ RECORDED = "1h"
     "--deny",
     multiple=True,
     metavar="WORD",
-    shell_complete=completion.complete_from_report("endpoint_names"),
+    shell_complete=completion.make_report_completer("endpoint_names"),
     help="Require that the policies deny this client or server, and do not roll back because of that. Repeatable.",
 )
 @click.option(
@@ -88,7 +88,7 @@ def apply(
     from weave.cli.policy.deny_check import verify_deny_assertions
     from weave.cli.policy.flow_history import read_flow_history
     from weave.cli.policy.pending_change import start_policy_change
-    from weave.npc.explain.change_effects import format_newly_allowed, newly_allowed_traffic
+    from weave.npc.explain.change_effects import format_newly_allowed_traffic, newly_allowed_traffic
 
     watch_s = parse_duration(watch)
     data = read_manifest_bytes(files)
@@ -103,17 +103,17 @@ def apply(
         warn(gap)
     if not record.flows:
         warn("no connections were recorded in the last hour, so broken traffic will not trigger a rollback")
-    current, after = preview_policy_change(before, desired)
+    current, after = preview_change_from_snapshot(before, desired)
     verify_deny_assertions(deny, after, desired, record, namespace)
     opened = newly_allowed_traffic(current, after)
-    denied = expand_services(deny)
+    denied = expand_services_to_backends(deny)
     record = replace(record, flows=[flow for flow in record.flows if not matches_client_or_server(flow, denied)])
     change = start_policy_change(router_client(), contents, access, watch_s)
     try:
         if not as_json:
             click.echo(f"applied; watching for {watch}, ctrl-c rolls back")
         if opened and not as_json:
-            click.echo(format_newly_allowed(opened, is_applied=True))
+            click.echo(format_newly_allowed_traffic(opened, is_applied=True))
         denied_flows = _watch_for_denied_flows(change, before, desired, record, watch_s)
         report = change.confirm_or_roll_back(keep=not denied_flows)
     except BaseException as exc:
@@ -121,7 +121,7 @@ def apply(
         if isinstance(exc, KeyboardInterrupt):
             raise LocalError("rolled back, because you interrupted the command") from None
         raise
-    _print_outcome(report, denied_flows, opened, change.age_s, watch, as_json=as_json)
+    _print_policy_change_result(report, denied_flows, opened, change.age_s, watch, as_json=as_json)
 
 
 def _prepare_manifests_and_credentials(
@@ -161,7 +161,7 @@ def _watch_for_denied_flows(
     change: "PendingPolicyChange",
     before: "ClusterSnapshot",
     desired: "ClusterSnapshot",
-    history: "CollectedFlows",
+    history: "CollectedFlowHistory",
     watch_s: int,
 ) -> "Sequence[FlowReport]":
     """Poll for previously used connections that the new policies deny; return the first such flows found.
@@ -216,7 +216,7 @@ def _fetch_denied_flows(since_s: float) -> "list[FlowReport]":
     return [flow for flow in flows_report["Flows"] if flow["SecondsAgo"] <= since_s]
 
 
-def _print_outcome(
+def _print_policy_change_result(
     report: "PolicyChangeReport",
     denied_flows: "Sequence[FlowReport]",
     opened: Sequence[Mapping[str, str]],

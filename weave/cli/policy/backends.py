@@ -41,7 +41,7 @@ def resolve_remote_cluster_ip(argument: str, *, prefers_ipv6: bool) -> str:
     """
     from weave.addresses import ip_address, is_address
     from weave.api.clusters import joined_cluster_name_for_ip
-    from weave.api.text.names import cluster_name_from_query, diagnose_name
+    from weave.api.text.names import diagnose_name, joined_cluster_for_dns_name
     from weave.errors import LocalError
 
     if (
@@ -53,7 +53,7 @@ def resolve_remote_cluster_ip(argument: str, *, prefers_ipv6: bool) -> str:
     try:
         addresses = cast("dict[str, list[str]]", router_client().request_json("GET", "lookup", argument))["addresses"]
     except Refused as exc:
-        if cluster_name_from_query(report, argument):
+        if joined_cluster_for_dns_name(report, argument):
             raise LocalError(diagnose_name(report, argument).messages[0]) from exc
         return argument
     address = min(addresses, key=lambda text: (":" in text) != prefers_ipv6)
@@ -68,7 +68,7 @@ def resolve_remote_cluster_ip(argument: str, *, prefers_ipv6: bool) -> str:
     return argument
 
 
-def expand_services(arguments: Sequence[str]) -> list[str]:
+def expand_services_to_backends(arguments: Sequence[str]) -> list[str]:
     """Replace each service by the names and addresses of its backends, and add the addresses of each workload."""
     from weave.api.services import backend_addresses
 

@@ -14,11 +14,17 @@ import click
 
 from weave.addresses import ip_address
 from weave.cli import completion
-from weave.cli.common import CommandGroup, detect_terminal, fetch_secondary_interfaces, print_json, with_output_options
+from weave.cli.common import (
+    GroupWithSuggestions,
+    detect_terminal,
+    fetch_secondary_interfaces,
+    print_json,
+    with_output_options,
+)
 from weave.cli.policy.apply import apply
 from weave.cli.policy.backends import resolve_remote_cluster_ip, resolve_service_backend
 from weave.cli.policy.controller import npc_option, query_npc
-from weave.cli.policy.manifests import load_snapshot_from_files, preview_policy_change, warn
+from weave.cli.policy.manifests import load_snapshot_from_files, preview_change_from_snapshot, warn
 from weave.cli.policy.options import npc_socket_path, with_cluster_snapshot
 from weave.cli.policy.replay import dry_run_policy_change, suggest
 
@@ -28,7 +34,7 @@ if TYPE_CHECKING:
     from weave.npc.policy.requests import HttpRequest, TlsConnection
 
 
-@click.group(cls=CommandGroup, epilog="Example: weave policy trace shop/web shop/db tcp/5432")
+@click.group(cls=GroupWithSuggestions, epilog="Example: weave policy trace shop/web shop/db tcp/5432")
 @npc_option
 @click.pass_context
 def policy(ctx: click.Context, npc_socket: str) -> None:
@@ -42,8 +48,8 @@ policy.add_command(suggest)
 
 
 @policy.command(epilog="Example: weave policy trace shop/web 10.32.0.7 udp/53")
-@click.argument("source", metavar="FROM", shell_complete=completion.complete_from_report("endpoint_names"))
-@click.argument("destination", metavar="TO", shell_complete=completion.complete_from_report("endpoint_names"))
+@click.argument("source", metavar="FROM", shell_complete=completion.make_report_completer("endpoint_names"))
+@click.argument("destination", metavar="TO", shell_complete=completion.make_report_completer("endpoint_names"))
 @click.argument("port", metavar="[PROTOCOL/PORT]", required=False)
 @click.argument("request", metavar="[METHOD PATH]", nargs=-1)
 @with_output_options
@@ -77,7 +83,9 @@ def trace(
         destination, port = resolve_service_backend(destination, port)
     connections = [
         dataclasses.replace(connection, request=http_request)
-        for connection in _resolve_connections(policies, source, destination, port, namespace, may_query_router=kernel)
+        for connection in _resolve_connection_arguments(
+            policies, source, destination, port, namespace, may_query_router=kernel
+        )
     ]
     kernel = kernel and http_request is None  # the kernel does not see HTTP requests
     loaded = [_query_kernel_verdict(connection) for connection in connections] if kernel else [None]
@@ -126,7 +134,7 @@ def _parse_port_and_l7_request(arguments: tuple[str, ...]) -> "tuple[str | None,
     return port, HttpRequest(http_request[0].upper(), http_request[1])
 
 
-def _resolve_connections(
+def _resolve_connection_arguments(
     policies: "PolicyIndex", source: str, destination: str, port: str | None, namespace: str, *, may_query_router: bool
 ) -> "Sequence[PodConnection]":
     """Return the connections that the arguments FROM, TO and PORT describe.
@@ -191,13 +199,13 @@ def table(port: str | None, cluster: "ClusterSnapshot", as_json: bool, **_: obje
     tables = [
         (family, reachability.reachability_table(cluster, family)) for family in reachability.pod_ip_families(cluster)
     ]
-    requests = {family: allowed_requests.allowed_requests(cluster, family) for family, _ in tables}
+    requests = {family: allowed_requests.list_allowed_http_requests(cluster, family) for family, _ in tables}
     if as_json:
         print_json(
             [
                 {
                     **reachability.reachability_table_json(reaches, family),
-                    "requests": allowed_requests.allowed_requests_json(requests[family]),
+                    "requests": allowed_requests.allowed_http_requests_json(requests[family]),
                 }
                 for family, reaches in tables
             ]
@@ -211,7 +219,7 @@ def table(port: str | None, cluster: "ClusterSnapshot", as_json: bool, **_: obje
             if selected is None
             else reachability.reachability_grid_text(reaches, *selected)
         )
-        limited = allowed_requests.format_allowed_requests(requests[family], selected)
+        limited = allowed_requests.format_allowed_http_requests(requests[family], selected)
         if limited:
             click.echo(f"only these requests\n{limited}")
 
@@ -233,12 +241,12 @@ def diff(
     change = load_snapshot_from_files(files, namespace)
     if not change.policies and not change.cluster_policies:
         warn(f"there is no policy in {', '.join(map(str, files))}")
-    before, after = preview_policy_change(cluster, change, replace=replace)
+    before, after = preview_change_from_snapshot(cluster, change, replace=replace)
     changes = [
         (family, reachability.diff_reachability(before, after, family))
         for family in reachability.pod_ip_families(before)
     ]
-    requests = {family: allowed_requests.diff_allowed_requests(before, after, family) for family, _ in changes}
+    requests = {family: allowed_requests.diff_allowed_http_requests(before, after, family) for family, _ in changes}
     if as_json:
         print_json(
             [

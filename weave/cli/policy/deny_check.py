@@ -10,10 +10,10 @@ from weave.addresses import ip_address
 from weave.api.client import Refused
 from weave.api.flows import matches_client_or_server, parse_subnet_or_address
 from weave.cli.diagnosis.trace import resolve_endpoint_addresses
-from weave.cli.policy.backends import expand_services
-from weave.cli.policy.flow_history import CollectedFlows
+from weave.cli.policy.backends import expand_services_to_backends
+from weave.cli.policy.flow_history import CollectedFlowHistory
 from weave.errors import LocalError
-from weave.npc.explain.change_effects import find_deny_option_violation
+from weave.npc.explain.change_effects import find_connection_not_denied
 from weave.npc.explain.connection import summarise_allowed_connection
 from weave.npc.explain.recorded import resolve_flows
 from weave.npc.explain.suggestion import select_pods
@@ -22,19 +22,23 @@ from weave.npc.policy.model import ClusterSnapshot
 
 
 def verify_deny_assertions(
-    arguments: Sequence[str], after: ClusterSnapshot, change: ClusterSnapshot, history: CollectedFlows, namespace: str
+    arguments: Sequence[str],
+    after: ClusterSnapshot,
+    change: ClusterSnapshot,
+    history: CollectedFlowHistory,
+    namespace: str,
 ) -> None:
     """Raise `LocalError` if a `--deny` value matches no endpoint, or if the new policies still allow its traffic."""
     applied = replace(after, policies=change.policies, cluster_policies=change.cluster_policies)
     for word in arguments:
-        names = expand_services([word])
+        names = expand_services_to_backends([word])
         ends = [end for name in names for end in _resolve_deny_endpoints(name, after, history, namespace)]
         if not ends and names == [word] and not any(matches_client_or_server(flow, names) for flow in history.flows):
             raise LocalError(
                 f"nothing was applied: --deny {word} matches no pod, container, host or address; "
                 "`weave flows` lists the names"
             )
-        connection = find_deny_option_violation(after, applied, ends, history.flows, history.container_by_ip, names)
+        connection = find_connection_not_denied(after, applied, ends, history.flows, history.container_by_ip, names)
         if connection is not None:
             raise LocalError(
                 f"nothing was applied: in spite of --deny {word}, the policies would still allow "
@@ -43,7 +47,7 @@ def verify_deny_assertions(
 
 
 def _resolve_deny_endpoints(
-    argument: str, cluster: ClusterSnapshot, history: CollectedFlows, namespace: str
+    argument: str, cluster: ClusterSnapshot, history: CollectedFlowHistory, namespace: str
 ) -> list[ConnectionEndpoint]:
     """Return the connection endpoints that a `--deny` value names; empty for an unknown name.
 

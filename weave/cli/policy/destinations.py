@@ -130,10 +130,10 @@ def _serialise_credentials(config: "ApiConfig") -> dict[str, str]:
         raise LocalError(f"cannot read the kubeconfig's bearer token: {exc}") from exc
     credentials = {
         "server": config.server,
-        "authority": config.ca_pem,
+        "authority": config.authority,
         "token": token,
-        "key": config.client_key_pem,
-        "certificate": config.client_cert_pem,
+        "key": config.key,
+        "certificate": config.certificate,
         "server_name": config.server_name,
     }
     return {name: value for name, value in credentials.items() if value}

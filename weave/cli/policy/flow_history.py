@@ -19,7 +19,7 @@ recursively. Each query takes a busy host a tenth of a second."""
 
 
 @dataclass(frozen=True, slots=True)
-class CollectedFlows:
+class CollectedFlowHistory:
     """The recorded connections (flows), collected from all hosts that responded."""
 
     flows: "Sequence[FlowReport]"
@@ -29,7 +29,7 @@ class CollectedFlows:
     """One sentence for each part of the flows that is missing, with the reason."""
 
 
-def read_flow_history(since: str) -> CollectedFlows:
+def read_flow_history(since: str) -> CollectedFlowHistory:
     """Fetch the recorded flows of all hosts from the local router."""
     from weave.api.flows import parse_duration
     from weave.npc.endpoints import parse_router_endpoints
@@ -39,15 +39,17 @@ def read_flow_history(since: str) -> CollectedFlows:
     owners = {address: endpoint.container for endpoint in endpoints for address in endpoint.addresses}
     flows_report = _query_flows(since_s)
     flows, left_out = (
-        _fetch_omitted_flows(flows_report, since_s, owners) if flows_report["LeftOut"] else (flows_report["Flows"], 0)
+        _fetch_flows_by_client_subnet(flows_report, since_s, owners)
+        if flows_report["LeftOut"]
+        else (flows_report["Flows"], 0)
     )
     gaps = [f"{host}: {why}" for host, why in flows_report["Missing"].items()]
     if left_out:
         gaps.append(f"{left_out} recorded flows did not fit into the responses; choose a shorter --since")
-    return CollectedFlows(flows, owners, gaps)
+    return CollectedFlowHistory(flows, owners, gaps)
 
 
-def _fetch_omitted_flows(
+def _fetch_flows_by_client_subnet(
     first: "FlowsReport", since_s: int, owners: "Collection[IPAddress]"
 ) -> "tuple[Sequence[FlowReport], int]":
     """Fetch the flows that the truncated response `first` omits, by querying ever smaller subnets of client IPs.
@@ -65,7 +67,7 @@ def _fetch_omitted_flows(
         by_key |= {_flow_dedup_key(flow): flow for flow in response["Flows"]}
         if response["LeftOut"]:
             seen = {ip_address(flow["From"]["Address"]) for flow in response["Flows"]}
-            waiting.extend(_split_covering_subnet(seen | {address for address in owners if address in clients}))
+            waiting.extend(_halves_of_common_supernet(seen | {address for address in owners if address in clients}))
     return list(by_key.values()), max(0, total - len(by_key))
 
 
@@ -81,7 +83,7 @@ def _flow_dedup_key(flow: "FlowReport") -> tuple[object, ...]:
     )
 
 
-def _split_covering_subnet(addresses: "Set[IPAddress]") -> "Iterator[IPNetwork]":
+def _halves_of_common_supernet(addresses: "Set[IPAddress]") -> "Iterator[IPNetwork]":
     """Yield the two halves of the smallest subnet that contains all these addresses (one address family)."""
     first = min(addresses, key=int)
     last = max(addresses, key=int)

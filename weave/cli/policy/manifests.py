@@ -54,9 +54,9 @@ def _has_cluster_label_selector(cluster: "ClusterSnapshot") -> bool:
 
 def warn_of_unmatched_selectors(cluster: "ClusterSnapshot") -> None:
     """Warn on standard error about each node, service or CIDR selector that matches nothing, in all policy rules."""
-    from weave.npc.explain.unmatched import find_unmatchable_rule_peers
+    from weave.npc.explain.unmatched import unmatchable_peer_warnings
 
-    for name, message in find_unmatchable_rule_peers(cluster):
+    for name, message in unmatchable_peer_warnings(cluster):
         warn(f"{name}: {message}")
 
 
@@ -124,7 +124,7 @@ def _merge_policy_change(
     return before, kept
 
 
-def preview_policy_change(
+def preview_change_from_snapshot(
     cluster: "ClusterSnapshot", change: "ClusterSnapshot", *, replace: bool = False
 ) -> "tuple[ClusterSnapshot, ClusterSnapshot]":
     """Return the pods and policies before and after a policy change.
@@ -138,7 +138,7 @@ def preview_policy_change(
     return before, replace_policies(before, desired)
 
 
-def preview_manifest_change(
+def preview_change_from_files(
     cluster: "ClusterSnapshot", files: Sequence[Path], remove: Sequence[str], namespace: str, *, replace: bool
 ) -> "tuple[ClusterSnapshot, ClusterSnapshot]":
     """Return the pods and policies before and after applying `files` and deleting the policies in `remove`.
@@ -150,7 +150,7 @@ def preview_manifest_change(
     change = load_snapshot_from_files(files, namespace)
     if files and not replace and not change.policies and not change.cluster_policies:
         warn(f"there is no policy in {', '.join(map(str, files))}")
-    before, after = preview_policy_change(cluster, change, replace=replace)
+    before, after = preview_change_from_snapshot(cluster, change, replace=replace)
     after = remove_policies(after, remove, namespace)
     for name in unresolved_domains(before, after):
         warn(

@@ -8,8 +8,8 @@ import click
 
 from weave.cli import completion
 from weave.cli.common import detect_terminal, print_json, with_output_options
-from weave.cli.policy.backends import expand_services, resolve_to_selector_or_ip
-from weave.cli.policy.manifests import preview_manifest_change, warn
+from weave.cli.policy.backends import expand_services_to_backends, resolve_to_selector_or_ip
+from weave.cli.policy.manifests import preview_change_from_files, warn
 from weave.cli.policy.options import since_option, with_cluster_snapshot
 from weave.errors import LocalError
 
@@ -46,11 +46,11 @@ def dry_run_policy_change(
     """
     from weave.cli.policy.flow_history import read_flow_history
     from weave.npc.explain import replay as replaying
-    from weave.npc.explain.change_effects import format_newly_allowed, newly_allowed_traffic
+    from weave.npc.explain.change_effects import format_newly_allowed_traffic, newly_allowed_traffic
 
     if not files and not remove:
         raise click.UsageError("nothing to test: specify policy files, or a policy to --remove")
-    before, after = preview_manifest_change(cluster, files, remove, namespace, replace=replace)
+    before, after = preview_change_from_files(cluster, files, remove, namespace, replace=replace)
     record = read_flow_history(since)
     replayed = replaying.replay_flows(before, after, record.flows, record.container_by_ip)
     for gap in record.missing_flow_warnings:
@@ -62,7 +62,7 @@ def dry_run_policy_change(
     else:
         click.echo(replaying.replay_text(replayed, for_terminal=for_terminal))
         if opened:
-            click.echo(f"\n{format_newly_allowed(opened)}")
+            click.echo(f"\n{format_newly_allowed_traffic(opened)}")
     if replayed.newly_denied:
         verb = "deny" if for_terminal else "cut"
         raise LocalError(
@@ -76,21 +76,21 @@ def dry_run_policy_change(
     "word",
     metavar="WORD",
     default="",
-    shell_complete=completion.complete_from_report("endpoint_names"),
+    shell_complete=completion.make_report_completer("endpoint_names"),
     help="Only for these pods: NAMESPACE/POD, a label such as app=db, or any value of `weave flows --to`.",
 )
 @click.option(
     "--allow",
     multiple=True,
     metavar="WORD",
-    shell_complete=completion.complete_from_report("endpoint_names"),
+    shell_complete=completion.make_report_completer("endpoint_names"),
     help="Also allow the denied connections of this client or server. Repeatable.",
 )
 @click.option(
     "--deny",
     multiple=True,
     metavar="WORD",
-    shell_complete=completion.complete_from_report("endpoint_names"),
+    shell_complete=completion.make_report_completer("endpoint_names"),
     help="Do not allow the connections of this client or server. Repeatable.",
 )
 @since_option
@@ -120,8 +120,8 @@ def suggest(
     from weave.npc.explain.suggestion_yaml import suggestion_json, suggestion_yaml
 
     record = read_flow_history(since)
-    denied = expand_services(deny)
-    flows = select_flows_to_allow(record.flows, expand_services(allow), denied)
+    denied = expand_services_to_backends(deny)
+    flows = select_flows_to_allow(record.flows, expand_services_to_backends(allow), denied)
     unwanted = [flow for flow in select_flows_to_allow(record.flows) if matches_client_or_server(flow, denied)]
     suggestion = suggested(
         cluster, flows, record.container_by_ip, resolve_to_selector_or_ip(word), namespace, unwanted=unwanted

@@ -5,7 +5,7 @@ from collections.abc import Iterator, Mapping, Sequence
 
 def status_messages(report: Mapping[str, object]) -> Iterator[str]:
     """Yield the policy controller's status as sentences, the most important first, then a line per policy warning."""
-    problems = _collect_errors(report)
+    problems = _npc_status_errors(report)
     yield "Policy is enforced." if report.get("ready") else "Policy is not enforced as it should be."
     for problem in problems:
         yield f"Problem: {problem}."
@@ -39,7 +39,7 @@ def status_messages(report: Mapping[str, object]) -> Iterator[str]:
         yield f"! {problem['object']}: {problem['problem']}"
 
 
-def _collect_errors(report: Mapping[str, object]) -> Sequence[str]:
+def _npc_status_errors(report: Mapping[str, object]) -> Sequence[str]:
     """Return the errors in the policy controller's status, including a failure to read the policies."""
     source = _status_section(report, "source")
     router = _status_section(report, "router")

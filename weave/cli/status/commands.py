@@ -24,7 +24,7 @@ from weave.cli.common import (
 )
 from weave.cli.containers.resolve import resolve_container_or_raw_id
 from weave.cli.diagnosis.liveness import require_router_not_suspended
-from weave.cli.tables import UNLIMITED_SCREEN, Screen
+from weave.cli.tables import UNLIMITED_SCREEN, Terminal
 from weave.errors import LocalError
 
 if TYPE_CHECKING:
@@ -38,7 +38,7 @@ _TEMPLATE = re.compile(r"\{\{\s*\.?([\w.-]*)\s*\}\}")
 
 @click.command(epilog="Example: weave status connections")
 @click.argument("part", required=False, type=ChoiceWithSuggestions(PARTS), metavar="[" + "|".join(PARTS) + "]")
-@click.argument("name", required=False, metavar="[NAME]", shell_complete=completion.complete_from_report("dns_names"))
+@click.argument("name", required=False, metavar="[NAME]", shell_complete=completion.make_report_completer("dns_names"))
 @click.option("-w", "--watch", "is_watching", is_flag=True, help="Refresh every 2 s, until ctrl-c.")
 @with_output_options
 def status(part: str | None, name: str | None, is_watching: bool, as_json: bool) -> None:
@@ -73,7 +73,7 @@ def _watch_status(part: str | None) -> None:
         lambda: (
             _response_to_text(router.request("GET", *words))
             if screen is None
-            else _render_terminal_page(router, part, replace(screen, is_coloured=False))
+            else _render_terminal_page(router, part, replace(screen, supports_colour=False))
         ),
     )
 
@@ -85,7 +85,7 @@ def print_status(part: str | None, *, as_json: bool) -> None:
     screen = None if as_json else detect_terminal()
     if screen is not None:
         page = _render_terminal_page(router_client(), part, screen)
-        click.echo(page, nl=False, color=screen.is_coloured)
+        click.echo(page, nl=False, color=screen.supports_colour)
         if part is None and (hint := router_option_hint(page)):
             click.echo("\n".join(screen.wrap_paragraph(hint)))
         return
@@ -99,7 +99,7 @@ def print_status(part: str | None, *, as_json: bool) -> None:
         raise LocalError("the router is not ready yet; the status above or the router's log shows the reason")
 
 
-def _render_terminal_page(router: Client, page_name: str | None, screen: Screen) -> str:
+def _render_terminal_page(router: Client, page_name: str | None, screen: Terminal) -> str:
     """Render a `weave status` page for a terminal; raise the router's error if the page does not exist."""
     from weave.cli.status.pages import render_page
 
@@ -194,7 +194,7 @@ def version(as_json: bool) -> None:
     "containers",
     nargs=-1,
     metavar="[CONTAINER]...",
-    shell_complete=completion.complete_from_report("attached_container_ids"),
+    shell_complete=completion.make_report_completer("attached_container_ids"),
 )
 @click.option("-a", "--all", "all_hosts", is_flag=True, help="List the containers of all hosts.")
 @with_output_options
@@ -221,7 +221,7 @@ def ps(containers: Sequence[str], all_hosts: bool, as_json: bool) -> None:
 
         click.echo(
             "\n".join(render_containers(selected, state, fetch_api_list_or_empty("networks"), screen)),
-            color=screen.is_coloured,
+            color=screen.supports_colour,
         )
     else:
         for row in selected:
@@ -236,11 +236,11 @@ def _find_container_interfaces(
     rows: Sequence[Mapping[str, object]], argument: str, state: "Report"
 ) -> list[Mapping[str, object]]:
     """Return the local interfaces of the containers that an ID, a name of the web UI or a runtime's name refers to."""
-    from weave.api.workloads import find_endpoints
+    from weave.api.workloads import find_endpoints_by_name
 
     if by_id := [row for row in rows if _matches_container_id(row, argument)]:
         return by_id
-    named = {endpoint["ContainerID"] for endpoint in find_endpoints(state, argument) if endpoint["Local"]}
+    named = {endpoint["ContainerID"] for endpoint in find_endpoints_by_name(state, argument) if endpoint["Local"]}
     owner_ids = named or {resolve_container_or_raw_id(argument).owner_id}
     return [row for row in rows if any(_matches_container_id(row, owner_id) for owner_id in owner_ids)]
 
@@ -253,7 +253,7 @@ def _print_all_containers(arguments: Sequence[str], *, as_json: bool) -> None:
         print_json(rows)
     else:
         screen = detect_terminal() or UNLIMITED_SCREEN
-        click.echo("\n".join(render_all_containers(rows, screen)), color=screen.is_coloured)
+        click.echo("\n".join(render_all_containers(rows, screen)), color=screen.supports_colour)
 
 
 def _format_secondary_interface(row: Mapping[str, object]) -> str:

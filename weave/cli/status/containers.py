@@ -5,8 +5,8 @@ from typing import TYPE_CHECKING, Any, TypedDict
 
 from weave.addresses import ip_interface
 from weave.api.text.ids import short_id
-from weave.api.workloads import endpoints_with_workloads, find_endpoints
-from weave.cli.tables import CUT, Cell, Screen
+from weave.api.workloads import endpoints_with_workloads, find_endpoints_by_name
+from weave.cli.tables import CUT, Cell, Terminal
 from weave.errors import LocalError
 
 if TYPE_CHECKING:
@@ -32,7 +32,7 @@ def build_container_rows(report: "Report", arguments: Sequence[str]) -> list[Con
     """Return the containers of all hosts, or those that `arguments` name; raise `LocalError` for an unknown name."""
     selected: set[tuple[str, str]] = set()
     for argument in arguments:
-        if not (endpoints := find_endpoints(report, argument)):
+        if not (endpoints := find_endpoints_by_name(report, argument)):
             raise LocalError(f"no host has a container {argument}; `weave ps --all` lists the containers")
         selected |= {(endpoint["Peer"], endpoint["ContainerID"]) for endpoint in endpoints}
     reachable = {peer["Name"] for peer in report["Router"]["Peers"] if peer["Reachable"]}
@@ -42,8 +42,8 @@ def build_container_rows(report: "Report", arguments: Sequence[str]) -> list[Con
         if key in selected or not arguments:
             row = ContainerRow(
                 container=endpoint["ContainerID"],
-                name=member.name,
-                workload=member.workload,
+                name=member.container_name,
+                workload=member.workload_name,
                 host=endpoint["NickName"] or endpoint["Peer"],
                 addresses=[],
                 reachable=endpoint["Peer"] in reachable,
@@ -52,7 +52,7 @@ def build_container_rows(report: "Report", arguments: Sequence[str]) -> list[Con
     return sorted(rows.values(), key=lambda row: (row["workload"], row["host"], row["name"]))
 
 
-def render_all_containers(rows: Sequence[ContainerRow], screen: Screen) -> list[str]:
+def render_all_containers(rows: Sequence[ContainerRow], screen: Terminal) -> list[str]:
     """Return the lines of the `weave ps --all` table."""
     cells = [
         (
@@ -69,7 +69,7 @@ def render_all_containers(rows: Sequence[ContainerRow], screen: Screen) -> list[
 
 
 def render_containers(
-    rows: Sequence[Mapping[str, Any]], report: "Report", networks: Sequence["NetworkReport"], screen: Screen
+    rows: Sequence[Mapping[str, Any]], report: "Report", networks: Sequence["NetworkReport"], screen: Terminal
 ) -> list[str]:
     """Return the lines of the `weave ps` table. `networks` are the Docker and Podman networks of all hosts."""
     names = _local_dns_names(report)

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     "--from",
     "source",
     metavar="WORD",
-    shell_complete=completion.complete_from_report("endpoint_names"),
+    shell_complete=completion.make_report_completer("endpoint_names"),
     help="Only these clients: an address, a subnet, a name, a service, NAMESPACE/POD, a host, or a "
     "prefix of a container ID.",
 )
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     "--to",
     "destination",
     metavar="WORD",
-    shell_complete=completion.complete_from_report("endpoint_names"),
+    shell_complete=completion.make_report_completer("endpoint_names"),
     help="Only these servers. Takes the same values as --from.",
 )
 @click.option("--port", metavar="[PROTOCOL/]PORT", help="Only this server port.")
@@ -103,10 +103,10 @@ def _fetch_flows(query: dict[str, str]) -> "FlowsReport":
 def _workload_addresses(name: str) -> set[str]:
     """Return the IPs of the workload `name`; empty if there is none, or if the router can resolve the name."""
     from weave.api.text.completion import is_known_endpoint
-    from weave.api.workloads import endpoint_ips, find_endpoints
+    from weave.api.workloads import endpoint_ips, find_endpoints_by_name
 
     report = router_client().report()
-    endpoints = [] if is_known_endpoint(name, report) else find_endpoints(report, name)
+    endpoints = [] if is_known_endpoint(name, report) else find_endpoints_by_name(report, name)
     return {address for endpoint in endpoints for address in endpoint_ips(endpoint)}
 
 

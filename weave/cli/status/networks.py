@@ -2,10 +2,10 @@
 
 import click
 
-from weave.cli.common import CommandGroup, print_json, router_client, with_output_options
+from weave.cli.common import GroupWithSuggestions, print_json, router_client, with_output_options
 
 
-@click.group(cls=CommandGroup, epilog="Example: weave network ls")
+@click.group(cls=GroupWithSuggestions, epilog="Example: weave network ls")
 def network() -> None:
     """List the Docker and Podman networks of all hosts."""
 

@@ -14,7 +14,7 @@ from weave.api.text.hosts import EXPOSE, HostRow, host_rows, is_link_encrypted, 
 from weave.api.text.ids import short_id
 from weave.api.text.status import all_control_connections, bgp_route_lines, format_flow_cache_state
 from weave.cli.service_tables import render_service_tables
-from weave.cli.tables import Cell, Screen, Value
+from weave.cli.tables import Cell, Terminal, Value
 from weave.features.diagnosis.findings.mesh import mesh_findings
 from weave.features.diagnosis.findings.verdict import merge_findings
 from weave.features.diagnosis.status import parse_status
@@ -24,13 +24,13 @@ _HOST_STATES = {"connected": "ok", "no path": "bad", "unreachable": "bad"}
 _SEVERITY_COLOURS = {"broken": "bad", "doubt": "warning", "repaired": "ok", "note": "ok"}
 
 
-def render_page(report: Report, page_name: str | None, screen: Screen) -> str:
+def render_page(report: Report, page_name: str | None, screen: Terminal) -> str:
     """Render one page of `weave status` for a terminal; render the overview if `page_name` is None."""
     lines = _render_overview(report, screen) if page_name is None else PAGES[page_name](report, screen)
     return "".join(f"{line}\n" for line in lines)
 
 
-def _render_overview(report: Report, screen: Screen) -> Iterable[str]:
+def _render_overview(report: Report, screen: Terminal) -> Iterable[str]:
     findings = merge_findings(mesh_findings(parse_status(report)))
     broken = sum(finding.is_broken for finding in findings)
     others = [peer for peer in report["Router"]["Peers"] if peer["Name"] != report["Router"]["Name"]]
@@ -69,13 +69,13 @@ def _render_overview(report: Report, screen: Screen) -> Iterable[str]:
         yield from screen.wrap_paragraph("Run `weave check` to diagnose all hosts.")
 
 
-def render_hosts_table(report: Report, screen: Screen) -> list[str]:
+def render_hosts_table(report: Report, screen: Terminal) -> list[str]:
     """Return the lines of the table of hosts."""
     headings = ("HOST", "ADDRESS", "STATE", "PATH", "RTT", "LOSS", "CONTAINERS")
     return screen.render_table(headings, [_host_table_row(row) for row in host_rows(report)])
 
 
-def finding_lines(finding: Finding, screen: Screen) -> list[str]:
+def finding_lines(finding: Finding, screen: Terminal) -> list[str]:
     """Return the wrapped lines of a finding, with its label in colour."""
     label = LABELS[finding.severity]
     first, *others = screen.wrap_paragraph(
@@ -95,7 +95,7 @@ def _format_rtt_and_loss(rtt_ms: float | None, loss_percent: float | None) -> tu
     return "" if rtt_ms is None else f"{rtt_ms:.2g} ms", "" if loss_percent is None else f"{loss_percent:g}%"
 
 
-def _render_link_mode_reasons(report: Report, screen: Screen, *, only_degraded: bool = False) -> Iterable[str]:
+def _render_link_mode_reasons(report: Report, screen: Terminal, *, only_degraded: bool = False) -> Iterable[str]:
     """Yield the lines that explain why links to other hosts use a slower mode, such as sleeve.
 
     Sleeve is the user-space tunnel. Hosts with the same link mode and reason are listed together. `only_degraded`
@@ -156,11 +156,11 @@ def _summarise_network(report: Report) -> str:
 # -- the parts --------------------------------------------------------------------------------------------------------
 
 
-def _render_peer_targets(report: Report, screen: Screen) -> Iterable[str]:
+def _render_peer_targets(report: Report, screen: Terminal) -> Iterable[str]:
     return screen.render_table(("TARGET",), [(target,) for target in sorted(report["Router"]["Targets"])])
 
 
-def _render_connections(report: Report, screen: Screen) -> Iterable[str]:
+def _render_connections(report: Report, screen: Terminal) -> Iterable[str]:
     rows = sorted(
         all_control_connections(report),
         key=lambda connection: (connection["NickName"] is None, connection["NickName"] or "", connection["Address"]),
@@ -185,7 +185,7 @@ def _connection_table_row(row: ConnectionReport) -> Sequence[Value]:
     )
 
 
-def _render_peers(report: Report, screen: Screen) -> Iterable[str]:
+def _render_peers(report: Report, screen: Terminal) -> Iterable[str]:
     return screen.render_table(
         ("HOST", "NAME", "STATE", "CONNECTED TO"),
         [
@@ -202,7 +202,7 @@ def _render_peers(report: Report, screen: Screen) -> Iterable[str]:
     )
 
 
-def _render_dns(report: Report, screen: Screen) -> Iterable[str]:
+def _render_dns(report: Report, screen: Terminal) -> Iterable[str]:
     dns = report["DNS"]
     names = _nickname_by_peer(report)
     entries = [] if dns is None else sorted(dns["Entries"], key=lambda row: (row["Hostname"], row["Address"]))
@@ -221,7 +221,7 @@ def _render_dns(report: Report, screen: Screen) -> Iterable[str]:
     )
 
 
-def _render_ipam(report: Report, screen: Screen) -> Iterable[str]:
+def _render_ipam(report: Report, screen: Terminal) -> Iterable[str]:
     for ipam in (report["IPAM"], report["IPAM6"]):
         if ipam is None:
             continue
@@ -249,7 +249,7 @@ def _render_ipam(report: Report, screen: Screen) -> Iterable[str]:
         )
 
 
-def _render_endpoints(report: Report, screen: Screen) -> Iterable[str]:
+def _render_endpoints(report: Report, screen: Terminal) -> Iterable[str]:
     rows = sorted(report["Endpoints"], key=lambda row: (row["NickName"], row["ContainerID"], row["Interface"]))
     return screen.render_table(
         ("HOST", "CONTAINER", "ADDRESSES", "INTERFACE", "MAC"),
@@ -266,7 +266,7 @@ def _render_endpoints(report: Report, screen: Screen) -> Iterable[str]:
     )
 
 
-def _render_links(report: Report, screen: Screen) -> Iterable[str]:
+def _render_links(report: Report, screen: Terminal) -> Iterable[str]:
     rows = sorted(report["Links"], key=lambda link: (link["NickName"], link["Peer"]))
     yield from screen.render_table(
         ("HOST", "PATH", "ADDRESS", "MTU", "RTT", "LOSS"),
@@ -284,11 +284,11 @@ def _render_links(report: Report, screen: Screen) -> Iterable[str]:
     yield from _render_link_mode_reasons(report, screen)
 
 
-def _render_services(report: Report, screen: Screen) -> Iterable[str]:
+def _render_services(report: Report, screen: Terminal) -> Iterable[str]:
     return render_service_tables(report["Services"], report["Outside"], screen)
 
 
-def _render_footnotes(notes: Iterable[tuple[str, str]], screen: Screen) -> Iterable[str]:
+def _render_footnotes(notes: Iterable[tuple[str, str]], screen: Terminal) -> Iterable[str]:
     for name, text in notes:
         if text:
             yield from screen.wrap_paragraph(f"{name}: {text}", "  ")
@@ -298,7 +298,7 @@ def _nickname_by_peer(report: Report) -> Mapping[str, str]:
     return {peer["Name"]: peer["NickName"] for peer in report["Router"]["Peers"]}
 
 
-PAGES: Mapping[str, Callable[[Report, Screen], Iterable[str]]] = {
+PAGES: Mapping[str, Callable[[Report, Terminal], Iterable[str]]] = {
     "targets": _render_peer_targets,
     "connections": _render_connections,
     "peers": _render_peers,

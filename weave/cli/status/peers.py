@@ -17,4 +17,4 @@ def peers(as_json: bool) -> None:
         print_json(host_rows(report))
         return
     screen = detect_terminal() or UNLIMITED_SCREEN
-    click.echo("\n".join(render_hosts_table(report, screen)), color=screen.is_coloured)
+    click.echo("\n".join(render_hosts_table(report, screen)), color=screen.supports_colour)

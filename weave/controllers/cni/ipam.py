@@ -7,7 +7,7 @@ from weave.cni.plan import RouterCniSettings
 from weave.cni.reading import invalid_config_error
 from weave.cni.request import CniCall
 from weave.cni.result import CniResult, ResultAddress
-from weave.controllers.cni.net import raise_gc_failures, require_valid_attachments
+from weave.controllers.cni.net import raise_gc_failures, require_attachments_to_keep
 from weave.controllers.cni.readiness import CniAddPreconditions
 from weave.controllers.containers.addresses import AddressManager
 from weave.controllers.containers.leases import IpamLease, IpamLeases, read_netns_inode
@@ -65,7 +65,7 @@ class IpamPlugin:
 
     async def garbage_collect(self, call: CniCall) -> None:
         """Handle CNI GC: release the addresses of this network's stale attachments."""
-        valid = require_valid_attachments(call)
+        valid = require_attachments_to_keep(call)
         failures = []
         for lease in self._leases.list_by_network(call.conf.name):
             if lease.key not in valid:

@@ -120,7 +120,7 @@ class WeaveNetPlugin:
 
     async def garbage_collect(self, call: CniCall) -> None:
         """Handle CNI GC: detach this network's stale attachments."""
-        valid = require_valid_attachments(call)
+        valid = require_attachments_to_keep(call)
         failures = []
         for attachment in self._attachment_manager.attachments():
             key = (attachment.container, attachment.interface)
@@ -176,7 +176,9 @@ class WeaveNetPlugin:
             }
         gateways: dict[int, IPAddress] = {gateway.version: gateway for gateway in conf.ipam.gateways}
         for subnet in plan.subnets_needing_host_gateway(conf, requests, self._settings):
-            address = await self._host_exposure.ensure_gateway(subnet, masquerade=plan.is_masquerade_enabled(conf))
+            address = await self._host_exposure.ensure_gateway_address(
+                subnet, masquerade=plan.is_masquerade_enabled(conf)
+            )
             gateways.setdefault(subnet.version, address.ip)
         return gateways
 
@@ -196,7 +198,7 @@ class WeaveNetPlugin:
             mtu=conf.mtu,
             hairpin=conf.hairpin,
             routes=spec_routes if is_explicit else (),
-            optional_routes=() if is_explicit else spec_routes,
+            routes_if_absent=() if is_explicit else spec_routes,
             multicast_route=False,
             labels=plan.container_labels(call),
             network=conf.name,
@@ -229,7 +231,7 @@ class WeaveNetPlugin:
             ResultInterface(call.interface, attachment.mac, attachment.mtu, call.netns),
         )
         addresses = tuple(ResultAddress(address, gateways.get(address.version), 2) for address in attachment.addresses)
-        kept = tuple(route for route in routes if route.destination not in attachment.skipped_routes)
+        kept = tuple(route for route in routes if route.destination not in attachment.already_routed_subnets)
         return CniResult(interfaces, addresses, kept, self._build_dns_settings(call, delegated))
 
     def _build_dns_settings(self, call: CniCall, delegated: DnsSettings) -> DnsSettings:
@@ -248,7 +250,7 @@ class WeaveNetPlugin:
         return recorded and (bool(held) or not call.conf.ipam.is_weave_ipam or not self._settings.ipam_ranges)
 
 
-def require_valid_attachments(call: CniCall) -> frozenset[tuple[str, str]]:
+def require_attachments_to_keep(call: CniCall) -> frozenset[tuple[str, str]]:
     """Return the attachments that CNI GC must keep. Raise an error if the runtime omitted the list."""
     if call.conf.valid_attachments is None:
         raise invalid_config_error(

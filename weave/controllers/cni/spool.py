@@ -43,7 +43,7 @@ def spool_file_name(plugin: str, container: str, interface: str) -> str:
     return f"{plugin}-{digest:016x}{SUFFIX}"
 
 
-def remove_spool(directory: Path) -> None:
+def remove_cni_del_spool(directory: Path) -> None:
     """Remove the CNI spool and the heartbeat file. Call this only while the router is stopped."""
     (directory / ALIVE).unlink(missing_ok=True)
     shutil.rmtree(directory / DIRECTORY, ignore_errors=True)

@@ -83,7 +83,7 @@ class AddressManager:
         if owner_id in self._reason_by_reserved_owner_id:
             raise LocalError(f"{owner_id} is not a container: it {self._reason_by_reserved_owner_id[owner_id]}")
 
-    def expand_default_subnet(self, requests: Sequence[AddressRequest]) -> list[AddressRequest]:
+    def expand_dual_stack_requests(self, requests: Sequence[AddressRequest]) -> list[AddressRequest]:
         """Expand a request for the default subnet into one request for each address family that has a range."""
         expanded: list[AddressRequest] = []
         for request in requests:
@@ -93,15 +93,15 @@ class AddressManager:
             expanded += map(DynamicIpRequest, self.default_subnets) if is_default else [request]
         return list(dict.fromkeys(expanded))
 
-    def reserve(self, owner_id: str, request: AddressRequest) -> Reservation:
+    def reserve_ip(self, owner_id: str, request: AddressRequest) -> Reservation:
         """Reserve an IP address for a request. The caller may configure the IP before the allocation is persisted."""
         match request:
             case DynamicIpRequest(subnet):
                 return self.ipam.reserve(owner_id, subnet)
             case StaticIpRequest(interface):
-                self._refuse_unusable_address(owner_id, interface)
+                self._validate_static_ip(owner_id, interface)
                 if self._ipam is None:
-                    return Reservation(interface, partial(_return_reserved_address, interface), lambda: None)
+                    return Reservation(interface, partial(_confirm_without_ipam, interface), lambda: None)
                 reservation = self._ipam.reserve_specific_ip(owner_id, interface)
                 return replace(reservation, settled=partial(_wait_for_reservation, reservation))
 
@@ -123,20 +123,20 @@ class AddressManager:
                 return await self.ipam.allocate(owner_id, subnet)
             case StaticIpRequest(interface):
                 if self._ipam is None:
-                    self._refuse_unusable_address(owner_id, interface)
+                    self._validate_static_ip(owner_id, interface)
                 else:
                     await self.claim(owner_id, interface)
                 return interface
 
     async def claim(self, owner_id: str, interface: IPInterface) -> None:
         """Assign this address to `owner_id`; raise `Conflict` if another container has it."""
-        self._refuse_unusable_address(owner_id, interface)
+        self._validate_static_ip(owner_id, interface)
         try:
             await self.ipam.claim(owner_id, interface)
         except AddressTaken as exc:
             raise Conflict(str(exc)) from exc
 
-    def _refuse_unusable_address(self, owner_id: str, interface: IPInterface) -> None:
+    def _validate_static_ip(self, owner_id: str, interface: IPInterface) -> None:
         """Reject an IP that is a network or broadcast address, or that is in use on another host.
 
         An IP that is already allocated to `owner_id` is accepted. IPAM alone cannot detect every conflict: it does not
@@ -204,7 +204,7 @@ class AddressManager:
                 self.on_bridge_addresses_changed()
             return self.bridge_ip
 
-    def other_family_default_routes(self, request: AttachRequest) -> list[Route]:
+    def dual_stack_default_routes(self, request: AttachRequest) -> list[Route]:
         """Return a dual-stack container's second default route: IPv6 if `request.gateway` is IPv4, and vice versa.
 
         The route is returned only if the bridge has an address in the container's subnet of that second IP version.
@@ -217,7 +217,7 @@ class AddressManager:
         ]
 
 
-async def _return_reserved_address(interface: IPInterface) -> IPInterface:
+async def _confirm_without_ipam(interface: IPInterface) -> IPInterface:
     return interface
 
 

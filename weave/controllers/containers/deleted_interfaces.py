@@ -32,7 +32,7 @@ class DeletedInterfaceTracker:
             [*rows, (attachment, read_netns_inode(str(attachment.netns)))][-MAX_LOST:]
         )
 
-    def stop_reporting(self, *, container: str = "", network: str = "") -> None:
+    def forget_interfaces_of(self, *, container: str = "", network: str = "") -> None:
         """Stop reporting the missing interfaces of a container or network, after a request to detach them."""
         self._netns_inode_by_attachment = {
             attachment: identity

@@ -150,11 +150,11 @@ class EndpointTable:
         left = tuple(
             interface_address
             for interface_address in endpoint.addresses
-            if not self._is_announced_by_reachable_peer(interface_address.packed, endpoint.mac)
+            if not self._is_ip_used_on_reachable_peer(interface_address.packed, endpoint.mac)
         )
         return endpoint if left == endpoint.addresses else replace(endpoint, addresses=left)
 
-    def _is_announced_by_reachable_peer(self, address: bytes, except_mac: str) -> bool:
+    def _is_ip_used_on_reachable_peer(self, address: bytes, except_mac: str) -> bool:
         competitors = (
             self._winning_announcement_by_mac[mac]
             for mac in self._macs_by_address.get(address, ())

@@ -72,7 +72,7 @@ class HostExposure:
         self._lock = trio.Lock()
         """Runs one request at a time, so that a rollback cannot affect another request."""
         self._exposed_addresses: dict[IPInterface, _ExposedAddress] = {}
-        self._outbound_gateways: set[IPInterface] = set()
+        self._snat_gateways: set[IPInterface] = set()
         """The outbound gateways. If such an IP is also exposed, the settings of `weave expose` apply."""
         self.on_bridge_addresses_published = Hook[[Sequence[IPInterface]]]()
         """Called with the addresses of the bridge after each request."""
@@ -98,19 +98,19 @@ class HostExposure:
         return frozenset(address.network for address in self._exposed_addresses)
 
     @property
-    def outbound_gateway_subnets(self) -> frozenset[IPNetwork]:
+    def snat_gateway_subnets(self) -> frozenset[IPNetwork]:
         """Return the subnets in which this host has an outbound gateway."""
-        return frozenset(address.network for address in self._outbound_gateways)
+        return frozenset(address.network for address in self._snat_gateways)
 
     @property
-    def masquerading_addresses(self) -> list[IPInterface]:
+    def exposed_ips_with_masquerade(self) -> list[IPInterface]:
         """Return the addresses from `weave expose` whose subnets this host masquerades."""
         return [exposed.address for exposed in self._exposed_addresses.values() if exposed.masquerade]
 
     @property
     def is_masquerading(self) -> bool:
         """Return whether this host masquerades container traffic to external networks."""
-        return bool(self.masquerading_addresses or self._outbound_gateways.difference(self._exposed_addresses))
+        return bool(self.exposed_ips_with_masquerade or self._snat_gateways.difference(self._exposed_addresses))
 
     async def restore_addresses(self) -> None:
         """Restore the addresses from `weave expose` and the bridge's own address after a restart."""
@@ -122,14 +122,10 @@ class HostExposure:
             self._exposed_addresses[address] = _ExposedAddress(
                 address, expect_bool(row.get("masquerade"), "masquerade")
             )
-        self._outbound_gateways = {parse_ip_interface(key.decode()) for key in await self._store.read(OUTBOUND_TABLE)}
-        desired = {
-            *self._exposed_addresses,
-            *self._outbound_gateways,
-            *self._address_manager.lookup(EXPOSE_OWNER_ID, None),
-        }
+        self._snat_gateways = {parse_ip_interface(key.decode()) for key in await self._store.read(OUTBOUND_TABLE)}
+        desired = {*self._exposed_addresses, *self._snat_gateways, *self._address_manager.lookup(EXPOSE_OWNER_ID, None)}
         masqueraded = {address for address, exposed in self._exposed_addresses.items() if exposed.masquerade}
-        masqueraded |= self._outbound_gateways.difference(self._exposed_addresses)
+        masqueraded |= self._snat_gateways.difference(self._exposed_addresses)
         if not desired:
             self._orphaned_addresses = [
                 address
@@ -211,14 +207,14 @@ class HostExposure:
             if names:
                 undo.push_async_callback(self._remove_dns_names, names)
                 await self._store.commit(names)
-                self._name_registrar.publish_stored_changes(names)
+                self._name_registrar.publish_committed_names(names)
             self.publish_bridge_addresses()
         return addresses
 
     async def _reserve_address(
         self, request: AddressRequest, allocated: frozenset[IPInterface], undo: AsyncExitStack
     ) -> IPInterface:
-        reservation = self._address_manager.reserve(EXPOSE_OWNER_ID, request)
+        reservation = self._address_manager.reserve_ip(EXPOSE_OWNER_ID, request)
         undo.push_async_callback(self._release_unused_reservation, reservation, allocated)
         return await reservation.settled()
 
@@ -239,7 +235,7 @@ class HostExposure:
             await self._delete_exposed_address_record(address)
         if before is not None:
             await self._datapath.expose(address, masquerade=before.masquerade)
-        elif address in self._outbound_gateways:
+        elif address in self._snat_gateways:
             await self._datapath.expose(address, masquerade=True)
         elif address in allocated or address == self._address_manager.bridge_ip:
             await self._datapath.unexpose(address)
@@ -247,9 +243,9 @@ class HostExposure:
             await self._datapath.hide(address)
 
     async def _remove_dns_names(self, names: Sequence[Change]) -> None:
-        gone = self._name_registrar.prepare_withdrawal(names)
+        gone = self._name_registrar.prepare_deregistration(names)
         await self._store.commit(gone)
-        self._name_registrar.publish_stored_changes(gone)
+        self._name_registrar.publish_committed_names(gone)
 
     async def _store_exposed_address_record(self, exposed: _ExposedAddress) -> None:
         self._exposed_addresses[exposed.address] = exposed
@@ -259,7 +255,7 @@ class HostExposure:
         self._exposed_addresses.pop(address, None)
         await self._store.commit([Delete(TABLE, str(address).encode())])
 
-    async def ensure_gateway(self, subnet: IPNetwork, *, masquerade: bool) -> IPInterface:
+    async def ensure_gateway_address(self, subnet: IPNetwork, *, masquerade: bool) -> IPInterface:
         """Return the host's gateway address in a container subnet. The first call allocates the address.
 
         If `weave expose` has already given the host an address in the subnet, that address is returned, and
@@ -276,14 +272,14 @@ class HostExposure:
                 own = await self._address_manager.ensure_bridge_ip()
                 assert own is not None, "a range has a default subnet"
                 return own
-            masquerade |= subnet in self.outbound_gateway_subnets
+            masquerade |= subnet in self.snat_gateway_subnets
             [exposed] = await self._expose((DynamicIpRequest(subnet),), None, masquerade=masquerade)
             return exposed
 
-    async def ensure_outbound_gateway(self, subnet: IPNetwork) -> IPInterface:
+    async def ensure_snat_gateway(self, subnet: IPNetwork) -> IPInterface:
         """Return the host's outbound gateway in a container subnet. The first call allocates the address."""
         async with self._lock, rollback_on_error() as undo:
-            address = next((address for address in self._outbound_gateways if address.network == subnet), None)
+            address = next((address for address in self._snat_gateways if address.network == subnet), None)
             if address is not None:
                 return address
             undo.callback(self.publish_bridge_addresses)
@@ -297,33 +293,33 @@ class HostExposure:
             if address not in self._exposed_addresses:
                 undo.push_async_callback(self._roll_back_address, address, None, held)
                 await self._datapath.expose(address, masquerade=True)
-            await self._store_outbound_gateway(address)
+            await self._store_snat_gateway(address)
             self.publish_bridge_addresses()
             return address
 
-    async def sync_outbound_gateways(self, used_subnets: Callable[[], Collection[IPNetwork]]) -> None:
+    async def sync_snat_gateways(self, used_subnets: Callable[[], Collection[IPNetwork]]) -> None:
         """Remove the outbound gateways of all subnets that `used_subnets` does not return.
 
         An exposed IP in a used subnet becomes an outbound gateway too, so that `weave hide` keeps the IP. Earlier
         releases exposed the gateways of Podman's containers.
         """
         async with self._lock:
-            for address in self.masquerading_addresses:
-                if address.network not in self.outbound_gateway_subnets and address.network in used_subnets():
-                    await self._store_outbound_gateway(address)
-            for address in sorted(self._outbound_gateways, key=int):
+            for address in self.exposed_ips_with_masquerade:
+                if address.network not in self.snat_gateway_subnets and address.network in used_subnets():
+                    await self._store_snat_gateway(address)
+            for address in sorted(self._snat_gateways, key=int):
                 if address.network not in used_subnets():
-                    await self._remove_outbound_gateway(address)
+                    await self._remove_snat_gateway(address)
 
-    async def _store_outbound_gateway(self, address: IPInterface) -> None:
+    async def _store_snat_gateway(self, address: IPInterface) -> None:
         await self._store.commit([Put(OUTBOUND_TABLE, str(address).encode(), b"")])
-        self._outbound_gateways.add(address)
+        self._snat_gateways.add(address)
 
-    async def _remove_outbound_gateway(self, address: IPInterface) -> None:
+    async def _remove_snat_gateway(self, address: IPInterface) -> None:
         if address not in self._exposed_addresses:
             await self._unexpose_address(address, keeps_on_bridge=address == self._address_manager.bridge_ip)
         await self._store.commit([Delete(OUTBOUND_TABLE, str(address).encode())])
-        self._outbound_gateways.discard(address)
+        self._snat_gateways.discard(address)
         self.publish_bridge_addresses()
 
     async def _unexpose_address(self, address: IPInterface, *, keeps_on_bridge: bool) -> None:
@@ -339,20 +335,20 @@ class HostExposure:
         held = self._address_manager.lookup(EXPOSE_OWNER_ID, subnet)
         return next((address for address in held if address in self._exposed_addresses), None)
 
-    async def hide(self, requests: Sequence[AddressRequest]) -> list[IPInterface]:
+    async def unexpose(self, requests: Sequence[AddressRequest]) -> list[IPInterface]:
         """Undo `weave expose` for host addresses. The DNS server's address and outbound gateways stay."""
         async with self._lock:
             try:
-                return await self._hide(requests)
+                return await self._unexpose(requests)
             finally:
                 self.publish_bridge_addresses()
 
-    async def _hide(self, requests: Sequence[AddressRequest]) -> list[IPInterface]:
+    async def _unexpose(self, requests: Sequence[AddressRequest]) -> list[IPInterface]:
         kept = self._address_manager.bridge_ip
         held = {*self._exposed_addresses, *self._address_manager.lookup(EXPOSE_OWNER_ID, None)}
         if kept is not None and kept not in self._exposed_addresses and self._name_registrar.is_enabled:
             held.discard(kept)
-        held -= self._outbound_gateways.difference(self._exposed_addresses)
+        held -= self._snat_gateways.difference(self._exposed_addresses)
         hidden = sorted(
             (
                 address
@@ -364,7 +360,7 @@ class HostExposure:
         for address in hidden:
             await self._delete_exposed_address_record(address)
             await self._name_registrar.remove(EXPOSE_OWNER_ID, None, address.ip)
-            if address in self._outbound_gateways:
+            if address in self._snat_gateways:
                 await self._datapath.expose(address, masquerade=True)
             else:
                 await self._unexpose_address(

@@ -160,7 +160,7 @@ class AttachmentManager:
                     request,
                     optional_routes=(
                         *request.optional_routes,
-                        *self._address_manager.other_family_default_routes(request),
+                        *self._address_manager.dual_stack_default_routes(request),
                     ),
                 )
             planned = self._build_attachment_record(spec, before, request, gateway)
@@ -182,7 +182,7 @@ class AttachmentManager:
                 mac=veth_pair[0].mac,
                 mtu=veth_pair[0].mtu,
                 addresses=veth_pair[0].addresses,
-                skipped_routes=tuple(route.destination for route in veth_pair[0].left_out),
+                already_routed_subnets=tuple(route.destination for route in veth_pair[0].left_out),
             )
             if (attachment.mac, attachment.mtu, attachment.addresses) != (planned.mac, planned.mtu, planned.addresses):
                 self._endpoint_publisher.check_publishable(attachment_to_endpoint(attachment))
@@ -192,7 +192,7 @@ class AttachmentManager:
             undo.callback(self._roll_back_endpoint_gossip, attachment, before, names)
             self._endpoint_publisher.announce(attachment_to_endpoint(attachment))
             self._attachments[attachment_key(attachment)] = attachment
-            self._name_registrar.publish_stored_changes(names)
+            self._name_registrar.publish_committed_names(names)
             await self._policy_gate.wait_for_policy(attachment.container, [address.ip for address in addresses])
             await self.after_attach(attachment)
         if before is None or before.addresses != attachment.addresses:
@@ -234,11 +234,11 @@ class AttachmentManager:
         """Reserve the requested addresses. Newly reserved addresses are released if a later step fails."""
         owner_id = ipam_owner_id(spec.container, spec.interface)
         known = {*self._address_manager.lookup(owner_id, None), *(() if existing is None else existing.addresses)}
-        requests = self._address_manager.expand_default_subnet(spec.address_requests)
+        requests = self._address_manager.expand_dual_stack_requests(spec.address_requests)
         refuse_prefix_length_mismatch(requests, known)
         reserved = []
         for request in requests:
-            reserved.append(self._address_manager.reserve(owner_id, request))
+            reserved.append(self._address_manager.reserve_ip(owner_id, request))
             undo.push_async_callback(self._address_manager.cancel_reservation, owner_id, reserved[-1], frozenset(known))
         return reserved
 
@@ -301,7 +301,7 @@ class AttachmentManager:
         self, planned: ContainerAttachment, existing: ContainerAttachment | None, names: Sequence[Change]
     ) -> None:
         """Roll back a failed attach in the state file: restore or delete the attachment; delete its new DNS names."""
-        withdrawn = self._name_registrar.prepare_withdrawal(names)
+        withdrawn = self._name_registrar.prepare_deregistration(names)
         if existing is None:
             await self._attachment_records.delete(planned, withdrawn)
         else:
@@ -328,7 +328,7 @@ class AttachmentManager:
         self, attachment: ContainerAttachment, existing: ContainerAttachment | None, names: Sequence[Change]
     ) -> None:
         """Withdraw a failed attachment's endpoint and DNS names from gossip; restore the earlier attachment, if any."""
-        self._name_registrar.publish_stored_changes(self._name_registrar.prepare_withdrawal(names))
+        self._name_registrar.publish_committed_names(self._name_registrar.prepare_deregistration(names))
         if existing is None:
             self._attachments.pop(attachment_key(attachment), None)
             self._endpoint_publisher.withdraw(attachment.mac, *attachment_key(attachment))
@@ -341,7 +341,7 @@ class AttachmentManager:
         self._address_manager.refuse_reserved_owner_id(spec.container)
         async with self._container_locks.hold(spec.container):
             removed: list[IPInterface] = []
-            self.deleted_interface_tracker.stop_reporting(container=spec.container)
+            self.deleted_interface_tracker.forget_interfaces_of(container=spec.container)
             for key in sorted(key for key in self._attachments if key[0] == spec.container):
                 if spec.interface in (None, key[1]):
                     removed += await self._detach_interface(self._attachments[key], spec.address_requests)
@@ -367,7 +367,7 @@ class AttachmentManager:
                         ipam_owner_id(new_container, interface), StaticIpRequest(address)
                     )
                 self._endpoint_publisher.withdraw(held.mac, container, interface)
-                await self._attachment_records.store_and_gossip(renamed)
+                await self._attachment_records.persist_and_announce(renamed)
                 await self._attachment_records.delete(held)
                 self._attachments.pop((container, interface), None)
 
@@ -390,7 +390,7 @@ class AttachmentManager:
                     name for name in attachment.fqdns if not self._name_registrar.matches_fqdn_filter(name, fqdn)
                 )
                 if kept != attachment.fqdns:
-                    await self._attachment_records.store_and_gossip(replace(attachment, fqdns=kept))
+                    await self._attachment_records.persist_and_announce(replace(attachment, fqdns=kept))
 
     async def _detach_interface(
         self, attachment: ContainerAttachment, requests: Sequence[AddressRequest]
@@ -418,7 +418,7 @@ class AttachmentManager:
                 if all(address != interface_address.ip for interface_address in kept):
                     await self._release_addresses(container, interface, address)
                     await self._name_registrar.remove(container, None, address)
-            await self._attachment_records.store_and_gossip(replace(attachment, addresses=kept))
+            await self._attachment_records.persist_and_announce(replace(attachment, addresses=kept))
 
     async def _remove_attachment(self, attachment: ContainerAttachment) -> None:
         """Remove one attachment completely, even if the request is cancelled.
@@ -436,7 +436,7 @@ class AttachmentManager:
                 container, None if is_last else [address.ip for address in attachment.addresses]
             )
             await self._attachment_records.delete(attachment, names)
-            self._name_registrar.publish_stored_changes(names)
+            self._name_registrar.publish_committed_names(names)
             self._attachments.pop((container, interface), None)
 
     async def _remove_unrecorded_attachments(self, container: str, interface: str | None) -> None:
@@ -499,5 +499,5 @@ def _build_attach_request(
         waits_as=spec.temporary_ifname,
         gateway=gateway.ip if gateway is not None and spec.default_route else None,
         routes=tuple(Route(*route) for route in spec.routes),
-        optional_routes=tuple(Route(*route) for route in spec.optional_routes),
+        optional_routes=tuple(Route(*route) for route in spec.routes_if_absent),
     )

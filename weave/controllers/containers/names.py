@@ -66,7 +66,7 @@ class NameRegistrar:
         return Component(
             name="names",
             restore_state=self.republish_stored_names,
-            gossip_handlers={CHANNEL: self.entries_changed},
+            gossip_handlers={CHANNEL: self.apply_dns_gossip},
             rejected_message_counts=self._rejected_record_counts,
         )
 
@@ -86,7 +86,7 @@ class NameRegistrar:
         changes = self.prepare_registration(container, [fqdn], [address])
         if changes:
             await self._store.commit(changes)
-            self.publish_stored_changes(changes)
+            self.publish_committed_names(changes)
 
     def validate_name(self, fqdn: str) -> None:
         """Raise `LocalError` if a name cannot be registered."""
@@ -102,7 +102,7 @@ class NameRegistrar:
     ) -> list[Change]:
         """Return the state file rows that register each DNS name with each address.
 
-        The caller stores the rows, then calls `publish_stored_changes`. Existing registrations are omitted, so that a
+        The caller stores the rows, then calls `publish_committed_names`. Existing registrations are omitted, so that a
         rollback does not remove them.
         """
         rows = [self.record_store.add(container, fqdn, address) for fqdn in fqdns for address in addresses]
@@ -113,7 +113,7 @@ class NameRegistrar:
     def prepare_container_removal(self, container: str, addresses: Sequence[IPAddress] | None) -> list[Change]:
         """Return the state file changes that delete a container's DNS names for `addresses` (None: all addresses).
 
-        The caller stores the changes, then calls `publish_stored_changes`.
+        The caller stores the changes, then calls `publish_committed_names`.
         """
         if self._record_store is None:
             return []
@@ -124,14 +124,14 @@ class NameRegistrar:
         ]
         return [Delete(TABLE, key) for keys in keys for key in keys]
 
-    def prepare_withdrawal(self, registered: Sequence[Change]) -> list[Change]:
+    def prepare_deregistration(self, registered: Sequence[Change]) -> list[Change]:
         """Return the state file changes that delete these DNS names.
 
-        The caller stores them, then calls `publish_stored_changes`.
+        The caller stores them, then calls `publish_committed_names`.
         """
         return [Delete(row.table, row.key) for row in registered]
 
-    def publish_stored_changes(self, changes: Sequence[Change]) -> None:
+    def publish_committed_names(self, changes: Sequence[Change]) -> None:
         """Apply DNS name changes that are already in the state file to the DNS record store, and gossip them."""
         for change in changes:
             self._publish(change.key, change.value if isinstance(change, Put) else None)
@@ -147,7 +147,7 @@ class NameRegistrar:
         for key in keys:
             self._publish(key, None)
 
-    def entries_changed(self, changes: Sequence[ChannelChange]) -> None:
+    def apply_dns_gossip(self, changes: Sequence[ChannelChange]) -> None:
         """Pass changed entries of other peers to the DNS record store."""
         if self._record_store is not None:
             self._record_store.entries_changed([(change.owner, change.key, change.value) for change in changes])

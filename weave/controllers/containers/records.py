@@ -64,7 +64,7 @@ class AttachmentRecords:
         """`is_restored` is true if the state file is a backup, whose records may be outdated."""
         self.attachments: dict[Key, ContainerAttachment] = {}
         self._store = store
-        self._tmpfs_copies = copies
+        self._tmpfs_store = copies
         self._endpoint_publisher = endpoint_publisher
         self._is_restored_from_backup = is_restored
 
@@ -74,7 +74,7 @@ class AttachmentRecords:
 
     async def read_latest_records(self) -> dict[Key, ContainerAttachment]:
         """Return the latest record of each attachment. A record whose labels may be wrong has them marked unknown."""
-        copies = await _read_tmpfs_copies(self._store, self._tmpfs_copies)
+        copies = await _read_tmpfs_copies(self._store, self._tmpfs_store)
         stored = await self.read_from_state_file()
         if (
             not self._is_restored_from_backup
@@ -97,15 +97,15 @@ class AttachmentRecords:
     async def write(self, attachment: ContainerAttachment, names: Sequence[Change] = ()) -> None:
         """Store an attachment and changes to its DNS names in one transaction. The copy is never the older record."""
         row = _attachment_to_row(attachment)
-        self._tmpfs_copies.write(row.key, row.value)
+        self._tmpfs_store.write(row.key, row.value)
         await self._store.commit([row, *names])
 
     async def delete(self, attachment: ContainerAttachment, names: Sequence[Change] = ()) -> None:
         """Delete an attachment's record, and store changes to its DNS names, in one transaction."""
-        self._tmpfs_copies.delete(_row_key(attachment))
+        self._tmpfs_store.delete(_row_key(attachment))
         await self._store.commit([Delete(TABLE, _row_key(attachment)), *names])
 
-    async def store_and_gossip(self, attachment: ContainerAttachment, names: Sequence[Change] = ()) -> None:
+    async def persist_and_announce(self, attachment: ContainerAttachment, names: Sequence[Change] = ()) -> None:
         """Store an attachment, and announce it to other hosts."""
         await self.write(attachment, names)
         self.attachments[attachment_key(attachment)] = attachment
@@ -114,9 +114,9 @@ class AttachmentRecords:
     async def sync_tmpfs_copies(self, running: Collection[Key]) -> None:
         """After recovery, keep copies of exactly the running containers, and upgrade the rows of earlier releases."""
         rows = {key: _attachment_to_row(attachment) for key, attachment in self.attachments.items()}
-        self._tmpfs_copies.retain_only(rows[key].key for key in running)
+        self._tmpfs_store.retain_only(rows[key].key for key in running)
         for key in running:
-            self._tmpfs_copies.write(rows[key].key, rows[key].value)
+            self._tmpfs_store.write(rows[key].key, rows[key].value)
         stored = await self._store.read(TABLE)
         changes = [row for row in rows.values() if stored.get(row.key) != row.value]
         if changes or not await self._store.read(UPGRADED.table):

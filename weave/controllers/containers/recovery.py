@@ -140,8 +140,8 @@ class ContainerRecovery:
             ),
         )
         names = self._prepare_dns_registration(attachment)
-        await self._attachment_records.store_and_gossip(attachment, names)
-        self._name_registrar.publish_stored_changes(names)
+        await self._attachment_records.persist_and_announce(attachment, names)
+        self._name_registrar.publish_committed_names(names)
         claims = tuple(address for address in unclaimed if address not in stolen)
         self._orphaned_attachments.append(replace(attachment, addresses=claims))
 
@@ -202,7 +202,9 @@ class ContainerRecovery:
                     (
                         orphan,
                         address,
-                        self._address_manager.reserve(ipam_owner_id(*attachment_key(orphan)), StaticIpRequest(address)),
+                        self._address_manager.reserve_ip(
+                            ipam_owner_id(*attachment_key(orphan)), StaticIpRequest(address)
+                        ),
                     )
                 )
             except WeaveError as exc:
@@ -235,7 +237,7 @@ class ContainerRecovery:
             await self._remove_addresses(orphan, [address], reason)
             await self._name_registrar.remove(orphan.container, None, address.ip)
             kept = tuple(other for other in held.addresses if other != address)
-            await self._attachment_records.store_and_gossip(replace(held, addresses=kept))
+            await self._attachment_records.persist_and_announce(replace(held, addresses=kept))
 
 
 def _veth_to_attachment(veth: KernelAttachment) -> ContainerAttachment:

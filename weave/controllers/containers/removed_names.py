@@ -17,9 +17,9 @@ class DnsNameTombstones:
     """The gossip keys of the most recently removed names."""
 
     def __init__(self, control_socket: Path) -> None:
-        self._tmpfs_copies = ChecksummedFileStore(control_socket, "removed-names")
+        self._tmpfs_store = ChecksummedFileStore(control_socket, "removed-names")
         self.removed_record_keys = [
-            bytes.fromhex(word) for value in self._tmpfs_copies.read() for word in value.decode().split()
+            bytes.fromhex(word) for value in self._tmpfs_store.read() for word in value.decode().split()
         ]
 
     def add(self, keys: Iterable[bytes]) -> None:
@@ -33,11 +33,11 @@ class DnsNameTombstones:
 
     def wipe(self) -> None:
         """Delete the directory of the tombstones."""
-        self._tmpfs_copies.wipe()
+        self._tmpfs_store.wipe()
 
     def _write(self, keys: list[bytes]) -> None:
         self.removed_record_keys = keys
         if keys:
-            self._tmpfs_copies.write(_FILE_KEY, " ".join(key.hex() for key in keys).encode())
+            self._tmpfs_store.write(_FILE_KEY, " ".join(key.hex() for key in keys).encode())
         else:
-            self._tmpfs_copies.delete(_FILE_KEY)
+            self._tmpfs_store.delete(_FILE_KEY)

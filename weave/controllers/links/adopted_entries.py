@@ -46,7 +46,7 @@ class AdoptedFdbEntries:
     def expire_entries(self, links: Iterable[LinkDecision], now: float) -> None:
         """Drop the expired FDB entries of the previous router process."""
         for link in links:
-            for destination in (link.address, link.vtep, link.peer):
+            for destination in (link.underlay_address, link.vtep, link.peer):
                 if (
                     destination is not None
                     and destination in self._entries
@@ -69,7 +69,7 @@ class AdoptedFdbEntries:
         An entry may point to a link's peer, underlay address or VTEP.
         """
         self.drop_entries_to(
-            self._entries.keys() - {end for link in links for end in (link.address, link.vtep, link.peer)}
+            self._entries.keys() - {end for link in links for end in (link.underlay_address, link.vtep, link.peer)}
         )
 
     def drop_entries_outside_ranges(self, ranges: Sequence[IPNetwork]) -> None:
@@ -86,7 +86,7 @@ class AdoptedFdbEntries:
         """Return the time at which the next forwarding entries of the previous router process expire."""
         return min((self._expires_at[destination] for destination in self._entries), default=float("inf"))
 
-    def with_adopted_remotes(self, announced: Iterable[Remote]) -> list[Remote]:
+    def merge_with_announced_hosts(self, announced: Iterable[Remote]) -> list[Remote]:
         """Return the hosts in `announced`, plus those to which the previous router process's FDB entries point."""
         result = list(announced)
         known_vteps = {remote.vtep for remote in result}
@@ -97,7 +97,7 @@ class AdoptedFdbEntries:
             + [Remote(peer, None) for peer in self.sleeve_peers() if peer not in peers]
         )
 
-    def unannounced_endpoints(
+    def prune_and_list_endpoints(
         self, announced: Iterable[Remote], is_announced: Callable[[Endpoint], bool]
     ) -> list[Endpoint]:
         """Return the previous router process's FDB entries as endpoints; drop those whose MAC or IP a peer announces.

@@ -29,12 +29,12 @@ from weave.controllers.links.proof_store import VerifiedAddressStore
 from weave.controllers.links.relays import KIND as STANDBY_KIND
 from weave.controllers.links.relays import StandbyRelaySessions, peers_needing_relay
 from weave.controllers.links.underlay import (
-    LinkCapabilities,
     LinkDecision,
+    LocalLinkCapabilities,
     PeerUnderlay,
     choose_link_mode,
     degrade_to_sleeve,
-    is_behind_nat,
+    has_nat_on_path,
     is_in_subnets,
     sleeve_candidate_addresses,
     upgrade_to_tunnel,
@@ -102,7 +102,7 @@ class LinkManager:
         mesh: MultiClusterMeshView,
         datapath: Datapath,
         sleeve: SleeveClient,
-        capabilities: LinkCapabilities,
+        capabilities: LocalLinkCapabilities,
         multicast: MulticastController,
         prober: VxlanProber,
         secure: "SecureLinks | None" = None,
@@ -120,9 +120,9 @@ class LinkManager:
         self._datapath = datapath
         self._sleeve = sleeve
         self._capabilities = capabilities
-        self._secure_links = secure
+        self._encrypted_tunnels = secure
         self._multicast = multicast
-        self._prober = prober
+        self._vxlan_prober = prober
         self.direct_routing = direct
         """Chooses the hosts that get packets without VXLAN; None if direct links are off."""
         self._vxlan_unreachable_peers: dict[PeerName, IPAddress] = {}
@@ -165,10 +165,10 @@ class LinkManager:
         self._reflexive_addresses: frozenset[IPAddress] = frozenset()
         """Addresses of this host at which another host has seen it."""
         self._verified_addresses = VerifiedAddressStore(settings.socket)
-        self._connected_peer_addresses: dict[PeerName, str] = {}
+        self._last_connected_peer_addresses: dict[PeerName, str] = {}
         """The addresses of the connected peers at the last decision."""
 
-    def links_for_status(self) -> Sequence[LinkDecision]:
+    def links_with_direct_routing_state(self) -> Sequence[LinkDecision]:
         """Return the links to peers, for the status report."""
         return self.links if self.direct_routing is None else self.direct_routing.annotate_direct_routing(self.links)
 
@@ -231,16 +231,16 @@ class LinkManager:
     def set_psks(self, psks: Sequence[bytes]) -> None:
         """After a password change, pass the pre-shared keys to the user-space tunnel (sleeve) and kernel tunnels."""
         self._sleeve.set_psks(map(sleeve_psk, psks))
-        if self._secure_links is not None:
-            self._secure_links.set_psks(psks)
+        if self._encrypted_tunnels is not None:
+            self._encrypted_tunnels.set_psks(psks)
 
     async def remove_links_to_unknown_peers(self) -> None:
         """Remove all links to peers that the mesh does not know, even links made by the previous router process."""
         self._sleeve_peer_configs = {}  # `_choose_link_modes` records the known peers again
         self._choose_link_modes()
         self._adopted_fdb_entries.drop_entries_without_link(self.links)
-        if self._secure_links is not None:
-            await self._secure_links.remove_leftover_tunnels()
+        if self._encrypted_tunnels is not None:
+            await self._encrypted_tunnels.remove_leftover_tunnels()
         await self._reconciler.reconcile_now()
         await self._sleeve.take_over()
 
@@ -256,7 +256,7 @@ class LinkManager:
             self._stop_idle_sleeve_at,
             self._adopted_fdb_entries.next_expiry_time(),
             self.segment_mtu.deadline(),
-            self._multicast.groups.next_flood_expiry(),
+            self._multicast.membership_table.next_flood_expiry(),
             self._standby_relays.deadline(),
         )
 
@@ -270,7 +270,7 @@ class LinkManager:
         self._has_datapath_drifted = False
         if self.direct_routing is not None:
             self.direct_routing.direct_links.check()
-        if (self._last_underlay_addresses, self._connected_peer_addresses) != (
+        if (self._last_underlay_addresses, self._last_connected_peer_addresses) != (
             self._underlay_addresses(),
             self._read_connected_addresses(),
         ):
@@ -280,7 +280,7 @@ class LinkManager:
         """Load the previous router process's forwarding entries from the kernel's FDB and from the sleeve process."""
         previous = await self._sleeve.find()
         self._sleeve_peer_configs = {PeerName(config.name): config for config in previous.peers if not config.standby}
-        self._prober.mark_broken(self._sleeve_peer_configs)
+        self._vxlan_prober.mark_broken(self._sleeve_peer_configs)
         behind: dict[PeerName, list[Endpoint]] = {name: [] for name in self._sleeve_peer_configs}
         for endpoint in self._datapath.adopted_endpoints_via_sleeve():
             name = PeerName(previous.peer_by_mac.get(mac_bytes(endpoint.mac), ""))
@@ -294,12 +294,12 @@ class LinkManager:
         self._prune_adopted_entries()
         open_links = {link.peer: link.vtep for link in self.links if link.mode != MODE_NONE}
         named = [Remote(peer, address) for peer, address in sorted(open_links.items())]
-        remotes = self._adopted_fdb_entries.with_adopted_remotes(named)
+        remotes = self._adopted_fdb_entries.merge_with_announced_hosts(named)
         endpoints = self._add_joined_cluster_endpoints(self.endpoints())
         if self._adopted_fdb_entries:
             endpoints = (
                 *endpoints,
-                *self._adopted_fdb_entries.unannounced_endpoints(named, self._is_mac_or_ip_announced),
+                *self._adopted_fdb_entries.prune_and_list_endpoints(named, self._is_mac_or_ip_announced),
             )
         try:
             accepted = await self._update_vxlan_source_filter(remotes) | frozenset(
@@ -315,7 +315,7 @@ class LinkManager:
             await self._datapath.set_endpoints(endpoints)
             has_peers = self._configure_sleeve(remotes, endpoints)
             await self._stop_idle_sleeve(is_needed=has_peers or any(remote.vtep is None for remote in remotes))
-            self._prober.set_paths(self._vxlan_paths_to_probe, self._datapath.mtu)
+            self._vxlan_prober.set_paths(self._vxlan_paths_to_probe, self._datapath.mtu)
             if self.direct_routing is not None:
                 self.direct_routing.choose_direct_peers(self._mesh.peers(), self.links, endpoints, self._datapath.mtu)
         except EnvironmentFailure as exc:
@@ -359,23 +359,25 @@ class LinkManager:
                 extra=fields(mtu=mtu, before=self._datapath.mtu, weakest=self.segment_mtu.weakest),
             )
             await self._datapath.set_mtu(mtu)
-            if self._secure_links is not None:
-                self._secure_links.set_segment_mtu(mtu)
+            if self._encrypted_tunnels is not None:
+                self._encrypted_tunnels.set_segment_mtu(mtu)
 
     async def _update_vxlan_source_filter(self, remotes: Sequence[Remote]) -> frozenset[IPAddress]:
         """Update the nftables filter for tunnel traffic; return the source IPs accepted for encrypted VXLAN."""
-        if self._secure_links is None:
+        if self._encrypted_tunnels is None:
             return frozenset()
-        tunnels = {link.vtep for link in self.links if link.mode != MODE_VXLAN} | self._secure_links.adopted_vteps()
+        tunnels = {
+            link.vtep for link in self.links if link.mode != MODE_VXLAN
+        } | self._encrypted_tunnels.adopted_vteps()
         plain = [remote.vtep for remote in remotes if remote.vtep is not None and remote.vtep not in tunnels]
-        await self._secure_links.reconcile([*plain, *self._vxlan_unreachable_peers.values()])
-        return self._secure_links.accepted_vxlan_sources()
+        await self._encrypted_tunnels.reconcile([*plain, *self._vxlan_unreachable_peers.values()])
+        return self._encrypted_tunnels.accepted_vxlan_sources()
 
     def _configure_sleeve(self, remotes: Sequence[Remote], endpoints: Sequence[Endpoint]) -> bool:
         """Send the sleeve process its peers and the MACs reachable through each peer; return whether it has peers."""
         peers = {remote.peer for remote in remotes if remote.vtep is None and remote.peer in self._sleeve_peer_configs}
         macs = {mac_bytes(endpoint.mac): str(endpoint.peer) for endpoint in endpoints if endpoint.peer in peers}
-        standby = self._request_relay_sessions() & self._sleeve_peer_configs.keys()
+        standby = self._request_standby_relays() & self._sleeve_peer_configs.keys()
         on_demand = self._mesh.on_demand_link_peers - standby
         desired = [
             replace(
@@ -403,7 +405,7 @@ class LinkManager:
                 await self._datapath.remove_sleeve()
             self._stop_idle_sleeve_at = inf
 
-    def _request_relay_sessions(self) -> frozenset[PeerName]:
+    def _request_standby_relays(self) -> frozenset[PeerName]:
         """Ask the chosen relay hosts to keep a sleeve session open, in case this host needs a relay.
 
         Return those relay hosts, and the peers that have asked the same of this host.
@@ -428,7 +430,7 @@ class LinkManager:
         }
         for helper in self._standby_relays.choose_relays(cut_off, able, now):
             self._mesh.send(helper, STANDBY_KIND, b"")
-        return self._standby_relays.relays_and_clients(now)
+        return self._standby_relays.peers_needing_session(now)
 
     def accept_relay_request(self, client: PeerName) -> None:
         """Accept a peer's request to keep a sleeve session open, so that this host can relay the peer's traffic."""
@@ -439,17 +441,17 @@ class LinkManager:
         """Drop the previous router process's FDB entries that are stale or would leak unencrypted traffic."""
         self._adopted_fdb_entries.expire_entries(self.links, trio.current_time())
         if not self._adopted_fdb_entries:
-            self._verified_addresses.drop_pre_restart_entries()
-        if self._secure_links is None:
+            self._verified_addresses.drop_pre_restart_addresses()
+        if self._encrypted_tunnels is None:
             self._adopted_fdb_entries.drop_entries_to(
                 vtep for vtep in self._adopted_fdb_entries.vteps() if is_in_subnets(vtep, (INNER_NETWORK,))
             )
         for link in self.links:
-            self._adopted_fdb_entries.drop_entries_to({link.address, inner_address(link.peer)} - {link.vtep})
+            self._adopted_fdb_entries.drop_entries_to({link.underlay_address, inner_address(link.peer)} - {link.vtep})
         self._adopted_fdb_entries.drop_entries_to(link.peer for link in self.links if link.mode != MODE_SLEEVE)
         if self._settings.passwords:
             trusted = self._settings.trusted_subnets
-            sealed = frozenset() if self._secure_links is None else self._secure_links.adopted_vteps()
+            sealed = frozenset() if self._encrypted_tunnels is None else self._encrypted_tunnels.adopted_vteps()
             self._adopted_fdb_entries.drop_entries_to(
                 vtep
                 for vtep in self._adopted_fdb_entries.vteps()
@@ -458,7 +460,7 @@ class LinkManager:
 
     def _choose_link_modes(self) -> None:
         self._last_underlay_addresses = self._underlay_addresses()
-        self._connected_peer_addresses = self._read_connected_addresses()
+        self._last_connected_peer_addresses = self._read_connected_addresses()
         self._advertise_addresses()
         if self._settings.trusted_subnets:
             self._verified_addresses.update(self._mesh.peers_of_both_meshes(), self._settings.trusted_subnets)
@@ -488,7 +490,7 @@ class LinkManager:
                             peer=link.peer,
                             nickname=link.nickname,
                             mode=link.mode,
-                            address=link.address,
+                            address=link.underlay_address,
                             reason=link.reason,
                         ),
                     )
@@ -524,9 +526,9 @@ class LinkManager:
     def _advertise_addresses(self) -> None:
         """Publish the underlay addresses of this host if they have changed."""
         addresses = tuple(map(str, self._last_underlay_addresses[:MAX_ADDRESSES]))
-        if addresses != self._mesh.underlay_addresses():
+        if addresses != self._mesh.local_underlay_addresses():
             log.info("underlay addresses", extra=fields(addresses=",".join(addresses)))
-            self._mesh.advertise_addresses(addresses)
+            self._mesh.advertise_underlay_addresses(addresses)
 
     def _fall_back_from_broken_vxlan(
         self, peers: Sequence[PeerUnderlay], links: Sequence[LinkDecision]
@@ -543,20 +545,20 @@ class LinkManager:
         )
         to_prove = {
             link.peer: VxlanWay(
-                link.address,
+                link.underlay_address,
                 self._mesh.is_reachable(link.peer),
                 link.peer in rtts,
                 max(slow_s, rtts.get(link.peer) or 0.0),
             )
             for link in links
             if link.mode == MODE_VXLAN
-            and link.address is not None
+            and link.underlay_address is not None
             and link.peer in self._sleeve_capable_peers & provers
         }
         self._vxlan_paths_to_probe = to_prove
-        broken = self._prober.broken()
+        broken = self._vxlan_prober.broken()
         self._vxlan_unreachable_peers = {peer: way.address for peer, way in to_prove.items() if peer in broken}
-        translated = {peer.name for peer in peers if is_behind_nat(peer, self._last_underlay_addresses)}
+        translated = {peer.name for peer in peers if has_nat_on_path(peer, self._last_underlay_addresses)}
         return [
             degrade_to_sleeve(link, BEHIND_NAT if link.peer in translated else broken[link.peer])
             if link.peer in self._vxlan_unreachable_peers
@@ -566,7 +568,7 @@ class LinkManager:
 
     def _upgrade_to_tunnels(self, peers: Sequence[PeerUnderlay], links: Sequence[LinkDecision]) -> list[LinkDecision]:
         """Request encrypted kernel tunnels for eligible peers, and switch each link to its tunnel once that is up."""
-        if self._secure_links is None:
+        if self._encrypted_tunnels is None:
             return list(links)
         desired = [
             (peer, link)
@@ -576,8 +578,8 @@ class LinkManager:
             )
         ]
         remote_peers = (self._tunnel_peer_config(peer, link) for peer, link in desired)
-        self._secure_links.set_peers([counterpart for counterpart in remote_peers if counterpart is not None])
-        tunnels = self._secure_links.links()
+        self._encrypted_tunnels.set_peers([counterpart for counterpart in remote_peers if counterpart is not None])
+        tunnels = self._encrypted_tunnels.links()
         return [upgrade_to_tunnel(link, tunnels[link.peer]) if link.peer in tunnels else link for link in links]
 
     def _tunnel_peer_config(self, peer: PeerUnderlay, link: LinkDecision) -> "TunnelPeer | None":
@@ -587,8 +589,8 @@ class LinkManager:
         identity = self._mesh.identity_of(peer.name)
         way = (
             None
-            if link.address is None or self._secure_links is None
-            else self._secure_links.address_pair(link.address)
+            if link.underlay_address is None or self._encrypted_tunnels is None
+            else self._encrypted_tunnels.address_pair(link.underlay_address)
         )
         if identity is None or way is None:
             return None
@@ -597,11 +599,11 @@ class LinkManager:
             static_key_of(identity),
             self._tunnel_support.get(peer.name, TunnelSupport()),
             way,
-            is_behind_nat(peer, self._last_underlay_addresses),
+            has_nat_on_path(peer, self._last_underlay_addresses),
             self._mesh.is_reachable(peer.name),
         )
 
-    def _record_encryption_support(self, peer: PeerView) -> None:
+    def _record_tunnel_support(self, peer: PeerView) -> None:
         """Record which kinds of encrypted tunnel a peer advertises support for."""
         try:
             self._tunnel_support[peer.name] = read_features(peer.features)
@@ -620,8 +622,8 @@ class LinkManager:
             trusts = reported.get(TRUSTS_LOCAL)
             host = None if connection is None else parse_host_ip(connection.address)
             advertised = _parse_skipping_invalid(peer.addresses, ip_address)
-            self._record_sleeve_peer(peer, connection, advertised)
-            self._record_encryption_support(peer)
+            self._update_sleeve_peer_config(peer, connection, advertised)
+            self._record_tunnel_support(peer)
             result.append(
                 PeerUnderlay(
                     name=peer.name,
@@ -634,13 +636,13 @@ class LinkManager:
                     answers_vxlan_probes=peer.features.get(PROVES) is True,
                     trusts_local_host=trusts if isinstance(trusts, bool) else None,
                     trusted_subnets=_parse_skipping_invalid(peer.trusted_subnets, ip_network),
-                    verified_address=self._verified_addresses.addresses.get(peer.name),
+                    verified_address=self._verified_addresses.verified_address_by_peer.get(peer.name),
                     local_reflexive_address=_parse_reflexive_address(reported.get(OBSERVED_ADDRESS)),
                 )
             )
         return result
 
-    def _record_sleeve_peer(
+    def _update_sleeve_peer_config(
         self, peer: PeerView, connection: ConnectionView | None, advertised: Sequence[IPAddress]
     ) -> None:
         """Record a peer's key and addresses for the sleeve process, once the key is known."""

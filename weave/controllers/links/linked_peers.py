@@ -60,7 +60,7 @@ class MultiClusterMeshView:
         inter = self._inter_cluster_mesh()
         return own if inter is None else own | (inter.core.reachable_peers() & self.joined_cluster_peers)
 
-    def live_peers(self) -> frozenset[PeerName]:
+    def reachable_or_tunnel_only_peers(self) -> frozenset[PeerName]:
         """Return the peers whose names and backends are valid: the reachable peers and `tunnel_only_peers`."""
         return self.reachable_peers() | self.tunnel_only_peers
 
@@ -86,15 +86,15 @@ class MultiClusterMeshView:
         """Send a best-effort unicast message."""
         self._mesh_of(peer).send(peer, kind, payload)
 
-    def underlay_addresses(self) -> tuple[str, ...]:
+    def local_underlay_addresses(self) -> tuple[str, ...]:
         """Return the underlay addresses that this peer publishes."""
         return self._mesh.core.underlay_addresses()
 
-    def advertise_addresses(self, addresses: Sequence[str]) -> None:
+    def advertise_underlay_addresses(self, addresses: Sequence[str]) -> None:
         """Publish this peer's underlay addresses in the local cluster's mesh and in the inter-cluster mesh, if any."""
-        self._mesh.advertise(addresses)
+        self._mesh.advertise_underlay_addresses(addresses)
         if self._mesh.inter_cluster_mesh is not None:
-            self._mesh.inter_cluster_mesh.advertise(addresses)
+            self._mesh.inter_cluster_mesh.advertise_underlay_addresses(addresses)
 
     def _inter_cluster_mesh(self) -> MeshService | None:
         return self._mesh.inter_cluster_mesh if self.joined_cluster_peers else None

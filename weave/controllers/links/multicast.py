@@ -121,7 +121,7 @@ class MulticastController:
     """Publishes this host's multicast group memberships, and tracks the memberships of other hosts."""
 
     def __init__(self, own_name: PeerName, mesh: MeshService, datapath: Datapath) -> None:
-        self.groups = GroupMembershipTable()
+        self.membership_table = GroupMembershipTable()
         self.invalid_entry_count = 0
         self.on_changed = Hook[[]]()
         self._local_peer = own_name
@@ -149,7 +149,7 @@ class MulticastController:
     def apply_membership_gossip(self, changes: Sequence[ChannelChange]) -> None:
         """Apply gossiped changes to the multicast group memberships of other peers."""
         for change in changes:
-            self.invalid_entry_count += not self.groups.set_membership(
+            self.invalid_entry_count += not self.membership_table.set_membership(
                 change.owner, change.key, is_member=change.value is not None
             )
         self.on_changed()
@@ -157,10 +157,10 @@ class MulticastController:
     def receivers_by_group(self, remotes: Collection[PeerName], peers: Sequence[PeerView]) -> Receivers:
         """Map multicast groups to the peers that must receive their traffic. Omit groups that are flooded."""
         now = trio.current_time()
-        self.groups.set_multicast_aware_peers(
+        self.membership_table.set_multicast_aware_peers(
             [peer.name for peer in peers if peer.reachable and peer.features.get(PUBLISHES_GROUPS) is True], now
         )
-        return self.groups.receivers_by_group(remotes, now)
+        return self.membership_table.receivers_by_group(remotes, now)
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Publish local multicast memberships until cancelled. On shutdown, flood every group to all hosts again."""
@@ -184,9 +184,9 @@ class MulticastController:
 
     async def _publish_changes(self) -> None:
         membership = self._datapath.members()
-        if membership == self.groups.local_membership:
+        if membership == self.membership_table.local_membership:
             return
-        self.groups.set_local_groups(membership)
+        self.membership_table.set_local_groups(membership)
         desired = {ALL_GROUPS} if membership.everything else {bytes(mac) for mac in membership.macs}
         for key in sorted(desired - self._published_groups):
             self._mesh.publish(CHANNEL, key, _VALUE)

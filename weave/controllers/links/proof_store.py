@@ -21,8 +21,8 @@ class VerifiedAddressStore:
     """Holds the address in `--trusted-subnets` at which each peer has proved to be."""
 
     def __init__(self, control_socket: Path) -> None:
-        self.addresses: Mapping[PeerName, IPAddress] = {}
-        self._tmpfs_copies = ChecksummedFileStore(control_socket, DIRECTORY)
+        self.verified_address_by_peer: Mapping[PeerName, IPAddress] = {}
+        self._tmpfs_store = ChecksummedFileStore(control_socket, DIRECTORY)
         self._pre_restart_addresses: dict[PeerName, IPAddress] = {}
         """The previous router process's proofs of the peers that gossip has not delivered yet."""
         self._stored_addresses: dict[PeerName, IPAddress] = {}
@@ -30,29 +30,29 @@ class VerifiedAddressStore:
     def load_stored_addresses(self, trusted_subnets: Sequence[IPNetwork]) -> None:
         """Load the proofs of the previous router process; delete them if `--trusted-subnets` is no longer set."""
         if not trusted_subnets:
-            self._tmpfs_copies.wipe()
+            self._tmpfs_store.wipe()
             return
-        rows = (line.split() for copy in self._tmpfs_copies.read() for line in copy.decode().splitlines())
+        rows = (line.split() for copy in self._tmpfs_store.read() for line in copy.decode().splitlines())
         self._stored_addresses = {PeerName(peer): parse_address(address) for peer, address in rows}
         self._pre_restart_addresses = dict(self._stored_addresses)
 
     def update(self, views: Sequence[PeerView], trusted_subnets: Sequence[IPNetwork]) -> None:
         """Derive the proofs from the topology and the earlier proofs, and store them if they have changed."""
-        self.addresses = verified_peer_addresses(
-            views, trusted_subnets, {**self._pre_restart_addresses, **self.addresses}
+        self.verified_address_by_peer = verified_peer_addresses(
+            views, trusted_subnets, {**self._pre_restart_addresses, **self.verified_address_by_peer}
         )
         for view in views:
             if view.addresses:
                 self._pre_restart_addresses.pop(view.name, None)
-        proofs = {**self._pre_restart_addresses, **self.addresses}
+        proofs = {**self._pre_restart_addresses, **self.verified_address_by_peer}
         if proofs == self._stored_addresses:
             return
         self._stored_addresses = proofs
         if proofs:
-            self._tmpfs_copies.write(KEY, "".join(f"{peer} {address}\n" for peer, address in proofs.items()).encode())
+            self._tmpfs_store.write(KEY, "".join(f"{peer} {address}\n" for peer, address in proofs.items()).encode())
         else:
-            self._tmpfs_copies.delete(KEY)
+            self._tmpfs_store.delete(KEY)
 
-    def drop_pre_restart_entries(self) -> None:
+    def drop_pre_restart_addresses(self) -> None:
         """Drop the inherited proofs, when the previous router process's FDB entries are gone."""
         self._pre_restart_addresses.clear()

@@ -28,7 +28,7 @@ class StandbyRelaySessions:
         self._request_expiry_by_client: dict[PeerName, float] = {}
         self._chosen_relays: frozenset[PeerName] = frozenset()
         self._requested_relays: frozenset[PeerName] = frozenset()
-        self._repeat_request_at = inf
+        self._next_session_refresh_at = inf
 
     def record_session_request(self, client: PeerName, now: float) -> None:
         """Record a peer's request to keep a sleeve session open, so that this host can act as the peer's relay."""
@@ -46,16 +46,16 @@ class StandbyRelaySessions:
             helper for between in unreachable.values() for helper in _best_relays(candidates, between)
         )
         if not self._chosen_relays:
-            self._repeat_request_at = inf
+            self._next_session_refresh_at = inf
             return []
-        if not now < self._repeat_request_at < inf:
-            self._repeat_request_at = now + REFRESH_S
+        if not now < self._next_session_refresh_at < inf:
+            self._next_session_refresh_at = now + REFRESH_S
             self._requested_relays = frozenset()
         fresh = self._chosen_relays - self._requested_relays
         self._requested_relays |= fresh
         return sorted(fresh)
 
-    def relays_and_clients(self, now: float) -> frozenset[PeerName]:
+    def peers_needing_session(self, now: float) -> frozenset[PeerName]:
         """Return the relays that this host has chosen, and the peers that have asked this host to be their relay."""
         self._request_expiry_by_client = {
             client: until for client, until in self._request_expiry_by_client.items() if until > now
@@ -64,7 +64,7 @@ class StandbyRelaySessions:
 
     def deadline(self) -> float:
         """Return the time at which the next request for a standby relay session expires or must be repeated."""
-        return min(self._repeat_request_at, *self._request_expiry_by_client.values(), inf)
+        return min(self._next_session_refresh_at, *self._request_expiry_by_client.values(), inf)
 
 
 def peers_needing_relay(by_sleeve: Iterable[PeerName], statuses: Mapping[str, PeerStatus]) -> frozenset[PeerName]:

@@ -48,7 +48,7 @@ class PeerUnderlay:
 
 
 @dataclass(frozen=True, slots=True)
-class LinkCapabilities:
+class LocalLinkCapabilities:
     """The link modes that this host supports and has enabled."""
 
     supports_sleeve: bool
@@ -63,7 +63,7 @@ class LinkDecision:
     peer: PeerName
     nickname: str
     mode: str
-    address: IPAddress | None
+    underlay_address: IPAddress | None
     reason: str
     vtep: IPAddress | None = None
     """The destination address of VXLAN; None if VXLAN is not used."""
@@ -77,7 +77,7 @@ def choose_link_mode(
     encrypts: bool,
     trusted_subnets: Sequence[IPNetwork],
     own_addresses: Sequence[IPAddress],
-    capabilities: LinkCapabilities,
+    capabilities: LocalLinkCapabilities,
 ) -> LinkDecision:
     """Choose the link mode for `peer`: VXLAN, the sleeve or none.
 
@@ -115,12 +115,12 @@ def degrade_to_sleeve(decision: LinkDecision, reason: str) -> LinkDecision:
 
 
 def wants_encrypted_tunnel(
-    peer: PeerUnderlay, decision: LinkDecision, *, encrypts: bool, capabilities: LinkCapabilities
+    peer: PeerUnderlay, decision: LinkDecision, *, encrypts: bool, capabilities: LocalLinkCapabilities
 ) -> bool:
     """Return whether to upgrade a link from its selected mode to an encrypted kernel tunnel."""
     return (
         decision.mode != MODE_VXLAN
-        and decision.address is not None
+        and decision.underlay_address is not None
         and encrypts
         and peer.has_password
         and capabilities.allows_vxlan
@@ -143,7 +143,7 @@ def sleeve_candidate_addresses(
     return tuple(dict.fromkeys(addresses))
 
 
-def is_behind_nat(peer: PeerUnderlay, own_addresses: Sequence[IPAddress]) -> bool:
+def has_nat_on_path(peer: PeerUnderlay, own_addresses: Sequence[IPAddress]) -> bool:
     """Return whether there is NAT between the hosts: one host's observed source IP is not among its own IPs."""
     return _is_translated_address(peer.control_connection_address, peer.advertised_addresses) or _is_translated_address(
         peer.local_reflexive_address, own_addresses
@@ -163,7 +163,7 @@ def upgrade_to_tunnel(decision: LinkDecision, secure: "SecureLink") -> LinkDecis
 
 
 def _vxlan_unavailable_reason(
-    peer: PeerUnderlay, address: IPAddress | None, capabilities: LinkCapabilities
+    peer: PeerUnderlay, address: IPAddress | None, capabilities: LocalLinkCapabilities
 ) -> str | None:
     """Return the reason why VXLAN to the peer is unavailable or disabled; None if VXLAN can be used."""
     if address is None:

@@ -70,7 +70,7 @@ class RecentlyReachablePeers:
         self.currently_reachable = reachable
         return frozenset(self._unreachable_since)
 
-    def reconnected_peers(self, now: float) -> frozenset[PeerName]:
+    def recently_reconnected_peers(self, now: float) -> frozenset[PeerName]:
         """Return the peers that have just reconnected and may not have synced all DNS records yet."""
         self._reconnected_at = {peer: since for peer, since in self._reconnected_at.items() if now < since + RETURNED_S}
         return frozenset(self._reconnected_at)
@@ -101,14 +101,14 @@ class DnsServerController:
                 listen_port=LISTEN_PORT,
             ),
         )
-        self._port_rewriter = DnsPortRewriter()
-        self._port_rewriter.table.on_applied.subscribe(lambda: self.server.set_port_redirected(True))
-        self._port_rewriter.table.on_out_of_sync.subscribe(lambda: self.server.set_port_redirected(False))
+        self._dns_port_redirect = DnsPortRewriter()
+        self._dns_port_redirect.table.on_applied.subscribe(lambda: self.server.set_port_redirected(True))
+        self._dns_port_redirect.table.on_out_of_sync.subscribe(lambda: self.server.set_port_redirected(False))
         self._record_store = record_store
         self._dns_addresses = DnsAddressManager(settings.bridge, settings.dns_addresses)
         self._mesh = mesh
         self._local_peer = local_peer
-        self._endpoints = endpoints
+        self._list_endpoints = endpoints
         self._recently_reachable = RecentlyReachablePeers()
         self._restarting_peers: set[PeerName] = set()
         self._bridge_addresses: tuple[IPAddress, ...] = ()
@@ -146,7 +146,7 @@ class DnsServerController:
         )
         self._listen_addresses_changed.set()
 
-    def announce_restart(self) -> None:
+    def announce_graceful_restart(self) -> None:
         """Make other hosts resolve the names of this host for `RESTART_S` after its router has stopped."""
         for peer in sorted(self._recently_reachable.currently_reachable - {self._local_peer}):
             self._mesh.send(peer, RESTART_MESSAGE, b"")
@@ -154,15 +154,15 @@ class DnsServerController:
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Run the DNS server until cancelled."""
         async with trio.open_nursery() as nursery:
-            await nursery.start(self._port_rewriter.run)
+            await nursery.start(self._dns_port_redirect.run)
             await nursery.start(self.server.run)
             nursery.start_soon(self._expire_unreachable_peers)
             if self._dns_addresses.addresses:
                 nursery.start_soon(self._dns_addresses.failover_table.run)
-                nursery.start_soon(self._serve_shared_dns_ips_after_sync)
+                nursery.start_soon(self._reconcile_failover_dns_ips)
             task_status.started()
 
-    async def _serve_shared_dns_ips_after_sync(self) -> None:
+    async def _reconcile_failover_dns_ips(self) -> None:
         """Wait for the other peers' DNS records, then serve DNS on the `--dns-address` IPs, which all hosts share."""
         await self._initial_sync.wait()
         while True:
@@ -173,14 +173,14 @@ class DnsServerController:
             except EnvironmentFailure as exc:
                 log.warning("cannot serve DNS at the --dns-address IPs; trying again", extra=fields(reason=exc))
             with trio.move_on_after(
-                RETURNED_S if self._recently_reachable.reconnected_peers(trio.current_time()) else RESYNC_S
+                RETURNED_S if self._recently_reachable.recently_reconnected_peers(trio.current_time()) else RESYNC_S
             ):
                 await self._listen_addresses_changed.wait()
             await trio.sleep(DEBOUNCE_S)
 
     def _update_listen_addresses(self) -> None:
         shared = self._dns_addresses.addresses if self._initial_sync.is_finished() else ()
-        self._port_rewriter.set_addresses((*self._bridge_addresses, *shared))
+        self._dns_port_redirect.set_addresses((*self._bridge_addresses, *shared))
         self.server.listen(self._bridge_addresses, shared=shared)
 
     async def _expire_unreachable_peers(self) -> None:
@@ -191,10 +191,10 @@ class DnsServerController:
     def _remote_dns_servers(self) -> list[IPAddress]:
         """Return the addresses of DNS servers on other hosts."""
         silent = {peer.name for peer in self._mesh.core.peers() if peer.features.get(ANSWERS_NAMES) is False}
-        silent |= self._recently_reachable.reconnected_peers(trio.current_time())
+        silent |= self._recently_reachable.recently_reconnected_peers(trio.current_time())
         version = self._dns_addresses.addresses[-1].version
         servers: dict[PeerName, IPAddress] = {}
-        for endpoint in self._endpoints():
+        for endpoint in self._list_endpoints():
             fitting = sorted(address.ip for address in endpoint.addresses if address.version == version)
             if fitting and endpoint.container == EXPOSE_OWNER_ID and endpoint.peer not in (None, *silent):
                 servers[PeerName(str(endpoint.peer))] = fitting[0]

@@ -51,7 +51,7 @@ class KubernetesDnsController:
                 self._apply_service(key.decode(), parse_service(json.loads(document)), document)
         self._notify_record_store()
 
-    async def update(self, data: bytes) -> None:
+    async def apply_service_changes(self, data: bytes) -> None:
         """Apply a service update from the Kubernetes agent; persist only the changed services."""
         if self._zone is None:
             raise FeatureDisabled("this router does not answer for the cluster's domain (--dns-cluster-domain)")
@@ -61,9 +61,9 @@ class KubernetesDnsController:
             raise LocalError(str(exc)) from exc
         if message.begins_resync:
             self._services_unseen_in_resync = set(self._stored_services)
-        for key, reason in message.rejected.items():
+        for key, reason in message.errors_by_service.items():
             log.warning("cannot serve the DNS names of a service", extra=fields(service=key, reason=reason))
-        gone = {key for key in (*message.deleted, *message.rejected) if key in self._stored_services}
+        gone = {key for key in (*message.deleted, *message.errors_by_service) if key in self._stored_services}
         if self._services_unseen_in_resync is not None:
             self._services_unseen_in_resync -= message.changed.keys()
             if message.ends_resync:
@@ -83,7 +83,7 @@ class KubernetesDnsController:
 
     def _apply_service(self, key: str, service: ClusterService | None, document: bytes) -> None:
         assert self._zone is not None
-        self._zone.put(key, service)
+        self._zone.set_service_records(key, service)
         if service is None:
             self._stored_services.pop(key, None)
         else:

@@ -42,11 +42,11 @@ class NetworkController:
         self.previous_addresses = PreviousAddressStore(store, address_manager, registry, self.subnet_allocator)
         self.dns_interceptor = DnsInterceptor(name_registrar, registry, endpoint_publisher, dns_standby, synced)
         self._endpoint_publisher = endpoint_publisher
-        self._unhealthy_containers: dict[str, frozenset[str]] = {}
+        self._unhealthy_ids_by_runtime: dict[str, frozenset[str]] = {}
         """The ids of the containers that fail their health check, by runtime."""
         if name_registrar.is_enabled:
             name_registrar.record_store.find_network.subscribe(registry.network_of)
-            name_registrar.record_store.find_unhealthy.subscribe(registry.unhealthy_ips)
+            name_registrar.record_store.find_unhealthy.subscribe(registry.unhealthy_container_ips)
             registry.on_changed.subscribe(name_registrar.record_store.networks_changed)
 
     @property
@@ -61,22 +61,22 @@ class NetworkController:
             on_containers_changed=self._handle_containers_changed,
         )
 
-    def reports(self) -> list[NetworkReport]:
+    def network_reports(self) -> list[NetworkReport]:
         """Return the networks of all hosts."""
-        return self.registry.reports()
+        return self.registry.network_reports()
 
     def set_unhealthy_containers(self, runtime: str, containers: frozenset[str]) -> None:
         """Make DNS on all hosts omit these containers of a runtime, while a healthy container has the same name."""
-        self._unhealthy_containers[runtime] = containers
-        self._publish_unhealthy_ips()
+        self._unhealthy_ids_by_runtime[runtime] = containers
+        self._publish_unhealthy_container_ips()
 
     def _handle_containers_changed(self) -> None:
         self.dns_interceptor.invalidate_container_networks()
-        self._publish_unhealthy_ips()
+        self._publish_unhealthy_container_ips()
 
-    def _publish_unhealthy_ips(self) -> None:
-        containers = frozenset[str]().union(*self._unhealthy_containers.values())
+    def _publish_unhealthy_container_ips(self) -> None:
+        containers = frozenset[str]().union(*self._unhealthy_ids_by_runtime.values())
         endpoints = self._endpoint_publisher.local_endpoints() if containers else ()
-        self.registry.publish_unhealthy_ips(
+        self.registry.publish_unhealthy_container_ips(
             [address.ip for endpoint in endpoints if endpoint.container in containers for address in endpoint.addresses]
         )

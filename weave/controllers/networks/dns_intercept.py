@@ -109,7 +109,7 @@ async def serve_queries(queue_socket: socket.socket, answer: Answer, queue: int 
 
 def _raise_netlink_error(datagram: bytes) -> None:
     for notice in split_datagram(datagram):
-        if notice.kind == NLMSG_ERROR and (code := read_error(notice)[0]) not in (0, errno.ENOENT):
+        if notice.message_type == NLMSG_ERROR and (code := read_error(notice)[0]) not in (0, errno.ENOENT):
             raise NetlinkFailure(PURPOSE, code)  # ENOENT: a packet was removed before its verdict
 
 

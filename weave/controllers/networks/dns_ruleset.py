@@ -30,7 +30,7 @@ from weave.netlink.nftables import (
     NFTA_RULE_CHAIN,
     NFTA_TABLE_NAME,
 )
-from weave.nft.hooks import QUERIES, hook_of
+from weave.nft.hooks import QUERIES, lookup_base_chain
 from weave.system.checksum import checksum, with_checksum
 
 CHAIN = "queries"
@@ -78,7 +78,7 @@ def dns_intercept_transaction(
     hook = nested(
         NFTA_CHAIN_HOOK,
         attribute(NFTA_HOOK_HOOKNUM, _BE32.pack(_NF_INET_LOCAL_OUT)),
-        attribute(_NFTA_HOOK_PRIORITY, _SIGNED.pack(hook_of(QUERIES[version], CHAIN)[1].priority)),
+        attribute(_NFTA_HOOK_PRIORITY, _SIGNED.pack(lookup_base_chain(QUERIES[version], CHAIN)[1].priority)),
     )
     chain = table + string_attribute(NFTA_CHAIN_NAME, CHAIN) + hook + string_attribute(_NFTA_CHAIN_TYPE, "filter")
     replies = [*_dns_match_expressions(name_server, _SOURCE_AT[version], 0), _pack_expression("notrack")]

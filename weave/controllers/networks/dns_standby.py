@@ -125,7 +125,7 @@ async def _spawn_standby(queues: Sequence[_InheritedNfqueue], snapshot: DnsSnaps
 # --- the standby process ----------------------------------------------------------------------------------------------
 
 
-async def serve_while_marker_exists(queue: _InheritedNfqueue, view: ContainerDnsView) -> None:
+async def serve_queue_until_stopped(queue: _InheritedNfqueue, view: ContainerDnsView) -> None:
     """Answer a container's queries until its marker file is deleted, for at most `MAX_STANDBY_S`."""
 
     def has_marker() -> bool:
@@ -149,7 +149,7 @@ async def serve_while_marker_exists(queue: _InheritedNfqueue, view: ContainerDns
 async def _serve_all_queues(queues: Sequence[_InheritedNfqueue], view: ContainerDnsView) -> None:
     async with trio.open_nursery() as nursery:
         for queue in queues:
-            nursery.start_soon(serve_while_marker_exists, queue, view)
+            nursery.start_soon(serve_queue_until_stopped, queue, view)
 
 
 def _run_standby() -> None:

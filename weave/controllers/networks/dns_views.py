@@ -42,7 +42,7 @@ class _InterceptedNamespace:
     """The MACs of the interfaces that a runtime has connected."""
     network_names: frozenset[str] | None = None
     """The names of the container's networks; None after a change, until the next query."""
-    is_answered_by_router: bool = False
+    is_served_by_this_process: bool = False
     """Whether this router answers the queries. Until it has synced, the previous router's standby may answer them."""
 
 
@@ -62,10 +62,10 @@ class DnsInterceptor:
         self._endpoint_publisher = endpoint_publisher
         self._dns_standby = standby
         self._initial_sync = synced
-        self._is_restarting = False
+        self._is_standby_handover_enabled = False
         self._intercepted_namespaces: dict[tuple[int, int], _InterceptedNamespace] = {}
         self._nursery: trio.Nursery | None = None
-        self._start_lock = trio.Lock()
+        self._nfqueue_handover_lock = trio.Lock()
         registry.on_changed.subscribe(self.invalidate_container_networks)
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
@@ -76,19 +76,19 @@ class DnsInterceptor:
 
     def enable_standby_handover(self) -> bool:
         """Make `hand_over_to_standby` start the standby. Return whether any container's queries are intercepted."""
-        self._is_restarting = True
+        self._is_standby_handover_enabled = True
         return bool(self._intercepted_namespaces)
 
     async def hand_over_to_standby(self) -> None:
         """Before a restart, pass the queries of all containers to the standby. A failure is logged."""
-        if not self._is_restarting:
+        if not self._is_standby_handover_enabled:
             return
-        async with self._start_lock:
+        async with self._nfqueue_handover_lock:
             with ExitStack() as descriptors:
                 clients = [
                     self._export_for_standby(namespace, descriptors)
                     for namespace in self._intercepted_namespaces.values()
-                    if namespace.is_answered_by_router
+                    if namespace.is_served_by_this_process
                 ]
                 try:
                     if clients:
@@ -126,7 +126,7 @@ class DnsInterceptor:
             return False
         assert self._nursery is not None, "the drivers start after the networks"
         try:
-            async with self._start_lock:
+            async with self._nfqueue_handover_lock:
                 await self._nursery.start(self._serve_namespace, mac, netns, name_server)
         except WeaveError as exc:
             _log_intercept_failure(netns, exc)
@@ -177,7 +177,7 @@ class DnsInterceptor:
     async def _open_queue(self, namespace: _InterceptedNamespace) -> socket.socket:
         is_handover = self._dns_standby.is_serving_netns(namespace.netns_fd)
         queue = await open_dns_nfqueue(namespace.netns_fd, namespace.name_server, is_handover=is_handover)
-        namespace.is_answered_by_router = True
+        namespace.is_served_by_this_process = True
         self._dns_standby.stop_serving_netns(namespace.netns_fd)
         return queue
 
@@ -185,8 +185,8 @@ class DnsInterceptor:
         """Leave a container's queries to the standby until this router has the names of the other hosts."""
         await self._initial_sync.wait()
         try:
-            async with self._start_lock:
-                if self._is_restarting:
+            async with self._nfqueue_handover_lock:
+                if self._is_standby_handover_enabled:
                     return
                 queue = await self._open_queue(namespace)
         except WeaveError as exc:

@@ -59,7 +59,7 @@ class NetworkIsolation:
         self._bridge_mac = mac
         self._host_exposure = exposure
         self._container_ranges = ranges
-        self._table = ManagedTable(
+        self._managed_table = ManagedTable(
             "docker-isolation",
             (BRIDGED_ISOLATION, ROUTED_ISOLATION),
             self._build_tables,
@@ -68,8 +68,8 @@ class NetworkIsolation:
         )
         self._isolated_subnets: frozenset[IPNetwork] = frozenset()
         """The isolated subnets as of the latest reconciliation."""
-        self._lan_blocked_ranges: tuple[IPNetwork, ...] = ()
-        self._uplink_bridges: frozenset[str] | None = None
+        self._ranges_blocked_from_lan: tuple[IPNetwork, ...] = ()
+        self._lan_facing_bridges: frozenset[str] | None = None
         self._resync_at = 0.0
         networks.on_changed.subscribe(self.schedule_reconcile)
         exposure.on_bridge_addresses_published.subscribe(lambda _addresses: self.schedule_reconcile())
@@ -79,29 +79,29 @@ class NetworkIsolation:
         """Return the task that the router runs for network isolation."""
         return Component(
             name="network isolation",
-            tasks=(self._table.run,),
+            tasks=(self._managed_table.run,),
             explain_unreachable=self._explain_unreachable,
             on_containers_changed=self.schedule_reconcile,
         )
 
     def schedule_reconcile(self) -> None:
         """Reconcile the isolation rules, because networks, containers or exposed subnets may have changed."""
-        self._table.trigger()
+        self._managed_table.trigger()
 
     async def ensure_rules_loaded(self) -> None:
         """Wait until all networks are isolated; raise `EnvironmentFailure` if the rules cannot be loaded."""
         if (
-            self._table.loaded_table(ROUTED_ISOLATION) is None
+            self._managed_table.loaded_table(ROUTED_ISOLATION) is None
             or not self._registry.isolated_subnets() <= self._isolated_subnets
-            or self._desired_lan_blocked_ranges() != self._lan_blocked_ranges
+            or self._ranges_to_block_from_lan() != self._ranges_blocked_from_lan
         ):
-            await self._table.apply()
+            await self._managed_table.apply()
 
-    def _desired_lan_blocked_ranges(self) -> tuple[IPNetwork, ...]:
+    def _ranges_to_block_from_lan(self) -> tuple[IPNetwork, ...]:
         """Return the ranges to close to the LAN. A Podman host forwards packets without `weave expose`."""
         return (
             self._container_ranges
-            if self._registry.local_podman_networks or self._host_exposure.outbound_gateway_subnets
+            if self._registry.local_podman_networks or self._host_exposure.snat_gateway_subnets
             else ()
         )
 
@@ -120,12 +120,12 @@ class NetworkIsolation:
 
     def _build_tables(self) -> list[Table]:
         now = trio.current_time()
-        if now >= self._resync_at or self._uplink_bridges is None:
-            self._uplink_bridges = _list_uplink_bridges() if _has_docker() else None
+        if now >= self._resync_at or self._lan_facing_bridges is None:
+            self._lan_facing_bridges = _list_lan_facing_bridges() if _has_docker() else None
             self._resync_at = ceil(now + RESYNC_S)
-        self._table.reconciler.trigger_at(self._resync_at)
+        self._managed_table.reconciler.trigger_at(self._resync_at)
         self._isolated_subnets = self._registry.isolated_subnets()
-        self._lan_blocked_ranges = self._desired_lan_blocked_ranges()
+        self._ranges_blocked_from_lan = self._ranges_to_block_from_lan()
         return isolation_tables(
             self._isolated_subnets,
             self._list_bridge_ports(),
@@ -133,8 +133,8 @@ class NetworkIsolation:
                 self._bridge,
                 self._bridge_mac,
                 self._host_exposure.exposed_subnets,
-                self._uplink_bridges,
-                self._lan_blocked_ranges,
+                self._lan_facing_bridges,
+                self._ranges_blocked_from_lan,
             ),
         )
 
@@ -157,6 +157,6 @@ def _has_docker() -> bool:
     return False
 
 
-def _list_uplink_bridges() -> frozenset[str]:
+def _list_lan_facing_bridges() -> frozenset[str]:
     with Netlink() as netlink:
         return frozenset(filter(is_quotable_ifname, inspection.uplink_bridges(netlink)))

@@ -38,9 +38,9 @@ class HostIsolationConfig:
     bridge_mac: str
     """The MAC of the bridge."""
     exposed_subnets: frozenset[IPNetwork] = frozenset()
-    uplink_bridges: frozenset[str] | None = None
+    lan_facing_bridges: frozenset[str] | None = None
     """The bridges that connect the host to a LAN; None if the host has no Docker."""
-    lan_blocked_ranges: tuple[IPNetwork, ...] = ()
+    ranges_blocked_from_lan: tuple[IPNetwork, ...] = ()
     """The container ranges that other interfaces can reach only through published ports and exposed subnets."""
 
 
@@ -70,7 +70,7 @@ def isolation_tables(subnets: Iterable[IPNetwork], ports: Ports, host: HostIsola
         ROUTED_ISOLATION, [], [base_chain(ROUTED_ISOLATION, "forward", _routed_isolation_rules(isolated, host))]
     )
     if not isolated:
-        return [] if host.uplink_bridges is None and not host.lan_blocked_ranges else [routed]
+        return [] if host.lan_facing_bridges is None and not host.ranges_blocked_from_lan else [routed]
     ports_of = {
         subnet: sorted({port for inner, names in ports.items() if is_subnet_of(inner, subnet) for port in names})
         for subnet in isolated
@@ -154,10 +154,10 @@ def _routed_isolation_rules(isolated: Collection[IPNetwork], host: HostIsolation
     for destination in _daddr_matches(closed):
         yield commented_rule(f"{destination} counter drop", "to an isolated network, untracked")
     yield from _lan_block_rules(host, "")
-    if host.uplink_bridges is not None:
+    if host.lan_facing_bridges is not None:
         for destination in _daddr_matches(outermost_subnets(host.exposed_subnets)):
             yield commented_rule(f"{destination} accept", "to an exposed subnet")
-        others = _format_ifname_set(sorted({host.bridge, *host.uplink_bridges}))
+        others = _format_ifname_set(sorted({host.bridge, *host.lan_facing_bridges}))
         yield commented_rule(
             f'meta iifkind "bridge" iifname != {others} counter drop', "from a bridge of other containers"
         )
@@ -165,7 +165,7 @@ def _routed_isolation_rules(isolated: Collection[IPNetwork], host: HostIsolation
 
 def _lan_block_rules(host: HostIsolationConfig, direction: str) -> Iterator[str]:
     """Yield the rules that drop packets from other interfaces to the closed ranges, except to exposed subnets."""
-    for range_ in host.lan_blocked_ranges:
+    for range_ in host.ranges_blocked_from_lan:
         daddr = f"{direction}{IP[range_.version]} daddr"
         exposed = [subnet for subnet in outermost_subnets(host.exposed_subnets) if subnet.version == range_.version]
         matches = " ".join([f"{daddr} {range_}", *(f"{daddr} != {subnet}" for subnet in exposed)])

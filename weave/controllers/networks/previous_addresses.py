@@ -35,8 +35,8 @@ class PreviousAddressStore:
     def __init__(
         self, store: Store, address_manager: AddressManager, registry: NetworkRegistry, subnets: SubnetAllocator
     ) -> None:
-        self.reserved_addresses: AddressesByName = {}
-        self.preferred_addresses: AddressesByName = {}
+        self.reserved_ips_by_name: AddressesByName = {}
+        self.preferred_ips_by_name: AddressesByName = {}
         """The latest container comes last."""
         self._store = store
         self._address_manager = address_manager
@@ -46,48 +46,48 @@ class PreviousAddressStore:
 
     async def load_stored_addresses(self) -> None:
         """Load the previous IPs after a restart of the router."""
-        self.reserved_addresses = _decode_rows(await self._store.read(RESERVED_TABLE))
-        self.preferred_addresses = _decode_rows(await self._store.read(PREFERRED_TABLE))
+        self.reserved_ips_by_name = _decode_rows(await self._store.read(RESERVED_TABLE))
+        self.preferred_ips_by_name = _decode_rows(await self._store.read(PREFERRED_TABLE))
         self._update_ipam_exclusions()
 
-    async def reserve_addresses(self, name: str, addresses: tuple[IPAddress, ...]) -> None:
-        """Reserve these IPs for a container until `release_addresses`."""
-        if addresses != self.reserved_addresses.get(name, ()):
-            self.reserved_addresses[name] = addresses
+    async def reserve_ips(self, name: str, addresses: tuple[IPAddress, ...]) -> None:
+        """Reserve these IPs for a container until `release_reserved_ips`."""
+        if addresses != self.reserved_ips_by_name.get(name, ()):
+            self.reserved_ips_by_name[name] = addresses
             await self._store.commit([_encode_row(RESERVED_TABLE, name, addresses)])
             self._update_ipam_exclusions()
 
-    async def release_addresses(self, name: str) -> None:
+    async def release_reserved_ips(self, name: str) -> None:
         """Turn the reserved IPs of a removed container into preferred IPs."""
-        await self.prefer_addresses(name, self.reserved_addresses.get(name, ()))
+        await self.record_preferred_ips(name, self.reserved_ips_by_name.get(name, ()))
         await self._store.commit([Delete(RESERVED_TABLE, name.encode())])
-        self.reserved_addresses.pop(name, None)
+        self.reserved_ips_by_name.pop(name, None)
         self._update_ipam_exclusions()
 
-    async def prefer_addresses(self, name: str, addresses: Sequence[IPAddress]) -> None:
+    async def record_preferred_ips(self, name: str, addresses: Sequence[IPAddress]) -> None:
         """Prefer these IPs for the next container of this name. Its IPs in other subnets stay preferred."""
-        before = self.preferred_addresses.pop(name, ())
+        before = self.preferred_ips_by_name.pop(name, ())
         replaced = {None, *map(self._subnet_allocator.find_subnet, addresses)}
         kept = [address for address in before if self._subnet_allocator.find_subnet(address) not in replaced]
-        after = self.preferred_addresses[name] = (*kept, *addresses)
+        after = self.preferred_ips_by_name[name] = (*kept, *addresses)
         changes: list[Change] = [] if set(after) == set(before) else [_encode_row(PREFERRED_TABLE, name, after)]
-        for oldest in list(self.preferred_addresses)[:-MAX_PREFERRED]:
-            del self.preferred_addresses[oldest]
+        for oldest in list(self.preferred_ips_by_name)[:-MAX_PREFERRED]:
+            del self.preferred_ips_by_name[oldest]
             changes.append(Delete(PREFERRED_TABLE, oldest.encode()))
         if changes:
             await self._store.commit(changes)
 
-    def find_preferred_addresses(self, subnet: IPNetwork, names: Collection[str]) -> dict[str, IPAddress]:
+    def find_preferred_ips(self, subnet: IPNetwork, names: Collection[str]) -> dict[str, IPAddress]:
         """Return the preferred IP in a subnet of each named container, unless another container has reserved it."""
         taken = self._list_reserved_ips()
         return {
             name: address
             for name in names
-            for address in self.preferred_addresses.get(name, ())
+            for address in self.preferred_ips_by_name.get(name, ())
             if address not in taken and self._subnet_allocator.find_subnet(address) == subnet
         }
 
-    async def claim_address(self, owner_id: str, address: IPAddress, subnet: IPNetwork) -> IPInterface | None:
+    async def reallocate_previous_ip(self, owner_id: str, address: IPAddress, subnet: IPNetwork) -> IPInterface | None:
         """Allocate a previous IP again; return None if the IP is in use."""
         with trio.move_on_after(CLAIM_TIMEOUT_S), suppress(Conflict):
             request = StaticIpRequest(parse_ip_interface(f"{address}/{subnet.prefixlen}"))
@@ -95,7 +95,7 @@ class PreviousAddressStore:
         return None
 
     def _list_reserved_ips(self) -> set[IPAddress]:
-        return {*self._registry.static_ips()}.union(*self.reserved_addresses.values())
+        return {*self._registry.static_ips()}.union(*self.reserved_ips_by_name.values())
 
     def _update_ipam_exclusions(self) -> None:
         """Exclude the dedicated subnets, the static IPs and the reserved IPs from dynamic allocation."""

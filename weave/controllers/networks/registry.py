@@ -69,7 +69,7 @@ class NetworkEntry:
     """The static IPs of all containers on the host, including stopped containers."""
     compose_service_digests: tuple[tuple[str, str], ...] = ()
     """The running Compose services, each with a digest of its configuration."""
-    unhealthy_ips: tuple[IPAddress, ...] = ()
+    unhealthy_container_ips: tuple[IPAddress, ...] = ()
 
 
 class NetworkRegistry:
@@ -85,10 +85,10 @@ class NetworkRegistry:
         self._gossip = GossipTable(
             mesh, local_peer, CODEC, self._entries_by_peer, lambda _keys: self._on_networks_changed()
         )
-        self._logged_conflicts: frozenset[str] = frozenset()
+        self._logged_conflict_warnings: frozenset[str] = frozenset()
         """The conflicts that have already been logged."""
         self._unpersisted_networks: set[str] = set()
-        self._unhealthy_ips: frozenset[IPAddress] = frozenset()
+        self._unhealthy_container_ips: frozenset[IPAddress] = frozenset()
 
     @property
     def component(self) -> Component:
@@ -136,15 +136,15 @@ class NetworkRegistry:
     def docker_network_names(self) -> list[str]:
         """Return the names of this host's Docker networks."""
         entries = self.local_docker_networks.values()
-        return sorted(self._display_name(network.name, self._local_peer) for network in entries if network.name)
+        return sorted(self._strip_host_suffix(network.name, self._local_peer) for network in entries if network.name)
 
     def cluster_wide_network_name(self, name: str, options: NetworkOptions) -> str:
         """Return the name under which a network is gossiped, which is `NAME@PEER` with `scope=host`."""
         return f"{name}{HOST_SEPARATOR}{self._local_peer}" if options.is_host_scoped else name
 
-    def publish_unhealthy_ips(self, addresses: Sequence[IPAddress]) -> None:
+    def publish_unhealthy_container_ips(self, addresses: Sequence[IPAddress]) -> None:
         """Gossip the IPs of this host's unhealthy containers."""
-        entry = NetworkEntry("", (), unhealthy_ips=tuple(addresses[:MAX_IPS])) if addresses else None
+        entry = NetworkEntry("", (), unhealthy_container_ips=tuple(addresses[:MAX_IPS])) if addresses else None
         if entry != self._local_networks.get(UNHEALTHY_IPS):
             self._gossip.publish(UNHEALTHY_IPS, entry)
 
@@ -265,11 +265,11 @@ class NetworkRegistry:
         """Return the static IPs of the containers on all hosts."""
         return frozenset(address for network in self._networks_of_all_hosts() for address in network.static_ips)
 
-    def unhealthy_ips(self) -> frozenset[IPAddress]:
+    def unhealthy_container_ips(self) -> frozenset[IPAddress]:
         """Return the IPs of the containers on all hosts that fail their runtime's health check."""
-        return self._unhealthy_ips
+        return self._unhealthy_container_ips
 
-    def reports(self) -> list[NetworkReport]:
+    def network_reports(self) -> list[NetworkReport]:
         """Return the networks of all hosts, with one report per distinct name and set of subnets."""
         hosts: dict[tuple[str, tuple[str, ...]], set[PeerName]] = {}
         for peer, network in self._list_peer_network_pairs():
@@ -277,7 +277,7 @@ class NetworkRegistry:
                 hosts.setdefault((network.name, tuple(map(str, network.subnets))), set()).add(peer)
         return [
             {
-                "Name": (shown := self._display_name(name, min(peers))),
+                "Name": (shown := self._strip_host_suffix(name, min(peers))),
                 "Subnets": list(subnets),
                 "Scope": "global" if shown == name else "host",
                 "Hosts": sorted(map(self._find_nickname, peers)),
@@ -286,7 +286,7 @@ class NetworkRegistry:
         ]
 
     @staticmethod
-    def _display_name(name: str, peer: PeerName) -> str:
+    def _strip_host_suffix(name: str, peer: PeerName) -> str:
         return name.removesuffix(f"{HOST_SEPARATOR}{peer}")
 
     def _find_nickname(self, peer: PeerName) -> str:
@@ -303,13 +303,13 @@ class NetworkRegistry:
         return [network for _, network in self._list_peer_network_pairs()]
 
     def _on_networks_changed(self) -> None:
-        self._unhealthy_ips = frozenset(
-            address for network in self._networks_of_all_hosts() for address in network.unhealthy_ips
+        self._unhealthy_container_ips = frozenset(
+            address for network in self._networks_of_all_hosts() for address in network.unhealthy_container_ips
         )
         conflicts = self.conflict_warnings()
-        for text in sorted(conflicts - self._logged_conflicts):
+        for text in sorted(conflicts - self._logged_conflict_warnings):
             log.warning(text)
-        self._logged_conflicts = conflicts
+        self._logged_conflict_warnings = conflicts
         self.on_changed()
 
 
@@ -322,8 +322,8 @@ def encode_network(network: NetworkEntry) -> bytes:
         body["c"] = [
             [name[:MAX_SERVICE_CHARACTERS], digest] for name, digest in network.compose_service_digests[:MAX_SERVICES]
         ]
-    if network.unhealthy_ips:
-        body["u"] = _to_strings(network.unhealthy_ips)
+    if network.unhealthy_container_ips:
+        body["u"] = _to_strings(network.unhealthy_container_ips)
     return pack(body)
 
 
@@ -339,7 +339,10 @@ def decode_network(value: bytes) -> NetworkEntry:
             ),
             _decode_addresses(body.get("f", []), "static IPs"),
             tuple(
-                map(_decode_compose_service, expect_list(body.get("c", []), "Compose services", max_len=MAX_SERVICES))
+                map(
+                    _decode_compose_service_digest,
+                    expect_list(body.get("c", []), "Compose services", max_len=MAX_SERVICES),
+                )
             ),
             _decode_addresses(body.get("u", []), "unhealthy IPs"),
         )
@@ -352,7 +355,7 @@ def _decode_addresses(value: object, subject: str) -> tuple[IPAddress, ...]:
     return tuple(parse_address(expect_str(text, "an address")) for text in texts)
 
 
-def _decode_compose_service(value: object) -> tuple[str, str]:
+def _decode_compose_service_digest(value: object) -> tuple[str, str]:
     texts = [
         expect_str(text, "a Compose service", max_len=MAX_SERVICE_CHARACTERS)
         for text in expect_list(value, "a Compose service", max_len=2)

@@ -17,7 +17,7 @@ async def _list_networks(reports: ListNetworks, _call: ApiCall) -> ApiReply:
 
 
 async def _remove_networks(remove: RemoveNetworks, call: ApiCall) -> ApiReply:
-    lines = list(await remove(call.flag("force")))
+    lines = list(await remove(call.bool_argument("force")))
     return ApiReply("".join(f"{line}\n" for line in lines), lines)
 
 

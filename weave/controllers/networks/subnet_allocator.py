@@ -36,7 +36,7 @@ class SubnetAllocator:
         self.default_subnets = address_manager.default_subnets
         self._registry = registry
         self._address_manager = address_manager
-        self._used_addresses = used_addresses
+        self._list_addresses_in_use = used_addresses
         self._reserved_subnets: dict[str, tuple[IPNetwork, ...]] = {}
         """The dedicated subnets of the networks that are being created, by gossiped name."""
 
@@ -52,7 +52,7 @@ class SubnetAllocator:
                 "subnet within that range, or omit --subnet"
             )
 
-    def check_ip_version(self, version: int) -> None:
+    def require_range_for_ip_version(self, version: int) -> None:
         """Raise `LocalError` if weave has no range of this IP version."""
         if all(range_.version != version for range_ in self.ipam_ranges):
             raise LocalError(
@@ -60,14 +60,14 @@ class SubnetAllocator:
                 f"IPv{version} range to `weave launch --ipalloc-range`"
             )
 
-    def check_host_subnets_dedicated(self, options: NetworkOptions, subnets: Sequence[IPNetwork]) -> None:
+    def check_host_scope_not_shared(self, options: NetworkOptions, subnets: Sequence[IPNetwork]) -> None:
         """Raise `LocalError` if a network with `scope=host` would share a subnet with another network."""
         if not options.is_host_scoped:
             return
         requested = [subnet for subnet in subnets if self.is_in_ipam_range(subnet)]
         if (
             options.wants_dedicated_subnet is False
-            or len(self.filter_dedicated_subnets(requested)) < len(requested)
+            or len(self.exclude_shared_subnets(requested)) < len(requested)
             or any(map(self._registry.find_overlapping_networks, requested))
         ):
             raise LocalError(
@@ -79,21 +79,21 @@ class SubnetAllocator:
         """Raise `LocalError` if a new network's subnet overlaps another network or covers an address in use.
 
         `name` is the gossiped name. If it is None, a global network with exactly the same subnet counts as the same
-        network, until `check_not_owned_by_other` has compared the names.
+        network, until `check_not_owned_by_other_network` has compared the names.
         """
-        for subnet in filter(self.is_in_ipam_range, self.filter_dedicated_subnets(subnets)):
+        for subnet in filter(self.is_in_ipam_range, self.exclude_shared_subnets(subnets)):
             overlaps = self._registry.find_overlapping_networks(subnet)
             if any(other == subnet and _may_be_same_network(name, owner) for owner, other in overlaps):
                 continue
             if overlaps:
                 raise build_overlap_error(subnet, *overlaps[0])
-            if address := find_used_address_in_subnet(subnet, self._used_addresses()):
+            if address := find_used_address_in_subnet(subnet, self._list_addresses_in_use()):
                 raise LocalError(
                     f"{subnet} contains {address.ip}, which a container or a host uses in {address.network}; choose "
                     "an unused subnet, or omit --subnet"
                 )
 
-    def check_not_owned_by_other(self, subnets: Sequence[IPNetwork], name: str) -> None:
+    def check_not_owned_by_other_network(self, subnets: Sequence[IPNetwork], name: str) -> None:
         """Raise `LocalError` if a subnet belongs to another network, and on no host to the network `name`."""
         for subnet in subnets:
             owners = {
@@ -118,7 +118,7 @@ class SubnetAllocator:
         """Return the conflicts of this host's subnets that no check at creation could prevent, as in a partition."""
         entries = (*self._registry.local_docker_networks.values(), *self._registry.local_podman_networks.values())
         local = [(entry.name, subnet) for entry in entries if entry.name for subnet in entry.subnets]
-        used = self._used_addresses() if local else ()
+        used = self._list_addresses_in_use() if local else ()
         findings = []
         for name, subnet in local:
             others = [owner for owner, _ in self._registry.find_overlapping_networks(subnet) if owner not in (name, "")]
@@ -128,7 +128,7 @@ class SubnetAllocator:
                 findings.append(codes.NETWORK_COVERS_ADDRESS.finding(network=name, subnet=subnet, address=address))
         return findings
 
-    def filter_dedicated_subnets(self, subnets: Sequence[IPNetwork]) -> tuple[IPNetwork, ...]:
+    def exclude_shared_subnets(self, subnets: Sequence[IPNetwork]) -> tuple[IPNetwork, ...]:
         """Return the `subnets` that belong to a single network: those not containing weave's default subnet."""
         return tuple(
             subnet for subnet in subnets if not any(is_subnet_of(default, subnet) for default in self.default_subnets)
@@ -156,13 +156,13 @@ class SubnetAllocator:
     def reserve_subnets(self, spec: NetworkSpec, subnets: Sequence[IPNetwork]) -> Iterator[None]:
         """Keep other networks of this host from getting these subnets, until the registry has them."""
         name = self._registry.cluster_wide_network_name(spec.name, spec.options)
-        self._reserved_subnets[name] = self.filter_dedicated_subnets(subnets)
+        self._reserved_subnets[name] = self.exclude_shared_subnets(subnets)
         try:
             yield
         finally:
             self._reserved_subnets.pop(name, None)  # Docker may have two networks of one name
 
-    def find_reservation_owner(self, subnets: Sequence[IPNetwork]) -> str:
+    def find_reserving_network(self, subnets: Sequence[IPNetwork]) -> str:
         """Return the gossiped name of the network for which these subnets are reserved; empty if there is none."""
         return next((name for name, reserved in self._reserved_subnets.items() if set(reserved) == set(subnets)), "")
 
@@ -195,7 +195,7 @@ class SubnetAllocator:
             *(subnet for subnets in self._reserved_subnets.values() for subnet in subnets),
             *(subnet for subnet in self.default_subnets if subnet != range_),
         }
-        subnet = known[0] if known else choose_subnet(name, range_, taken, self._used_addresses(), is_usable)
+        subnet = known[0] if known else choose_subnet(name, range_, taken, self._list_addresses_in_use(), is_usable)
         if subnet is None:
             raise LocalError(
                 f"the range {range_} has no free subnet for the network {name}; specify a subnet with "

@@ -48,7 +48,7 @@ class ClusterService:
 
     namespace: str
     name: str
-    addresses: tuple[IPAddress, ...] = ()
+    cluster_ips: tuple[IPAddress, ...] = ()
     """The service's cluster IPs; empty for a headless service."""
     ports: tuple[NamedPort, ...] = ()
     external_name: str = ""
@@ -63,7 +63,7 @@ class ServiceChanges:
 
     changed: Mapping[str, tuple[ClusterService, bytes]]
     """Services by NAMESPACE/NAME or NAMESPACE/NAME/PART, each with the document to store."""
-    rejected: Mapping[str, str]
+    errors_by_service: Mapping[str, str]
     """The validation error of each rejected service, by service key. The other services are still accepted."""
     deleted: tuple[str, ...]
     begins_resync: bool
@@ -108,7 +108,7 @@ def parse_service(document: object) -> ClusterService:
     service = ClusterService(
         namespace=_parse_label(fields.get("namespace"), what),
         name=_parse_label(fields.get("name"), what),
-        addresses=_parse_addresses(fields.get("addresses"), what),
+        cluster_ips=_parse_addresses(fields.get("addresses"), what),
         ports=_parse_ports(fields.get("ports"), what),
         external_name=_parse_name(f"{external}.", what) if external else "",
         endpoints=tuple(map(partial(_parse_endpoint, subject=what), _expect_list(fields.get("endpoints"), what))),

@@ -65,7 +65,7 @@ class ClusterZone:
         """Return the number of Kubernetes services. A large service that was sent in several parts counts once."""
         return sum(1 for key in self._records_by_service if key.count("/") < 2)
 
-    def put(self, key: str, service: ClusterService | None) -> None:
+    def set_service_records(self, key: str, service: ClusterService | None) -> None:
         """Replace the records of a service; None deletes them."""
         for record in self._records_by_service.pop(key, ()):
             self._remove(record)
@@ -147,13 +147,13 @@ def _records_of(service: ClusterService, apex: Labels, *, is_clusterset: bool) -
     if service.external_name:
         yield owner, rtypes.CNAME, labels_to_wire(labels_of(service.external_name))
         return
-    for address in service.addresses:
+    for address in service.cluster_ips:
         yield owner, _TYPE_OF[address.version], address.packed
         yield reverse_name_of(address), rtypes.PTR, labels_to_wire(owner)
-    for port in service.ports if service.addresses else ():
+    for port in service.ports if service.cluster_ips else ():
         yield from _srv_records(port, owner, owner, is_clusterset=is_clusterset)
     for endpoint in service.endpoints:
-        yield from _endpoint_records(endpoint, owner, is_headless=not service.addresses, is_clusterset=is_clusterset)
+        yield from _endpoint_records(endpoint, owner, is_headless=not service.cluster_ips, is_clusterset=is_clusterset)
 
 
 def _endpoint_records(

@@ -32,26 +32,26 @@ class BackendPoolSnapshot:
     """The addresses of all containers, whether they are backends or not."""
     backends_removed_from_pool: Collection[IPAddress] = ()
     """The backends that have just left a pool."""
-    deleted_container_backends: Collection[IPAddress] = ()
+    deleted_container_ips: Collection[IPAddress] = ()
     """The former backends whose containers have just been removed."""
     are_all_backends_known: bool = True
     """False after a restart, while the backends of some hosts may be unknown."""
     removed_vips: Collection[IPAddress] = ()
     """The addresses of frontends that have just been removed."""
 
-    def must_change_backend(self, entry: NatEntry) -> bool:
+    def needs_rebalancing(self, entry: NatEntry) -> bool:
         """Return whether to delete a conntrack entry, so that its flow is rebalanced to another backend."""
         pool, target = self._find_pool_and_backend(entry)
         if pool is None or entry.is_tcp_with_reply:
             return False
         if not entry.has_seen_reply:
-            return target not in pool.backends
+            return target not in pool.active_backends
         is_known = (
             self.are_all_backends_known
             or target in pool.draining_backends
             or entry.server_address in self.backends_removed_from_pool
         )
-        return is_known and target not in pool.backends and target not in pool.standby_backends
+        return is_known and target not in pool.active_backends and target not in pool.standby_backends
 
     def needs_tcp_reset(self, entry: NatEntry) -> bool:
         """Return whether this is an established TCP connection to a container that no longer exists."""
@@ -60,7 +60,7 @@ class BackendPoolSnapshot:
             pool is not None
             and entry.is_tcp_with_reply
             and entry.server_address not in self.container_ips
-            and (self.are_all_backends_known or entry.server_address in self.deleted_container_backends)
+            and (self.are_all_backends_known or entry.server_address in self.deleted_container_ips)
             and target not in pool.all_backends
         )
 
@@ -132,10 +132,11 @@ class BackendTracker:
             if former := (former | old.all_backends) - new.all_backends:
                 self._former_backends[frontend] = former
             self.needs_conntrack_scan |= not (
-                {*old.backends} <= {*new.backends} and old.standby_backends <= new.standby_backends | {*new.backends}
+                {*old.active_backends} <= {*new.active_backends}
+                and old.standby_backends <= new.standby_backends | {*new.active_backends}
             )
 
-    def forget_deleted_containers(self, containers: Collection[IPAddress]) -> None:
+    def prune_backends_without_container(self, containers: Collection[IPAddress]) -> None:
         """Forget the former backends whose containers no longer exist."""
         for frontend, targets in list(self._former_backends.items()):
             if gone := {target for target in targets if target.address not in containers}:
@@ -144,7 +145,7 @@ class BackendTracker:
                 self._former_backends[frontend] = targets - gone
         self._former_backends = {frontend: targets for frontend, targets in self._former_backends.items() if targets}
 
-    def forget_idle_backends(self, idle: Collection[IPAddress]) -> None:
+    def forget_drained_backends(self, idle: Collection[IPAddress]) -> None:
         """Forget the former backends at these addresses, because they have no open connections."""
         remaining = {
             frontend: frozenset(target for target in targets if target.address not in idle)

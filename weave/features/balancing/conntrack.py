@@ -24,7 +24,7 @@ def end_stale_connections(netlink: Netlink, snapshot: BackendPoolSnapshot) -> No
     entries = [
         entry
         for entry in read_entries(netlink, has_dnat=True)
-        if snapshot.needs_tcp_reset(entry) or snapshot.must_change_backend(entry)
+        if snapshot.needs_tcp_reset(entry) or snapshot.needs_rebalancing(entry)
     ]
     if reset := [entry for entry in entries if snapshot.needs_tcp_reset(entry)]:
         with Netlink(NETLINK_SOCK_DIAG) as sockets:

@@ -12,9 +12,9 @@ from struct import Struct
 from weave.addresses import IPAddress, ip_address
 from weave.features.balancing.pools import PROTOCOL_NUMBERS, PROTOCOLS, Frontend
 from weave.features.balancing.ruleset import RANGE_PREFIX, Assignments, needs_dedicated_rules, port_range_map_name
-from weave.features.balancing.slots import SlotAssignment
+from weave.features.balancing.slots import HashSlotAssignment
 from weave.netlink.codec import Message
-from weave.netlink.nftables import NFPROTO_INET, Element, add_elements, delete_elements, wrap_in_batch
+from weave.netlink.nftables import NFPROTO_INET, NftSetElement, add_elements, delete_elements, wrap_in_batch
 from weave.nft.hooks import TableName
 from weave.nft.table import IP
 
@@ -23,10 +23,10 @@ MAX_TRANSACTION_BYTES = 100_000
 """With one more step, a transaction still fits into the socket buffer."""
 CACHED_UPDATES = 2048
 """All containers of a subnet get the same updates, so each update is encoded once."""
-EMPTY = SlotAssignment()
+EMPTY = HashSlotAssignment()
 _PROTOCOL_AND_PORT = Struct(">B3xH2x")
 
-Changes = Mapping[Frontend, SlotAssignment | None]
+Changes = Mapping[Frontend, HashSlotAssignment | None]
 """The new assignment of each frontend; None removes the frontend."""
 Step = Sequence[Message]
 """Messages that must be in the same transaction."""
@@ -49,7 +49,7 @@ class FrontendTable:
     def needs_rule_reload(self, changes: Changes) -> bool:
         """Return whether the changes alter the table's rules, so that `nft` has to reload the whole table."""
 
-        def rules(frontend: Frontend, assignment: SlotAssignment | None) -> object:
+        def rules(frontend: Frontend, assignment: HashSlotAssignment | None) -> object:
             return (
                 (assignment.source_ranges,)
                 if assignment is not None and needs_dedicated_rules(frontend, assignment)
@@ -86,7 +86,7 @@ class FrontendTable:
 
     def _build_netlink_steps(
         self,
-        updates: Iterable[tuple[Frontend, SlotAssignment, SlotAssignment]],
+        updates: Iterable[tuple[Frontend, HashSlotAssignment, HashSlotAssignment]],
         added: Iterable[IPAddress],
         removed: Iterable[IPAddress],
     ) -> Iterator[Step]:
@@ -95,7 +95,7 @@ class FrontendTable:
         for change, vips in ((add_elements, added), (delete_elements, removed)):
             keys = sorted((f"vips{vip.version}", vip.packed) for vip in vips)
             yield from (
-                [message] for message in change([Element(NFPROTO_INET, self._table_name, *key) for key in keys])
+                [message] for message in change([NftSetElement(NFPROTO_INET, self._table_name, *key) for key in keys])
             )
 
 
@@ -114,7 +114,9 @@ def _batch_into_transactions(steps: Iterable[Step]) -> Iterator[list[Message]]:
 
 
 @lru_cache(maxsize=CACHED_UPDATES)
-def _build_update_steps(table: str, frontend: Frontend, old: SlotAssignment, new: SlotAssignment) -> Sequence[Step]:
+def _build_update_steps(
+    table: str, frontend: Frontend, old: HashSlotAssignment, new: HashSlotAssignment
+) -> Sequence[Step]:
     """Return the netlink steps that change a frontend's map elements from the backends in `old` to those in `new`.
 
     New elements are added before old elements are removed, so that the frontend has a backend after every step.
@@ -125,23 +127,26 @@ def _build_update_steps(table: str, frontend: Frontend, old: SlotAssignment, new
     chunks = (keys[start : start + ELEMENTS_PER_STEP] for start in range(0, len(keys), ELEMENTS_PER_STEP))
     return [
         [
-            *delete_elements([Element(NFPROTO_INET, table, *key) for key in chunk if key in before]),
-            *add_elements([Element(NFPROTO_INET, table, *key, value=after[key]) for key in chunk if key in after]),
+            *delete_elements([NftSetElement(NFPROTO_INET, table, *key) for key in chunk if key in before]),
+            *add_elements(
+                [NftSetElement(NFPROTO_INET, table, *key, value=after[key]) for key in chunk if key in after]
+            ),
         ]
         for chunk in chunks
     ]
 
 
-def _build_map_elements(frontend: Frontend, assignment: SlotAssignment) -> dict[tuple[str, bytes], bytes]:
+def _build_map_elements(frontend: Frontend, assignment: HashSlotAssignment) -> dict[tuple[str, bytes], bytes]:
     """Return a frontend's nftables map elements as {(map name, key): value}. Key fields are padded to four bytes."""
     slots = {
-        number.to_bytes(4, sys.byteorder): slot for number, slot in enumerate(assignment.slots, assignment.first_slot)
+        number.to_bytes(4, sys.byteorder): slot
+        for number, slot in enumerate(assignment.backend_by_slot, assignment.first_slot_number)
     }
     if frontend.last_port:
         name = port_range_map_name(frontend)
         return {(name, number): slot[:-2] for number, slot in slots.items()}
     version = frontend.address.version
-    ports = {slot[-2:] for slot in assignment.slots}
+    ports = {slot[-2:] for slot in assignment.backend_by_slot}
     key = frontend.address.packed + _PROTOCOL_AND_PORT.pack(PROTOCOL_NUMBERS[frontend.protocol], frontend.port)
     elements = (
         {(f"ports{version}", key): ports.pop()}
@@ -157,20 +162,20 @@ def decode_frontends(sets: Collection[str], read: ReadSet) -> Assignments | None
     Source restrictions are not decoded. An address without backends is returned as a frontend with port 0.
     """
     try:
-        by_frontend = _decode_slots(sets, read)
+        by_frontend = _read_backend_hash_tables(sets, read)
     except (KeyError, ValueError):
         return None
     if any(slots and max(slots) - min(slots) >= len(slots) for slots in by_frontend.values()):
         return None
     frontends = {
-        frontend: SlotAssignment(tuple(slots[number] for number in sorted(slots)), min(slots, default=0))
+        frontend: HashSlotAssignment(tuple(slots[number] for number in sorted(slots)), min(slots, default=0))
         for frontend, slots in by_frontend.items()
     }
     vips = {ip_address(key) for version in IP for key, _ in read(f"vips{version}")}
     return frontends | {Frontend(vip, "tcp", 0): EMPTY for vip in vips - {frontend.address for frontend in frontends}}
 
 
-def _decode_slots(sets: Collection[str], read: ReadSet) -> dict[Frontend, dict[int, bytes]]:
+def _read_backend_hash_tables(sets: Collection[str], read: ReadSet) -> dict[Frontend, dict[int, bytes]]:
     by_key: dict[bytes, dict[int, bytes]] = {}
     for version in IP:
         ports = dict([*read(f"ports{version}"), *read(f"slot_ports{version}")])

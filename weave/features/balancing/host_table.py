@@ -11,9 +11,9 @@ from weave.features.balancing.conntrack import missing_dnat_filter
 from weave.features.balancing.frontend_table import Changes, FrontendTable, decode_frontends
 from weave.features.balancing.pools import Frontend
 from weave.features.balancing.ruleset import Assignments, build_table
-from weave.features.balancing.slots import SlotAssignment
+from weave.features.balancing.slots import HashSlotAssignment
 from weave.logs import fields
-from weave.netlink.nftables import NFPROTO_INET, Element, element_transaction
+from weave.netlink.nftables import NFPROTO_INET, NftSetElement, element_transaction
 from weave.nft.conntrack import ConntrackCleaner, StaleEntryFilter
 from weave.nft.hooks import TableName
 from weave.nft.kernel import Nftables
@@ -33,17 +33,17 @@ class LoadBalancerTable:
     def __init__(self, label: str, name: TableName, *, impact: str) -> None:
         self._name = name
         self._frontend_table = FrontendTable(name)
-        self._pending_changes: dict[Frontend, SlotAssignment | None] = {}
+        self._pending_changes: dict[Frontend, HashSlotAssignment | None] = {}
         """The changes that wait for `nft` to load the table."""
         self._has_adopted_kernel_table = False
-        self._has_received_update = False
+        self._has_desired_frontends = False
         self._is_table_deletion_pending = False
         """Whether the last frontend has been removed, but `nft` has not deleted the table yet."""
         self._conntrack_cleaner = ConntrackCleaner(label, self._build_conntrack_filter)
         self._managed_table = ManagedTable(
             label, (name,), self._desired_tables, impact=impact, conntrack=self._conntrack_cleaner
         )
-        self._managed_table.on_applied.subscribe(self._on_applied)
+        self._managed_table.on_applied.subscribe(self._on_ruleset_loaded)
         self.reconciler = self._managed_table.reconciler
 
     @property
@@ -52,7 +52,7 @@ class LoadBalancerTable:
         return self._frontend_table.frontends
 
     @property
-    def is_applied(self) -> bool:
+    def is_kernel_in_sync(self) -> bool:
         """Return whether the kernel's table includes all changes that were passed to `update`."""
         if self._pending_changes or self._is_table_deletion_pending:
             return False
@@ -64,25 +64,25 @@ class LoadBalancerTable:
         return frozenset(
             frontend.address
             for frontend, assignment in self.frontends.items()
-            if any(slot[:-2] in packed for slot in {*assignment.slots})
+            if any(slot[:-2] in packed for slot in {*assignment.backend_by_slot})
         )
 
     def exists_in_kernel(self) -> bool:
         """Return whether this load balancer table exists in the kernel."""
         return self._managed_table.nft_client.table_schema(self._name) is not None
 
-    def drop_untracked_during_handover(self, addresses: Iterable[IPAddress]) -> None:
+    def briefly_drop_untracked_tcp(self, addresses: Iterable[IPAddress]) -> None:
         """Briefly drop the TCP segments to these addresses that have no conntrack entry, instead of balancing them."""
         own = {frontend.address for frontend in self.frontends}.intersection(addresses)
         keys = sorted((f"incoming{address.version}", address.packed) for address in own)
         if keys:
             self._managed_table.update_elements(
-                element_transaction([], [Element(NFPROTO_INET, self._name.name, *key) for key in keys])
+                element_transaction([], [NftSetElement(NFPROTO_INET, self._name.name, *key) for key in keys])
             )
 
-    def add_restore_dependency(self, other: ManagedTable) -> None:
+    def restore_after(self, other: ManagedTable) -> None:
         """After `nft flush ruleset`, restore `other` before this table."""
-        self._managed_table.add_restore_dependency(other)
+        self._managed_table.restore_after(other)
 
     def adopt_existing_table(self) -> None:
         """Adopt the nftables table of the previous router process. Call this before `run`."""
@@ -104,16 +104,16 @@ class LoadBalancerTable:
         Changes to map elements are applied synchronously. If the whole table must be loaded, `nft` loads it in the
         background.
         """
-        if not self._has_received_update:
-            self._has_received_update = True
+        if not self._has_desired_frontends:
+            self._has_desired_frontends = True
             changes = self._frontend_table.changes_to_replace_all(changes)
             self._managed_table.trigger()
         self._pending_changes |= changes
         self._write_pending_changes()
 
-    async def wait_until_applied(self) -> None:
+    async def wait_until_kernel_in_sync(self) -> None:
         """Wait until all updates are in effect; raise `EnvironmentFailure` if the table cannot be loaded."""
-        if not self.is_applied:
+        if not self.is_kernel_in_sync:
             await self._managed_table.apply()
 
     def _build_conntrack_filter(self, _removed: frozenset[Frontend]) -> StaleEntryFilter | None:
@@ -131,7 +131,7 @@ class LoadBalancerTable:
             )
         )
 
-    def _on_applied(self) -> None:
+    def _on_ruleset_loaded(self) -> None:
         self._is_table_deletion_pending = False
         self._write_pending_changes()
 
@@ -149,7 +149,7 @@ class LoadBalancerTable:
             self._managed_table.update_elements(messages)
 
     def _desired_tables(self) -> list[Table] | None:
-        if not self._has_received_update and not self._has_adopted_kernel_table:
+        if not self._has_desired_frontends and not self._has_adopted_kernel_table:
             return None
         if self._needs_full_reload():
             had_frontends = bool(self.frontends)

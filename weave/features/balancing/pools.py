@@ -41,7 +41,7 @@ class BackendAddress(NamedTuple):
 class Pool:
     """The backends of one frontend."""
 
-    backends: tuple[BackendAddress, ...]
+    active_backends: tuple[BackendAddress, ...]
     """The backends that get new connections. If there are none, connections are rejected."""
     is_sticky: bool = False
     """Each client stays on the same backend while that backend is ready."""
@@ -57,7 +57,7 @@ class Pool:
     @property
     def all_backends(self) -> frozenset[BackendAddress]:
         """Return all backends that may still have open connections."""
-        return self.standby_backends.union(self.backends, self.draining_backends)
+        return self.standby_backends.union(self.active_backends, self.draining_backends)
 
 
 Pools = Mapping[Frontend, Pool]

@@ -28,7 +28,7 @@ from collections.abc import Iterator, Mapping
 
 from weave.addresses import ip_address
 from weave.features.balancing.pools import Frontend
-from weave.features.balancing.slots import ONLY, PINNED, SIZES, SPREAD, STICKY, SlotAssignment
+from weave.features.balancing.slots import ONLY, PINNED, SIZES, SPREAD, STICKY, HashSlotAssignment
 from weave.nft.hooks import HANDOVER_ZONE, INBOUND, LAN_PROBE, MAY_RETRY, SERVICES, VIP_DNAT, TableName
 from weave.nft.table import IP, Chain, NftSet, SetUpdateMethod, Table, anonymous_set, base_chain
 
@@ -45,10 +45,10 @@ INCOMING_TIMEOUT = "3s"
 """How long a host waits for the last conntrack entries of a VIP that moves to it. It drops their packets until then."""
 RANGE_PREFIX = "range_"
 
-Assignments = Mapping[Frontend, SlotAssignment]
+Assignments = Mapping[Frontend, HashSlotAssignment]
 
 
-def needs_dedicated_rules(frontend: Frontend, assignment: SlotAssignment) -> bool:
+def needs_dedicated_rules(frontend: Frontend, assignment: HashSlotAssignment) -> bool:
     """Return whether a frontend needs dedicated nftables rules, rather than only map elements."""
     return bool(frontend.last_port) or assignment.source_ranges is not None
 
@@ -86,7 +86,7 @@ def build_table(
         NftSet(set_name, f"type {kind};", frozenset(elements.get(set_name, ())), SetUpdateMethod.NETLINK)
         for set_name, kind in _nft_set_types(special)
     ]
-    sets += _backend_retry_sets()
+    sets += _refused_connection_sets()
     waiting = []
     if name != SERVICES:
         waiting = _expand_for_ip_versions("{ip} daddr @incoming{v} tcp flags & syn == 0 drop")
@@ -105,14 +105,19 @@ def build_table(
         *_RETRY_CHAINS,
         Chain(
             "balance",
-            [_SKIP_PROBE, *waiting, *_source_range_rules(special), *_slot_selection_rules(is_local=name == SERVICES)],
+            [
+                _SKIP_PROBE,
+                *waiting,
+                *_source_range_rules(special),
+                *_backend_selection_rules(is_local=name == SERVICES),
+            ],
         ),
         Chain("no_backend", [_SKIP_PROBE, *_NO_BACKEND[name]]),
     ]
     return Table(name, sets, [*chains, *(base_chain(name, *chain) for chain in base_chains.items())])
 
 
-def _backend_retry_sets() -> Iterator[NftSet]:
+def _refused_connection_sets() -> Iterator[NftSet]:
     """Yield the dynamic sets that track the connections which a backend has refused."""
     for version in IP:
         client = f"ipv{version}_addr . inet_service"
@@ -237,17 +242,17 @@ def _source_range_rules(special: Assignments) -> Iterator[str]:
             yield f"{_frontend_match(frontend)}{source} drop"
 
 
-def _slot_selection_rules(*, is_local: bool) -> Iterator[str]:
+def _backend_selection_rules(*, is_local: bool) -> Iterator[str]:
     """Yield the nftables rules that select a slot in a frontend's hash table of backends.
 
     For a forwarded connection, the rules hash the packet's source, so that all hosts select the same backend.
     """
-    yield f"meta priority set {_format_slot_as_classid(ONLY)} jump translate"
+    yield f"meta priority set {_format_hash_slot_as_classid(ONLY)} jump translate"
     yield f"ct mark set ct mark | {MAY_RETRY}"
     if is_local:
-        yield f"meta priority set {_format_slot_as_classid(PINNED)} jump translate"
+        yield f"meta priority set {_format_hash_slot_as_classid(PINNED)} jump translate"
     else:
-        yield from _jhash_slot_rules("{ip} saddr", STICKY)
+        yield from _jhash_backend_selection_rules("{ip} saddr", STICKY)
     yield from _expand_for_ip_versions("{ip} saddr . tcp sport @retrying{v} goto balance_again")
     if is_local:
         yield from (
@@ -255,10 +260,10 @@ def _slot_selection_rules(*, is_local: bool) -> Iterator[str]:
             for size, first in SPREAD.items()
         )
     else:
-        yield from _jhash_slot_rules("{ip} saddr . th sport", SPREAD)
+        yield from _jhash_backend_selection_rules("{ip} saddr . th sport", SPREAD)
 
 
-def _jhash_slot_rules(fields: str, first_slots: Mapping[int, int]) -> list[str]:
+def _jhash_backend_selection_rules(fields: str, first_slots: Mapping[int, int]) -> list[str]:
     return _expand_for_ip_versions(
         *(
             f"meta priority set jhash {fields} mod {size} seed {SEED} offset {first} jump translate"
@@ -281,23 +286,26 @@ def _dnat_rules(special: Assignments) -> Iterator[str]:
     )
 
 
-def _format_set_elements(frontend: Frontend, assignment: SlotAssignment) -> Iterator[tuple[str, str]]:
+def _format_set_elements(frontend: Frontend, assignment: HashSlotAssignment) -> Iterator[tuple[str, str]]:
     version = frontend.address.version
     key = f"{frontend.address} . {frontend.protocol} . {frontend.port}"
-    addresses = {slot: str(ip_address(slot[:-2])) for slot in {*assignment.slots}}
+    addresses = {slot: str(ip_address(slot[:-2])) for slot in {*assignment.backend_by_slot}}
     ports = {int.from_bytes(slot[-2:]) for slot in addresses}
     yield f"vips{version}", str(frontend.address)
     if len(ports) == 1 and not frontend.last_port:
         yield f"ports{version}", f"{key} : {min(ports)}"
-    for number, slot in enumerate(assignment.slots, assignment.first_slot):
+    for number, slot in enumerate(assignment.backend_by_slot, assignment.first_slot_number):
         if frontend.last_port:
-            yield port_range_map_name(frontend), f"{_format_slot_as_classid(number)} : {addresses[slot]}"
+            yield port_range_map_name(frontend), f"{_format_hash_slot_as_classid(number)} : {addresses[slot]}"
             continue
-        yield f"slots{version}", f"{key} . {_format_slot_as_classid(number)} : {addresses[slot]}"
+        yield f"slots{version}", f"{key} . {_format_hash_slot_as_classid(number)} : {addresses[slot]}"
         if len(ports) > 1:
-            yield f"slot_ports{version}", f"{key} . {_format_slot_as_classid(number)} : {int.from_bytes(slot[-2:])}"
+            yield (
+                f"slot_ports{version}",
+                f"{key} . {_format_hash_slot_as_classid(number)} : {int.from_bytes(slot[-2:])}",
+            )
 
 
-def _format_slot_as_classid(number: int) -> str:
+def _format_hash_slot_as_classid(number: int) -> str:
     """Format a backend slot number as a `meta priority` value, in nft's tc class id syntax."""
     return f'"0:{number:x}"'

@@ -35,52 +35,56 @@ Slots = tuple[bytes, ...]
 """The `Target.packed` of each slot."""
 
 
-class SlotAssignment(NamedTuple):
+class HashSlotAssignment(NamedTuple):
     """The backends of one frontend, by hash table slot."""
 
-    slots: Slots = ()
-    first_slot: int = 0
+    backend_by_slot: Slots = ()
+    first_slot_number: int = 0
     """The number of the first slot. It determines how the kernel picks a slot."""
     source_ranges: tuple[IPNetwork, ...] | None = None
 
 
-def assign_slots(pool: Pool, client: IPAddress | None = None) -> SlotAssignment:
+def assign_hash_slots(pool: Pool, client: IPAddress | None = None) -> HashSlotAssignment:
     """Assign a pool's ready backends to hash table slots.
 
     Pass `client` if the nftables table serves only that IP. A pool with session affinity then uses a single backend.
     """
-    return _assign_backends_to_slots({target.packed for target in pool.backends}, pool, client)
+    return _assign_backends_to_hash_slots({target.packed for target in pool.active_backends}, pool, client)
 
 
-def assign_slots_for_changes(changes: PoolChanges) -> dict[Frontend, SlotAssignment | None]:
+def assign_hash_slots_for_changes(changes: PoolChanges) -> dict[Frontend, HashSlotAssignment | None]:
     """Assign the backends of each changed pool to hash table slots, for an nftables table that serves many clients."""
-    return {frontend: None if pool is None else assign_slots(pool) for frontend, pool in changes.items()}
+    return {frontend: None if pool is None else assign_hash_slots(pool) for frontend, pool in changes.items()}
 
 
-def keep_backends_pending_gossip(
-    pool: Pool, client: IPAddress, before: SlotAssignment, reported: Collection[bytes]
-) -> SlotAssignment:
+def assign_pre_restart_backends(
+    pool: Pool, client: IPAddress, before: HashSlotAssignment, reported: Collection[bytes]
+) -> HashSlotAssignment:
     """Assign hash slots to the backends in `before` that no host has gossiped since this router restarted.
 
     This keeps a frontend working while its pool is still empty. `before` is the frontend's previous assignment, and
     `reported` has the backend addresses that have been gossiped so far. The backends in `pool` are ignored.
     """
-    return _assign_backends_to_slots({slot for slot in before.slots if slot[:-2] not in reported}, pool, client)
+    return _assign_backends_to_hash_slots(
+        {slot for slot in before.backend_by_slot if slot[:-2] not in reported}, pool, client
+    )
 
 
-def _assign_backends_to_slots(backends: Collection[bytes], pool: Pool, client: IPAddress | None) -> SlotAssignment:
+def _assign_backends_to_hash_slots(
+    backends: Collection[bytes], pool: Pool, client: IPAddress | None
+) -> HashSlotAssignment:
     if len(backends) <= 1:
-        return SlotAssignment(tuple(backends), ONLY if backends else 0, pool.source_ranges)
+        return HashSlotAssignment(tuple(backends), ONLY if backends else 0, pool.source_ranges)
     if pool.is_sticky and client is not None:
-        return SlotAssignment(
+        return HashSlotAssignment(
             (min(backends, key=lambda backend: _stable_hash(client.packed + backend[:-2])),), PINNED, pool.source_ranges
         )
-    slots = _build_slots(tuple(sorted(backends)), pool.is_sticky)
-    return SlotAssignment(slots, (STICKY if pool.is_sticky else SPREAD)[len(slots)], pool.source_ranges)
+    slots = _build_backend_hash_table(tuple(sorted(backends)), pool.is_sticky)
+    return HashSlotAssignment(slots, (STICKY if pool.is_sticky else SPREAD)[len(slots)], pool.source_ranges)
 
 
 @lru_cache(maxsize=CACHED_POOLS)
-def _build_slots(backends: Slots, is_sticky: bool) -> Slots:
+def _build_backend_hash_table(backends: Slots, is_sticky: bool) -> Slots:
     slots = _assign_by_rendezvous_hash(backends) if is_sticky else _assign_by_maglev(backends)
     while len(slots) < min(GROWTH * len(backends), SIZES[-1]):
         slots = _grow_hash_table(slots, backends)

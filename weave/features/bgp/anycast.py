@@ -66,7 +66,7 @@ class AnycastAddressTracker:
         self._published_addresses = frozenset(addresses)
 
     @asynccontextmanager
-    async def connection_handover(self, added: Set[IPAddress], withdrawn: Set[IPAddress]) -> AsyncIterator[None]:
+    async def hand_over_connections(self, added: Set[IPAddress], withdrawn: Set[IPAddress]) -> AsyncIterator[None]:
         """Hand over the connections to these addresses, while the `with` block changes this host's routes."""
         addresses = (added | withdrawn) & self.addresses_advertised_by_peers()
         if not addresses:

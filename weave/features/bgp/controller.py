@@ -60,7 +60,7 @@ class _Neighbour:
     last_error: str = ""
     wakeup_scope: trio.CancelScope | None = None
     """Cancel this scope to make the session send at once."""
-    has_connected: bool = False
+    was_ever_established: bool = False
 
 
 class BgpSpeaker:
@@ -94,18 +94,21 @@ class BgpSpeaker:
         self._rng = rng
         self._wait_for_route_sources = ready
         self._anycast_tracker = anycast
-        self._is_drained = False
-        self._is_restarting = False
-        self._has_ever_connected = False
+        self._is_host_drained = False
+        self._is_graceful_restart_planned = False
+        self._has_connected_to_any_neighbour = False
         """Whether this process has connected to a neighbour."""
         self._anycast_addresses: frozenset[IPAddress] = frozenset()
         """The service IPs and VIPs among the routes."""
         self._routes_withdrawn_at_stop: frozenset[IPNetwork] | None = None
         """The routes that the orderly stop withdraws; None while the router runs."""
-        self._advertised_prefixes: AdvertisedPrefixes | None = None
-        self._routes: frozenset[IPNetwork] = frozenset()
+        self._prefixes_to_advertise: AdvertisedPrefixes | None = None
+        self._announced_routes: frozenset[IPNetwork] = frozenset()
         self._route_reconciler = Reconciler(
-            "bgp-routes", self._update_routes, impact="BGP routes are not updated", resync_s=POLL_INTERVAL_S
+            "bgp-routes",
+            self._reconcile_advertised_routes,
+            impact="BGP routes are not updated",
+            resync_s=POLL_INTERVAL_S,
         )
 
     @property
@@ -131,21 +134,21 @@ class BgpSpeaker:
             await self._nursery.start(self._route_reconciler.run)
             task_status.started()
             for neighbour in self._neighbours:
-                self._nursery.start_soon(self._maintain_session, neighbour)
+                self._nursery.start_soon(self._run_session_with_reconnect, neighbour)
 
     async def withdraw_all_routes(self) -> None:
         """Withdraw all routes, because this host is leaving the network permanently."""
         self._read_prefixes = lambda: None
         await self._flush_updates()
 
-    def set_drained(self, is_drained: bool) -> None:
+    def set_host_drained(self, is_drained: bool) -> None:
         """Withdraw all routes while this host is drained, or advertise them again. The sessions stay up."""
-        self._is_drained = is_drained
+        self._is_host_drained = is_drained
         self._route_reconciler.trigger()
 
-    def keep_routes_at_shutdown(self) -> None:
+    def prepare_graceful_restart(self) -> None:
         """Leave all routes with the neighbours after the shutdown, because the router restarts."""
-        self._is_restarting = True
+        self._is_graceful_restart_planned = True
 
     async def reconcile_routes_now(self) -> None:
         """Advertise and withdraw routes now, and wait until their connections are handed over."""
@@ -153,15 +156,17 @@ class BgpSpeaker:
 
     async def _withdraw_at_shutdown(self) -> None:
         """On shutdown, withdraw the anycast addresses that another host also advertises."""
-        shared = frozenset() if self._is_restarting else self._anycast_tracker.addresses_advertised_by_peers()
+        shared = (
+            frozenset() if self._is_graceful_restart_planned else self._anycast_tracker.addresses_advertised_by_peers()
+        )
         self._routes_withdrawn_at_stop = frozenset(map(ip_network, shared))
         await self._flush_updates()
 
     async def _flush_updates(self) -> None:
         """Recompute the routes to advertise, and give the BGP sessions time to send any changes."""
-        before = self._routes
+        before = self._announced_routes
         await self.reconcile_routes_now()
-        if self._routes != before and any(neighbour.session for neighbour in self._neighbours):
+        if self._announced_routes != before and any(neighbour.session for neighbour in self._neighbours):
             await trio.sleep(FLUSH_S)
 
     def session_reports(self) -> list[BgpReport]:
@@ -184,15 +189,15 @@ class BgpSpeaker:
 
     def _explain_omitted_routes(self, session: Session | None) -> list[str]:
         """Return messages that explain why some addresses or address families are not advertised in a session."""
-        if self._advertised_prefixes is None:
+        if self._prefixes_to_advertise is None:
             return [NOT_EXPOSED]
-        if self._is_drained:
+        if self._is_host_drained:
             return [DRAINED]
         if session is None:
             return []
-        missing = sorted({route.version for route in self._routes} - session.negotiated_ip_versions)
+        missing = sorted({route.version for route in self._announced_routes} - session.negotiated_ip_versions)
         return [
-            *self._advertised_prefixes.unadvertised_reasons,
+            *self._prefixes_to_advertise.unadvertised_reasons,
             *(
                 f"no IPv{version} routes are announced: the neighbour has not enabled IPv{version}, "
                 f"or this host has no IPv{version} address on the interface to the neighbour"
@@ -200,27 +205,27 @@ class BgpSpeaker:
             ),
         ]
 
-    async def _update_routes(self) -> None:
+    async def _reconcile_advertised_routes(self) -> None:
         """Pass changed routes on to the sessions, and publish the advertised anycast addresses."""
-        self._advertised_prefixes = self._read_prefixes()
+        self._prefixes_to_advertise = self._read_prefixes()
         selected = (
             AdvertisedPrefixes(frozenset())
-            if self._advertised_prefixes is None or self._is_drained
-            else self._advertised_prefixes
+            if self._prefixes_to_advertise is None or self._is_host_drained
+            else self._prefixes_to_advertise
         )
         # No other host may rely on the routes of a host that shuts down.
-        is_stopping = self._routes_withdrawn_at_stop is not None and not self._is_restarting
+        is_stopping = self._routes_withdrawn_at_stop is not None and not self._is_graceful_restart_planned
         families = {
             version
             for neighbour in self._neighbours
             if neighbour.session is not None and not is_stopping
             for version in neighbour.session.negotiated_ip_versions
         }
-        routes = selected.networks.difference(self._routes_withdrawn_at_stop or ())
+        routes = selected.prefixes.difference(self._routes_withdrawn_at_stop or ())
         if (
             selected.draining_addresses
         ):  # open connections need the route; keep it until another host can take the new clients
-            routes |= self._routes.intersection(
+            routes |= self._announced_routes.intersection(
                 map(ip_network, selected.draining_addresses - self._anycast_tracker.addresses_advertised_by_peers())
             )
         anycast = frozenset(
@@ -231,22 +236,22 @@ class BgpSpeaker:
         before = self._anycast_addresses if any(neighbour.session for neighbour in self._neighbours) else anycast
         published = {address for address in selected.anycast_addresses if address.version in families}
         self._anycast_tracker.publish(published & before)  # a new route counts only once it is announced
-        async with self._anycast_tracker.connection_handover(anycast - before, before - anycast):
+        async with self._anycast_tracker.hand_over_connections(anycast - before, before - anycast):
             self._anycast_addresses = anycast
             self._announce_routes(routes)
             self._anycast_tracker.publish(published)
 
     def _announce_routes(self, routes: frozenset[IPNetwork]) -> None:
-        if routes == self._routes:
+        if routes == self._announced_routes:
             return
-        self._routes = routes
+        self._announced_routes = routes
         for neighbour in self._neighbours:
             if neighbour.session is not None:
                 neighbour.session.announce(routes)
             if neighbour.wakeup_scope is not None:
                 neighbour.wakeup_scope.cancel()
 
-    async def _maintain_session(self, neighbour: _Neighbour) -> None:
+    async def _run_session_with_reconnect(self, neighbour: _Neighbour) -> None:
         """Run sessions with a neighbour, and reconnect after each failure."""
         await self._wait_for_route_sources()
         while True:
@@ -276,14 +281,14 @@ class BgpSpeaker:
         """Run one session until it ends with an error."""
         async with await connect(neighbour.peer_config) as stream:
             await self.reconcile_routes_now()
-            if not self._has_ever_connected:
-                self._has_ever_connected = True
-                await self._nursery.start(self._import_conntrack_for_ecmp)
+            if not self._has_connected_to_any_neighbour:
+                self._has_connected_to_any_neighbour = True
+                await self._nursery.start(self._take_over_anycast_connections)
             session = Session(
                 self._session_config(neighbour.peer_config, local_address(stream)),
-                self._routes,
+                self._announced_routes,
                 trio.current_time(),
-                is_restarting=not neighbour.has_connected,
+                is_restarting=not neighbour.was_ever_established,
             )
             try:
                 await self._exchange_messages(neighbour, session, stream)
@@ -293,9 +298,11 @@ class BgpSpeaker:
                 await stream.send_all(session.take_output())
             raise end
 
-    async def _import_conntrack_for_ecmp(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+    async def _take_over_anycast_connections(
+        self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
+    ) -> None:
         """Take over connections from the other hosts, because the first session adds this host to the ECMP paths."""
-        async with self._anycast_tracker.connection_handover(self._anycast_addresses, frozenset()):
+        async with self._anycast_tracker.hand_over_connections(self._anycast_addresses, frozenset()):
             task_status.started()
 
     async def _exchange_messages(self, neighbour: _Neighbour, session: Session, stream: trio.SocketStream) -> NoReturn:
@@ -321,8 +328,8 @@ class BgpSpeaker:
                 neighbour.session = session
                 neighbour.state_changed_at = now
                 neighbour.last_error = ""
-                neighbour.has_connected = True
-                session.announce(self._routes)
+                neighbour.was_ever_established = True
+                session.announce(self._announced_routes)
                 self._route_reconciler.trigger()
                 log.info(
                     "BGP session established",
@@ -344,14 +351,16 @@ class BgpSpeaker:
         """Restart a BGP session if its next hop address was removed, or if another address family became usable."""
         addresses = self._host_addresses()
         for version, hop in next_hops_by_ip_version(local, addresses).items():
-            if version not in config.next_hop_by_ip_version and any(route.version == version for route in self._routes):
+            if version not in config.next_hop_by_ip_version and any(
+                route.version == version for route in self._announced_routes
+            ):
                 raise EnvironmentFailure(f"this host has a new IPv{version} next hop, {hop}; reconnecting to use it")
         for hop in config.next_hop_by_ip_version.values():
             if hop != local and local in addresses and hop not in addresses:
                 raise EnvironmentFailure(f"the next hop {hop} is no longer an address of this host; reconnecting")
 
     def _warnings(self) -> list[Finding]:
-        if self._neighbours and self._advertised_prefixes is None:
+        if self._neighbours and self._prefixes_to_advertise is None:
             return [codes.BGP_NOT_EXPOSED.finding()]
         due = trio.current_time() - WARNING_DELAY_S
         return [

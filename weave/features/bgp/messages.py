@@ -71,11 +71,11 @@ _DEFAULT_PREFERENCE = 100
 
 
 class BgpError(RemoteError):
-    """The neighbour violated the protocol. `notification` is the NOTIFICATION to send to it."""
+    """The neighbour violated the protocol. `encoded_notification` is the NOTIFICATION to send to it."""
 
     def __init__(self, code: int, subcode: int, reason: str) -> None:
         super().__init__(reason)
-        self.notification = encode_notification(code, subcode)
+        self.encoded_notification = encode_notification(code, subcode)
 
 
 @dataclass(frozen=True, slots=True)

@@ -21,11 +21,11 @@ MAX_ROUTES = 4096
 class AdvertisedPrefixes:
     """The prefixes that a host advertises."""
 
-    networks: frozenset[IPNetwork]
+    prefixes: frozenset[IPNetwork]
     unadvertised_reasons: tuple[str, ...] = ()
     """One sentence for each address that is not advertised, with the reason."""
     anycast_addresses: frozenset[IPAddress] = frozenset()
-    """The service IPs and VIPs among `networks`. Other hosts may advertise the same addresses."""
+    """The service IPs and VIPs among `prefixes`. Other hosts may advertise the same addresses."""
     draining_addresses: frozenset[IPAddress] = frozenset()
     """The service IPs and VIPs that have a draining backend on this host."""
 
@@ -45,7 +45,7 @@ def prefixes_to_advertise(
     containers = list(containers)
     services = frozenset(services)
     chosen = [
-        _select_prefixes(
+        _prefixes_within_route_limit(
             [block for block in blocks if block.version == version],
             [address for address in containers if address.version == version],
         )
@@ -78,7 +78,9 @@ def next_hops_by_ip_version(local: IPAddress, addresses: Mapping[IPAddress, str]
     return hops
 
 
-def _select_prefixes(blocks: Collection[IPNetwork], containers: Collection[IPAddress]) -> tuple[list[IPNetwork], int]:
+def _prefixes_within_route_limit(
+    blocks: Collection[IPNetwork], containers: Collection[IPAddress]
+) -> tuple[list[IPNetwork], int]:
     """Return the prefixes of one address family, and the number of container routes omitted by the route limit."""
     chosen = sorted(blocks, key=lambda block: (block.prefixlen, int(block.network_address)))[:MAX_BLOCKS]
     known = frozenset(chosen)

@@ -161,7 +161,7 @@ class Session:
                 if self._hold_time_s:
                     self._hold_deadline = now + self._hold_time_s
         except BgpError as exc:
-            self._outgoing_messages.append(exc.notification)
+            self._outgoing_messages.append(exc.encoded_notification)
             raise
 
     def _handle_message(self, kind: MessageType, body: bytes, now: float) -> None:

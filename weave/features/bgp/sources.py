@@ -19,14 +19,14 @@ VIP_TIMEOUT_S = 5.0
 class ServiceIpSource(Protocol):
     """The interface through which BGP reads the service IPs to advertise."""
 
-    def advertised_ips(self) -> tuple[Collection[IPAddress], Collection[tuple[str, IPAddress]]]:
+    def partition_ips_for_bgp(self) -> tuple[Collection[IPAddress], Collection[tuple[str, IPAddress]]]:
         """Return two lists: the service IPs with a local backend, and (name, IP) of the services without one."""
 
     def draining_addresses(self) -> frozenset[IPAddress]:
         """Return the service IPs and external IPs of the services that have a draining backend on this host."""
 
     async def wait_until_ready(self) -> None:
-        """Wait until the result of `advertised_ips` is complete after a router start."""
+        """Wait until the result of `partition_ips_for_bgp` is complete after a router start."""
 
 
 class VipSource(Protocol):
@@ -56,7 +56,7 @@ class RouteSources:
         containers = [
             address.ip for endpoint in self.endpoint_publisher.local_endpoints() for address in endpoint.addresses
         ]
-        service_ips, idle = self.service_ip_source.advertised_ips()
+        service_ips, idle = self.service_ip_source.partition_ips_for_bgp()
         routes = prefixes_to_advertise(
             [] if self.ipam is None else self.ipam.owned_blocks(),
             containers,

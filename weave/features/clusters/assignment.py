@@ -46,7 +46,7 @@ class ClusterNameAssignment:
 
 def apply_assignment(settings: Settings, assignment: ClusterNameAssignment) -> Settings:
     """Return the settings with the assigned options; raise `LocalError` if the router would refuse these options."""
-    if settings.is_explicit_cluster:
+    if settings.is_explicit_cluster_name:
         return settings
     network_range = parse_network_range(assignment.network_range) if assignment.name else ()
     cluster = parse_cluster(assignment.name or None, settings.ipalloc_range, network_range)

@@ -8,14 +8,14 @@ from weave.controllers.component import Component
 from weave.errors import EnvironmentFailure
 from weave.features.clusters import known_hosts, local_names
 from weave.features.clusters.controller import LOCAL_CLUSTER_TABLE
-from weave.features.clusters.kernel_routes import ClusterRoutes
+from weave.features.clusters.kernel_routes import InterClusterRouteReconciler
 from weave.mesh.gossip.rows import Tables
 from weave.mesh.inter_cluster import InterClusterStore
 from weave.system.reconciler import Reconciler
 
 
 def build_cluster_cleanup(
-    routes: ClusterRoutes, store: Store, stored: Tables, remove_links: Callable[[], Awaitable[None]]
+    routes: InterClusterRouteReconciler, store: Store, stored: Tables, remove_links: Callable[[], Awaitable[None]]
 ) -> Component:
     """Return the task that removes the links and routes to other clusters, and then the stored inter-cluster state."""
 

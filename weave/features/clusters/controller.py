@@ -25,13 +25,13 @@ from weave.controllers.component import Component
 from weave.controllers.containers.addresses import EXPOSE_OWNER_ID
 from weave.controllers.containers.endpoints import endpoint_to_report
 from weave.controllers.containers.range_watch import is_route_inside_range
-from weave.controllers.disk import BackgroundWriter
+from weave.controllers.disk import BackgroundStoreWriter
 from weave.controllers.links.linked_peers import MultiClusterMeshView
 from weave.controllers.replicated import COMPACT_INTERVAL_S, ReplicatedMap
 from weave.errors import WeaveError
 from weave.features.clusters import known_hosts
-from weave.features.clusters.exchange import ImportTargets, InterClusterExporter, JoinedClusterImporter
-from weave.features.clusters.findings import ClusterHealth, explain_non_default_subnet
+from weave.features.clusters.exchange import GossipImportSinks, InterClusterExporter, JoinedClusterImporter
+from weave.features.clusters.findings import ClusterHealth, explain_isolated_client_subnet
 from weave.features.clusters.gossip import (
     MAX_VERSION,
     REGISTRY,
@@ -40,7 +40,7 @@ from weave.features.clusters.gossip import (
     cluster_id_from_features,
     decode_cluster,
 )
-from weave.features.clusters.kernel_routes import ClusterRoutes
+from weave.features.clusters.kernel_routes import InterClusterRouteReconciler
 from weave.features.clusters.known_hosts import JoinedClusterHost
 from weave.features.clusters.rendezvous import on_demand_link_peers, rendezvous_relays
 from weave.features.clusters.state import ClusterState
@@ -55,9 +55,9 @@ from weave.mesh.inter_cluster import (
     SHARED_CHANNELS,
     InterClusterService,
     InterClusterStore,
-    prefix_inter_cluster_tables,
+    add_inter_cluster_table_prefix,
 )
-from weave.mesh.link import LinkClosed
+from weave.mesh.link import ConnectionClosed
 from weave.mesh.service import INTER_CLUSTER, AuthenticatedPeer, MeshService
 from weave.names import PeerName
 from weave.net import ForeignRoute
@@ -86,10 +86,10 @@ class ClusterDependencies:
     mesh: MeshService
     inter_cluster_mesh: InterClusterService
     store: Store
-    background_writer: BackgroundWriter
+    background_writer: BackgroundStoreWriter
     multi_cluster_view: MultiClusterMeshView
-    import_targets: ImportTargets
-    routes: ClusterRoutes
+    import_sinks: GossipImportSinks
+    routes: InterClusterRouteReconciler
     network_name_of: Callable[[IPAddress], str]
     """Returns the name of an address's Docker network."""
     find_overlapping_routes: Callable[[IPNetwork], Sequence[ForeignRoute]]
@@ -98,9 +98,9 @@ class ClusterDependencies:
     """Returns the peers to which container traffic does not pass."""
     peers_with_live_tunnel: Callable[[], Collection[PeerName]] = tuple
     """Returns the peers that answer the probes of a tunnel. Call `refresh_tunnel_only_peers` after a change."""
-    inter_cluster_subnets: Sequence[IPNetwork] = ()
+    subnets_reaching_other_clusters: Sequence[IPNetwork] = ()
     """The only local subnets that reach other clusters; empty if this host routes between subnets."""
-    pod_labels: Callable[[Labels], PodLabels] = lambda _endpoint_labels: UNKNOWN_LABELS
+    find_pod_labels: Callable[[Labels], PodLabels] = lambda _endpoint_labels: UNKNOWN_LABELS
     """Returns the labels of a local endpoint's pod and namespace."""
 
 
@@ -116,15 +116,15 @@ class ClusterController:
     ) -> None:
         self.state = ClusterState(local, network_ranges)
         self.exporter = InterClusterExporter(
-            host.local_peer, host.mesh, host.inter_cluster_mesh, host.network_name_of, host.pod_labels
+            host.local_peer, host.mesh, host.inter_cluster_mesh, host.network_name_of, host.find_pod_labels
         )
-        self.on_members_changed = Hook[[]]()
+        self.on_cluster_membership_changed = Hook[[]]()
         self.joined_cluster_hosts: dict[PeerName, JoinedClusterHost] = {}
         """The hosts of the joined clusters, including those that the mesh has forgotten."""
         self._dependencies = host
         self._inter_cluster_mesh = host.inter_cluster_mesh
-        self._cluster_peer_addresses = tuple(cluster_peers)
-        self._importer = JoinedClusterImporter(self._inter_cluster_mesh, host.import_targets)
+        self._configured_dial_targets = tuple(cluster_peers)
+        self._importer = JoinedClusterImporter(self._inter_cluster_mesh, host.import_sinks)
         self._cluster_registry = ReplicatedMap(
             self._inter_cluster_mesh,
             host.local_peer,
@@ -133,8 +133,8 @@ class ClusterController:
             self.state.registry,
             lambda _clusters: self._update_membership(),
         )
-        self._stored_local_cluster: Cluster | None = None
-        self._admission_lock = trio.Lock()
+        self._last_run_local_cluster: Cluster | None = None
+        self._cluster_registration_lock = trio.Lock()
         self._dial_targets: frozenset[str] = frozenset()
         self._disconnect_time_by_peer: dict[PeerName, float] = {}
         """The connected peers of clusters that have left, each with the time at which to disconnect."""
@@ -168,7 +168,7 @@ class ClusterController:
         inter = self._inter_cluster_mesh
         features = {CLUSTER: str(self.state.local_cluster)}
         mesh.hello_features_hook.subscribe(lambda: {**features, CLUSTER_ID: self.state.local_cluster_id})
-        mesh.hello_features_hook.subscribe(self._free_range_hello_features)
+        mesh.hello_features_hook.subscribe(self._free_ip_range_offer)
         mesh.on_invitation_redeemed.subscribe(self._register_invited_cluster)
         mesh.on_entry_published.subscribe(self.exporter.schedule_channel_export)
         mesh.on_connections_changed.subscribe(self._reconciler.trigger)
@@ -177,7 +177,7 @@ class ClusterController:
         inter.on_peers_changed.subscribe(self._update_membership)
         inter.on_connections_changed.subscribe(self._cleanup_reconciler.trigger)
         inter.on_commit_to_store.subscribe(
-            lambda changes: self._dependencies.background_writer.enqueue(prefix_inter_cluster_tables(changes))
+            lambda changes: self._dependencies.background_writer.enqueue(add_inter_cluster_table_prefix(changes))
         )
 
     @property
@@ -196,10 +196,10 @@ class ClusterController:
         return Component(
             name="clusters",
             warnings=self._warnings,
-            rejected_message_counts=self._refusal_counts,
-            findings=lambda: self._health_snapshot().findings(),
+            rejected_message_counts=self._rejection_counts_by_reason,
+            check_only_findings=lambda: self._health_snapshot().findings(),
             explain_unreachable=self._explain_unreachable,
-            resolve_name=self._resolve_name,
+            resolve_name=self._resolve_dns_name,
             find_endpoint=self._locate_endpoint,
             on_peers_changed=lambda _reachable: self._reconciler.trigger(),
             tasks=(
@@ -215,8 +215,8 @@ class ClusterController:
         store = self._dependencies.store
         try:
             if (row := (await store.read(LOCAL_CLUSTER_TABLE)).get(LOCAL_CLUSTER_KEY)) is not None:
-                self._stored_local_cluster = decode_cluster(row.decode())
-                self.state.set_stored_local_cluster(self._stored_local_cluster)
+                self._last_run_local_cluster = decode_cluster(row.decode())
+                self.state.set_last_run_local_cluster(self._last_run_local_cluster)
             for key, row in (await store.read(known_hosts.TABLE)).items():
                 self.joined_cluster_hosts[PeerName(key.decode())] = JoinedClusterHost.decode(row)
         except (WireError, UnicodeDecodeError) as exc:
@@ -232,7 +232,7 @@ class ClusterController:
 
     def joined_cluster_endpoints(self) -> list[JoinedClusterEndpointReport]:
         """Return the endpoints of the joined clusters. An endpoint's cluster is the cluster of its host's router."""
-        table = self._dependencies.import_targets.endpoints
+        table = self._dependencies.import_sinks.endpoint_table
         peers = self.state.joined_peers()
         table.set_reachable_peers(self._dependencies.multi_cluster_view.reachable_peers())
         return [
@@ -258,7 +258,7 @@ class ClusterController:
 
     def departed_hosts(self) -> set[PeerName]:
         """Return the known peers of the other clusters that have left."""
-        return self.state.departed_peers()
+        return self.state.peers_of_departed_clusters()
 
     def clusters_by_peer(self) -> dict[PeerName, Cluster]:
         """Map each known peer of the local and joined clusters to its cluster. Omit peers that announce no cluster."""
@@ -273,14 +273,14 @@ class ClusterController:
             },
         }
 
-    def require_local_cluster_joined(self) -> None:
+    def check_local_cluster_not_departed(self) -> None:
         """Raise `Conflict` if the local cluster has left the network."""
         if self.state.has_left(self.state.local_cluster):
             raise Conflict(codes.CLUSTER_LEFT.finding(cluster=self.state.local_cluster.name).text)
 
-    async def leave(self, name: str | None) -> list[str]:
+    async def remove_cluster(self, name: str | None) -> list[str]:
         """Remove a cluster (None: the local one) from the network; return the other clusters that are unreachable."""
-        self.require_local_cluster_joined()
+        self.check_local_cluster_not_departed()
         cluster = self.state.local_cluster if name is None else self.state.find_by_name(name)
         if cluster is None:
             raise NotFound(f"no cluster {name} has joined; `weave cluster ls` lists the clusters")
@@ -288,7 +288,9 @@ class ClusterController:
             raise Conflict(f"the cluster {cluster.name} has not joined any other cluster")
         unreachable = [row["Name"] for row in self.reports() if row["State"] == UNREACHABLE and row["Name"] != name]
         for version in self.state.registered_revisions(cluster):
-            entry = replace(self.state.registry.get(version) or ClusterRegistration(is_joined=True), is_joined=False)
+            entry = replace(
+                self.state.registry.get(version) or ClusterRegistration(is_current_member=True), is_current_member=False
+            )
             await self._cluster_registry.put(
                 version, entry, above_version=1
             )  # every host of a cluster may register it with version 1
@@ -309,9 +311,9 @@ class ClusterController:
 
     # --- handshakes ----------------------------------------------------------------------------------------------
 
-    def _free_range_hello_features(self) -> dict[str, str] | None:
+    def _free_ip_range_offer(self) -> dict[str, str] | None:
         is_inviting = self._dependencies.mesh.invitations.valid_psks(trio.current_time())
-        return {FREE_RANGES: self.state.ipalloc_range_for_new_site()} if is_inviting else None
+        return {FREE_RANGES: self.state.free_ipalloc_range()} if is_inviting else None
 
     def _admit_peer(self, peer: AuthenticatedPeer) -> Refusal | None:
         if peer.is_inter_cluster_dial:
@@ -328,7 +330,9 @@ class ClusterController:
         if INTER_CLUSTER in hello.features:
             return self.state.check_inbound_connection(remote, claimed_id)
         if JOIN_VERSION in hello.features and remote is not None:
-            return self.state.check_invited_cluster(remote.restrict_to_families(self.state.network_ranges), claimed_id)
+            return self.state.check_invited_cluster(
+                remote.restrict_to_families(self.state.multi_cluster_network_ranges), claimed_id
+            )
         return self.state.check_local_mesh_peer(remote, claimed_id)
 
     async def _register_invited_cluster(self, hello: Hello) -> None:
@@ -337,11 +341,11 @@ class ClusterController:
         version = hello.features.get(JOIN_VERSION)
         if remote is None or not isinstance(version, int):
             return  # the invitation admits a host of the local cluster
-        async with self._admission_lock:
+        async with self._cluster_registration_lock:
             refusal = self._check_peer_hello(hello)  # a concurrent request may have taken the range
             if refusal is not None:
-                raise LinkClosed(refusal[1])
-            cluster = remote.restrict_to_families(self.state.network_ranges)
+                raise ConnectionClosed(refusal[1])
+            cluster = remote.restrict_to_families(self.state.multi_cluster_network_ranges)
             # A cluster that is still joined, as to a relay that was rebuilt, has its own entry with its ID.
             keeps_own_entry = CLUSTER_ID in hello.features and self.state.registry.get(cluster) is None
             above_version = 0 if keeps_own_entry else min(version, MAX_VERSION // 2)
@@ -350,7 +354,7 @@ class ClusterController:
                     cluster, self.state.build_join_registration(cluster), above_version=above_version
                 )
             except WeaveError as exc:
-                raise LinkClosed(f"cannot register the cluster {remote.name}: {exc}") from exc
+                raise ConnectionClosed(f"cannot register the cluster {remote.name}: {exc}") from exc
 
     # --- reconciliation ------------------------------------------------------------------------------------------
 
@@ -377,15 +381,15 @@ class ClusterController:
         peers = {peer: cluster for peer, cluster in state.joined_peers().items() if peer not in own}
         self._dependencies.multi_cluster_view.set_joined_cluster_peers(frozenset(peers))
         self._dependencies.multi_cluster_view.set_tunnel_only_peers(self._tunnel_only_peers())
-        self._inter_cluster_mesh.core.set_alive_unreachable_peers(
+        self._inter_cluster_mesh.core.set_peers_exempt_from_expiry(
             self._dependencies.multi_cluster_view.tunnel_only_peers
         )
-        self._importer.set_peers(
+        self._importer.set_joined_cluster_peers(
             peers,
             self._inter_cluster_mesh.core.reachable_peers() | self._dependencies.multi_cluster_view.tunnel_only_peers,
         )
         self._update_known_hosts(peers)
-        self.on_members_changed()
+        self.on_cluster_membership_changed()
         self._reconciler.trigger()
         self._cleanup_reconciler.trigger()
         self._rendezvous_reconciler.trigger()
@@ -430,7 +434,7 @@ class ClusterController:
         on_demand = on_demand_link_peers(self._dependencies.local_peer, linked.joined_cluster_peers, relays)
         if (relays, on_demand) != (linked.rendezvous_relays, linked.on_demand_link_peers):
             linked.set_relays_and_on_demand_peers(relays, on_demand)
-            self._dependencies.import_targets.on_links_changed()
+            self._dependencies.import_sinks.on_links_changed()
 
     async def _reconcile(self) -> None:
         self._update_dial_targets()
@@ -445,12 +449,12 @@ class ClusterController:
     async def _register_local_cluster(self) -> None:
         """Register the local cluster, or the change of its name or ranges."""
         local = self.state.local_cluster
-        if (entry := self.state.pending_local_registration()) is not None:
+        if (entry := self.state.local_registration_to_publish()) is not None:
             await self._cluster_registry.put(local, entry, above_version=entry.generation)
-        if self._stored_local_cluster != local:
+        if self._last_run_local_cluster != local:
             await self._dependencies.store.commit([Put(LOCAL_CLUSTER_TABLE, LOCAL_CLUSTER_KEY, str(local).encode())])
-            self._stored_local_cluster = local
-            self.state.set_stored_local_cluster(local)
+            self._last_run_local_cluster = local
+            self.state.set_last_run_local_cluster(local)
 
     def _update_dial_targets(self) -> None:
         """Set the addresses that the inter-cluster mesh dials.
@@ -463,7 +467,7 @@ class ClusterController:
             for view in self._dependencies.mesh.core.connections()
             if view.outbound and CLUSTER in view.features
         )
-        targets = frozenset((*self._cluster_peer_addresses, *neighbours))
+        targets = frozenset((*self._configured_dial_targets, *neighbours))
         if targets != self._dial_targets:
             self._inter_cluster_mesh.connect(sorted(targets), replace=True)
             self._dial_targets = targets
@@ -519,12 +523,13 @@ class ClusterController:
     def _explain_unreachable(self, client: EndpointReport | None, destination: IPAddress) -> Iterator[Finding]:
         if client is not None:
             owners = (
-                endpoint.peer for endpoint in self._dependencies.import_targets.endpoints.find_by_address(destination)
+                endpoint.peer
+                for endpoint in self._dependencies.import_sinks.endpoint_table.find_by_address(destination)
             )
             yield from list(
                 self._health_snapshot().explain_unreachable_address(destination, next(owners, None))
-            ) or explain_non_default_subnet(
-                client, destination, self.state.joined_clusters, self._dependencies.inter_cluster_subnets
+            ) or explain_isolated_client_subnet(
+                client, destination, self.state.joined_clusters, self._dependencies.subnets_reaching_other_clusters
             )
 
     def _locate_endpoint(self, address: IPAddress) -> EndpointReport | None:
@@ -532,22 +537,22 @@ class ClusterController:
         return next(
             (
                 endpoint_to_report(endpoint, endpoint.peer, nicknames.get(endpoint.peer, ""), is_local=False)
-                for endpoint in self._dependencies.import_targets.endpoints.find_by_address(address)
+                for endpoint in self._dependencies.import_sinks.endpoint_table.find_by_address(address)
                 if endpoint.peer is not None
             ),
             None,
         )
 
-    def _resolve_name(self, fqdn: str) -> Sequence[IPAddress]:
+    def _resolve_dns_name(self, fqdn: str) -> Sequence[IPAddress]:
         """Resolve a name with weave DNS.
 
         If the name has no address, return the addresses that unreachable hosts of other clusters registered for it.
         """
-        record_store = self._dependencies.import_targets.record_store
+        record_store = self._dependencies.import_sinks.record_store
         return (
             ()
             if record_store is None
-            else record_store.addresses(fqdn) or record_store.joined.registered_addresses(fqdn)
+            else record_store.addresses(fqdn) or record_store.joined.resolve_including_unreachable(fqdn)
         )
 
     def _disconnection_warnings(self) -> Iterator[Finding]:
@@ -586,21 +591,21 @@ class ClusterController:
     def _cluster_peer_dial_errors(self) -> Iterator[Finding]:
         for target in self._inter_cluster_mesh.core.dial_targets():
             failure = target.failure
-            is_configured = target.is_user_configured and target.address in self._cluster_peer_addresses
+            is_configured = target.is_user_configured and target.address in self._configured_dial_targets
             if is_configured and failure is not None and failure.code != FailureCode.SELF_CONNECTION:
                 yield codes.CLUSTER_PEER_FAILED.finding(
-                    address=target.address, cause=failure.detailed_cause, remedy=failure.remedy
+                    address=target.address, cause=failure.cause_with_detail, remedy=failure.remedy
                 )
 
-    def _refusal_counts(self) -> Counter[str]:
+    def _rejection_counts_by_reason(self) -> Counter[str]:
         counts = Counter(
             {
                 f"inter-cluster {reason}": count
-                for reason, count in self._inter_cluster_mesh.core.rejection_counts.items()
+                for reason, count in self._inter_cluster_mesh.core.message_rejection_counts.items()
             }
         )
         return (
             counts
-            + self._importer.rejection_counts
+            + self._importer.invalid_entry_counts
             + Counter({"bad cluster": self._cluster_registry.invalid_entry_count})
         )

@@ -64,7 +64,7 @@ class InterClusterExporter:
             desired = {
                 entry.key: entry.value
                 for entry in self._mesh.core.gossip_entries_of(channel, self._local_peer)
-                if channel != names.CHANNEL or self._is_exportable(entry)
+                if channel != names.CHANNEL or self._is_dns_entry_exportable(entry)
             }
             if channel == endpoints.CHANNEL:
                 desired = with_pod_labels(desired, self._find_pod_labels)
@@ -77,7 +77,7 @@ class InterClusterExporter:
                     self._inter_cluster_mesh.publish(channel, key, desired.get(key))
             self._channels_to_export.discard(channel)
 
-    def _is_exportable(self, entry: ChannelChange) -> bool:
+    def _is_dns_entry_exportable(self, entry: ChannelChange) -> bool:
         """Return whether other clusters may receive a DNS entry. Names in isolated Docker networks are not exported."""
         try:
             return self._network_name_of(decode_name_entry(entry.key, entry.value or b"").address) == COMMON
@@ -86,10 +86,10 @@ class InterClusterExporter:
 
 
 @dataclass(frozen=True, slots=True)
-class ImportTargets:
+class GossipImportSinks:
     """The components that receive the endpoints, DNS names and multicast groups of joined clusters."""
 
-    endpoints: EndpointTable
+    endpoint_table: EndpointTable
     record_store: RecordStore | None
     on_multicast_groups_changed: Callable[[Sequence[ChannelChange]], None]
     on_links_changed: Callable[[], None]
@@ -98,10 +98,10 @@ class ImportTargets:
 class JoinedClusterImporter:
     """Imports the DNS names, endpoints and multicast groups of other clusters, for as long as they are joined."""
 
-    def __init__(self, inter_cluster: MeshService, imports: ImportTargets) -> None:
-        self.rejection_counts: Counter[str] = Counter()
+    def __init__(self, inter_cluster: MeshService, imports: GossipImportSinks) -> None:
+        self.invalid_entry_counts: Counter[str] = Counter()
         self._inter_cluster_mesh = inter_cluster
-        self._import_targets = imports
+        self._import_sinks = imports
         self._clusters_by_peer: Mapping[PeerName, Cluster] = {}
         self._pod_labels: dict[tuple[PeerName, str], PodLabels] = {}
 
@@ -109,7 +109,7 @@ class JoinedClusterImporter:
         """Return the pod labels and the Kubernetes namespace labels of an endpoint in a joined cluster."""
         return self._pod_labels.get((peer, mac), UNKNOWN_LABELS)
 
-    def set_peers(self, peers: Mapping[PeerName, Cluster], alive: frozenset[PeerName]) -> None:
+    def set_joined_cluster_peers(self, peers: Mapping[PeerName, Cluster], alive: frozenset[PeerName]) -> None:
         """Set the peers of the joined clusters, and the peers whose names are valid."""
         before = self._clusters_by_peer
         self._clusters_by_peer = peers
@@ -124,25 +124,25 @@ class JoinedClusterImporter:
                     for entry in core.gossip_entries_of(channel, peer)
                 ],
             )
-        if self._import_targets.record_store is not None:
-            self._import_targets.record_store.joined.set_reachable_peers(alive)
-            self._import_targets.record_store.joined_clusters_changed()
-        self._import_targets.on_links_changed()
+        if self._import_sinks.record_store is not None:
+            self._import_sinks.record_store.joined.set_reachable_peers(alive)
+            self._import_sinks.record_store.joined_clusters_changed()
+        self._import_sinks.on_links_changed()
 
     def import_gossip(self, channel: str, changes: Sequence[ChannelChange]) -> None:
         """Import the gossip changes of joined clusters. Changes of the local cluster arrive through its own mesh."""
         self._import_changes(channel, [change for change in changes if change.owner in self._clusters_by_peer])
 
     def _import_changes(self, channel: str, changes: Sequence[ChannelChange]) -> None:
-        record_store = self._import_targets.record_store
+        record_store = self._import_sinks.record_store
         if not changes:
             return
         if channel == multicast.CHANNEL:
-            self._import_targets.on_multicast_groups_changed(changes)
+            self._import_sinks.on_multicast_groups_changed(changes)
         elif channel == endpoints.CHANNEL:
             for change in changes:
                 self._import_endpoint(change)
-            self._import_targets.on_links_changed()
+            self._import_sinks.on_links_changed()
         elif channel == names.CHANNEL and record_store is not None:
             for change in changes:
                 self._import_dns_record(record_store, change)
@@ -156,7 +156,7 @@ class JoinedClusterImporter:
             try:
                 announced = endpoints.decode_endpoint(change.owner, change.key, change.value)
             except WireError:
-                self.rejection_counts["bad endpoint of another cluster"] += 1
+                self.invalid_entry_counts["bad endpoint of another cluster"] += 1
             else:
                 addresses = tuple(
                     address
@@ -166,7 +166,7 @@ class JoinedClusterImporter:
                 endpoint = replace(announced, addresses=addresses) if addresses else None
                 if (labels := decode_pod_labels(change.value)) != UNKNOWN_LABELS:
                     self._pod_labels[change.owner, mac] = labels
-        self._import_targets.endpoints.put(change.owner, mac, endpoint)
+        self._import_sinks.endpoint_table.put(change.owner, mac, endpoint)
 
     def _import_dns_record(self, record_store: RecordStore, change: ChannelChange) -> None:
         record_store.joined.remove(change.owner, change.key)
@@ -175,7 +175,7 @@ class JoinedClusterImporter:
         try:
             entry = decode_name_entry(change.key, change.value)
         except WireError:
-            self.rejection_counts["bad name of another cluster"] += 1
+            self.invalid_entry_counts["bad name of another cluster"] += 1
             return
         if self._is_in_peer_cluster_range(change.owner, entry.address):
             record_store.joined.put(change.owner, change.key, self._clusters_by_peer[change.owner].name, entry)

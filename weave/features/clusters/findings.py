@@ -21,7 +21,7 @@ from weave.names import PeerName
 MAX_HOSTS_SHOWN = 3
 
 
-def explain_non_default_subnet(
+def explain_isolated_client_subnet(
     client: EndpointReport, destination: IPAddress, joined: Iterable[Cluster], default_subnets: Collection[IPNetwork]
 ) -> Iterator[Finding]:
     """Yield a failed step if `destination` is in a joined cluster, and the client is outside the default subnet."""
@@ -84,7 +84,7 @@ class ClusterHealth:
             (None, None),
         )
         if cluster is None or range_ is None:
-            if any(destination in network for network in state.network_ranges):
+            if any(destination in network for network in state.multi_cluster_network_ranges):
                 yield codes.ADDRESS_IN_NO_CLUSTER.finding(destination=destination)
         elif cluster in state.conflicting_clusters:
             yield codes.CLUSTER_IGNORED.finding(cluster=cluster.name, reason=state.conflicting_clusters[cluster][1])

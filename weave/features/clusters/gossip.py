@@ -26,7 +26,7 @@ ID_CHARACTERS = 16
 class ClusterRegistration:
     """The registry's value for one name and set of ranges."""
 
-    is_joined: bool
+    is_current_member: bool
     id: str = ""
     """The ID of the cluster; empty if the ID is that of `derive_cluster_id`, as in the entries of earlier releases."""
     generation: int = 0
@@ -76,8 +76,10 @@ def _parse_cluster(text: str) -> Cluster | None:
 
 def encode_registration(entry: VersionedValue[ClusterRegistration]) -> bytes:
     """Encode whether a cluster has joined or left, for the gossip channel `clusters`."""
-    registration = entry.value or ClusterRegistration(is_joined=False)
-    return pack({"g": registration.generation, "i": registration.id, "j": registration.is_joined, "v": entry.version})
+    registration = entry.value or ClusterRegistration(is_current_member=False)
+    return pack(
+        {"g": registration.generation, "i": registration.id, "j": registration.is_current_member, "v": entry.version}
+    )
 
 
 def decode_registration(_cluster: Cluster, value: bytes) -> VersionedValue[ClusterRegistration]:

@@ -76,7 +76,7 @@ def source_ips_by_range(
     return {range_: sources[range_.version] for range_ in ranges if range_.version in sources}
 
 
-class ClusterRoutes:
+class InterClusterRouteReconciler:
     """Reconciles the routes to other clusters."""
 
     def __init__(

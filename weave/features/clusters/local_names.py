@@ -11,7 +11,7 @@ import trio
 from store import Store
 from store.changes import Delete, Put
 from weave.controllers.component import Component
-from weave.controllers.disk import BackgroundWriter
+from weave.controllers.disk import BackgroundStoreWriter
 from weave.dns import RecordStore
 from weave.system.reconciler import Reconciler
 
@@ -27,7 +27,7 @@ RESYNC_S = 600.0
 class LocalDnsNameHistory:
     """Tracks the current and the recent names of the local cluster. A restart of the router restarts their timers."""
 
-    def __init__(self, record_store: RecordStore, store: Store, persister: BackgroundWriter) -> None:
+    def __init__(self, record_store: RecordStore, store: Store, persister: BackgroundStoreWriter) -> None:
         self._record_store = record_store
         self._store = store
         self._background_writer = persister

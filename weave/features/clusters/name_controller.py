@@ -83,7 +83,7 @@ class ClusterNameController:
         self._cluster_state = clusters
         self._stored_assignment = ClusterNameAssignment()
         self._requested_assignment = ClusterNameAssignment()
-        self._restart_at = 0.0
+        self._router_restart_at = 0.0
         self._reconciler = Reconciler(
             "cluster name",
             self._reconcile,
@@ -103,7 +103,7 @@ class ClusterNameController:
 
     async def assign_name(self, name: str, network_range: str | None) -> list[str]:
         """Name the cluster on all hosts; return the nicknames of the known hosts that have not stored the name."""
-        if self._settings.is_explicit_cluster or self._settings.expect_agent:
+        if self._settings.is_explicit_cluster_name or self._settings.expect_agent:
             raise Conflict("the options of this router set its cluster name; change --cluster-name on each host")
         network_range = network_range or self._stored_assignment.network_range or DEFAULT_NETWORK_RANGE
         networks = parse_network_range(network_range)
@@ -135,7 +135,7 @@ class ClusterNameController:
         return apply_assignment(self._settings, self._stored_assignment) != self._settings
 
     async def _distribute_assignment(self, assignment: ClusterNameAssignment) -> list[str]:
-        self._check_clusters_stay_joined(assignment)
+        self._check_no_cluster_disconnects(assignment)
         self._requested_assignment = assignment
         try:
             await self._reconciler.reconcile_now()
@@ -144,7 +144,7 @@ class ClusterNameController:
         with trio.move_on_after(CONFIRM_S):
             while any(peer.reachable for peer in self._peers_without_assignment(assignment)):  # noqa: ASYNC110 - bounded poll
                 await trio.sleep(POLL_S)
-        self._restart_at = trio.current_time() + REPLY_S
+        self._router_restart_at = trio.current_time() + REPLY_S
         self._reconciler.trigger()
         return sorted(peer.nickname for peer in self._peers_without_assignment(assignment))
 
@@ -159,7 +159,7 @@ class ClusterNameController:
         if settings.network_range != self._settings.network_range:
             refuse_host_ip_in_network_range(settings.network_range, self._host_addresses())
 
-    def _check_clusters_stay_joined(self, assignment: ClusterNameAssignment) -> None:
+    def _check_no_cluster_disconnects(self, assignment: ClusterNameAssignment) -> None:
         """Raise `Conflict` if the assignment would disconnect a joined cluster.
 
         Only the router that receives the request checks this. A host that was offline may have an outdated registry.
@@ -168,7 +168,7 @@ class ClusterNameController:
             return
         settings = apply_assignment(self._settings, assignment)
         changed = settings.cluster if assignment.name else None  # also if this router has its own --cluster-name
-        if (reason := self._cluster_state.reason_to_refuse_options(changed, settings.network_range)) is not None:
+        if (reason := self._cluster_state.reason_to_refuse_config_change(changed, settings.network_range)) is not None:
             raise Conflict(reason)
 
     async def _load_stored_assignment(self) -> None:
@@ -182,15 +182,15 @@ class ClusterNameController:
             await self._store.commit([Put(TABLE, KEY, newest.encode())])
             self._stored_assignment = newest
             self._mesh.set_feature(FEATURE, newest.encode())
-            self._restart_at = trio.current_time() + self._restart_delay_s()
+            self._router_restart_at = trio.current_time() + self._rolling_restart_delay_s()
         if not self.is_restart_pending():
             return
-        if trio.current_time() < self._restart_at:
-            self._reconciler.trigger_at(self._restart_at)
+        if trio.current_time() < self._router_restart_at:
+            self._reconciler.trigger_at(self._router_restart_at)
         else:
             self.on_restart_due()
 
-    def _restart_delay_s(self) -> float:
+    def _rolling_restart_delay_s(self) -> float:
         """Return this router's slot in the rolling restart, which begins after the request has been answered."""
         peers = sorted((peer for peer in self._mesh.core.peers() if peer.reachable), key=lambda peer: peer.name)
         rank = next(index for index, peer in enumerate(peers, 1) if peer.is_self)

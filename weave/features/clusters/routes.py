@@ -29,13 +29,13 @@ async def _list_clusters(controller: "ClusterController | None", _call: ApiCall)
 
 
 async def _invite_cluster(controller: "ClusterController | None", call: ApiCall) -> ApiReply:
-    _require_controller(controller).require_local_cluster_joined()
-    invitation = call.control.invite()
+    _require_controller(controller).check_local_cluster_not_departed()
+    invitation = call.control.create_invitation()
     return ApiReply(invitation.token, asdict(invitation))
 
 
 async def _remove_cluster(controller: "ClusterController | None", call: ApiCall) -> ApiReply:
-    unreachable = await _require_controller(controller).leave(call.text_argument("name"))
+    unreachable = await _require_controller(controller).remove_cluster(call.text_argument("name"))
     return ApiReply("\n".join(unreachable), {"unreachable": unreachable})
 
 

@@ -34,7 +34,7 @@ class ClusterState:
         registry: LwwMap[Cluster, ClusterRegistration] | None = None,
     ) -> None:
         self.local_cluster = local
-        self.network_ranges = tuple(network_ranges)
+        self.multi_cluster_network_ranges = tuple(network_ranges)
         self.registry = LwwMap[Cluster, ClusterRegistration]() if registry is None else registry
         self.joined_clusters: tuple[Cluster, ...] = ()
         """The other clusters whose containers this host routes to, reachable or not."""
@@ -43,25 +43,26 @@ class ClusterState:
         self.clusters_by_peer: Mapping[PeerName, Cluster] = {}
         """The cluster of each known peer of the inter-cluster mesh."""
         self.local_cluster_id = derive_cluster_id(local)
-        self.previous_local_revision: Cluster | None = None
+        self.local_cluster_before_change: Cluster | None = None
         """The former name and ranges of the local cluster, until the change has been registered."""
-        self._stored_local_cluster: Cluster | None = None
+        self._last_run_local_cluster: Cluster | None = None
         self._revisions_by_cluster_id: dict[str, list[Cluster]] = {}
         """The registered names and ranges of each cluster ID, the newest first."""
 
-    def set_stored_local_cluster(self, former: Cluster | None) -> None:
+    def set_last_run_local_cluster(self, former: Cluster | None) -> None:
         """Set the name and ranges with which this router last ran; None if they are unknown."""
-        self._stored_local_cluster = former
+        self._last_run_local_cluster = former
 
     def update(self, peers: Mapping[PeerName, Cluster]) -> None:
         """Record the cluster to which each peer belongs, and recompute `joined_clusters` and `conflicting_clusters`.
 
         Call this method also when a cluster joins or leaves.
         """
-        self._index_registry()
+        self._rebuild_revision_index()
         current = {cluster: self._latest_revision(cluster) for cluster in set(peers.values())}
         self.clusters_by_peer = {
-            peer: current[cluster] or self._effective_peer_cluster(peer, cluster) for peer, cluster in peers.items()
+            peer: current[cluster] or self._peer_cluster_during_migration(peer, cluster)
+            for peer, cluster in peers.items()
         }
         self.conflicting_clusters = {}
         with_hosts = set(self.clusters_by_peer.values())
@@ -77,20 +78,20 @@ class ClusterState:
                 self.conflicting_clusters[cluster] = conflict
         self.joined_clusters = tuple(sorted(joined, key=str))
 
-    def _index_registry(self) -> None:
+    def _rebuild_revision_index(self) -> None:
         entries = self.registry.live_values()
         self._revisions_by_cluster_id = {}
         for cluster in sorted(entries, key=lambda cluster: (-entries[cluster].generation, str(cluster))):
             self._revisions_by_cluster_id.setdefault(self._registered_id(cluster), []).append(cluster)
-        self.previous_local_revision = self._find_previous_local_revision(entries)
-        self.local_cluster_id = self._registered_id(self.previous_local_revision or self.local_cluster)
+        self.local_cluster_before_change = self._find_local_cluster_before_change(entries)
+        self.local_cluster_id = self._registered_id(self.local_cluster_before_change or self.local_cluster)
 
-    def _find_previous_local_revision(self, entries: Mapping[Cluster, ClusterRegistration]) -> Cluster | None:
+    def _find_local_cluster_before_change(self, entries: Mapping[Cluster, ClusterRegistration]) -> Cluster | None:
         """Return the joined cluster that the local options change. Earlier releases did not store that cluster."""
-        if self._stored_local_cluster is not None:
+        if self._last_run_local_cluster is not None:
             candidates = (
-                [self._stored_local_cluster]
-                if self._stored_local_cluster in entries and self._stored_local_cluster != self.local_cluster
+                [self._last_run_local_cluster]
+                if self._last_run_local_cluster in entries and self._last_run_local_cluster != self.local_cluster
                 else []
             )
         else:
@@ -100,15 +101,15 @@ class ClusterState:
         for former in sorted(candidates, key=str):
             versions = self._revisions_by_cluster_id[self._registered_id(former)]
             if (
-                self.local_cluster.can_migrate_from(former)
+                self.local_cluster.has_compatible_ranges(former)
                 and versions[0] != self.local_cluster
-                and self._are_all_revisions_joined(versions)
+                and self._has_no_departed_revision(versions)
             ):
                 return former
         return None
 
-    def _are_all_revisions_joined(self, versions: Iterable[Cluster]) -> bool:
-        return all(entry is None or entry.is_joined for entry in map(self.registry.get, versions))
+    def _has_no_departed_revision(self, versions: Iterable[Cluster]) -> bool:
+        return all(entry is None or entry.is_current_member for entry in map(self.registry.get, versions))
 
     def _registered_id(self, cluster: Cluster) -> str:
         entry = self.registry.get(cluster)
@@ -123,7 +124,7 @@ class ClusterState:
             if claimed_id == self.local_cluster_id
             else self._revisions_by_cluster_id.get(claimed_id, [])
         )
-        if self.registry.get(cluster) is None and any(map(cluster.can_migrate_from, versions)):
+        if self.registry.get(cluster) is None and any(map(cluster.has_compatible_ranges, versions)):
             return claimed_id
         return self._registered_id(cluster)
 
@@ -136,19 +137,23 @@ class ClusterState:
         if self.id_of(cluster) == self.local_cluster_id:
             return self.local_cluster
         versions = self.registered_revisions(cluster)
-        fitting = [version for version in versions if version == version.restrict_to_families(self.network_ranges)]
+        fitting = [
+            version
+            for version in versions
+            if version == version.restrict_to_families(self.multi_cluster_network_ranges)
+        ]
         return next(iter(fitting or versions), None)
 
-    def _effective_peer_cluster(self, peer: PeerName, cluster: Cluster) -> Cluster:
+    def _peer_cluster_during_migration(self, peer: PeerName, cluster: Cluster) -> Cluster:
         """Keep a peer in its cluster while the registry entry of the cluster's change is in transit."""
         before = self.clusters_by_peer.get(peer)
         return (
             (self._latest_revision(before) or cluster)
-            if before is not None and cluster.can_migrate_from(before)
+            if before is not None and cluster.has_compatible_ranges(before)
             else cluster
         )
 
-    def _other_clusters(self) -> list[Cluster]:
+    def _known_remote_clusters(self) -> list[Cluster]:
         """Return the current name and ranges of each other cluster, joined or left, sorted."""
         current = (self._latest_revision(versions[0]) for versions in self._revisions_by_cluster_id.values())
         return sorted(
@@ -157,34 +162,38 @@ class ClusterState:
 
     def registered_clusters(self) -> list[Cluster]:
         """Return the other clusters that have joined and not left, sorted."""
-        return [cluster for cluster in self._other_clusters() if not self.has_left(cluster)]
+        return [cluster for cluster in self._known_remote_clusters() if not self.has_left(cluster)]
 
     def has_left(self, cluster: Cluster, claimed_id: str = "") -> bool:
         """Return whether a cluster has left the network."""
         versions = self._revisions_by_cluster_id.get(self.id_of(cluster, claimed_id), ())
-        return not self._are_all_revisions_joined(versions)
+        return not self._has_no_departed_revision(versions)
 
-    def pending_local_registration(self) -> ClusterRegistration | None:
+    def local_registration_to_publish(self) -> ClusterRegistration | None:
         """Return the registry entry that the local cluster needs; None if the registry is up to date."""
-        if self.previous_local_revision is None:
-            return ClusterRegistration(is_joined=True) if self.registry.get(self.local_cluster) is None else None
-        newest = self.registry.get(self.registered_revisions(self.previous_local_revision)[0])
+        if self.local_cluster_before_change is None:
+            return (
+                ClusterRegistration(is_current_member=True) if self.registry.get(self.local_cluster) is None else None
+            )
+        newest = self.registry.get(self.registered_revisions(self.local_cluster_before_change)[0])
         assert newest is not None, "`registered_revisions` lists only registered clusters"
-        return ClusterRegistration(is_joined=True, id=self.local_cluster_id, generation=newest.generation + 1)
+        return ClusterRegistration(is_current_member=True, id=self.local_cluster_id, generation=newest.generation + 1)
 
     def build_join_registration(self, cluster: Cluster) -> ClusterRegistration:
         """Return the registry entry of a cluster that joins. It gets a new ID if its name and ranges were in use."""
         entry = self.registry.get(cluster)
         if entry is None or cluster in self.registered_clusters():
-            return entry or ClusterRegistration(is_joined=True)
-        return ClusterRegistration(is_joined=True, id=derive_cluster_id(cluster, self.registry.next_version(cluster)))
+            return entry or ClusterRegistration(is_current_member=True)
+        return ClusterRegistration(
+            is_current_member=True, id=derive_cluster_id(cluster, self.registry.next_version(cluster))
+        )
 
     def joined_peers(self) -> dict[PeerName, Cluster]:
         """Return the known peers of the joined clusters."""
         joined = set(self.joined_clusters)
         return {peer: cluster for peer, cluster in self.clusters_by_peer.items() if cluster in joined}
 
-    def departed_peers(self) -> set[PeerName]:
+    def peers_of_departed_clusters(self) -> set[PeerName]:
         """Return the known peers of the other clusters that have left."""
         return {
             peer
@@ -228,7 +237,9 @@ class ClusterState:
         )
         has_changed = any(version != remote for version in self._revisions_by_cluster_id.get(remote_id, ()))
         # A cluster may have added an address family that this host's --network-range does not have yet.
-        return self._find_conflict(remote.restrict_to_families(self.network_ranges) if has_changed else remote, others)
+        return self._find_conflict(
+            remote.restrict_to_families(self.multi_cluster_network_ranges) if has_changed else remote, others
+        )
 
     def _is_local_cluster(self, remote: Cluster, claimed_id: str) -> bool:
         return self.id_of(remote, claimed_id) == self.local_cluster_id
@@ -254,11 +265,12 @@ class ClusterState:
             )
         return self._find_conflict(remote, others)
 
-    def ipalloc_range_for_new_site(self) -> str:
+    def free_ipalloc_range(self) -> str:
         """Return the `--ipalloc-range` for a new site; empty if `--network-range` is full."""
         taken = [range_ for cluster in (self.local_cluster, *self.registered_clusters()) for range_ in cluster.ranges]
         ranges = [
-            choose_free_cluster_range(network, taken, ip_network(DEFAULT_RANGE)) for network in self.network_ranges
+            choose_free_cluster_range(network, taken, ip_network(DEFAULT_RANGE))
+            for network in self.multi_cluster_network_ranges
         ]
         return "" if None in ranges else ",".join(map(str, ranges))
 
@@ -266,7 +278,9 @@ class ClusterState:
         """Return why `cluster` conflicts with the local cluster, `others` or `--network-range`; None if it does not."""
         known = (self.local_cluster, *others)
         for range_ in cluster.ranges:
-            network = next((whole for whole in self.network_ranges if whole.version == range_.version), None)
+            network = next(
+                (whole for whole in self.multi_cluster_network_ranges if whole.version == range_.version), None
+            )
             if network is None:
                 return RefusalReason.CLUSTER_CONFLICT, (
                     f"--network-range has no IPv{range_.version} range for {range_}; use "
@@ -286,16 +300,18 @@ class ClusterState:
 
     # --- changes of the local cluster ----------------------------------------------------------------------------
 
-    def reason_to_refuse_options(self, changed: Cluster | None, network_ranges: Sequence[IPNetwork]) -> str | None:
+    def reason_to_refuse_config_change(
+        self, changed: Cluster | None, network_ranges: Sequence[IPNetwork]
+    ) -> str | None:
         """Return why new options would disconnect a joined cluster, or None. `changed` is None without a name."""
         if not self.joined_clusters:
             return None
-        if changed is None or not changed.can_migrate_from(self.local_cluster):
+        if changed is None or not changed.has_compatible_ranges(self.local_cluster):
             return "this cluster is joined to other clusters; run `weave cluster leave` first"
         if changed.name != self.local_cluster.name and self.find_by_name(changed.name) is not None:
             return f"another cluster is called {changed.name}; choose another name"
         restarted = ClusterState(changed, network_ranges, self.registry)
-        restarted.set_stored_local_cluster(self.local_cluster)
+        restarted.set_last_run_local_cluster(self.local_cluster)
         restarted.update({})
         for cluster in self.joined_clusters:
             version = restarted._latest_revision(cluster) or cluster
@@ -322,13 +338,13 @@ class ClusterState:
             for peer, cluster in self.joined_peers().items()
             if peer in reachable and peer in peers_with_link_down
         )
-        others = [] if self.has_left(self.local_cluster) else self._other_clusters()
+        others = [] if self.has_left(self.local_cluster) else self._known_remote_clusters()
         return [
             {
                 "Name": cluster.name,
                 "Ranges": list(map(str, cluster.ranges)),
                 "Local": cluster == self.local_cluster,
-                "State": self._reported_status(cluster, up[cluster]),
+                "State": self._cluster_status_text(cluster, up[cluster]),
                 "Hosts": hosts[cluster],
                 "ReachableHosts": up[cluster],
                 "Version": self.registry.next_version(cluster) - 1,
@@ -338,7 +354,7 @@ class ClusterState:
             for cluster in (self.local_cluster, *others)
         ]
 
-    def _reported_status(self, cluster: Cluster, reachable_hosts: int) -> str:
+    def _cluster_status_text(self, cluster: Cluster, reachable_hosts: int) -> str:
         if self.has_left(cluster):
             return api.LEFT
         if cluster == self.local_cluster:

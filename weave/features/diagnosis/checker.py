@@ -34,12 +34,12 @@ from weave.features.diagnosis.bundles import BundleCollector
 from weave.features.diagnosis.conclusion import (
     build_check_result,
     downgrade_denials_to_warnings,
-    failed_flows,
+    failed_flow_names,
     has_mixed_port_results,
     has_unexplained_loss,
     is_path_working,
 )
-from weave.features.diagnosis.facts import ArpReplies, HostSettingsToCompare
+from weave.features.diagnosis.facts import ArpReplies, ComparedHostSettings
 from weave.features.diagnosis.findings.host import EXTERNAL
 from weave.features.diagnosis.findings.mesh import unreachable_hosts
 from weave.features.diagnosis.findings.names import stale_record_findings
@@ -54,10 +54,10 @@ from weave.features.diagnosis.findings.underlay import (
     proxy_arp_findings,
     setting_mismatch_findings,
 )
-from weave.features.diagnosis.findings.verdict import LINK, drop_unconfirmed_causes, merge_findings
+from weave.features.diagnosis.findings.verdict import LINK, merge_findings, omit_unconfirmed_loss_causes
 from weave.features.diagnosis.host_check import HostChecker
 from weave.features.diagnosis.lan_check import LanPathChecker
-from weave.features.diagnosis.link_quality import are_link_modes_unstable
+from weave.features.diagnosis.link_quality import is_any_link_changing_mode
 from weave.features.diagnosis.path_check import (
     MAX_PROBES,
     MAX_SERVICES,
@@ -66,27 +66,27 @@ from weave.features.diagnosis.path_check import (
     recently_used_flows,
 )
 from weave.features.diagnosis.prober import CaptureServer, ContainerProber
-from weave.features.diagnosis.results import CheckResult, PathResult
+from weave.features.diagnosis.results import CheckResult, PathCheckResult
 from weave.features.diagnosis.status import DnsRecord, RouterStatus
 from weave.features.diagnosis.trace.endpoints import (
     LAN,
     TraceEndpoint,
     endpoint_at,
-    endpoint_with_display_name,
     find_endpoint_pairs,
     find_endpoints,
-    is_known_endpoint,
     is_weave_dns_name,
+    matches_any_endpoint,
+    named_endpoint_at,
     refers_to_container,
 )
-from weave.features.diagnosis.trace.kernel_reader import KernelReader
+from weave.features.diagnosis.trace.kernel_reader import KernelStateReader
 from weave.features.diagnosis.trace.messages import (
     decode_findings,
     decode_host_settings,
     encode_findings,
     encode_host_settings,
 )
-from weave.features.diagnosis.trace.path import PING, Flow
+from weave.features.diagnosis.trace.path import PING, TracedFlow
 from weave.features.diagnosis.trace.tracer import Tracer
 from weave.features.diagnosis.vip_check import probe_vips_and_egress_ips
 from weave.mesh.service import MeshService
@@ -119,7 +119,7 @@ class HostCheckResponse(NamedTuple):
     """The findings and settings of another host."""
 
     findings: Sequence[Finding]
-    settings: HostSettingsToCompare | None
+    settings: ComparedHostSettings | None
 
 
 class NetworkChecker:
@@ -130,7 +130,7 @@ class NetworkChecker:
         settings: Settings,
         *,
         mesh: MeshService,
-        reader: KernelReader,
+        reader: KernelStateReader,
         tracer: Tracer,
         report: Callable[[], Report],
         status: CachedResult[RouterStatus],
@@ -149,21 +149,21 @@ class NetworkChecker:
 
         self._host_checker = host_checker
         self.bundle_collector = BundleCollector(settings, self.rpc, report)
-        self._query_flows = flows
+        self._query_flow_reports = flows
         self._cached_status = status
         self._mesh = mesh
 
-    async def check_connectivity(self, source: str, destination: str, flow: Flow) -> CheckResult:
+    async def check_connectivity(self, source: str, destination: str, flow: TracedFlow) -> CheckResult:
         """Check the path from the source to each address of the destination."""
-        status = with_dns_records_for(self._cached_status(), destination, self._components.resolve_name)
+        status = status_with_resolved_name(self._cached_status(), destination, self._components.resolve_name)
         not_found, pairs = None, []
         try:
             pairs = find_endpoint_pairs(status, source, destination, self._components.virtual_servers())
         except NotFound as exc:
             not_found = exc
         if not_found is not None:
-            unknown = [arg for arg in (source, destination) if arg != LAN and not is_known_endpoint(status, arg)]
-            if (lost := await self._report_detached_containers(unknown)) is not None:
+            unknown = [arg for arg in (source, destination) if arg != LAN and not matches_any_endpoint(status, arg)]
+            if (lost := await self._diagnose_detached_containers(unknown)) is not None:
                 return lost
             if (
                 "." not in destination
@@ -202,20 +202,20 @@ class NetworkChecker:
         gone = [
             arg
             for arg in (source, destination)
-            if is_known_endpoint(status, arg) and not is_known_endpoint(self._cached_status(), arg)
+            if matches_any_endpoint(status, arg) and not matches_any_endpoint(self._cached_status(), arg)
         ]
-        if (lost := await self._report_detached_containers(gone)) is not None:
+        if (lost := await self._diagnose_detached_containers(gone)) is not None:
             return lost
         is_open = all(is_path_working(path) or has_mixed_port_results(path) for path in result.path_results)
         return downgrade_denials_to_warnings(result) if is_open and not flow.is_explicit_port else result
 
     async def _check_paths_with_retry(
-        self, pairs: Sequence[tuple[TraceEndpoint, TraceEndpoint]], flow: Flow, *, is_thorough: bool
+        self, pairs: Sequence[tuple[TraceEndpoint, TraceEndpoint]], flow: TracedFlow, *, is_thorough: bool
     ) -> CheckResult:
         """Check paths, and check them again after an unexplained loss: links may have changed in the meantime."""
         errors: list[LocalError] = []
 
-        async def check(pair: tuple[TraceEndpoint, TraceEndpoint]) -> list[PathResult]:
+        async def check(pair: tuple[TraceEndpoint, TraceEndpoint]) -> list[PathCheckResult]:
             is_fallback = pair[1].address.version != pairs[0][1].address.version
             is_deep = is_thorough and not is_fallback
             try:
@@ -245,7 +245,7 @@ class NetworkChecker:
             for delay_s in SETTLE_S:
                 before, status = status, self._cached_status()
                 if not has_unexplained_loss(result) or (
-                    delay_s != SETTLE_S[0] and not are_link_modes_unstable(before, status)
+                    delay_s != SETTLE_S[0] and not is_any_link_changing_mode(before, status)
                 ):
                     break
                 await trio.sleep(delay_s)
@@ -253,8 +253,8 @@ class NetworkChecker:
         return result
 
     async def _check_path_to_address(
-        self, src: TraceEndpoint, dst: TraceEndpoint, flow: Flow, *, is_fallback: bool, is_thorough: bool
-    ) -> list[PathResult]:
+        self, src: TraceEndpoint, dst: TraceEndpoint, flow: TracedFlow, *, is_fallback: bool, is_thorough: bool
+    ) -> list[PathCheckResult]:
         """Check the path to one address. Also check a service's backends if a probe fails or `is_thorough` is set.
 
         Set `is_fallback` if clients that are refused at `dst` can fall back to an IPv4 address of the same name.
@@ -273,19 +273,19 @@ class NetworkChecker:
             replace(
                 listening,
                 should_repair_datapath=flow.should_repair_datapath,
-                includes_dns_lookup=flow.includes_dns_lookup and not is_fallback,
+                should_resolve_dns_name=flow.should_resolve_dns_name and not is_fallback,
             )
             for listening in listening_flows or [flow]
         ]
         if src.overlay_endpoint is None:
             path = await self._lan_checker.check(src, dst, flows)
         else:
-            path = await self._path_checker.check(
+            path = await self._path_checker.probe_and_trace(
                 src, dst, [*flows, PING] if flow.port and server is None else flows, listening_flows
             )
         untested = untested if is_path_working(path) else []
         if src.overlay_endpoint is not None and server is not None and not flow.is_explicit_port:
-            untested += server.port_range_probe_warnings()
+            untested += server.untested_port_range_warnings()
         path = replace(path, dns_and_quality_findings=[*path.dns_and_quality_findings, *untested])
         if src.overlay_endpoint is None or server is None or path.trace.directions[0].steps:
             return [path]
@@ -294,20 +294,20 @@ class NetworkChecker:
         return [path, *await self._check_backends(path, server, flows, is_thorough=is_thorough)]
 
     async def _check_backends(
-        self, path: PathResult, server: VirtualServer, flows: Sequence[Flow], *, is_thorough: bool
-    ) -> list[PathResult]:
+        self, path: PathCheckResult, server: VirtualServer, flows: Sequence[TracedFlow], *, is_thorough: bool
+    ) -> list[PathCheckResult]:
         """Check the paths to the backends of the service at the end of `path`, beginning with the failed ports."""
         src = path.trace.source
-        status, failed = self._cached_status(), failed_flows(path)
+        status, failed = self._cached_status(), failed_flow_names(path)
         targets = [
-            replace(flow, port=port, includes_dns_lookup=False)
+            replace(flow, port=port, should_resolve_dns_name=False)
             for flow in sorted(flows, key=lambda flow: flow.display_name not in failed)
             if (port := server.target_port(flow.protocol, flow.port))
         ][:MAX_SERVICES]
         backends = server.backends_to_probe(src.address, src.subnet)
         tried = [*targets, PING] if is_thorough else targets
         paths = await gather(
-            lambda address: self._path_checker.check(src, endpoint_with_display_name(status, address), tried, targets),
+            lambda address: self._path_checker.probe_and_trace(src, named_endpoint_at(status, address), tried, targets),
             backends[:MAX_BACKENDS],
         )
         remaining = {backend for current in self._components.virtual_servers() for backend in current.backends}
@@ -329,13 +329,13 @@ class NetworkChecker:
                 ),
             ],
         )
-        for finding in self._components.findings():
+        for finding in self._components.check_only_findings():
             if finding.host or is_initiator:
                 checked.append(replace(finding, host=finding.host and host))
         service_ips = {str(server.address) for server in self._components.virtual_servers()}
         return [*checked, *resolved, *probed, *stale_record_findings(status, service_ips)]
 
-    async def _report_detached_containers(self, args: Sequence[str]) -> CheckResult | None:
+    async def _diagnose_detached_containers(self, args: Sequence[str]) -> CheckResult | None:
         """Return a report on the containers in `args` that have lost their weave interface; None if there are none."""
         if not args or any("." in arg for arg in args):  # a name with a dot is external
             return None
@@ -357,14 +357,16 @@ class NetworkChecker:
         src, _ = find_endpoints(status, source, str(EXTERNAL[4]))
         if src.is_host or not src.is_local:
             find_endpoints(status, source, name)  # raises an error that explains what is wrong with the name
-        steps, addresses = await self._path_checker.resolve_name(status, src, name)
+        steps, addresses = await self._path_checker.resolve_name_as_container(status, src, name)
         if addresses:
             return [(src, endpoint_at(status, address, name)) for address in dict.fromkeys(addresses)]
         host = status.nickname
         causes = [replace(finding, severity=BROKEN, host=host) for finding in steps]
         return CheckResult(causes, [host])
 
-    async def _choose_ports_to_probe(self, src: TraceEndpoint, dst: TraceEndpoint) -> tuple[list[Flow], list[Finding]]:
+    async def _choose_ports_to_probe(
+        self, src: TraceEndpoint, dst: TraceEndpoint
+    ) -> tuple[list[TracedFlow], list[Finding]]:
         """Return the ports to probe: those that `dst` serves, or else its TCP ports that `src` has used.
 
         Also return the warnings about ports that are not probed.
@@ -375,14 +377,14 @@ class NetworkChecker:
         if not flows and not any(warning.has_code(codes.PORTS_NOT_LISTED) for warning in warnings):
             with trio.move_on_after(FLOWS_S):
                 query = FlowQuery(source=str(src.address), destination=str(dst.address))
-                flows = recently_used_flows(await self._query_flows(query))
+                flows = recently_used_flows(await self._query_flow_reports(query))
         return flows, warnings
 
     async def check_all_hosts(self) -> CheckResult:
         """Check all hosts and return the merged findings."""
         status = self._cached_status()
         local: list[Finding] = []
-        settings: dict[str, HostSettingsToCompare] = {}
+        settings: dict[str, ComparedHostSettings] = {}
         arp_replies: dict[str, ArpReplies] = {}
         host = status.nickname
 
@@ -390,10 +392,10 @@ class NetworkChecker:
             local.extend(await self._find_local_problems(status, is_initiator=True))
 
         async def check_network() -> None:
-            settings[host] = await self._host_checker.read_must_match_settings(status)
+            settings[host] = await self._host_checker.read_compared_settings(status)
             arp_replies.update(await self._host_checker.arp_scan_hosts(status))
             with trio.move_on_after(FLOWS_S):
-                local.extend(policy_denial_findings(await self._query_flows(FlowQuery(only_denied=True))))
+                local.extend(policy_denial_findings(await self._query_flow_reports(FlowQuery(only_denied=True))))
 
         targets = [peer for peer in self._mesh.core.peers() if peer.reachable and not peer.is_self]
         display_names = unique_peer_display_names({peer.name: peer.nickname for peer in targets})
@@ -422,7 +424,7 @@ class NetworkChecker:
             *(codes.ROUTER_OUTDATED.finding(name, host=name) for name in old),
         ]
         return CheckResult(
-            drop_unconfirmed_causes(merge_findings(findings)),
+            omit_unconfirmed_loss_causes(merge_findings(findings)),
             checked_hosts=[host, *responses],
             unresponsive_hosts=[*unresponsive, *old, *unreachable_hosts(status)],
             summary=summarise_mesh_size(status, 1 + len(responses)),
@@ -448,8 +450,10 @@ class NetworkChecker:
         findings = merge_findings(await self._find_local_problems(status, is_initiator=False))
         structured = request.get("v") == STRUCTURED
         return {
-            **encode_findings(findings if structured else drop_unconfirmed_causes(findings), structured=structured),
-            **encode_host_settings(await self._host_checker.read_must_match_settings(status)),
+            **encode_findings(
+                findings if structured else omit_unconfirmed_loss_causes(findings), structured=structured
+            ),
+            **encode_host_settings(await self._host_checker.read_compared_settings(status)),
         }
 
     async def _handle_rpc_request(self, request: Body) -> Mapping[str, Plain]:
@@ -465,14 +469,14 @@ class NetworkChecker:
             case "lan":
                 return await self._lan_checker.handle_probe_request(request)
             case "ports":
-                return await self._path_checker.handle_ports_request(request)
+                return await self._path_checker.handle_listening_ports_request(request)
             case "bundle":
                 return await self.bundle_collector.serve_chunk(request)
             case _:
                 return await self.capture_server.handle_capture_request(request)
 
 
-def with_dns_records_for(
+def status_with_resolved_name(
     status: RouterStatus, name: str, resolve: Callable[[str], Sequence[IPAddress]]
 ) -> RouterStatus:
     """Return the status with the addresses that `resolve` has for `name`, unless weave DNS has a record for `name`.
@@ -485,7 +489,7 @@ def with_dns_records_for(
     fqdn = f"{name.lower().rstrip('.')}.".removesuffix(f".{dns.domain}").rstrip(".") + f".{dns.domain}"
     if any(record.hostname == fqdn for record in dns.records):
         return status
-    added = [DnsRecord(fqdn, "", "", str(address), is_reachable=True) for address in resolve(fqdn)]
+    added = [DnsRecord(fqdn, "", "", str(address), is_peer_reachable=True) for address in resolve(fqdn)]
     return replace(status, dns=replace(dns, records=[*dns.records, *added]))
 
 

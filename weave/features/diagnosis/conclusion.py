@@ -14,7 +14,7 @@ from weave.features.diagnosis.findings.packets import SIZE
 from weave.features.diagnosis.findings.underlay import FILTER, QUEUE
 from weave.features.diagnosis.findings.verdict import LINK, merge_findings
 from weave.features.diagnosis.firewall.required_flows import LIMIT
-from weave.features.diagnosis.results import CheckResult, PathResult, ProbeResult
+from weave.features.diagnosis.results import CheckResult, PathCheckResult, ProbeResult
 from weave.features.diagnosis.trace.endpoints import LAN
 
 QUALITY = "quality"
@@ -34,7 +34,7 @@ SUSPECTS = frozenset({"container", "firewall", FILTER, LIMIT, QUEUE})
 """The finding categories that may explain loss or latency. Reported as the cause if no definite cause is found."""
 
 
-def build_check_result(paths: Sequence[PathResult]) -> CheckResult:
+def build_check_result(paths: Sequence[PathCheckResult]) -> CheckResult:
     """Return the findings of the paths to all addresses of the destination, and to the backends behind them."""
     source = paths[0].trace.source
     hosts = sorted({direction.host for path in paths for direction in path.trace.directions})
@@ -44,12 +44,13 @@ def build_check_result(paths: Sequence[PathResult]) -> CheckResult:
             rules, hosts, f"{source.user_argument} may reach {_describe_destination(paths[0])}", path_results=paths
         )
     unreachable = [
-        _describe_destination(path) + (f" on {', '.join(failed_flows(path))}" if has_mixed_port_results(path) else "")
+        _describe_destination(path)
+        + (f" on {', '.join(failed_flow_names(path))}" if has_mixed_port_results(path) else "")
         for path in paths
         if not is_path_working(path)
     ]
     if not unreachable:
-        findings += _client_path_warnings(paths[0])
+        findings += _untested_client_path_warnings(paths[0])
         return CheckResult(findings, hosts, _summarise_working_paths(paths, findings), path_results=paths)
     if not any(finding.is_broken for finding in findings):
         findings.insert(0, codes.CAUSE_UNKNOWN.finding(paths[0].trace.directions[0].host))
@@ -57,7 +58,7 @@ def build_check_result(paths: Sequence[PathResult]) -> CheckResult:
     return CheckResult(findings, hosts, summary, path_results=paths, has_failed_path=True)
 
 
-def _merge_path_findings(paths: Sequence[PathResult]) -> list[Finding]:
+def _merge_path_findings(paths: Sequence[PathCheckResult]) -> list[Finding]:
     """Merge the findings of all paths. A failing backend explains the lost probes of its service IP."""
     findings = [
         (path.trace.destination.overlay_endpoint is not None, _prepend_failing_address(finding, path, paths))
@@ -70,7 +71,7 @@ def _merge_path_findings(paths: Sequence[PathResult]) -> list[Finding]:
     )
 
 
-def _prepend_failing_address(finding: Finding, path: PathResult, paths: Sequence[PathResult]) -> Finding:
+def _prepend_failing_address(finding: Finding, path: PathCheckResult, paths: Sequence[PathCheckResult]) -> Finding:
     """Prefix an error with the address of its path, if another address of the same name works."""
     failing = path.trace.destination
     working = [
@@ -85,7 +86,7 @@ def _prepend_failing_address(finding: Finding, path: PathResult, paths: Sequence
     return replace(finding, cause=f"{family}to {failing.address}: {finding.cause}")
 
 
-def _client_path_warnings(path: PathResult) -> list[Finding]:
+def _untested_client_path_warnings(path: PathCheckResult) -> list[Finding]:
     """Return a warning if a host sent the probes in place of the external client that the user specified."""
     source, host = path.trace.source, path.trace.directions[0].host
     if source.overlay_endpoint is not None or source.user_argument == LAN:
@@ -97,7 +98,7 @@ def _client_path_warnings(path: PathResult) -> list[Finding]:
     ]
 
 
-def _summarise_working_paths(paths: Sequence[PathResult], findings: Sequence[Finding]) -> str:
+def _summarise_working_paths(paths: Sequence[PathCheckResult], findings: Sequence[Finding]) -> str:
     source, version = paths[0].trace.source, paths[0].trace.destination.address.version
     reached = dict.fromkeys(
         _describe_destination(path) for path in paths if path.trace.destination.address.version == version
@@ -106,11 +107,11 @@ def _summarise_working_paths(paths: Sequence[PathResult], findings: Sequence[Fin
     is_evaluated = source.overlay_endpoint is not None or not any(
         finding.subject == "router" or finding.has_code(codes.CLIENT_PATH_NOT_TESTED) for finding in findings
     )
-    is_certain = is_evaluated and any(probes.verdict.severity == OK for probes in _probes_for_verdict(paths[0]))
+    is_certain = is_evaluated and any(probes.verdict.severity == OK for probes in _probes_that_decide_verdict(paths[0]))
     return f"{source.user_argument} {'reaches' if is_certain else 'may reach'} {', '.join(reached)}"
 
 
-def _find_exceeded_connection_limits(paths: Sequence[PathResult], findings: Sequence[Finding]) -> list[Finding]:
+def _find_exceeded_connection_limits(paths: Sequence[PathCheckResult], findings: Sequence[Finding]) -> list[Finding]:
     """Return the limits on new connections that can explain all errors. Probes that trip a limit prove nothing."""
     errors = [finding for finding in findings if finding.is_broken]
     if not errors or not all(error.subject == PACKETS or error.has_code(codes.LARGE_SEGMENTS_LOST) for error in errors):
@@ -118,7 +119,7 @@ def _find_exceeded_connection_limits(paths: Sequence[PathResult], findings: Sequ
     return _trace_steps_as_warnings(paths, codes.CONNECTION_LIMIT)
 
 
-def _mac_filter_findings(paths: Sequence[PathResult], findings: Sequence[Finding]) -> list[Finding]:
+def _mac_filter_findings(paths: Sequence[PathCheckResult], findings: Sequence[Finding]) -> list[Finding]:
     """Return the source MAC filters that can explain all errors. Probes from the LAN lack the gateway's MAC."""
     errors = [finding for finding in findings if finding.is_broken]
     failed = [probes for path in paths for probes in path.probe_results if probes.verdict.is_broken]
@@ -131,7 +132,7 @@ def _mac_filter_findings(paths: Sequence[PathResult], findings: Sequence[Finding
     return []
 
 
-def _trace_steps_as_warnings(paths: Sequence[PathResult], finding_type: FindingType) -> list[Finding]:
+def _trace_steps_as_warnings(paths: Sequence[PathCheckResult], finding_type: FindingType) -> list[Finding]:
     return merge_findings(
         replace(step, severity=WARNING, host=direction.host)
         for path in paths
@@ -141,7 +142,7 @@ def _trace_steps_as_warnings(paths: Sequence[PathResult], finding_type: FindingT
     )
 
 
-def compare_ping_with_ports(path: PathResult) -> list[Finding]:
+def reassess_ping_findings(path: PathCheckResult) -> list[Finding]:
     """Return the path's `dns_and_quality_findings`, after comparing the results of ping with those of TCP and UDP.
 
     Firewalls often limit or block ICMP. So lost pings are only a warning if the ports work, and large packets are
@@ -149,7 +150,7 @@ def compare_ping_with_ports(path: PathResult) -> list[Finding]:
     """
     steps, ports = (
         list(path.dns_and_quality_findings),
-        [probes for probes in _probes_for_verdict(path) if probes.flow_name != "icmp"],
+        [probes for probes in _probes_that_decide_verdict(path) if probes.flow_name != "icmp"],
     )
     size_steps = [step for step in steps if step.subject == SIZE]
     if lost := [step for step in size_steps if step.is_broken]:
@@ -191,7 +192,7 @@ def has_unexplained_loss(result: CheckResult) -> bool:
     return bool(result.errors) and all(error.subject in (PACKETS, QUALITY) for error in result.errors)
 
 
-def _describe_destination(path: PathResult) -> str:
+def _describe_destination(path: PathCheckResult) -> str:
     """Return the name of the destination, followed by its address unless the name is the address."""
     endpoint = path.trace.destination
     return (
@@ -201,38 +202,40 @@ def _describe_destination(path: PathResult) -> str:
     )
 
 
-def failed_flows(path: PathResult) -> list[str]:
+def failed_flow_names(path: PathCheckResult) -> list[str]:
     """Return the probed protocols and ports that failed. ICMP counts only if no port is served."""
-    return [probes.flow_name for probes in _probes_for_verdict(path) if probes.verdict.is_broken]
+    return [probes.flow_name for probes in _probes_that_decide_verdict(path) if probes.verdict.is_broken]
 
 
-def _probes_for_verdict(path: PathResult) -> list[ProbeResult]:
+def _probes_that_decide_verdict(path: PathCheckResult) -> list[ProbeResult]:
     """Return the probes of the served ports. If there are none, return those that a proxy answered, or else all."""
-    if path.expected_open_flows:
-        return [probes for probes in path.probe_results if probes.flow_name in path.expected_open_flows]
-    return [probes for probes in path.probe_results if probes.is_proxied] or list(path.probe_results)
+    if path.flows_expected_to_connect:
+        return [probes for probes in path.probe_results if probes.flow_name in path.flows_expected_to_connect]
+    return [probes for probes in path.probe_results if probes.is_answered_by_http_proxy] or list(path.probe_results)
 
 
-def has_mixed_port_results(path: PathResult) -> bool:
+def has_mixed_port_results(path: PathCheckResult) -> bool:
     """Return whether some served ports of a path work, and others fail."""
-    return 0 < len(failed_flows(path)) < len(path.expected_open_flows)
+    return 0 < len(failed_flow_names(path)) < len(path.flows_expected_to_connect)
 
 
-def is_path_working(path: PathResult) -> bool:
+def is_path_working(path: PathCheckResult) -> bool:
     """Return whether every port that the destination serves works. If it serves none, one reply is enough.
 
     Unanswered UDP probes, or a single lost probe, count as a failure only if the trace found a fault or a dead host.
     """
-    deciding = _probes_for_verdict(path)
+    deciding = _probes_that_decide_verdict(path)
     answered = {probes.flow_name for probes in deciding if probes.is_answered}
-    if answered and answered.issuperset(path.expected_open_flows):
+    if answered and answered.issuperset(path.flows_expected_to_connect):
         return True
     steps = [step for step in path.trace.all_steps() if not step.has_code(codes.CONNTRACK_TIMEOUT_SHORT)]
     has_fault = any(step.is_broken or step.has_code(codes.TRACE_HOST_UNREACHABLE) for step in steps)
-    return len(deciding) >= max(1, len(path.expected_open_flows)) and not failed_flows(path) and not has_fault
+    return (
+        len(deciding) >= max(1, len(path.flows_expected_to_connect)) and not failed_flow_names(path) and not has_fault
+    )
 
 
-def _path_findings(path: PathResult) -> list[Finding]:
+def _path_findings(path: PathCheckResult) -> list[Finding]:
     """Return the findings for one path: root causes first, then unexplained symptoms."""
     has_passed = is_path_working(path)
     causes = list(_findings_from_trace(path, has_passed=has_passed))
@@ -254,7 +257,7 @@ def _path_findings(path: PathResult) -> list[Finding]:
     ]
 
 
-def _lost_probe_findings(path: PathResult, *, has_passed: bool) -> list[Finding]:
+def _lost_probe_findings(path: PathCheckResult, *, has_passed: bool) -> list[Finding]:
     """Return the verdict on the first flow that did not pass. For an external destination, add the egress path."""
     forward = path.trace.directions[0]
     egress_path = "".join(step.text for step in forward.steps if (step.subject, step.severity) == ("forward", OK))
@@ -265,12 +268,12 @@ def _lost_probe_findings(path: PathResult, *, has_passed: bool) -> list[Finding]
             severity=WARNING if has_passed else probes.verdict.severity,
             evidence=probes.verdict.evidence + egress_path,
         )
-        for probes in _probes_for_verdict(path)
+        for probes in _probes_that_decide_verdict(path)
         if probes.verdict.severity != OK
     ][:1]
 
 
-def _dns_and_quality_findings(path: PathResult, causes: Sequence[Finding]) -> Iterator[Finding]:
+def _dns_and_quality_findings(path: PathCheckResult, causes: Sequence[Finding]) -> Iterator[Finding]:
     """Yield the DNS and link quality findings. Omit DNS failures caused by a broken container or router."""
     source_host = path.trace.directions[0].host
     is_isolated = any(
@@ -315,7 +318,7 @@ def _merge_unresponsive_router_findings(causes: list[Finding]) -> list[Finding]:
     return [merged if cause is unresponsive else cause for cause in causes if cause not in links]
 
 
-def _findings_from_trace(path: PathResult, *, has_passed: bool) -> Iterator[Finding]:
+def _findings_from_trace(path: PathCheckResult, *, has_passed: bool) -> Iterator[Finding]:
     """Yield a finding for each trace step that reports a problem, on the source host and the destination host.
 
     If the path passed its probes, errors become warnings, and the warnings that the replies contradict are omitted. If
@@ -340,10 +343,10 @@ def _findings_from_trace(path: PathResult, *, has_passed: bool) -> Iterator[Find
                 )
 
 
-def _would_probes_detect_fault(step: Finding, path: PathResult) -> bool:
+def _would_probes_detect_fault(step: Finding, path: PathCheckResult) -> bool:
     """Return whether the probes of a path would have failed if the fault in a trace step affected that path."""
     if step.has_code(*LISTENER_FAULTS):
-        return not any(probes.is_proxied for probes in path.probe_results)
+        return not any(probes.is_answered_by_http_proxy for probes in path.probe_results)
     if step.has_code(*MTU_FAULTS):
         return any(test.subject == SIZE for test in path.dns_and_quality_findings)
     # The kernel completes handshakes for a blocked server, and a reply does not show the source address after SNAT.

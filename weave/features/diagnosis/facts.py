@@ -28,7 +28,7 @@ class RouteLookup:
     error: str = ""
     source: IPAddress | None = None
     """The source address of the packets."""
-    on_link_device: str = ""
+    connected_subnet_device: str = ""
     """For the route to a host: an interface with a carrier on which that host is on-link; empty if there is none."""
     errno: int = 0
     """The error number of `error`."""
@@ -59,7 +59,7 @@ class ListeningSocket:
             and (self.address.version == address.version or (self.address.version == 6 and not self.is_v6_only))
         )
 
-    def is_tcp_on_other_address(self, address: IPAddress) -> bool:
+    def is_tcp_bound_to_other_ip(self, address: IPAddress) -> bool:
         """Return whether this is an application's TCP socket that does not receive packets for an address."""
         return self.protocol == "tcp" and not self.serves_address(address) and str(self.address) != DOCKER_DNS
 
@@ -69,7 +69,7 @@ class ListeningSocket:
         return not self.address.is_loopback and (self.protocol == "tcp" or self.port < FIRST_EPHEMERAL_PORT)
 
     @property
-    def has_stopped_reading(self) -> bool:
+    def is_recv_queue_stuck(self) -> bool:
         """Return whether the process has stopped reading from the socket."""
         return self.recv_queue_length >= (STUCK_CONNECTIONS if self.protocol == "tcp" else STUCK_BYTES)
 
@@ -84,7 +84,7 @@ class PermanentNeighbour:
 
 
 @dataclass(frozen=True, slots=True)
-class NetnsPathFacts:
+class NetnsFactsForDestination:
     """The state of a network namespace that affects packets to one address."""
 
     route: RouteLookup = field(default_factory=RouteLookup)
@@ -119,13 +119,13 @@ class HostNetnsFacts:
     bridge_ports: Mapping[str, BridgePort] = field(default_factory=dict)
     peer_route: RouteLookup | None = None
     """The route to the remote host; None if both containers are on this host."""
-    egress_route: RouteLookup | None = None
+    route_to_external_ip: RouteLookup | None = None
     """The route for container packets to an external address; None if the address is on the weave network."""
     devices_without_carrier: frozenset[str] = frozenset()
     """The interfaces without a carrier, and the bridges without ports."""
-    third_party_veth_bridges: frozenset[str] = frozenset()
+    third_party_veth_only_bridges: frozenset[str] = frozenset()
     """The bridges of other programs whose ports are all veths."""
-    vip_on_link_devices: frozenset[str] = frozenset()
+    devices_on_vip_subnet: frozenset[str] = frozenset()
     """The interfaces whose subnet contains the traced VIP; empty for a routed VIP."""
 
     def is_sysctl_enabled(self, setting: str) -> bool:
@@ -143,7 +143,7 @@ class InterfaceState:
     addresses: frozenset[IPInterface]
     uses_temporary_addresses: bool = False
     """The kernel creates temporary IPv6 addresses, and prefers them as source addresses (RFC 8981)."""
-    stuck_listeners: tuple[ListeningSocket, ...] = ()
+    listeners_with_stuck_queue: tuple[ListeningSocket, ...] = ()
     """The listening sockets whose queue is not being drained."""
     is_arp_enabled: bool = True
     has_ipv6: bool = True
@@ -198,14 +198,17 @@ class ProbeBurstResult:
     """The minimum round-trip time."""
     reply_bits_per_s: float = 0.0
     """The rate of the replies to the burst; 0 if unknown."""
-    is_flapping: bool = False
+    has_consecutive_loss: bool = False
     """The link is flapping: many consecutive probes were lost, although other probes were answered."""
 
     @property
     def has_replies(self) -> bool:
         """Return whether any probe was answered."""
         return bool(
-            self.small_reply_count or self.large_reply_count or self.back_to_back_reply_count or self.is_flapping
+            self.small_reply_count
+            or self.large_reply_count
+            or self.back_to_back_reply_count
+            or self.has_consecutive_loss
         )
 
 
@@ -237,7 +240,7 @@ class TcAndXfrmState:
 
     tc_filters: tuple[tuple[str, str], ...] = ()
     """The interface and direction of each tc filter."""
-    qdiscs: tuple[tuple[str, str], ...] = ()
+    non_default_qdiscs: tuple[tuple[str, str], ...] = ()
     """The interface and kind of each non-default qdisc."""
     ipsec_policies: tuple[tuple[str, str, str], ...] = ()
     """IPsec policies: selector, direction, action."""
@@ -285,7 +288,7 @@ class HostFacts:
 
 
 @dataclass(frozen=True, slots=True)
-class HostSettingsToCompare:
+class ComparedHostSettings:
     """The settings of one router that `weave check` compares between hosts."""
 
     vxlan_port: int

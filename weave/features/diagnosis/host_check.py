@@ -12,7 +12,7 @@ from weave.api import codes
 from weave.api.findings import Finding
 from weave.config.settings import Settings
 from weave.errors import WeaveError
-from weave.features.diagnosis.facts import ArpReplies, ContainerFacts, HostFacts, HostSettingsToCompare, SpoofedSource
+from weave.features.diagnosis.facts import ArpReplies, ComparedHostSettings, ContainerFacts, HostFacts, SpoofedSource
 from weave.features.diagnosis.findings.containers import (
     container_findings,
     containers_by_ip,
@@ -26,7 +26,7 @@ from weave.features.diagnosis.findings.host import (
     peer_nicknames_by_underlay_ip,
 )
 from weave.features.diagnosis.findings.mesh import mesh_findings
-from weave.features.diagnosis.findings.names import DnsResponse, upstream_findings
+from weave.features.diagnosis.findings.names import DnsResponse, upstream_dns_findings
 from weave.features.diagnosis.findings.quality import link_quality_findings
 from weave.features.diagnosis.findings.underlay import tc_and_xfrm_findings
 from weave.features.diagnosis.gather import frames, kernel
@@ -35,7 +35,7 @@ from weave.features.diagnosis.gather.process import find_process, read_disk_fact
 from weave.features.diagnosis.gather.underlay import arp_scan, local_underlay_macs, nic_macs, read_tc_and_xfrm_state
 from weave.features.diagnosis.link_quality import LinkQualityMeter
 from weave.features.diagnosis.status import DnsStatus, RouterStatus
-from weave.features.diagnosis.trace.kernel_reader import KernelReader
+from weave.features.diagnosis.trace.kernel_reader import KernelStateReader
 from weave.features.diagnosis.trace.policy import NpcClient
 from weave.nft.hooks import PORTS
 from weave.nft.kernel import host_nftables
@@ -59,7 +59,7 @@ class HostChecker:
     def __init__(
         self,
         settings: Settings,
-        reader: KernelReader,
+        reader: KernelStateReader,
         policy: NpcClient,
         status: Callable[[], RouterStatus],
         is_gateway: Callable[[], bool],
@@ -86,14 +86,14 @@ class HostChecker:
 
         async def check_host() -> None:
             try:
-                facts.append(await self._gather_facts_after_repair(status))
+                facts.append(await self._gather_facts_and_repair_drift(status))
                 findings.extend(
                     replace(warning, host=host) for warning in await self._npc_client.list_policy_findings()
                 )
                 containers.extend(await self._kernel_reader.read_all_container_facts())
             except WeaveError as exc:
                 findings.append(codes.HOST_NOT_CHECKED.finding(host, error=exc))
-            findings.extend(upstream_findings(host, await _probe_upstream_servers(status.dns)))
+            findings.extend(upstream_dns_findings(host, await _probe_upstream_servers(status.dns)))
 
         async def find_spoofing() -> None:
             spoofed.extend(await self._find_spoofed_sources())
@@ -128,7 +128,9 @@ class HostChecker:
         """Return the spoofed sources on this host. Capture packets only if the source guard has dropped any."""
         before = self._last_spoofed_drop_count
         with suppress(WeaveError):
-            self._last_spoofed_drop_count = 0 if self._settings.no_source_guard else host_nftables().packet_count(PORTS)
+            self._last_spoofed_drop_count = (
+                0 if self._settings.no_source_guard else host_nftables().sum_rule_packet_counters(PORTS)
+            )
         if self._last_spoofed_drop_count <= before:
             return []
         return await trio.to_thread.run_sync(
@@ -140,16 +142,16 @@ class HostChecker:
         hosts = {name: address for address, name in peer_nicknames_by_underlay_ip(status).items() if name}
         return await trio.to_thread.run_sync(arp_scan, hosts, status.nickname, EXTERNAL[4])
 
-    async def read_must_match_settings(self, status: RouterStatus) -> HostSettingsToCompare:
+    async def read_compared_settings(self, status: RouterStatus) -> ComparedHostSettings:
         """Return the settings that must match those of other hosts."""
         settings = self._settings
         macs = await trio.to_thread.run_sync(local_underlay_macs, list(peer_nicknames_by_underlay_ip(status)))
         spare_macs = await trio.to_thread.run_sync(nic_macs)
         defaults = frozenset(version for version, address in EXTERNAL.items() if kernel.find_route(address).device)
         domain = "" if settings.no_dns else settings.dns_domain
-        return HostSettingsToCompare(settings.vxlan_port, domain, macs, spare_macs, defaults)
+        return ComparedHostSettings(settings.vxlan_port, domain, macs, spare_macs, defaults)
 
-    async def _gather_facts_after_repair(self, status: RouterStatus) -> HostFacts:
+    async def _gather_facts_and_repair_drift(self, status: RouterStatus) -> HostFacts:
         """Read this host's state. If it shows drift that the router can repair, repair it and read the state again."""
         facts = await self._gather_facts(status)
         if not any(finding.subject == REPAIRABLE for finding in self._evaluate_facts(status, facts)):
@@ -159,7 +161,7 @@ class HostChecker:
 
     async def _gather_facts(self, status: RouterStatus) -> HostFacts:
         facts = await trio.to_thread.run_sync(
-            _read_host_facts, self._settings, status.bridge.name, [*_ips_for_route_check(status)]
+            _read_host_facts, self._settings, status.bridge.name, [*_underlay_and_sample_container_ips(status)]
         )
         started = trio.current_time()
         await trio.sleep(SLEEP_S)
@@ -195,7 +197,7 @@ def _read_host_facts(settings: Settings, bridge: str, addresses: list[IPAddress]
     )
 
 
-def _ips_for_route_check(status: RouterStatus) -> Iterator[IPAddress]:
+def _underlay_and_sample_container_ips(status: RouterStatus) -> Iterator[IPAddress]:
     """Yield the IPs whose routes are checked: the hosts' underlay IPs, and a sample of remote container IPs."""
     yield from {*peer_nicknames_by_underlay_ip(status), *local_underlay_ips(status).values()}
     subnets = [address.network for address in status.bridge.addresses]

@@ -19,16 +19,11 @@ from weave.controllers.rpc import LAN_PROBES_FEATURE, Body, RpcChannel
 from weave.errors import LocalError
 from weave.features.diagnosis.path_check import TIMEOUT_S, PathChecker, empty_trace, is_denied_by_policy
 from weave.features.diagnosis.prober import ContainerProber
-from weave.features.diagnosis.results import OneWayTrace, PathResult, ProbeResult, Trace
+from weave.features.diagnosis.results import OneWayTrace, PathCheckResult, ProbeResult, TwoWayTrace
 from weave.features.diagnosis.status import RouterStatus
 from weave.features.diagnosis.trace import messages
-from weave.features.diagnosis.trace.endpoints import (
-    TraceEndpoint,
-    endpoint_at,
-    endpoint_with_display_name,
-    find_bridge_endpoint,
-)
-from weave.features.diagnosis.trace.path import Flow
+from weave.features.diagnosis.trace.endpoints import TraceEndpoint, endpoint_at, find_bridge_endpoint, named_endpoint_at
+from weave.features.diagnosis.trace.path import TracedFlow
 from weave.features.diagnosis.trace.tracer import HOST_STEPS, Tracer
 from weave.mesh.service import MeshService
 from weave.mesh.views import PeerView
@@ -60,13 +55,13 @@ class LanPathChecker:
         self._mesh, self._calls, self._status = mesh, calls, status
         self._paths, self._prober, self._tracer = paths, prober, tracer
 
-    async def check(self, src: TraceEndpoint, dst: TraceEndpoint, flows: Sequence[Flow]) -> PathResult:
+    async def check(self, src: TraceEndpoint, dst: TraceEndpoint, flows: Sequence[TracedFlow]) -> PathCheckResult:
         """Probe each flow from the LAN. If `src` has an address, trace the hosts' settings for that address."""
         status = self._status()
         backends = (
             [dst]
             if dst.virtual_server is None
-            else [endpoint_with_display_name(status, address) for address in dst.virtual_server.backends]
+            else [named_endpoint_at(status, address) for address in dst.virtual_server.backends]
         )
         owner = status.vip_owners.get(dst.address, "")
         ingress = (find_bridge_endpoint(status, owner, backends[0] if backends else dst) if owner else None) or dst
@@ -82,14 +77,14 @@ class LanPathChecker:
             send = partial(self._probe_from_peer, peer, dst, ingress)  # the first flow alone resolves the VIP's MAC
             sent = [
                 await send(flows[0]),
-                *await gather(send, [replace(flow, includes_dns_lookup=False) for flow in flows[1:]]),
+                *await gather(send, [replace(flow, should_resolve_dns_name=False) for flow in flows[1:]]),
             ]
             if all(sent):
                 packets, sources = zip(*filter(None, sent), strict=True)
                 sender = replace(src, address=sources[0])
                 expected_open_flows = [flow.display_name for flow in flows]
-                path = PathResult(
-                    empty_trace(sender, dst, peer.nickname), packets, expected_open_flows=expected_open_flows
+                path = PathCheckResult(
+                    empty_trace(sender, dst, peer.nickname), packets, flows_expected_to_connect=expected_open_flows
                 )
                 return await self._trace_failed_flows(sender, src, dst, ingress, backends, flows, path)
         candidates = [owner] if owner else [*sorted(hosts), status.nickname]
@@ -97,11 +92,11 @@ class LanPathChecker:
         return await self._trace_failed_flows(bridge, src, dst, ingress, backends, flows, path)
 
     async def _probe_from_bridge(
-        self, hosts: Sequence[str], dst: TraceEndpoint, flows: Sequence[Flow]
-    ) -> tuple[TraceEndpoint, PathResult]:
+        self, hosts: Sequence[str], dst: TraceEndpoint, flows: Sequence[TracedFlow]
+    ) -> tuple[TraceEndpoint, PathCheckResult]:
         """Probe `dst` from the bridge of the first of `hosts` that has a route to `dst`. Also return that bridge."""
         for local in filter(None, (find_bridge_endpoint(self._status(), host, dst) for host in hosts[:MAX_SENDERS])):
-            path = await self._paths.probe(local, dst, flows, flows)
+            path = await self._paths.probe_without_trace(local, dst, flows, flows)
             if not any(probes.verdict.has_code(codes.PROBES_NO_ROUTE) for probes in path.probe_results):
                 untested = codes.LAN_NOT_TESTED.finding(address=dst.address, host=local.host)
                 return local, replace(path, dns_and_quality_findings=[*path.dns_and_quality_findings, untested])
@@ -114,18 +109,18 @@ class LanPathChecker:
         dst: TraceEndpoint,
         ingress: TraceEndpoint,
         backends: Sequence[TraceEndpoint],
-        flows: Sequence[Flow],
-        path: PathResult,
-    ) -> PathResult:
+        flows: Sequence[TracedFlow],
+        path: PathCheckResult,
+    ) -> PathCheckResult:
         """Trace failed flows. Change a flow's verdict if the hosts treat `client` and the prober `sender` unequally."""
         is_named = not client.address.is_unspecified
         results = {probes.flow_name: probes for probes in path.probe_results}
 
-        async def trace(flow: Flow, source: TraceEndpoint = client if is_named else sender) -> Trace:
+        async def trace(flow: TracedFlow, source: TraceEndpoint = client if is_named else sender) -> TwoWayTrace:
             directions = (
                 []
                 if flow.all_probes_succeeded and not is_named
-                else await self._trace_owner_and_backends(source, dst, ingress, backends, flow)
+                else await self._trace_vip_owner_and_backends(source, dst, ingress, backends, flow)
             )
             return replace(path.trace, directions=[path.trace.directions[0], *directions])
 
@@ -141,7 +136,9 @@ class LanPathChecker:
                 verdict = codes.CLIENT_DENIED.finding(flow=flow.display_name, client=client.display_name)
             elif (blocked := find_blocking_steps(await trace(flow))) or not result.is_answered:
                 sender_blocks = find_blocking_steps(await trace(flow, sender))
-                verdict = infer_client_verdict(result, client.display_name, sender.display_name, blocked, sender_blocks)
+                verdict = infer_verdict_for_lan_client(
+                    result, client.display_name, sender.display_name, blocked, sender_blocks
+                )
             results[flow.display_name] = replace(result, verdict=verdict)
         evaluated = replace(
             path,
@@ -156,13 +153,13 @@ class LanPathChecker:
             evaluated,
         )  # a firewall may drop only the client
 
-    async def _trace_owner_and_backends(
+    async def _trace_vip_owner_and_backends(
         self,
         source: TraceEndpoint,
         dst: TraceEndpoint,
         ingress: TraceEndpoint,
         backends: Sequence[TraceEndpoint],
-        flow: Flow,
+        flow: TracedFlow,
     ) -> list[OneWayTrace]:
         """Trace the firewall and the return route of the VIP's owner, and the settings of the backends."""
         status, server, frontend = self._status(), dst.virtual_server, (dst.address, flow.port)
@@ -184,7 +181,9 @@ class LanPathChecker:
                 flow
                 if not is_owner
                 else replace(
-                    flow, forwarded_container_ip=backends[0].address if server and backends else None, frontend=frontend
+                    flow,
+                    transit_container_ip=backends[0].address if server and backends else None,
+                    lan_ingress_ip_and_port=frontend,
                 ),
             )
             steps = [step for step in direction.steps if step.subject in (HOST_STEPS if is_owner else BACKEND_STEPS)]
@@ -205,7 +204,7 @@ class LanPathChecker:
         return await gather(follow, [endpoint for endpoint in traced if endpoint.overlay_endpoint])
 
     async def _probe_from_peer(
-        self, peer: PeerView, dst: TraceEndpoint, ingress: TraceEndpoint, flow: Flow
+        self, peer: PeerView, dst: TraceEndpoint, ingress: TraceEndpoint, flow: TracedFlow
     ) -> tuple[ProbeResult, IPAddress] | None:
         """Have a host probe one flow. Return None if the host cannot, or does not respond."""
         request = {
@@ -214,7 +213,7 @@ class LanPathChecker:
             ),
             "o": "lan",
         }
-        async with self._paths.probe_limiter:
+        async with self._paths.probe_concurrency_limiter:
             with trio.move_on_after(TIMEOUT_S), suppress(WireError):
                 body = await (
                     self.handle_probe_request(request) if peer.is_self else self._calls.call(peer.name, request)
@@ -230,7 +229,7 @@ class LanPathChecker:
             if probed := await self._prober.probe_from_lan(
                 status,
                 self._paths.resolve_request_destination(status, decoded),
-                endpoint_at(status, decoded.source, decoded.endpoint_args[0]),
+                endpoint_at(status, decoded.source, decoded.source_and_destination_args[0]),
                 decoded.flow,
             ):
                 return {**messages.encode_probe_results(probed[:1]), "f": probed[1].packed}
@@ -244,7 +243,7 @@ def broken_return_route_steps(steps: Sequence[Finding], backend: str, client: IP
     return [result for result in steps if (result.subject, result.severity) == ("route", BROKEN)]
 
 
-def find_blocking_steps(trace: Trace) -> Blocks:
+def find_blocking_steps(trace: TwoWayTrace) -> Blocks:
     """Return the policy denials, firewall rules and routes that may block a packet."""
     return {
         (direction.host, step.subject): step
@@ -255,7 +254,7 @@ def find_blocking_steps(trace: Trace) -> Blocks:
     }
 
 
-def infer_client_verdict(
+def infer_verdict_for_lan_client(
     probes: ProbeResult, client: str, sender: str, client_blocks: Blocks, sender_blocks: Blocks
 ) -> Finding:
     """Return the verdict for a client: that of the sender's probes, unless something blocks only one of the two."""
@@ -274,7 +273,7 @@ def infer_client_verdict(
     return probes.verdict
 
 
-def unevaluated_policy_warnings(trace: Trace, flow: Flow, client: str) -> list[Finding]:
+def unevaluated_policy_warnings(trace: TwoWayTrace, flow: TracedFlow, client: str) -> list[Finding]:
     """Return a warning for each host that gave no policy verdict. Probes from another address cannot replace one."""
     return [
         codes.CLIENT_POLICY_NOT_EVALUATED.finding(flow=flow.display_name, client=client, peer=direction.host)

@@ -8,7 +8,7 @@ import trio
 from weave.addresses import IPAddress
 from weave.api.report import LinkCondition
 from weave.features.diagnosis.facts import ProbeBurstResult
-from weave.features.diagnosis.gather.bursts import MAX_TARGETS, EchoBurst
+from weave.features.diagnosis.gather.bursts import MAX_TARGETS, PingBurstSender
 from weave.features.diagnosis.status import RouterStatus
 from weave.system.concurrency import gather
 
@@ -37,10 +37,12 @@ class LinkQualityMeter:
     ) -> tuple[RouterStatus, Mapping[str, ProbeBurstResult]]:
         """Return the router's status report at the time of the measurement, and the quality of each link."""
         bursts = await self._measure_links(status, is_initiator=is_initiator)
-        if any(burst.is_flapping for burst in bursts.values()):
+        if any(burst.has_consecutive_loss for burst in bursts.values()):
             await trio.sleep(SETTLE_S)
             before, status = status, self._get_status()
-            if are_link_modes_unstable(before, status) or not any(burst.small_reply_count for burst in bursts.values()):
+            if is_any_link_changing_mode(before, status) or not any(
+                burst.small_reply_count for burst in bursts.values()
+            ):
                 bursts = await self._measure_links(status, is_initiator=is_initiator)
         unresponsive = {name for name, burst in bursts.items() if not burst.has_replies}
         self._hosts_ignoring_ping &= unresponsive
@@ -68,7 +70,7 @@ class LinkQualityMeter:
         return self._get_status(), bursts
 
 
-def are_link_modes_unstable(before: RouterStatus, now: RouterStatus) -> bool:
+def is_any_link_changing_mode(before: RouterStatus, now: RouterStatus) -> bool:
     """Return whether any link is starting, or changed its mode between two reports. No I/O."""
     return (
         _link_modes_and_reachability(before) != _link_modes_and_reachability(now)
@@ -92,7 +94,7 @@ async def measure_links(status: RouterStatus, *, is_initiator: bool) -> Mapping[
     async def measure(version: int) -> Mapping[IPAddress, ProbeBurstResult]:
         if addresses := [address for address in targets if address.version == version]:
             # If the host lacks this address family or cannot open sockets, the quality stays unknown.
-            with suppress(OSError), closing(EchoBurst(addresses, status.bridge.mtu)) as burst:
+            with suppress(OSError), closing(PingBurstSender(addresses, status.bridge.mtu)) as burst:
                 return await burst.measure()
         return {}
 

@@ -22,27 +22,27 @@ from weave.api.virtual_servers import VirtualServer
 from weave.controllers.component import ComponentRegistry
 from weave.controllers.rpc import Body, RpcChannel
 from weave.errors import WeaveError
-from weave.features.diagnosis.conclusion import QUALITY, compare_ping_with_ports
+from weave.features.diagnosis.conclusion import QUALITY, reassess_ping_findings
 from weave.features.diagnosis.facts import ListeningSocket
 from weave.features.diagnosis.findings.names import (
     dns_resolution_findings,
-    escalate_host_dns_outage,
+    escalate_if_dns_down_for_all,
     resolver_file_findings,
 )
 from weave.features.diagnosis.findings.packets import explain_send_error
 from weave.features.diagnosis.gather import kernel, names
 from weave.features.diagnosis.prober import ContainerProber
-from weave.features.diagnosis.results import OneWayTrace, PathResult, ProbeResult, Trace
+from weave.features.diagnosis.results import OneWayTrace, PathCheckResult, ProbeResult, TwoWayTrace
 from weave.features.diagnosis.status import Endpoint, RouterStatus
 from weave.features.diagnosis.trace import messages
 from weave.features.diagnosis.trace.endpoints import (
     TraceEndpoint,
     bare_and_qualified_names,
     endpoint_at,
-    endpoint_with_display_name,
+    named_endpoint_at,
 )
-from weave.features.diagnosis.trace.kernel_reader import KernelReader
-from weave.features.diagnosis.trace.path import Flow
+from weave.features.diagnosis.trace.kernel_reader import KernelStateReader
+from weave.features.diagnosis.trace.path import TracedFlow
 from weave.features.diagnosis.trace.tracer import Tracer
 from weave.names import PeerName
 from weave.system.concurrency import gather
@@ -77,25 +77,25 @@ class PathChecker:
         self,
         tracer: Tracer,
         prober: ContainerProber,
-        reader: KernelReader,
+        reader: KernelStateReader,
         calls: RpcChannel,
         status: Callable[[], RouterStatus],
         components: ComponentRegistry,
     ) -> None:
         self._components, self._servers = components, CachedResult(components.virtual_servers)
-        self.probe_limiter = trio.CapacityLimiter(MAX_PROBES)
+        self.probe_concurrency_limiter = trio.CapacityLimiter(MAX_PROBES)
         self._tracer = tracer
         self._prober = prober
         self._reader = reader
         self._rpc = calls
         self._get_status = status
 
-    async def check(
-        self, src: TraceEndpoint, dst: TraceEndpoint, flows: Sequence[Flow], listening_flows: Sequence[Flow]
-    ) -> PathResult:
+    async def probe_and_trace(
+        self, src: TraceEndpoint, dst: TraceEndpoint, flows: Sequence[TracedFlow], listening_flows: Sequence[TracedFlow]
+    ) -> PathCheckResult:
         """Probe and trace `flows` from `src` to `dst`. `dst` should have a server for each of `listening_flows`."""
 
-        async def trace(flow: Flow) -> Trace:
+        async def trace(flow: TracedFlow) -> TwoWayTrace:
             return (
                 empty_trace(src, dst, src.host)
                 if dst.virtual_server
@@ -103,37 +103,42 @@ class PathChecker:
             )
 
         status = self._get_status()
-        return await self.add_failure_cause(src, dst, flows, trace, await self.probe(src, dst, flows, listening_flows))
+        return await self.add_failure_cause(
+            src, dst, flows, trace, await self.probe_without_trace(src, dst, flows, listening_flows)
+        )
 
-    async def probe(
-        self, src: TraceEndpoint, dst: TraceEndpoint, flows: Sequence[Flow], listening_flows: Sequence[Flow]
-    ) -> PathResult:
+    async def probe_without_trace(
+        self, src: TraceEndpoint, dst: TraceEndpoint, flows: Sequence[TracedFlow], listening_flows: Sequence[TracedFlow]
+    ) -> PathCheckResult:
         """Probe `flows` from `src` to `dst`, and return the results without a trace."""
 
-        async def send(flow: Flow) -> tuple[list[ProbeResult], list[Finding]]:
-            async with self.probe_limiter:
+        async def send(flow: TracedFlow) -> tuple[list[ProbeResult], list[Finding]]:
+            async with self.probe_concurrency_limiter:
                 return await self._probe_flow(
-                    status, src, dst, replace(flow, includes_dns_lookup=flow.includes_dns_lookup and flow is flows[0])
+                    status,
+                    src,
+                    dst,
+                    replace(flow, should_resolve_dns_name=flow.should_resolve_dns_name and flow is flows[0]),
                 )
 
         status = self._get_status()
         sent = await gather(send, flows)
-        path = PathResult(
+        path = PathCheckResult(
             empty_trace(src, dst, src.host),
             [probes for results, _ in sent for probes in results],
             list(dict.fromkeys(step for _, steps in sent for step in steps)),
             [flow.display_name for flow in listening_flows],
         )
-        return replace(path, dns_and_quality_findings=compare_ping_with_ports(path))
+        return replace(path, dns_and_quality_findings=reassess_ping_findings(path))
 
     async def add_failure_cause(
         self,
         src: TraceEndpoint,
         dst: TraceEndpoint,
-        flows: Sequence[Flow],
-        trace: Callable[[Flow], Awaitable[Trace]],
-        path: PathResult,
-    ) -> PathResult:
+        flows: Sequence[TracedFlow],
+        trace: Callable[[TracedFlow], Awaitable[TwoWayTrace]],
+        path: PathCheckResult,
+    ) -> PathCheckResult:
         """Add the cause of a failure to `path`: a weave feature's explanation, or else a failed flow's trace.
 
         A flow that policy denies is reported last: the denial may be intended and must not hide a fault.
@@ -143,7 +148,9 @@ class PathChecker:
             flow
             for flow in flows
             if flow.display_name not in answered
-            and (flow.display_name in path.expected_open_flows or not (path.expected_open_flows or answered))
+            and (
+                flow.display_name in path.flows_expected_to_connect or not (path.flows_expected_to_connect or answered)
+            )
         ]
         if failed and (
             reasons := _port_not_forwarded_steps(dst, failed[0]) or self._collect_unreachable_reasons(src, dst)
@@ -153,7 +160,7 @@ class PathChecker:
         is_healthy = flows[0].display_name in answered and all(
             step.subject != QUALITY for step in path.dns_and_quality_findings
         )
-        traces: dict[str, Trace] = {}
+        traces: dict[str, TwoWayTrace] = {}
         for flow in failed or [replace(flows[0], all_probes_succeeded=is_healthy)]:
             traces[flow.display_name] = await trace(flow)
             if not is_denied_by_policy(traces[flow.display_name]):
@@ -167,7 +174,7 @@ class PathChecker:
             None if src.overlay_endpoint is None else src.overlay_endpoint.to_json(), dst.address
         )
 
-    async def flows_for_listening_ports(self, endpoint: TraceEndpoint) -> tuple[list[Flow], list[Finding]]:
+    async def flows_for_listening_ports(self, endpoint: TraceEndpoint) -> tuple[list[TracedFlow], list[Finding]]:
         """Return an endpoint's listening TCP ports, or else its UDP ports. Also warn if no server can be probed."""
         if endpoint.overlay_endpoint is None:
             return [], []
@@ -175,7 +182,7 @@ class PathChecker:
         with trio.move_on_after(PORTS_S), suppress(WireError):
             peer = PeerName(endpoint.overlay_endpoint.peer)
             response = await (
-                self.handle_ports_request(request) if endpoint.is_local else self._rpc.call(peer, request)
+                self.handle_listening_ports_request(request) if endpoint.is_local else self._rpc.call(peer, request)
             )
             flows = _ports_to_flows(messages.decode_listening_ports(response.get("l")))
             bound_elsewhere = _ports_to_flows(messages.decode_listening_ports(response.get("b", [])))
@@ -190,7 +197,7 @@ class PathChecker:
             return [], [warning]
         return [], [codes.PORTS_NOT_LISTED.finding(destination=endpoint.display_name, host=endpoint.host)]
 
-    async def handle_ports_request(self, request: Body) -> Mapping[str, Plain]:
+    async def handle_listening_ports_request(self, request: Body) -> Mapping[str, Plain]:
         """Respond to a router with the listening ports of a local endpoint."""
         endpoint = endpoint_at(self._get_status(), messages.decode_address(request.get("t")))
         if not endpoint.is_local:
@@ -200,11 +207,11 @@ class PathChecker:
         except WeaveError:
             listeners = ()
         serving = [listener for listener in listeners if listener.serves_address(endpoint.address)]
-        bound_elsewhere = [listener for listener in listeners if listener.is_tcp_on_other_address(endpoint.address)]
+        bound_elsewhere = [listener for listener in listeners if listener.is_tcp_bound_to_other_ip(endpoint.address)]
         return {"l": _encode_ports(serving), "b": [] if endpoint.is_host else _encode_ports(bound_elsewhere)}
 
     async def _probe_flow(
-        self, status: RouterStatus, src: TraceEndpoint, dst: TraceEndpoint, flow: Flow
+        self, status: RouterStatus, src: TraceEndpoint, dst: TraceEndpoint, flow: TracedFlow
     ) -> tuple[list[ProbeResult], list[Finding]]:
         assert src.overlay_endpoint is not None
         if src.is_local:
@@ -221,7 +228,7 @@ class PathChecker:
         return [], [codes.PROBE_ROUTER_UNRESPONSIVE.finding(host=display_name)]
 
     async def _probe_locally(
-        self, status: RouterStatus, src: TraceEndpoint, dst: TraceEndpoint, flow: Flow
+        self, status: RouterStatus, src: TraceEndpoint, dst: TraceEndpoint, flow: TracedFlow
     ) -> tuple[list[ProbeResult], list[Finding]]:
         async def probe() -> list[Finding]:
             try:
@@ -234,9 +241,9 @@ class PathChecker:
             return steps
 
         async def resolve() -> list[Finding]:
-            if flow.includes_dns_lookup and not src.is_host and (name := _dns_name_of_endpoint(status, dst)):
+            if flow.should_resolve_dns_name and not src.is_host and (name := _dns_name_of_endpoint(status, dst)):
                 with suppress(WeaveError):  # the probes report that the network namespace is unknown
-                    return (await self.resolve_name(status, src, name, dst))[0]
+                    return (await self.resolve_name_as_container(status, src, name, dst))[0]
             return []
 
         packets: list[ProbeResult] = []
@@ -248,29 +255,31 @@ class PathChecker:
 
         Skip containers that may not query weave DNS: network policy or subnet isolation may be intended.
         """
-        weave_dns = {*map(str, status.bridge.ips), *(status.dns.shared_server_ips if status.dns else ())}
+        weave_dns = {*map(str, status.bridge.ips), *(status.dns.anycast_server_ips if status.dns else ())}
 
         async def check(endpoint: Endpoint) -> list[Finding] | None:
-            src = endpoint_with_display_name(status, min(endpoint.addresses, key=lambda address: address.version).ip)
+            src = named_endpoint_at(status, min(endpoint.addresses, key=lambda address: address.version).ip)
             name = next((record.hostname for record in status.dns_records if record.ip == str(src.address)), "")
             if not name or not any(ip in (src.subnet or ()) for ip in status.bridge.ips):
                 return None
             if weave_dns.isdisjoint((await self._reader.resolv_conf(src)).servers):
                 return None
             with suppress(WeaveError):  # the container has been detached in the meantime
-                steps, _ = await self.resolve_name(status, src, name, src)
+                steps, _ = await self.resolve_name_as_container(status, src, name, src)
                 self._reader.netns_path_of(src)
                 return [replace(step, host=status.nickname) for step in steps if step.has_code(*RESOLVER_FAULTS)]
             return None
 
         local = [endpoint for endpoint in status.endpoints if endpoint.is_local and endpoint.addresses]
         containers = [endpoint for endpoint in local if not endpoint.is_host][:MAX_RESOLVERS]
-        return escalate_host_dns_outage([faults for faults in await gather(check, containers) if faults is not None])
+        return escalate_if_dns_down_for_all(
+            [faults for faults in await gather(check, containers) if faults is not None]
+        )
 
     async def handle_probe_request(self, request: Body) -> Mapping[str, Plain]:
         """Check a path for another router."""
         decoded, status = messages.decode_request(request), self._get_status()
-        src = endpoint_at(status, decoded.source, decoded.endpoint_args[0])
+        src = endpoint_at(status, decoded.source, decoded.source_and_destination_args[0])
         if src.overlay_endpoint is None or not src.is_local:
             raise WireError(f"the probe source {src.address} is not on this host")
         packets, steps = await self._probe_locally(
@@ -281,11 +290,11 @@ class PathChecker:
     def resolve_request_destination(self, status: RouterStatus, request: messages.TraceRequest) -> TraceEndpoint:
         """Return the destination of another router's request, which may be a service IP or a VIP."""
         return replace(
-            endpoint_at(status, request.destination, request.endpoint_args[1]),
+            endpoint_at(status, request.destination, request.source_and_destination_args[1]),
             virtual_server=next((server for server in self._servers() if server.address == request.destination), None),
         )
 
-    async def resolve_name(
+    async def resolve_name_as_container(
         self, status: RouterStatus, src: TraceEndpoint, name: str, dst: TraceEndpoint | None = None
     ) -> tuple[list[Finding], list[IPAddress]]:
         """Resolve the name of `dst`, or else an external name, as a local container would. Also return its IPs."""
@@ -307,10 +316,10 @@ class PathChecker:
             ),
             files.resolv_conf.servers,
         )
-        lost = dst.host if dst and rows and not any(record.is_reachable for record in rows) else ""
-        weave_dns = [*map(str, status.bridge.ips), *dns.shared_server_ips]
+        lost = dst.host if dst and rows and not any(record.is_peer_reachable for record in rows) else ""
+        weave_dns = [*map(str, status.bridge.ips), *dns.anycast_server_ips]
         upstream = () if dst else dns.upstream_servers
-        has_servfail = any(response.failure == "SERVFAIL" for response in responses)
+        has_servfail = any(response.lookup_error == "SERVFAIL" for response in responses)
         steps = dns_resolution_findings(
             src.display_name,
             name,
@@ -340,17 +349,17 @@ async def _find_tcp_blocked_dns_servers(servers: Sequence[str], name: str, versi
     return [server for server, is_blocked in zip(servers, results, strict=True) if is_blocked]
 
 
-def empty_trace(src: TraceEndpoint, dst: TraceEndpoint, host: str) -> Trace:
+def empty_trace(src: TraceEndpoint, dst: TraceEndpoint, host: str) -> TwoWayTrace:
     """Return a trace that has no steps yet. `host` sends the probes."""
-    return Trace(src, dst, [OneWayTrace(src.peer, host)])
+    return TwoWayTrace(src, dst, [OneWayTrace(src.peer, host)])
 
 
-def is_denied_by_policy(trace: Trace) -> bool:
+def is_denied_by_policy(trace: TwoWayTrace) -> bool:
     """Return whether network policy denies the traced packet."""
     return any(step.has_code(codes.POLICY_DENIES) for step in trace.all_steps())
 
 
-def _port_not_forwarded_steps(dst: TraceEndpoint, flow: Flow) -> list[Finding]:
+def _port_not_forwarded_steps(dst: TraceEndpoint, flow: TracedFlow) -> list[Finding]:
     """Return a step if the destination is a service IP or VIP that does not forward the flow."""
     if dst.virtual_server is None or dst.virtual_server.target_port(flow.protocol, flow.port) is not None:
         return []
@@ -368,21 +377,22 @@ def _encode_ports(listeners: Iterable[ListeningSocket]) -> list[Plain]:
     return [[protocol, port] for protocol, port in ports[: messages.MAX_PORTS]]
 
 
-def _ports_to_flows(ports: Sequence[tuple[str, int]]) -> list[Flow]:
+def _ports_to_flows(ports: Sequence[tuple[str, int]]) -> list[TracedFlow]:
     """Return a flow to probe for each open port. Skip UDP if a TCP port is open: UDP servers may ignore probes."""
-    flows = [Flow(protocol, port, is_explicit_port=True) for protocol, port in ports]
+    flows = [TracedFlow(protocol, port, is_explicit_port=True) for protocol, port in ports]
     return ([flow for flow in flows if flow.protocol == "tcp"] or flows)[:MAX_SERVICES]
 
 
-def flows_for_service_ports(server: VirtualServer) -> list[Flow]:
+def flows_for_service_ports(server: VirtualServer) -> list[TracedFlow]:
     """Return a flow to probe for each port of a service. A server may bind the ports of a range only on demand."""
     ranges = {(protocol, ports[0]) for protocol, ports in server.port_ranges}
     return [
-        Flow(protocol, port, is_explicit_port=(protocol, port) not in ranges) for protocol, port in server.target_ports
+        TracedFlow(protocol, port, is_explicit_port=(protocol, port) not in ranges)
+        for protocol, port in server.target_ports
     ]
 
 
-def recently_used_flows(connections: Iterable[FlowReport]) -> list[Flow]:
+def recently_used_flows(connections: Iterable[FlowReport]) -> list[TracedFlow]:
     """Return a flow to probe for each TCP port of recent, allowed connections. A server is expected on these ports."""
     return _ports_to_flows(
         sorted({("tcp", row["Port"]) for row in connections if row["Verdict"] != "denied" and row["Protocol"] == "tcp"})

@@ -37,19 +37,24 @@ from weave.features.diagnosis.findings.packets import (
     REFUSED,
     SIZE,
     confirm_vip_fault_by_arp,
-    evaluate_probes,
     explain_lan_probe_loss,
-    foreign_dnat_finding,
     large_segment_loss_finding,
+    third_party_dnat_finding,
+    verdict_from_probe_outcomes,
 )
 from weave.features.diagnosis.findings.quality import path_quality_findings
 from weave.features.diagnosis.gather import kernel
-from weave.features.diagnosis.gather.bursts import HEADERS, EchoBurst
-from weave.features.diagnosis.gather.frames import PacketCounter, ProbeFilter
-from weave.features.diagnosis.gather.probes import Probe, ProbeOutcome, are_large_segments_answered, open_probes
+from weave.features.diagnosis.gather.bursts import HEADERS, PingBurstSender
+from weave.features.diagnosis.gather.frames import ProbeCaptureFilter, ProbePacketCounter
+from weave.features.diagnosis.gather.probes import (
+    ConnectivityProbe,
+    ProbeOutcome,
+    are_large_segments_answered,
+    open_probes,
+)
 from weave.features.diagnosis.gather.process import run_command
 from weave.features.diagnosis.gather.underlay import resolve_vip_and_owner_macs
-from weave.features.diagnosis.results import HTTP_PROXY_PORT, CapturePoint, Hop, ProbeResult
+from weave.features.diagnosis.results import HTTP_PROXY_PORT, CapturePoint, HopPacketCounts, ProbeResult
 from weave.features.diagnosis.status import RouterStatus, parse_endpoint
 from weave.features.diagnosis.trace.endpoints import (
     TraceEndpoint,
@@ -59,9 +64,9 @@ from weave.features.diagnosis.trace.endpoints import (
     is_external,
     underlay_ip_of,
 )
-from weave.features.diagnosis.trace.kernel_reader import KernelReader
+from weave.features.diagnosis.trace.kernel_reader import KernelStateReader
 from weave.features.diagnosis.trace.messages import decode_address, decode_hop, encode_hop_counters
-from weave.features.diagnosis.trace.path import Flow
+from weave.features.diagnosis.trace.path import TracedFlow
 from weave.names import PeerName
 from weave.netlink.conntrack import FiveTuple
 from weave.nft.hooks import HTTP_PROXY, LAN_PROBE
@@ -89,20 +94,20 @@ TRANSPORTS = ("tcp", "udp", "icmp")
 NatTarget = tuple[IPAddress, int]
 
 
-class ProbeCapture(NamedTuple):
+class CaptureSession(NamedTuple):
     """A packet capture for another router."""
 
-    packet_counter: PacketCounter
+    packet_counter: ProbePacketCounter
     expires_at: float
     probe_five_tuples: Sequence[FiveTuple]
     """The TCP or UDP probes whose conntrack entries show a DNAT."""
 
 
-class ProbeObservations(NamedTuple):
+class ProbeOutcomesAndHops(NamedTuple):
     """What both hosts observed of one set of probes."""
 
     outcomes: list[ProbeOutcome]
-    hops: list[Hop]
+    hops: list[HopPacketCounts]
     destination_veth_mtu: int
     """The MTU of the destination's veth; 0 if unknown."""
     remote_dnat_target: NatTarget | None
@@ -114,7 +119,7 @@ class CaptureServer:
     def __init__(
         self,
         peers: MultiClusterMeshView,
-        reader: KernelReader,
+        reader: KernelStateReader,
         status: Callable[[], RouterStatus],
         devices: Sequence[str],
     ) -> None:
@@ -123,12 +128,12 @@ class CaptureServer:
         self._reader = reader
         self._get_status = status
         self._tunnel_devices = devices
-        self._captures_by_id: dict[int, ProbeCapture] = {}
+        self._captures_by_id: dict[int, CaptureSession] = {}
         self._last_capture_id = 0
 
-    def capture_points_in_order(self, endpoint: TraceEndpoint, *, is_first: bool) -> dict[CapturePoint, str]:
+    def devices_by_capture_point(self, endpoint: TraceEndpoint, *, is_first: bool) -> dict[CapturePoint, str]:
         """Return the local interfaces that a probe passes, in order."""
-        port = self._reader.port_by_capture_point(endpoint)
+        port = self._reader.bridge_port_by_capture_point(endpoint)
         tunnels = {CapturePoint(HopKind.TUNNEL, device): device for device in self._tunnel_devices}
         return (
             {**port, HTTP_PROXY_PORT: HTTP_PROXY, **tunnels}
@@ -153,20 +158,20 @@ class CaptureServer:
                 "many packet captures are running"
             )
         counter = (
-            PacketCounter(
+            ProbePacketCounter(
                 replace(probe, source=endpoint.address), {CapturePoint(HopKind.EGRESS_IP, str(endpoint.address)): ""}
             )
             if is_egress
-            else PacketCounter(probe, self.capture_points_in_order(endpoint, is_first=False))
+            else ProbePacketCounter(probe, self.devices_by_capture_point(endpoint, is_first=False))
         )
         self._last_capture_id += 1
         port, protocol = expect_int(request.get("n", 0), "a port", high=MAX_PORT), kernel.PROTOCOLS.get(probe.protocol)
         connections = [
             (probe.source.packed, probe.destination.packed, protocol, mark, port)
-            for mark in probe.probe_ids
+            for mark in probe.source_ports_or_echo_ids
             if protocol and endpoint.is_local and not endpoint.is_host
         ]
-        self._captures_by_id[self._last_capture_id] = ProbeCapture(
+        self._captures_by_id[self._last_capture_id] = CaptureSession(
             counter, trio.current_time() + CAPTURE_S, connections
         )
         return {
@@ -205,7 +210,7 @@ class ContainerProber:
         self,
         peers: MultiClusterMeshView,
         calls: RpcChannel,
-        reader: KernelReader,
+        reader: KernelStateReader,
         captures: CaptureServer,
         components: ComponentRegistry,
     ) -> None:
@@ -215,7 +220,7 @@ class ContainerProber:
         self._capture_server = captures
 
     async def probe(
-        self, status: RouterStatus, src: TraceEndpoint, dst: TraceEndpoint, flow: Flow
+        self, status: RouterStatus, src: TraceEndpoint, dst: TraceEndpoint, flow: TracedFlow
     ) -> tuple[ProbeResult, list[Finding]]:
         """Send probes from a local endpoint. If they are answered, also test large packets and the path's quality."""
         source = src.address if is_address(src.user_argument) and dst.overlay_endpoint is not None else None
@@ -224,7 +229,7 @@ class ContainerProber:
             dst = replace(dst, overlay_endpoint=None if located is None else parse_endpoint(located))
         hop_devices, watched = await self._choose_capture_points(status, src, dst)
 
-        async def send(padding: int = 0) -> ProbeObservations:
+        async def send(padding: int = 0) -> ProbeOutcomesAndHops:
             job = partial(
                 open_probes, flow.probe_protocol, dst.address, flow.port, source, is_load_balanced=dst.is_load_balanced
             )
@@ -235,7 +240,7 @@ class ContainerProber:
         sent = await send()
         names = src.display_name, dst.display_name
         result = _summarise_probes(flow, names, sent.outcomes, sent.hops, src.host if dst.virtual_server else dst.host)
-        if result.answered_count and dst.virtual_server is None and not result.is_proxied:
+        if result.answered_count and dst.virtual_server is None and not result.is_answered_by_http_proxy:
             result = replace(
                 result, verdict=await self._detect_third_party_dnat(status, src, dst, flow, sent) or result.verdict
             )
@@ -254,12 +259,12 @@ class ContainerProber:
     ) -> tuple[dict[CapturePoint, str], TraceEndpoint | None]:
         """Return the local interfaces at which probes are counted, and the endpoint whose host also counts them."""
         if dst.overlay_endpoint is not None and not dst.is_local:
-            return self._capture_server.capture_points_in_order(src, is_first=True), dst
-        hop_devices = self._reader.port_by_capture_point(src)
+            return self._capture_server.devices_by_capture_point(src, is_first=True), dst
+        hop_devices = self._reader.bridge_port_by_capture_point(src)
         if dst.virtual_server is None:  # a service's backends are probed one by one
             hop_devices[HTTP_PROXY_PORT] = HTTP_PROXY
         if dst.is_local:
-            return hop_devices | self._reader.port_by_capture_point(dst), None
+            return hop_devices | self._reader.bridge_port_by_capture_point(dst), None
         if await self._bypasses_bridge(src, dst):
             return {}, None
         is_host = dst.address in hosts_by_underlay_ip(status)  # hosts are exempt from egress rules
@@ -267,18 +272,20 @@ class ContainerProber:
         return hop_devices, _egress_ip_owner(status, src) if uses_egress_rules else None
 
     async def _detect_third_party_dnat(
-        self, status: RouterStatus, src: TraceEndpoint, dst: TraceEndpoint, flow: Flow, sent: ProbeObservations
+        self, status: RouterStatus, src: TraceEndpoint, dst: TraceEndpoint, flow: TracedFlow, sent: ProbeOutcomesAndHops
     ) -> Finding | None:
         """Return a verdict if another machine than `dst` answered the probes, because of another program's NAT rule."""
-        if status.dns is not None and str(dst.address) in status.dns.shared_server_ips:
+        if status.dns is not None and str(dst.address) in status.dns.anycast_server_ips:
             return None
         if sent.remote_dnat_target is not None:
-            return foreign_dnat_finding(status, flow.display_name, dst, dst.host, *sent.remote_dnat_target)
+            return third_party_dnat_finding(status, flow.display_name, dst, dst.host, *sent.remote_dnat_target)
         find_target = partial(_find_dnat_target, [outcome.five_tuple for outcome in sent.outcomes])
         if (target := find_target()) is not None:
             is_own_port = kernel.find_route(dst.address).device == "lo"  # a host may forward its own ports
             return (
-                None if is_own_port else foreign_dnat_finding(status, flow.display_name, dst, status.nickname, *target)
+                None
+                if is_own_port
+                else third_party_dnat_finding(status, flow.display_name, dst, status.nickname, *target)
             )
         if (
             sent.hops
@@ -300,7 +307,7 @@ class ContainerProber:
         dst: TraceEndpoint,
         source: IPAddress | None,
         mtu: int,
-        send_padded: Callable[[int], Awaitable[ProbeObservations]],
+        send_padded: Callable[[int], Awaitable[ProbeOutcomesAndHops]],
     ) -> list[Finding]:
         """Measure loss, latency and the path MTU with bursts of pings."""
         quality = await self._measure_ping_burst(src, dst, source, mtu)
@@ -321,7 +328,7 @@ class ContainerProber:
         ]
 
     async def _probe_full_size_segments(
-        self, src: TraceEndpoint, dst: TraceEndpoint, flow: Flow, source: IPAddress | None, *, mss: int, mtu: int
+        self, src: TraceEndpoint, dst: TraceEndpoint, flow: TracedFlow, source: IPAddress | None, *, mss: int, mtu: int
     ) -> list[Finding]:
         """Send full-sized TCP segments. `mss` is that of the probes' connections; 0 if they were refused."""
         size = mss or mtu - HEADERS_BYTES
@@ -345,7 +352,7 @@ class ContainerProber:
         self, src: TraceEndpoint, dst: TraceEndpoint, source: IPAddress | None, mtu: int
     ) -> ProbeBurstResult:
         with closing(
-            await self._reader.run_in_endpoint_netns(src, partial(EchoBurst, [dst.address], mtu, source))
+            await self._reader.run_in_endpoint_netns(src, partial(PingBurstSender, [dst.address], mtu, source))
         ) as burst:
             return (await burst.measure())[dst.address]
 
@@ -357,7 +364,7 @@ class ContainerProber:
         return src.overlay_endpoint is not None and route.device not in ("", src.overlay_endpoint.interface)
 
     async def probe_from_lan(
-        self, status: RouterStatus, dst: TraceEndpoint, ingress: TraceEndpoint, flow: Flow
+        self, status: RouterStatus, dst: TraceEndpoint, ingress: TraceEndpoint, flow: TracedFlow
     ) -> tuple[ProbeResult, IPAddress] | None:
         """Probe as an external client. Return the result and the source address; None if this host cannot play one.
 
@@ -370,7 +377,7 @@ class ContainerProber:
             route = kernel.find_route(EXTERNAL[dst.address.version])
         if route.source is None or route.device == "lo" or (ingress.is_host and route.gateway and not is_overlay):
             return None
-        if flow.includes_dns_lookup:  # a cached MAC would hide that the VIP's owner does not answer ARP or NDP
+        if flow.should_resolve_dns_name:  # a cached MAC would hide that the VIP's owner does not answer ARP or NDP
             await trio.to_thread.run_sync(run_command, "ip", "neighbour", "flush", "to", str(dst.address))
         attempts = open_probes(flow.probe_protocol, dst.address, flow.port, is_load_balanced=dst.is_load_balanced)
         for attempt in attempts:
@@ -405,7 +412,7 @@ class ContainerProber:
         elif (
             size
             and packets.answered_count
-            and flow.includes_dns_lookup
+            and flow.should_resolve_dns_name
             and not is_overlay
             and await trio.to_thread.run_sync(
                 are_large_segments_answered, route.source, dst.address, flow.port, size, LAN_PROBE
@@ -419,27 +426,30 @@ class ContainerProber:
 
     async def _send_and_capture_probes(
         self,
-        attempts: Sequence[Probe],
-        flow: Flow,
+        attempts: Sequence[ConnectivityProbe],
+        flow: TracedFlow,
         src: TraceEndpoint,
         watched: TraceEndpoint | None,
         hop_devices: Mapping[CapturePoint, str],
         *,
         padding: int = 0,
         is_reply_filtered: bool = False,
-    ) -> ProbeObservations:
+    ) -> ProbeOutcomesAndHops:
         """Send probes and close their sockets. Count them at the local capture points and on `watched`'s host.
 
         With `is_reply_filtered`, a captured reply decides the outcome: rp_filter drops a reply from the container range
         that arrives from the LAN.
         """
-        probe = ProbeFilter(
-            flow.probe_protocol, src.address, attempts[0].destination, tuple(attempt.probe_id for attempt in attempts)
+        probe = ProbeCaptureFilter(
+            flow.probe_protocol,
+            src.address,
+            attempts[0].destination,
+            tuple(attempt.source_port_or_echo_id for attempt in attempts),
         )
         with ExitStack() as stack:
             for attempt in attempts:
                 stack.enter_context(attempt.socket)
-            counter = stack.enter_context(closing(PacketCounter(probe, hop_devices)))
+            counter = stack.enter_context(closing(ProbePacketCounter(probe, hop_devices)))
             capture, mtu = await self._start_capture(watched, probe, flow.port) if watched else (None, 0)
             outcomes = await _send_probes(attempts, padding)
             here = _omit_idle_tunnel_hops(counter.counts_per_hop(src.host))
@@ -448,14 +458,14 @@ class ContainerProber:
         if is_reply_filtered or (is_refused and flow.is_explicit_port):
             outcomes = [
                 outcome if outcome.status else replace(outcome, status=counter.probe_outcomes.get(mark, ""))
-                for mark, outcome in zip(probe.probe_ids, outcomes, strict=True)
+                for mark, outcome in zip(probe.source_ports_or_echo_ids, outcomes, strict=True)
             ]
         remote, target = (
             ([], None) if watched is None or capture is None else await self._finish_capture(watched, capture)
         )
-        return ProbeObservations(outcomes, [*here, *remote], mtu, target)
+        return ProbeOutcomesAndHops(outcomes, [*here, *remote], mtu, target)
 
-    async def _start_capture(self, dst: TraceEndpoint, probe: ProbeFilter, port: int) -> tuple[int | None, int]:
+    async def _start_capture(self, dst: TraceEndpoint, probe: ProbeCaptureFilter, port: int) -> tuple[int | None, int]:
         """Ask `dst`'s router to count probes. Return (capture id, `dst`'s bridge port MTU); (None, 0) on error."""
         if dst.overlay_endpoint is None or not (
             dst.is_local or self._peers.is_reachable(PeerName(dst.overlay_endpoint.peer))
@@ -466,7 +476,7 @@ class ContainerProber:
             "f": probe.source.packed,
             "t": dst.address.packed,
             "p": probe.protocol,
-            "m": list(probe.probe_ids),
+            "m": list(probe.source_ports_or_echo_ids),
             "n": port,
         }
         with trio.move_on_after(RPC_TIMEOUT_S), suppress(WireError):
@@ -474,7 +484,7 @@ class ContainerProber:
             return expect_int(body.get("w"), "a watch"), expect_int(body.get("u", 0), "an MTU")
         return None, 0
 
-    async def _finish_capture(self, dst: TraceEndpoint, capture: int) -> tuple[list[Hop], NatTarget | None]:
+    async def _finish_capture(self, dst: TraceEndpoint, capture: int) -> tuple[list[HopPacketCounts], NatTarget | None]:
         """Return the counts of `dst`'s router, and the target to which its host has DNATed the probes, if any."""
         with trio.move_on_after(RPC_TIMEOUT_S), suppress(WireError):
             body = await self._call_capture_server(dst, {"o": "count", "w": capture})
@@ -501,7 +511,7 @@ async def _explain_large_ping_loss(
     src: TraceEndpoint,
     dst: TraceEndpoint,
     mtu: int,
-    send_padded: Callable[[int], Awaitable[ProbeObservations]],
+    send_padded: Callable[[int], Awaitable[ProbeOutcomesAndHops]],
 ) -> Finding:
     """Find out whether the replies are lost, which TCP probes do not test, or an external server filters by size."""
     sizes = [mtu] if dst.overlay_endpoint is not None else [mtu, min(mtu, SMALLEST_PATH_MTU)]
@@ -526,10 +536,10 @@ def _egress_ip_owner(status: RouterStatus, src: TraceEndpoint) -> TraceEndpoint 
     return replace(owner, address=egress.address) if egress and owner else None
 
 
-async def _send_probes(attempts: Sequence[Probe], padding: int) -> list[ProbeOutcome]:
+async def _send_probes(attempts: Sequence[ConnectivityProbe], padding: int) -> list[ProbeOutcome]:
     """Send all probes concurrently. Return their outcomes once all are answered or the timeout has expired."""
 
-    async def send(attempt: Probe) -> ProbeOutcome:
+    async def send(attempt: ConnectivityProbe) -> ProbeOutcome:
         with trio.move_on_after(TIMEOUT_S) as scope:
             outcome = await attempt.send(padding)
         if scope.cancelled_caught:
@@ -540,25 +550,29 @@ async def _send_probes(attempts: Sequence[Probe], padding: int) -> list[ProbeOut
 
 
 def _summarise_probes(
-    flow: Flow, names: tuple[str, str], outcomes: Sequence[ProbeOutcome], hops: list[Hop], remote_host: str
+    flow: TracedFlow,
+    names: tuple[str, str],
+    outcomes: Sequence[ProbeOutcome],
+    hops: list[HopPacketCounts],
+    remote_host: str,
 ) -> ProbeResult:
     answered = [outcome for outcome in outcomes if outcome.status in ANSWERS]
     rtt_ms = min((round(outcome.rtt_s * 1000, 3) for outcome in answered), default=None)
     answers = [outcome.status for outcome in outcomes]
-    verdict = evaluate_probes(
+    verdict = verdict_from_probe_outcomes(
         flow.display_name, names, answers, rtt_ms, hops, remote_host, expects_server=flow.is_explicit_port
     )
     return ProbeResult(flow.display_name, len(outcomes), len(answered), rtt_ms, hops, verdict)
 
 
-def _omit_idle_tunnel_hops(hops: Sequence[Hop]) -> list[Hop]:
+def _omit_idle_tunnel_hops(hops: Sequence[HopPacketCounts]) -> list[HopPacketCounts]:
     """Omit the tunnel interfaces of a host that saw no packet. If no tunnel saw a packet, keep the first tunnel."""
     tunnels = [hop for hop in hops if hop.capture_point.kind is HopKind.TUNNEL]
     used = [hop for hop in tunnels if hop.probe_count or hop.reply_count] or tunnels[:1]
     return [hop for hop in hops if hop in used or hop not in tunnels]
 
 
-def _decode_probe_filter(request: Body) -> ProbeFilter:
+def _decode_probe_filter(request: Body) -> ProbeCaptureFilter:
     protocol = request.get("p")
     if protocol not in TRANSPORTS:
         raise WireError("invalid capture request: the protocol must be tcp, udp or icmp")
@@ -566,6 +580,6 @@ def _decode_probe_filter(request: Body) -> ProbeFilter:
     source, destination = decode_address(request.get("f")), decode_address(request.get("t"))
     if source.version != destination.version:
         raise WireError("invalid capture request: the addresses must be of the same IP version")
-    return ProbeFilter(
+    return ProbeCaptureFilter(
         str(protocol), source, destination, tuple(expect_int(mark, "a mark", high=0xFFFF) for mark in marks)
     )

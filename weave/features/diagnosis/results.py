@@ -43,7 +43,7 @@ HTTP_PROXY_PORT = CapturePoint(HopKind.PROXY)
 
 
 @dataclass(frozen=True, slots=True)
-class Hop:
+class HopPacketCounts:
     """The number of probes and replies that were captured at one interface on the path."""
 
     host: str
@@ -64,7 +64,7 @@ class ProbeResult:
     sent_count: int
     answered_count: int
     rtt_ms: float | None
-    hops: Sequence[Hop]
+    hops: Sequence[HopPacketCounts]
     verdict: Finding
 
     @property
@@ -73,7 +73,7 @@ class ProbeResult:
         return bool(self.answered_count) and self.verdict.severity == OK and self.flow_name.partition("/")[0] != "sctp"
 
     @property
-    def is_proxied(self) -> bool:
+    def is_answered_by_http_proxy(self) -> bool:
         """Return whether the HTTP proxy answered the probes."""
         return any(hop.capture_point == HTTP_PROXY_PORT for hop in self.hops)
 
@@ -88,7 +88,7 @@ class OneWayTrace:
 
 
 @dataclass(frozen=True, slots=True)
-class Trace:
+class TwoWayTrace:
     """The settings on the path between two endpoints."""
 
     source: TraceEndpoint
@@ -101,14 +101,14 @@ class Trace:
 
 
 @dataclass(frozen=True, slots=True)
-class PathResult:
+class PathCheckResult:
     """The trace and the probes from a source to one address of the destination."""
 
-    trace: Trace
+    trace: TwoWayTrace
     probe_results: Sequence[ProbeResult]
     dns_and_quality_findings: Sequence[Finding] = ()
     """The results of DNS queries, large packets and probe bursts, and what could not be tested."""
-    expected_open_flows: Sequence[str] = ()
+    flows_expected_to_connect: Sequence[str] = ()
     """The flows whose port is open or was requested. Other probes only test reachability."""
 
 
@@ -120,7 +120,7 @@ class CheckResult:
     checked_hosts: Sequence[str]
     summary: str = ""
     unresponsive_hosts: Sequence[str] = ()
-    path_results: Sequence[PathResult] = ()
+    path_results: Sequence[PathCheckResult] = ()
     has_failed_path: bool = False
     """A probed path fails, and `summary` says which."""
 
@@ -130,7 +130,7 @@ class CheckResult:
         return [finding for finding in self.findings if finding.is_broken]
 
 
-def trace_to_json(trace: Trace) -> TraceReport:
+def trace_to_json(trace: TwoWayTrace) -> TraceReport:
     """Render a trace for the API."""
     return {
         "From": trace.source.to_json(),
@@ -162,12 +162,12 @@ def _verdict_to_json(result: CheckResult) -> VerdictReport:
     return verdict
 
 
-def _path_to_json(path: PathResult) -> PathCheckReport:
+def _path_to_json(path: PathCheckResult) -> PathCheckReport:
     return {
         "Trace": trace_to_json(path.trace),
         "Packets": [*map(_probe_result_to_json, path.probe_results)],
         "Names": [*map(step_to_json, path.dns_and_quality_findings)],
-        "Services": list(path.expected_open_flows),
+        "Services": list(path.flows_expected_to_connect),
     }
 
 

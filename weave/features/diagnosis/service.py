@@ -26,8 +26,8 @@ from weave.features.diagnosis.host_check import HostChecker
 from weave.features.diagnosis.results import CheckResult, check_result_to_json, trace_to_json
 from weave.features.diagnosis.status import parse_status
 from weave.features.diagnosis.trace.endpoints import find_endpoints
-from weave.features.diagnosis.trace.kernel_reader import KernelReader
-from weave.features.diagnosis.trace.path import parse_flow, with_service_target_port
+from weave.features.diagnosis.trace.kernel_reader import KernelStateReader
+from weave.features.diagnosis.trace.path import flow_with_target_port, parse_flow
 from weave.features.diagnosis.trace.policy import NpcClient
 from weave.features.diagnosis.trace.tracer import Tracer
 from weave.mesh.service import MeshService
@@ -54,8 +54,8 @@ class DiagnosisService:
         components: ComponentRegistry,
     ) -> None:
         self._secondary_interfaces = secondary_interfaces
-        self._status = status = CachedResult(lambda: parse_status(report()))
-        reader = KernelReader(settings, datapath, containers, status)
+        self._cached_status = status = CachedResult(lambda: parse_status(report()))
+        reader = KernelStateReader(settings, datapath, containers, status)
         self._npc_client = policy = NpcClient(settings.socket.with_name(NPC_SOCKET_NAME))
         self.tracer = Tracer(mesh=mesh, reader=reader, policy=policy, status=status)
         tunnels = (*DatapathConfig(PeerName(""), port=settings.vxlan_port).tunnel_device_names.values(), DIRECT_DEVICE)
@@ -78,7 +78,7 @@ class DiagnosisService:
 
     def rpc_rejection_counts(self) -> Counter[str]:
         """Return the number of dropped RPC messages, by reason."""
-        return sum((calls.rejection_counts for calls in self.rpc_channels.values()), Counter[str]())
+        return sum((calls.dropped_message_counts for calls in self.rpc_channels.values()), Counter[str]())
 
     async def run(self) -> None:
         """Handle the requests of other routers until cancelled."""
@@ -89,10 +89,10 @@ class DiagnosisService:
 
     async def trace(self, source: str, destination: str, port: str | None) -> TraceReport:
         """Compare the desired and the actual state on the path between two endpoints."""
-        self._status.invalidate()
+        self._cached_status.invalidate()
         reject_secondary_ips(self._secondary_interfaces(), (source, destination))
-        status = self._status()
-        flow = with_service_target_port(status, destination, parse_flow(port))
+        status = self._cached_status()
+        flow = flow_with_target_port(status, destination, parse_flow(port))
         return trace_to_json(
             await self.tracer.trace_both_directions(status, *find_endpoints(status, source, destination), flow)
         )
@@ -124,7 +124,7 @@ class DiagnosisService:
     async def _run_check(
         self, source: str | None, destination: str | None, port: str | None, *, repair: bool
     ) -> CheckResult:
-        self._status.invalidate()
+        self._cached_status.invalidate()
         if source is None and destination is None:
             return await self.checker.check_all_hosts()
         if source is None or destination is None:
@@ -134,6 +134,6 @@ class DiagnosisService:
             source, destination, replace(parse_flow(port), should_repair_datapath=repair)
         )
 
-    async def policies_selecting(self, address: str) -> Sequence[object] | None:
+    async def policies_selecting_ip(self, address: str) -> Sequence[object] | None:
         """Return the policies that select the container with this IP; None if weave-npc does not run on this host."""
-        return await self._npc_client.list_selecting_policies(address)
+        return await self._npc_client.list_policies_selecting_ip(address)

@@ -57,7 +57,7 @@ class MeshConnection:
 
 
 @dataclass(frozen=True, slots=True)
-class Link:
+class PeerLink:
     """The link that carries container traffic to one peer."""
 
     peer: str
@@ -150,7 +150,7 @@ class DnsRecord:
     peer: str
     container_id: str
     ip: str
-    is_reachable: bool
+    is_peer_reachable: bool
 
 
 @dataclass(frozen=True, slots=True)
@@ -160,7 +160,7 @@ class DnsStatus:
     domain: str
     cluster_domain: str
     upstream_servers: Sequence[str]
-    shared_server_ips: Sequence[str]
+    anycast_server_ips: Sequence[str]
     records: Sequence[DnsRecord]
     is_upstream_in_use: bool
     """Clients depend on the upstream servers. A health check, such as CoreDNS's query for `. NS`, does not count."""
@@ -208,7 +208,7 @@ class IpamStatus:
     pending_request_subnets: Sequence[str]
     """The subnet of each request that waits for an address."""
     pending_claim_count: int
-    conflicts: Sequence[str]
+    conflict_messages: Sequence[str]
     hosts_yet_to_reply: Sequence[str]
 
 
@@ -228,21 +228,21 @@ class RouterStatus:
     peer_name: str
     nickname: str
     bridge: Bridge
-    port: int
+    control_port: int
     is_ready: bool = False
     is_drained: bool = False
     warnings: Sequence[Finding] = ()
     peers: Sequence[Peer] = ()
     revoked_peers: Collection[str] = ()
     connections: Sequence[MeshConnection] = ()
-    links: Sequence[Link] = ()
+    links: Sequence[PeerLink] = ()
     endpoints: Sequence[Endpoint] = ()
     dns: DnsStatus | None = None
-    allocators: Sequence[IpamStatus] = ()
+    ipam_statuses: Sequence[IpamStatus] = ()
     vip_owners: Mapping[IPAddress, str] = field(default_factory=dict)
     """The nickname of the owner of each VIP; empty for a VIP without an owner."""
     egress_ips: Sequence[EgressIp] = ()
-    report: Report | None = None
+    raw_report: Report | None = None
     """The unparsed report, for the lookups of services, clusters and names that other commands share."""
 
     @property
@@ -262,7 +262,7 @@ def parse_status(report: Report) -> RouterStatus:
         peer_name=router["Name"],
         nickname=router["NickName"],
         bridge=Bridge(bridge["Name"], bridge["MTU"], [*map(ip_interface, bridge["Addresses"])]),
-        port=router["Port"],
+        control_port=router["Port"],
         is_ready=report["Ready"],
         is_drained=router["NickName"] in report.get("Drained", ()),
         warnings=legacy_text.router_warnings(report),
@@ -272,13 +272,13 @@ def parse_status(report: Report) -> RouterStatus:
         links=[*map(_parse_link, report["Links"])],
         endpoints=[*map(parse_endpoint, report["Endpoints"])],
         dns=None if dns is None else _parse_dns(dns),
-        allocators=[parse_ipam(ipam) for ipam in (report["IPAM"], report["IPAM6"]) if ipam is not None],
+        ipam_statuses=[parse_ipam(ipam) for ipam in (report["IPAM"], report["IPAM6"]) if ipam is not None],
         vip_owners={ip_address(vip["Address"]): vip["Holder"] for vip in report["Outside"]},
         egress_ips=[
             EgressIp(ip_address(rule["Address"]), rule["Holder"], [client["Address"] for client in rule["Clients"]])
             for rule in report.get("Egress", ())
         ],
-        report=report,
+        raw_report=report,
     )
 
 
@@ -314,7 +314,7 @@ def parse_ipam(ipam: IpamReport) -> IpamStatus:
         ],
         pending_request_subnets=legacy_text.pending_allocation_subnets(ipam),
         pending_claim_count=len(ipam["PendingClaims"]),
-        conflicts=ipam["Conflicts"],
+        conflict_messages=ipam["Conflicts"],
         hosts_yet_to_reply=ipam.get("AwaitedPeers", ()),
     )
 
@@ -342,9 +342,9 @@ def _parse_connection(row: ConnectionReport) -> MeshConnection:
     )
 
 
-def _parse_link(row: LinkReport) -> Link:
+def _parse_link(row: LinkReport) -> PeerLink:
     quality = row["Quality"]
-    return Link(
+    return PeerLink(
         row["Peer"],
         row["NickName"],
         row["Mode"],

@@ -19,16 +19,16 @@ from weave.features.diagnosis.trace.endpoints import (
     LAN,
     TraceEndpoint,
     endpoint_at,
-    endpoint_with_display_name,
     find_bridge_endpoint,
+    named_endpoint_at,
 )
-from weave.features.diagnosis.trace.path import ANY_FLOW, PING, Flow
+from weave.features.diagnosis.trace.path import ANY_FLOW, PING, TracedFlow
 from weave.system.concurrency import gather
 
 MAX_ADDRESSES = 32
 DEADLINE_S = 16.0
 """Less than the time for which a router waits for the findings of another host."""
-QUICK_PING = replace(PING, is_explicit_port=False, includes_dns_lookup=False)
+QUICK_PING = replace(PING, is_explicit_port=False, should_resolve_dns_name=False)
 """Three echo requests, without a probe burst."""
 INTENDED_BLOCKS = (codes.POLICY_DENIES, codes.NETWORKS_ISOLATED, codes.SERVICE_IN_OTHER_SUBNET, codes.SUBNET_ISOLATED)
 """The faults that apply only to the sender of the probes, and that weave enforces on purpose."""
@@ -37,7 +37,7 @@ ALLOW_LISTS = (codes.FIREWALL_DROPS_SOURCE, codes.FIREWALL_DROPS_ROUTED_SOURCE, 
 INCONCLUSIVE = (codes.VIP_ARP_NOT_TESTED, codes.VIP_PROBES_NOT_SEEN)
 STOPPED_IN_SENDER = (codes.PROBES_LOST_IN_SENDER, codes.PROBES_NOT_SENT, codes.PROBES_REJECTED_IN_SENDER)
 
-Check = Callable[[TraceEndpoint, TraceEndpoint, Flow], Awaitable[CheckResult]]
+Check = Callable[[TraceEndpoint, TraceEndpoint, TracedFlow], Awaitable[CheckResult]]
 
 
 async def probe_vips_and_egress_ips(
@@ -59,10 +59,10 @@ async def probe_vips_and_egress_ips(
                 if (
                     dst.virtual_server is None and result.errors
                 ):  # the gateway may answer ping only from known addresses
-                    result = await check(src, dst, replace(ANY_FLOW, includes_dns_lookup=False))
+                    result = await check(src, dst, replace(ANY_FLOW, should_resolve_dns_name=False))
             except WeaveError as exc:
                 return [codes.ADDRESS_NOT_TESTED.finding(host, target=what, error=exc)]
-            return find_first_path_fault(result, what)
+            return first_unintended_path_fault(result, what)
         return [
             codes.ADDRESS_TIMED_OUT.finding(
                 host, target=what, deadline_s=DEADLINE_S, sender=sender, address=dst.address
@@ -76,7 +76,7 @@ async def probe_vips_and_egress_ips(
     return findings
 
 
-def find_first_path_fault(result: CheckResult, target: str) -> list[Finding]:
+def first_unintended_path_fault(result: CheckResult, target: str) -> list[Finding]:
     """Return a path's first fault, skipping intended blocks. Also skip the faults that the hosts report themselves."""
     is_complete = all(finding.subject != "router" for finding in result.findings)  # a silent router may hide a denial
     for fault in result.errors:
@@ -105,7 +105,7 @@ async def _is_gateway_pingable(bridge: TraceEndpoint | None, gateway: TraceEndpo
 def _egress_paths_to_probe(status: RouterStatus) -> Iterator[tuple[TraceEndpoint, TraceEndpoint, str]]:
     """For each egress IP, yield the path from one local container that uses it to the egress IP's default gateway."""
     for egress in status.egress_ips:
-        clients = (endpoint_with_display_name(status, ip_address(ip)) for ip in egress.client_ips if egress.owner)
+        clients = (named_endpoint_at(status, ip_address(ip)) for ip in egress.client_ips if egress.owner)
         if (client := next((endpoint for endpoint in clients if endpoint.is_local), None)) is not None:
             external = EXTERNAL[client.address.version]
             route = kernel.find_egress_route(external, egress.address)
@@ -118,11 +118,11 @@ def _virtual_server_paths_to_probe(
 ) -> Iterator[tuple[TraceEndpoint, TraceEndpoint, str]]:
     """Yield the paths from the LAN to each VIP, and from this host's bridge to each service IP in its subnet."""
     for server in sorted(
-        (server for server in servers if not server.is_clusterset_ip), key=lambda server: not server.is_external
+        (server for server in servers if not server.is_clusterset_ip), key=lambda server: not server.is_external_ip
     ):
         dst = TraceEndpoint(str(server.address), server.address, None, server)
         bridge = find_bridge_endpoint(status, status.nickname, dst)
-        if server.backends and server.is_external and not server.has_source_ranges:
+        if server.backends and server.is_external_ip and not server.restricts_source_ranges:
             yield (
                 TraceEndpoint(LAN, ip_address(bytes(len(server.address.packed))), None),
                 dst,

@@ -26,7 +26,7 @@ from weave.features.docker.driver.creation import NetworkProvisioner
 from weave.features.docker.driver.ipam import DockerIpamDriver
 from weave.features.docker.driver.network import DockerDriver
 from weave.features.docker.driver.protocol import build_plugin_app
-from weave.features.docker.engine import DockerEngine
+from weave.features.docker.engine import DockerApiClient
 from weave.features.docker.events import DockerEventWatcher
 from weave.features.docker.extra_networks import DockerSecondaryNetworks
 from weave.features.docker.forward_policy import ForwardPolicyManager
@@ -53,7 +53,7 @@ POLL_INTERVAL_S = 2.0
 
 
 @dataclass(frozen=True, slots=True)
-class DockerService:
+class DockerIntegration:
     """Owns the driver and the controllers that react to Docker's events."""
 
     api_socket: Path
@@ -87,7 +87,7 @@ class DockerService:
 
     async def _start_failed_containers(self) -> None:
         if self.event_watcher.is_connected:
-            await start_failed_containers(self.daemon, self.ipam_driver.set_starting_container)
+            await start_failed_containers(self.daemon, self.ipam_driver.set_starting_container_name)
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Wait until Docker runs on this host, then serve its plugin requests until cancelled."""
@@ -127,7 +127,9 @@ class DockerService:
                 await nursery.start(task)
             path = socket_path(plugins, DRIVER)
             try:
-                await nursery.start(serve_app, build_plugin_app(self.driver.handlers), path, ApiStatistics())
+                await nursery.start(
+                    serve_app, build_plugin_app(self.driver.handlers_by_plugin_method), path, ApiStatistics()
+                )
             except WeaveError as exc:
                 log.warning(
                     "cannot serve the Docker plugin socket, so Docker cannot use the weave driver",
@@ -140,7 +142,7 @@ class DockerService:
             nursery.cancel_scope.cancel()
 
 
-def build_docker_service(
+def build_docker_integration(
     api_socket: Path,
     settings: Settings,
     *,
@@ -154,9 +156,9 @@ def build_docker_service(
     secondary_interfaces: SecondaryInterfaceController,
     gateways: Callable[[], Sequence[IPInterface]],
     define_service: DefineService,
-) -> DockerService:
+) -> DockerIntegration:
     """Build the driver and the controllers for the Docker daemon at `api_socket`."""
-    engine = DockerEngine(api_socket)
+    engine = DockerApiClient(api_socket)
     watcher = DockerEventWatcher(engine)
     hairpin = HairpinRule(is_enabled=not settings.no_host_firewall)
     daemon = DockerDaemon(engine, lambda: watcher.is_connected)
@@ -187,7 +189,7 @@ def build_docker_service(
     )
     secondary_networks = DockerSecondaryNetworks(store, engine, secondary_interfaces)
     secondary_interfaces.on_attached.subscribe(secondary_networks.handle_attach)
-    return DockerService(
+    return DockerIntegration(
         api_socket,
         daemon,
         driver,

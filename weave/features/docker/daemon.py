@@ -16,7 +16,7 @@ import trio
 from weave.addresses import IPAddress, IPNetwork, is_subnet_of, parse_address, parse_network
 from weave.errors import EnvironmentFailure, LocalError
 from weave.features.docker.driver.aliases import NAMES
-from weave.features.docker.engine import ConnectingContainer, DockerEngine, translate_parse_errors
+from weave.features.docker.engine import DockerApiClient, JoiningContainer, translate_parse_errors
 from weave.hooks import Hook
 
 TIMEOUT_S = 1.0
@@ -36,7 +36,7 @@ ABSENCE_INTERVAL_S = 2.0
 
 
 @dataclass(frozen=True, slots=True)
-class ListedNetwork:
+class DockerNetworkInfo:
     """A network as Docker lists it."""
 
     network_id: str
@@ -75,7 +75,7 @@ class ListedNetwork:
 
 
 @dataclass(frozen=True, slots=True)
-class ListedContainer:
+class DockerContainerInfo:
     """A container as Docker lists it."""
 
     container_id: str
@@ -89,7 +89,7 @@ class ListedContainer:
     """The static IPs in the container's configuration."""
 
     @property
-    def compose_service_and_hash(self) -> tuple[str, str] | None:
+    def compose_service_and_config_hash(self) -> tuple[str, str] | None:
         """Return the Compose service of a running container, with a digest of the service's configuration."""
         name, digest, is_one_off = (
             self.labels.get(f"com.docker.compose.{key}", "") for key in ("service", "config-hash", "oneoff")
@@ -122,9 +122,9 @@ UNIQUE_LOCAL = DefaultAddressPool(parse_network("fd00::/8"), 64)
 class DockerDaemon:
     """Queries one Docker daemon."""
 
-    def __init__(self, engine: DockerEngine, is_serving: Callable[[], bool] = lambda: True) -> None:
+    def __init__(self, engine: DockerApiClient, is_serving: Callable[[], bool] = lambda: True) -> None:
         self.engine = engine
-        self.has_finished_starting = is_serving
+        self.is_serving_api = is_serving
         """Returns whether Docker has finished starting, and serves its API."""
         self.on_connected = Hook[[]]()
         """Called when Docker responds for the first time, and when it responds again after a timeout."""
@@ -146,7 +146,7 @@ class DockerDaemon:
 
     @property
     def _request_timeout_s(self) -> float:
-        return SERVING_TIMEOUT_S if self.has_finished_starting() else TIMEOUT_S
+        return SERVING_TIMEOUT_S if self.is_serving_api() else TIMEOUT_S
 
     async def _ping(self) -> bool:
         with suppress(EnvironmentFailure):
@@ -184,20 +184,20 @@ class DockerDaemon:
         self._became_unresponsive.set()
         return None
 
-    async def list_networks(self) -> list[ListedNetwork] | None:
+    async def list_networks(self) -> list[DockerNetworkInfo] | None:
         """Return the networks that use the weave driver; None if Docker is unresponsive."""
         listed = await self.request_if_responsive(
             "GET", "networks", query={"filters": json.dumps({"driver": list(NAMES)})}
         )
         with translate_parse_errors("networks"):
-            return None if not isinstance(listed, list) else [parse_listed_network(entry) for entry in listed]
+            return None if not isinstance(listed, list) else [parse_network_info(entry) for entry in listed]
 
-    async def inspect_network(self, network_id: str) -> ListedNetwork | None:
+    async def inspect_network(self, network_id: str) -> DockerNetworkInfo | None:
         """Return one network; None if Docker is unresponsive."""
         await self.ping_if_unresponsive()
         description = await self.request_if_responsive("GET", "networks", network_id)
         with translate_parse_errors("networks"):
-            return parse_listed_network(description) if isinstance(description, dict) else None
+            return parse_network_info(description) if isinstance(description, dict) else None
 
     async def list_address_pools(self) -> Sequence[DefaultAddressPool]:
         """Return Docker's default address pools; empty if Docker is unresponsive."""
@@ -207,19 +207,19 @@ class DockerDaemon:
             configured = [DefaultAddressPool(parse_network(str(pool["Base"])), int(pool["Size"])) for pool in named]
         return () if info is None else (*(configured or DEFAULT_POOLS), UNIQUE_LOCAL)
 
-    async def list_containers(self) -> list[ListedContainer] | None:
+    async def list_containers(self) -> list[DockerContainerInfo] | None:
         """Return all containers, including stopped containers; None if Docker is unresponsive."""
         listed = await self.request_if_responsive("GET", "containers", "json", query={"all": "1"})
         with translate_parse_errors("containers"):
-            return None if not isinstance(listed, list) else [_parse_listed_container(entry) for entry in listed]
+            return None if not isinstance(listed, list) else [_parse_container_info(entry) for entry in listed]
 
-    async def find_joining_container(self, network: str, endpoint: str) -> ConnectingContainer | None:
+    async def find_joining_container(self, network: str, endpoint: str) -> JoiningContainer | None:
         """Return the container that Docker is connecting to a network; None if Docker is unresponsive.
 
         Unlike other queries, this query pings Docker even while Docker is marked as unresponsive, because that mark can
         be up to two seconds out of date.
         """
-        if self.has_finished_starting() or await self._ping():
+        if self.is_serving_api() or await self._ping():
             with trio.move_on_after(SERVING_TIMEOUT_S), suppress(EnvironmentFailure):
                 return await self.engine.find_container_by_endpoint(network, endpoint)
         return None
@@ -248,11 +248,11 @@ class DockerDaemon:
         return frozenset(blocked)
 
 
-def parse_listed_network(description: Mapping[str, Any]) -> ListedNetwork:
+def parse_network_info(description: Mapping[str, Any]) -> DockerNetworkInfo:
     """Parse Docker's description of a network."""
     addresses = description.get("IPAM") or {}
     enabled = {4: description.get("EnableIPv4", True), 6: description.get("EnableIPv6", False)}
-    return ListedNetwork(
+    return DockerNetworkInfo(
         network_id=str(description.get("Id", "")),
         name=str(description.get("Name", "")),
         is_internal=bool(description.get("Internal")),
@@ -265,7 +265,7 @@ def parse_listed_network(description: Mapping[str, Any]) -> ListedNetwork:
     )
 
 
-def _parse_listed_container(description: Mapping[str, Any]) -> ListedContainer:
+def _parse_container_info(description: Mapping[str, Any]) -> DockerContainerInfo:
     networks = (description.get("NetworkSettings") or {}).get("Networks") or {}
     attached = list(networks.values())
     static_ips = []
@@ -273,7 +273,7 @@ def _parse_listed_container(description: Mapping[str, Any]) -> ListedContainer:
         for text in (config.get("IPv4Address"), config.get("IPv6Address")):
             with suppress(LocalError):
                 static_ips += [parse_address(text)] if text else []
-    return ListedContainer(
+    return DockerContainerInfo(
         container_id=str(description.get("Id", "")),
         name=min(
             (str(name).removeprefix("/") for name in description.get("Names") or ("",)), key=_is_legacy_link_alias

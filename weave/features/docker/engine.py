@@ -32,7 +32,7 @@ class NoSuchObject(EnvironmentFailure):
 
 
 @dataclass(frozen=True, slots=True)
-class ConnectingContainer:
+class JoiningContainer:
     """A container that Docker is connecting to a network."""
 
     container_id: str
@@ -47,7 +47,7 @@ class ConnectingContainer:
     """The network is internal, so its containers cannot reach external addresses."""
 
 
-class DockerEngine:
+class DockerApiClient:
     """Sends requests to one Docker daemon, each on a new connection."""
 
     def __init__(self, socket_path: Path) -> None:
@@ -56,7 +56,7 @@ class DockerEngine:
         self.daemon_pid = 0
         """The process id of the daemon; 0 before the first request."""
 
-    async def find_container_by_endpoint(self, network: str, endpoint: str) -> ConnectingContainer:
+    async def find_container_by_endpoint(self, network: str, endpoint: str) -> JoiningContainer:
         """Return the container that Docker is connecting to a network."""
         description = await self.inspect("networks", network)
         with translate_parse_errors(f"network {network[:12]}"):
@@ -73,7 +73,7 @@ class DockerEngine:
         if not isinstance(listed, list) or len(listed) != 1:
             raise EnvironmentFailure(f"Docker has no container named {name}")
         with translate_parse_errors(f"container {name}"):
-            return ConnectingContainer(
+            return JoiningContainer(
                 container_id=str(listed[0]["Id"]),
                 name=name,
                 labels=dict(listed[0].get("Labels") or {}),
@@ -164,7 +164,7 @@ def translate_parse_errors(subject: str) -> Iterator[None]:
         ) from exc
 
 
-async def list_container_ids(engine: DockerEngine, **filters: str) -> list[str]:
+async def list_container_ids(engine: DockerApiClient, **filters: str) -> list[str]:
     """Return the ids of the running containers that match Docker's filters, such as `label`."""
     query = {"filters": json.dumps({key: [value] for key, value in filters.items()})}
     listed = await engine.call("GET", "containers", "json", query=query)

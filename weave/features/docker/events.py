@@ -20,7 +20,7 @@ import trio
 from weave.api.http1 import request_path
 from weave.clock import sleep_aligned_to_second
 from weave.errors import EnvironmentFailure, WeaveError
-from weave.features.docker.engine import DEADLINE_S, DockerEngine, translate_parse_errors
+from weave.features.docker.engine import DEADLINE_S, DockerApiClient, translate_parse_errors
 from weave.hooks import AsyncHook
 from weave.logs import fields
 
@@ -50,7 +50,7 @@ class ContainerEvent:
 class DockerEventWatcher:
     """Watches Docker's events and calls the subscribers for each event, sequentially."""
 
-    def __init__(self, engine: DockerEngine) -> None:
+    def __init__(self, engine: DockerApiClient) -> None:
         self.on_connected = AsyncHook[[]]()
         """Called whenever the watch connects: at startup, and after each restart of the daemon."""
         self.on_event = AsyncHook[[ContainerEvent]]()

@@ -22,7 +22,7 @@ from weave.cni.reading import decode_cni_config
 from weave.cni.selections import assign_interface_names, parse_network_selections
 from weave.errors import LocalError
 from weave.features.docker.engine import (
-    DockerEngine,
+    DockerApiClient,
     NoSuchObject,
     container_display_name,
     list_container_ids,
@@ -31,7 +31,7 @@ from weave.features.docker.engine import (
 from weave.features.docker.events import ContainerEvent
 from weave.features.docker.reattach import DOCKER_ID, Key
 from weave.features.networks.controller import SecondaryInterfaceController
-from weave.features.networks.records import SecondaryInterfaceRecord, SecondaryInterfaceTarget
+from weave.features.networks.records import ContainerCniContext, SecondaryInterfaceRecord
 from weave.logs import fields
 
 log = logging.getLogger("weave.docker")
@@ -47,7 +47,7 @@ class DockerSecondaryNetworks:
     def __init__(
         self,
         store: Store,
-        engine: DockerEngine,
+        engine: DockerApiClient,
         secondary_interfaces: SecondaryInterfaceController,
         directory: Path = DIRECTORY,
     ) -> None:
@@ -68,10 +68,10 @@ class DockerSecondaryNetworks:
 
     async def handle_attach(self, record: SecondaryInterfaceRecord) -> None:
         """Store an interface that `weave attach --plugin` created, if it belongs to a Docker container."""
-        if DOCKER_ID.fullmatch(record.target.container):
-            value = json.dumps(record.request.to_json).encode()
+        if DOCKER_ID.fullmatch(record.cni_context.container):
+            value = json.dumps(record.spec.to_json).encode()
             await self._store.commit([Put(TABLE, "\0".join(record.key).encode(), value)])
-            self._stored_interfaces[record.key] = record.request
+            self._stored_interfaces[record.key] = record.spec
 
     async def handle_detach(self, container: str) -> None:
         """Remove from the state file the secondary interfaces that a container no longer has."""
@@ -106,7 +106,7 @@ class DockerSecondaryNetworks:
             process = int(description["State"]["Pid"])
         if not process or not (label or stored):
             return None
-        place = SecondaryInterfaceTarget(container, f"/proc/{process}/ns/net")
+        place = ContainerCniContext(container, f"/proc/{process}/ns/net")
         try:
             desired = [*stored, *self._label_to_interfaces(str(label))]
             present = {record.key for record in self._secondary_interfaces.records() if not record.is_netns_deleted}

@@ -38,15 +38,15 @@ class HairpinRule:
 
     def __init__(self, *, is_enabled: bool) -> None:
         self._is_enabled = is_enabled
-        self._has_checked_iptables = False
+        self._has_checked_since_docker_start = False
         self._lock = trio.Lock()
 
     async def ensure(self) -> None:
         """Add the hairpin rule if Docker needs it. The check runs once after each start of the router or Docker."""
         async with self._lock:
-            if self._has_checked_iptables or not self._is_enabled:
+            if self._has_checked_since_docker_start or not self._is_enabled:
                 return
-            self._has_checked_iptables = True
+            self._has_checked_since_docker_start = True
             try:
                 nat_output = await run_iptables("-t nat -S OUTPUT")
                 position = (
@@ -65,14 +65,14 @@ class HairpinRule:
 
     async def recheck_after_docker_restart(self) -> None:
         """Recheck the hairpin rule after Docker restarts, because its settings or the firewall may have changed."""
-        if self._has_checked_iptables:
-            self._has_checked_iptables = False
+        if self._has_checked_since_docker_start:
+            self._has_checked_since_docker_start = False
             await self.ensure()
 
     async def remove(self) -> None:
         """Remove the hairpin rule from the chain `DOCKER-USER`, if the rule exists."""
         async with self._lock:
-            self._has_checked_iptables = False
+            self._has_checked_since_docker_start = False
             try:
                 listing = await run_iptables(f"-S {CHAIN}")
             except EnvironmentFailure:  # without iptables or the chain, there is no rule

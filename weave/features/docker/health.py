@@ -1,14 +1,14 @@
 """Report the containers that fail Docker's health check, so that DNS can omit them."""
 
 from weave.controllers.networks.controller import NetworkController
-from weave.features.docker.engine import DockerEngine, list_container_ids
+from weave.features.docker.engine import DockerApiClient, list_container_ids
 from weave.features.docker.events import HEALTH_STATUS, ContainerEvent
 
 
 class DockerHealthTracker:
     """Lists Docker's unhealthy containers after each change of a health status."""
 
-    def __init__(self, engine: DockerEngine, networks: NetworkController) -> None:
+    def __init__(self, engine: DockerApiClient, networks: NetworkController) -> None:
         self._engine = engine
         self._network_controller = networks
         self._unhealthy_containers: frozenset[str] = frozenset()

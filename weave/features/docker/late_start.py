@@ -16,7 +16,7 @@ from weave.errors import EnvironmentFailure
 from weave.features.docker.daemon import DockerDaemon
 from weave.features.docker.driver.aliases import NAMES
 from weave.features.docker.driver.ipam import DEFERRED
-from weave.features.docker.engine import START_DEADLINE_S, DockerEngine, NoSuchObject, translate_parse_errors
+from weave.features.docker.engine import START_DEADLINE_S, DockerApiClient, NoSuchObject, translate_parse_errors
 from weave.logs import fields
 
 log = logging.getLogger("weave.docker")
@@ -56,7 +56,7 @@ async def start_failed_containers(daemon: DockerDaemon, expect: Callable[[str], 
 
 
 async def _start_container(
-    engine: DockerEngine, container: str, error: re.Pattern[str], expect: Callable[[str], None]
+    engine: DockerApiClient, container: str, error: re.Pattern[str], expect: Callable[[str], None]
 ) -> bool:
     """Start a container if it has a restart policy and its last error matches `error`. Return whether it started."""
     try:

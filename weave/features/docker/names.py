@@ -21,7 +21,7 @@ from weave.controllers.containers.lifecycle import AttachmentManager
 from weave.controllers.containers.names import NameRegistrar
 from weave.controllers.networks.dns_views import DnsInterceptor
 from weave.errors import LocalError
-from weave.features.docker.engine import START_DEADLINE_S, DockerEngine, translate_parse_errors
+from weave.features.docker.engine import START_DEADLINE_S, DockerApiClient, translate_parse_errors
 from weave.features.docker.events import ContainerEvent
 from weave.net.host.namespace import open_namespace
 
@@ -39,7 +39,7 @@ INTERVAL_GROWTH = 0.01
 class DockerDnsController:
     """Keeps the registered names of Docker's containers up to date, and answers their DNS queries."""
 
-    engine: DockerEngine
+    engine: DockerApiClient
     attachment_manager: AttachmentManager
     name_registrar: NameRegistrar
     dns_interceptor: DnsInterceptor

@@ -23,7 +23,7 @@ from weave.api.errors import Conflict
 from weave.controllers.containers.lifecycle import AttachmentManager
 from weave.controllers.containers.records import attachment_key
 from weave.errors import LocalError, WeaveError
-from weave.features.docker.engine import DockerEngine, NoSuchObject, container_display_name, translate_parse_errors
+from weave.features.docker.engine import DockerApiClient, NoSuchObject, container_display_name, translate_parse_errors
 from weave.features.docker.events import ContainerEvent
 from weave.logs import fields
 from weave.net import Datapath
@@ -46,7 +46,9 @@ Key = tuple[str, str]
 class ContainerReattacher:
     """Stores attach requests, and replays them whenever their containers start."""
 
-    def __init__(self, store: Store, engine: DockerEngine, containers: AttachmentManager, datapath: Datapath) -> None:
+    def __init__(
+        self, store: Store, engine: DockerApiClient, containers: AttachmentManager, datapath: Datapath
+    ) -> None:
         self._store = store
         self._engine = engine
         self._attachment_manager = containers
@@ -136,7 +138,7 @@ class ContainerReattacher:
                 except Conflict:
                     await trio.sleep(RETRY_S)
                     if trio.current_time() > started_at + ADDRESS_TIMEOUT_S:
-                        spec = replace(spec, address_requests=tuple(map(_to_subnet_request, spec.address_requests)))
+                        spec = replace(spec, address_requests=tuple(map(_to_dynamic_ip_request, spec.address_requests)))
                     continue
                 log.info(
                     "reattached a restarted container",
@@ -161,7 +163,7 @@ class ContainerReattacher:
         self._stored_specs.pop(key, None)
 
 
-def _to_subnet_request(request: AddressRequest) -> AddressRequest:
+def _to_dynamic_ip_request(request: AddressRequest) -> AddressRequest:
     return DynamicIpRequest(request.cidr.network) if isinstance(request, StaticIpRequest) else request
 
 

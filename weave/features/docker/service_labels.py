@@ -14,7 +14,7 @@ from weave.api.services import LABEL, ServiceSpec, parse_service_label
 from weave.controllers.containers.lifecycle import AttachmentManager
 from weave.errors import WeaveError
 from weave.features.docker.engine import (
-    DockerEngine,
+    DockerApiClient,
     container_display_name,
     list_container_ids,
     translate_parse_errors,
@@ -30,7 +30,7 @@ DefineService = Callable[[ServiceSpec, Sequence[AddressRequest]], Awaitable[obje
 class ServiceLabelController:
     """Defines the services that container labels declare, and reports the labels that have no effect."""
 
-    def __init__(self, engine: DockerEngine, containers: AttachmentManager, define: DefineService) -> None:
+    def __init__(self, engine: DockerApiClient, containers: AttachmentManager, define: DefineService) -> None:
         """Store the callback `define`, which creates a service and must be idempotent."""
         self._engine = engine
         self._attachment_manager = containers

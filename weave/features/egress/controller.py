@@ -105,7 +105,7 @@ class EgressBypassDetector:
         """Whether the container bypasses weave, and when the result expires."""
 
     @property
-    def bypassing_containers(self) -> frozenset[str]:
+    def containers_bypassing_egress(self) -> frozenset[str]:
         """Return the containers whose default route does not use the weave interface."""
         return frozenset(container for container, (bypasses, _) in self._bypass_check_cache.items() if bypasses)
 
@@ -167,30 +167,30 @@ class EgressController:
         self._has_bgp = bool(settings.bgp_peers)
         self._bridge = EgressBridge(settings.bridge, datapath.bridge_mac, derive_peer_mac(_MAC_PURPOSE, me))
         self._rules = LwwMap[IPAddress, EgressRule]()
-        self._replica = ReplicatedMap(mesh, me, store, RULES, self._rules, self._rules_changed)
+        self._replicated_rules = ReplicatedMap(mesh, me, store, RULES, self._rules, self._rules_changed)
         self._rule_cache = RuntimeEgressRuleCache(settings.socket, me, self._rules)
         self._bypass_detector = EgressBypassDetector()
         self._egress_labelled_endpoints: set[tuple[PeerName, bytes]] = set()
         """The remote endpoints that have the egress label."""
         self._attaching_containers: dict[tuple[str, str], tuple[Endpoint, float]] = {}
         """The containers that are about to be attached, each with a deadline."""
-        self._must_keep_previous_tables = True
+        self._must_keep_pre_restart_tables = True
         """Whether the tables of the previous router process must stay unchanged."""
-        self._desired_contents: EgressTableContents | None = None
+        self._desired_table_contents: EgressTableContents | None = None
         self._vip_requests: Mapping[IPAddress, VipRequest] = {}
         """The VIPs that the described tables need."""
-        self._applied_contents: EgressTableContents | None = None
+        self._applied_table_contents: EgressTableContents | None = None
         """The content of the tables; None if there are no tables."""
         self._desired_container_ips = self._applied_container_ips = frozenset[IPAddress]()
         """The IPs of the containers that were known when the tables were described."""
         self._create_reconcilers()
         self._inbound_restorer = InboundConnectionRestorer(self._tables, containers.attachments)
-        vips.handover.on_udp_flows_imported.subscribe(self._inbound_restorer.rescan_all_clients)
+        vips.handover.on_udp_flows_imported.subscribe(self._inbound_restorer.rescan_all_client_connections)
         self._tables.on_applied.subscribe(self._on_tables_applied)
         datapath.restore_table_before_snat(self._tables)
         vips.subscribe(self.trigger_reconcile)
         vips.on_lan_changed.subscribe(self.trigger_reconcile)
-        vips.add_nft_dependency(FEATURE, self._tables.reconciler)
+        vips.require_nft_tables_for_vips(FEATURE, self._tables.reconciler)
 
     def _create_reconcilers(self) -> None:
         self._conntrack = ConntrackCleaner("egress", self._build_conntrack_filter)
@@ -214,7 +214,7 @@ class EgressController:
         )
         self._compaction = Reconciler(
             "egress-compaction",
-            self._compact_rules,
+            self._compact_rule_tombstones,
             debounce_s=COMPACT_INTERVAL_S,
             impact="conflicting egress rule changes are not resolved",
         )
@@ -232,18 +232,20 @@ class EgressController:
                 self._source_routing.run,
                 self._inbound_restorer.reconciler.run,
                 self._expire_provisional_rules,
-                self._run_after_sync,
+                self._run_compaction_after_sync,
             ),
-            gossip_handlers={RULES.channel: self._replica.receive, ENDPOINTS: self._endpoints_changed},
+            gossip_handlers={RULES.channel: self._replicated_rules.receive, ENDPOINTS: self._endpoints_changed},
             on_peers_changed=lambda _reachable: self.trigger_reconcile(),
             on_containers_changed=self.trigger_reconcile,
             before_attach=self.apply_rules_before_attach,
             capabilities={FEATURE: True},
             warnings=codes.EGRESS_FAULT.make_warnings_callback(self._warnings),
             virtual_servers=lambda: [
-                VirtualServer("an egress IP", ip_address(row["Address"]), is_external=True) for row in self.reports()
+                VirtualServer("an egress IP", ip_address(row["Address"]), is_external_ip=True) for row in self.reports()
             ],
-            rejected_message_counts=lambda: +Counter({"malformed egress rule": self._replica.invalid_entry_count}),
+            rejected_message_counts=lambda: (
+                +Counter({"malformed egress rule": self._replicated_rules.invalid_entry_count})
+            ),
         )
 
     # --- operations ----------------------------------------------------------------------------------------------
@@ -262,7 +264,7 @@ class EgressController:
                     "and egress IPs are not advertised by BGP; choose an unused address of the hosts' LAN"
                 )
         if self._rules.get(rule.egress_ip) != rule or self._rule_cache.is_provisional(rule.egress_ip):
-            await self._replica.put(rule.egress_ip, rule)
+            await self._replicated_rules.put(rule.egress_ip, rule)
             log.info(
                 "egress rule set",
                 extra=fields(address=rule.egress_ip, selectors=" ".join(member.text for member in rule.selectors)),
@@ -281,7 +283,7 @@ class EgressController:
         """Remove an egress rule from all hosts."""
         if self._rules.get(address) is None:
             raise NotFound(f"there is no egress rule for {address}; to list the rules, run `weave egress ls`")
-        await self._replica.put(address, None)
+        await self._replicated_rules.put(address, None)
         log.info("egress rule removed", extra=fields(address=address))
         await self._apply_tables_or_raise(f"the removal of the egress rule for {address}")
 
@@ -297,12 +299,12 @@ class EgressController:
         }
         return egress_reports(
             self._rules.live_values().values(),
-            self._clients(),
+            self._find_egress_clients(),
             self._vip_controller.owner,
             core.nicknames(),
             self._local_peer,
             outdated,
-            self._bypass_detector.bypassing_containers,
+            self._bypass_detector.containers_bypassing_egress,
         )
 
     async def apply_rules_before_attach(self, attachment: ContainerAttachment) -> None:
@@ -315,7 +317,7 @@ class EgressController:
             trio.current_time() + ATTACH_TIMEOUT_S,
         )
         await self._tables.apply()
-        if self._must_keep_previous_tables:
+        if self._must_keep_pre_restart_tables:
             await self._tables.nft_client.load(
                 nft_commands_to_block_clients(address.ip for address in endpoint.addresses),
                 "add the container to the egress tables",
@@ -329,7 +331,9 @@ class EgressController:
 
     async def shut_down(self) -> None:
         """Switch the outbound traffic of local containers to the new owners of their egress IPs, before shutdown."""
-        if not any(client.endpoint.peer == self._local_peer and client.egress_ip for client in self._clients()):
+        if not any(
+            client.endpoint.peer == self._local_peer and client.egress_ip for client in self._find_egress_clients()
+        ):
             return
         await self._vip_controller.wait_for_shutdown()
         try:
@@ -371,18 +375,18 @@ class EgressController:
         while self._rule_cache.has_provisional_rules:
             reachable = core.reachable_peers()
             await trio.sleep(CONFIRMATION_S)
-            if not core.is_syncing():
+            if not core.is_anti_entropy_pending():
                 self._rule_cache.remove_unconfirmed_rules(reachable & core.reachable_peers())
                 self._tables.trigger()
                 self._compaction.trigger()
 
-    async def _compact_rules(self) -> None:
+    async def _compact_rule_tombstones(self) -> None:
         if (
             not self._rule_cache.has_provisional_rules
         ):  # a stored rule must outlast a provisional rule that supersedes it
-            await self._replica.compact()
+            await self._replicated_rules.compact()
 
-    async def _run_after_sync(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+    async def _run_compaction_after_sync(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         task_status.started()
         await self._initial_sync.wait()
         self.trigger_reconcile()
@@ -391,33 +395,33 @@ class EgressController:
     # --- reconciliation ------------------------------------------------------------------------------------------
 
     def _desired_tables(self) -> list[Table] | None:
-        self._must_keep_previous_tables = (
-            self._must_keep_previous_tables
+        self._must_keep_pre_restart_tables = (
+            self._must_keep_pre_restart_tables
             and not self._initial_sync.is_finished()
             and all(self._tables.nft_client.table_schema(table) for table in TABLES)
         )
         loaded_ips = self._read_kernel_egress_ips()
-        all_clients = self._clients() if self._is_egress_in_use else []
+        all_clients = self._find_egress_clients() if self._is_egress_in_use else []
         self._vip_requests = vip_requests(self._rules.live_values().values(), all_clients, self._local_peer)
-        self._desired_contents = (
+        self._desired_table_contents = (
             self._build_table_contents(all_clients) if all_clients or self._rules.live_values() else None
         )
         self._desired_container_ips = self._container_ips() if self._is_egress_in_use or loaded_ips else frozenset()
-        if self._must_keep_previous_tables:
+        if self._must_keep_pre_restart_tables:
             self._request_vips()
             return None
         self._conntrack.record_removed_rules(loaded_ips)
-        return [] if self._desired_contents is None else egress_tables(self._desired_contents, self._bridge)
+        return [] if self._desired_table_contents is None else egress_tables(self._desired_table_contents, self._bridge)
 
     def _on_tables_applied(self) -> None:
-        before = self._applied_contents
-        self._applied_contents = self._desired_contents
+        before = self._applied_table_contents
+        self._applied_table_contents = self._desired_table_contents
         self._applied_container_ips = self._desired_container_ips
         attaching = {
             address.ip for endpoint, _ in self._attaching_containers.values() for address in endpoint.addresses
         }
-        self._inbound_restorer.set_table_contents(self._applied_contents or EgressTableContents(), attaching)
-        if self._applied_contents is not None:
+        self._inbound_restorer.set_table_contents(self._applied_table_contents or EgressTableContents(), attaching)
+        if self._applied_table_contents is not None:
             self._endpoint_publisher.announce(Endpoint(self._bridge.egress_mac, (), EGRESS_CONTAINER, "", None))
             self._tables.reconciler.trigger_at(trio.current_time() + RESYNC_S)
         elif before is not None:
@@ -469,7 +473,7 @@ class EgressController:
         }
 
     def _build_conntrack_filter(self, former_ips: frozenset[IPAddress]) -> StaleEntryFilter | None:
-        state = self._applied_contents or EgressTableContents()
+        state = self._applied_table_contents or EgressTableContents()
         if not state.egress_ip_by_client and not former_ips:
             return None
         vips = (
@@ -484,10 +488,10 @@ class EgressController:
 
     async def _reconcile_source_routing(self) -> None:
         if (
-            not self._must_keep_previous_tables and self._applied_contents == self._desired_contents
+            not self._must_keep_pre_restart_tables and self._applied_table_contents == self._desired_table_contents
         ):  # otherwise the next load triggers another pass
             sync_source_routing_rules(
-                self._applied_contents.source_routes if self._applied_contents else (), self._bridge.name
+                self._applied_table_contents.source_routes if self._applied_table_contents else (), self._bridge.name
             )
 
     async def _reconcile_routes(self) -> None:
@@ -496,27 +500,27 @@ class EgressController:
         Give the bridge a gateway IP in the subnet of each container that this host SNATs. Detect local containers
         whose default route bypasses weave.
         """
-        all_clients = self._clients() if self._applied_contents else []
+        all_clients = self._find_egress_clients() if self._applied_table_contents else []
         owned = self._vip_controller.owned_vips()
         with trio.fail_after(EXPOSE_TIMEOUT_S):
             for subnet in sorted(
                 {client.address.network for client in all_clients if client.egress_ip in owned}, key=str
             ):
-                await self._host_exposure.ensure_gateway(subnet, masquerade=False)
+                await self._host_exposure.ensure_gateway_address(subnet, masquerade=False)
         local = {
             client.endpoint.container: client.egress_ip
             for client in all_clients
             if client.endpoint.peer == self._local_peer and client.egress_ip is not None
         }
         await self._bypass_detector.detect_bypass(local, self._attachment_manager.attachments() if local else ())
-        if self._bypass_detector.bypassing_containers:
+        if self._bypass_detector.containers_bypassing_egress:
             self._routes.trigger_at(trio.current_time() + BYPASS_RECHECK_S)
 
     def _container_ips(self) -> frozenset[IPAddress]:
         endpoints = [*self._endpoint_publisher.local_endpoints(), *self._remote_endpoints()]
         return frozenset(address.ip for endpoint in endpoints for address in endpoint.addresses)
 
-    def _clients(self) -> list[EgressClient]:
+    def _find_egress_clients(self) -> list[EgressClient]:
         """Return the containers on all hosts that must use an egress IP, including those being attached here."""
         local = self._endpoint_publisher.local_endpoints()
         now = trio.current_time()
@@ -535,9 +539,9 @@ class EgressController:
     def _is_egress_in_use(self) -> bool:
         """Return whether any egress rule, egress label or egress table may exist, so that a reconcile is needed."""
         return bool(
-            self._must_keep_previous_tables
-            or self._desired_contents
-            or self._applied_contents
+            self._must_keep_pre_restart_tables
+            or self._desired_table_contents
+            or self._applied_table_contents
             or self._attaching_containers
             or self._egress_labelled_endpoints
             or self._rules.all_keys()

@@ -15,13 +15,13 @@ from weave.api.control import ContainerAttachment
 from weave.api.text.ids import short_id
 from weave.errors import WeaveError
 from weave.features.egress.ruleset import EgressTableContents, inbound_set_element
-from weave.features.vip.nat_entries import is_masqueraded, is_open
+from weave.features.vip.nat_entries import is_masqueraded, is_udp_or_open_tcp
 from weave.logs import fields
 from weave.net.host.namespace import namespace, run_in_netns_async
 from weave.netlink.connection import Netlink
 from weave.netlink.conntrack import IPPROTO_TCP, FiveTuple, NatEntry
 from weave.netlink.constants import NETLINK_NETFILTER
-from weave.netlink.nftables import Element, element_transaction
+from weave.netlink.nftables import NftSetElement, element_transaction
 from weave.nft.conntrack import read_entries
 from weave.nft.hooks import EGRESS_REDIRECT, INGRESS_ZONE, TRANSIT_ZONE
 from weave.nft.managed import ManagedTable
@@ -51,7 +51,7 @@ def find_inbound_connections(
     outbound = set[FiveTuple]()
     for entry in entries:
         if entry.is_dnat:
-            if entry.server_address in clients and is_open(entry) and not is_masqueraded(entry):
+            if entry.server_address in clients and is_udp_or_open_tcp(entry) and not is_masqueraded(entry):
                 dnatted.add(entry.reply_tuple)
         elif entry.zone == INGRESS_ZONE:
             ingress.update((entry.original_tuple, entry.reply_tuple))
@@ -85,7 +85,7 @@ class InboundConnectionRestorer:
         self._egress_tables = tables
         self._attachments = attachments
         self._table_contents = EgressTableContents()
-        self._scanned_client_ips = set[IPAddress]()
+        self._restored_client_ips = set[IPAddress]()
         """The clients whose inbound connections the tables have, or get in the pass that is running."""
         self.reconciler = Reconciler(
             "egress-inbound",
@@ -97,20 +97,20 @@ class InboundConnectionRestorer:
     def set_table_contents(self, state: EgressTableContents, attaching: Set[IPAddress]) -> None:
         """Record the content of the tables after a load. The `attaching` containers have no connections yet."""
         self._table_contents = state
-        self._scanned_client_ips = (self._scanned_client_ips | attaching) & state.gateway_mac_by_client.keys()
+        self._restored_client_ips = (self._restored_client_ips | attaching) & state.gateway_mac_by_client.keys()
         self.reconciler.trigger()
 
-    def rescan_all_clients(self) -> None:
+    def rescan_all_client_connections(self) -> None:
         """Read the connections of all local clients again."""
-        self._scanned_client_ips = set()
+        self._restored_client_ips = set()
         self.reconciler.trigger()
 
     async def _restore_connections(self) -> None:
         state = self._table_contents
-        clients = state.gateway_mac_by_client.keys() - self._scanned_client_ips
+        clients = state.gateway_mac_by_client.keys() - self._restored_client_ips
         if not clients:
             return
-        self._scanned_client_ips |= clients
+        self._restored_client_ips |= clients
         try:
             sockets = await self._read_accepted_sockets(clients)
             elements = await trio.to_thread.run_sync(
@@ -122,10 +122,10 @@ class InboundConnectionRestorer:
                 )
                 await trio.lowlevel.checkpoint()
         except WeaveError:
-            self._scanned_client_ips -= clients
+            self._restored_client_ips -= clients
             raise
         if self._egress_tables.loaded_table(EGRESS_REDIRECT) is None:  # a load is due, which may drop the elements
-            self._scanned_client_ips -= clients
+            self._restored_client_ips -= clients
 
     async def _read_accepted_sockets(self, clients: Collection[IPAddress]) -> list[TcpSocket]:
         accepted = list[TcpSocket]()
@@ -148,7 +148,7 @@ class InboundConnectionRestorer:
 
 def _read_inbound_set_elements(
     state: EgressTableContents, clients: Collection[IPAddress], sockets: Sequence[TcpSocket]
-) -> list[Element]:
+) -> list[NftSetElement]:
     with Netlink(NETLINK_NETFILTER) as netlink:
         connections = find_inbound_connections(state, clients, sockets, read_entries(netlink, addresses=clients))
     return sorted(map(inbound_set_element, connections))

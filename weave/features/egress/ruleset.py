@@ -26,7 +26,7 @@ from weave.addresses import IPAddress, IPNetwork, ip_network
 from weave.features.egress.state import SourceRoute
 from weave.net.naming import HOST_PREFIX
 from weave.netlink.conntrack import IPPROTO_TCP, FiveTuple, NatEntry
-from weave.netlink.nftables import NFPROTO_BRIDGE, Element
+from weave.netlink.nftables import NFPROTO_BRIDGE, NftSetElement
 from weave.nft.connections import IS_CLOSING, MAX_CONNECTIONS, SHORT_TIMEOUT
 from weave.nft.hooks import (
     EGRESS,
@@ -117,7 +117,7 @@ def egress_tables(state: EgressTableContents, bridge: EgressBridge) -> list[Tabl
             _build_set(f"allowed{version}", f"type {kind} . {kind};", (f"{ip} . {source}" for ip, source in snat)),
         ]
     return [
-        Table(EGRESS_REDIRECT, redirect_sets, _redirect_chains(bridge)),
+        Table(EGRESS_REDIRECT, redirect_sets, _egress_redirect_chains(bridge)),
         Table(EGRESS, [*snat_sets, *_source_route_sets(state)], [*_snat_chains(bridge), *_source_route_chains(state)]),
     ]
 
@@ -159,14 +159,14 @@ def nft_commands_to_block_clients(addresses: Iterable[IPAddress]) -> str:
     return "".join(element_command("add", EGRESS_REDIRECT, f"clients{ip.version}", [str(ip)]) for ip in addresses)
 
 
-def inbound_set_element(connection: FiveTuple) -> Element:
+def inbound_set_element(connection: FiveTuple) -> NftSetElement:
     """Return the set element that marks a container's packets with this tuple as replies on an inbound connection."""
     source, destination, protocol, *ports = connection
     name = "inbound" if protocol == IPPROTO_TCP else "short_lived"
     key = (
         source + destination + protocol.to_bytes(4, "little") + b"".join(port.to_bytes(2) + bytes(2) for port in ports)
     )
-    return Element(NFPROTO_BRIDGE, EGRESS_REDIRECT.name, f"{name}{4 if len(source) == 4 else 6}", key)
+    return NftSetElement(NFPROTO_BRIDGE, EGRESS_REDIRECT.name, f"{name}{4 if len(source) == 4 else 6}", key)
 
 
 def _build_set(name: str, definition: str, elements: Iterable[object]) -> NftSet:
@@ -178,7 +178,7 @@ def _expand_for_ip_versions(*rules: str) -> list[str]:
     return [rule.format(ip=ip, v=version) for rule in rules for version, ip in IP.items()]
 
 
-def _redirect_chains(bridge: EgressBridge) -> list[Chain]:
+def _egress_redirect_chains(bridge: EgressBridge) -> list[Chain]:
     chains = list[Chain]()
     ports = f'"{HOST_PREFIX}*"'
     for version, ip in IP.items():
@@ -191,7 +191,7 @@ def _redirect_chains(bridge: EgressBridge) -> list[Chain]:
                     f"{ip} daddr @internal{version} return",
                     f"{ip} saddr != @clients{version} return",
                     f"{_ECHO_REPLY[version]} {_MARK_REPLY} return",
-                    _expire_on_close_rule(sent, version),
+                    _short_timeout_on_close_rule(sent, version),
                     *(
                         f"{sent} @{name}{version} update @{name}{version} {{ {sent} }} {_MARK_REPLY} return"
                         for name in ("inbound", "short_lived")
@@ -208,7 +208,7 @@ def _redirect_chains(bridge: EgressBridge) -> list[Chain]:
                 [
                     f"{ip} saddr @internal{version} return",
                     f"{ip} daddr != @clients{version} return",
-                    _expire_on_close_rule(received, version),
+                    _short_timeout_on_close_rule(received, version),
                     f"tcp flags & (syn | ack) == syn update @inbound{version} {{ {received} }}",
                     f"meta l4proto udp {received} != @outbound_udp{version} "
                     f"update @short_lived{version} {{ {received} }}",
@@ -240,7 +240,7 @@ def _redirect_chains(bridge: EgressBridge) -> list[Chain]:
     ]
 
 
-def _expire_on_close_rule(flow: str, version: int) -> str:
+def _short_timeout_on_close_rule(flow: str, version: int) -> str:
     """Return the rule that shortens a tracked inbound connection's timeout after a TCP FIN or RST."""
     return (
         f"{IS_CLOSING} {flow} @inbound{version} update @short_lived{version} {{ {flow} }} "

@@ -40,7 +40,7 @@ class ClusterSetIpAllocator:
         self, mesh: MeshService, local_peer: PeerName, store: Store, address_manager: AddressManager, reserve: Reserve
     ) -> None:
         self.gossiped_ips = LwwMap[str, tuple[IPAddress, ...]]()
-        self.replica = ReplicatedMap(
+        self.replicated_ips = ReplicatedMap(
             mesh, local_peer, store, CLUSTERSET_IPS, self.gossiped_ips, self._update_ipam_reservations
         )
         self.on_changed = Hook[[Sequence[str]]]()
@@ -49,7 +49,7 @@ class ClusterSetIpAllocator:
         self._address_manager = address_manager
         self._reserve_address = reserve
         self._reserved_ips_by_service: dict[str, tuple[IPAddress, ...]] = {}
-        self._reservation_counts: Counter[IPAddress] = Counter()
+        self._reservation_refcounts: Counter[IPAddress] = Counter()
         self._unused_since: dict[str, float] = {}
 
     @property
@@ -73,21 +73,21 @@ class ClusterSetIpAllocator:
             is_full = len(self._reserved_ips_by_service) + len(missing) > MAX_SERVICES
             for key, since in self._unused_since.items():
                 if is_full or (may_release and now >= since + RELEASE_DELAY_S):
-                    await self.replica.put(key, None)
+                    await self.replicated_ips.put(key, None)
         await self._release_unused_ips()
         for key in missing if is_leader else ():
             with trio.fail_after(ALLOCATION_TIMEOUT_S):
                 addresses = [
                     (await self._address_manager.allocate(IDENT + key, request)).ip
-                    for request in self._address_manager.expand_default_subnet([DEFAULT_REQUEST])
+                    for request in self._address_manager.expand_dual_stack_requests([DEFAULT_REQUEST])
                 ]
             if key not in self._reserved_ips_by_service:
-                await self.replica.put(key, tuple(addresses))
+                await self.replicated_ips.put(key, tuple(addresses))
 
     async def withdraw_allocated_ips(self) -> None:
         """Withdraw and release the ClusterSet IPs that this host allocated. Used if the router has no cluster name."""
         for key in self.gossiped_ips.published_by(self._local_peer):
-            self.replica.publish(key, None)
+            self.replicated_ips.publish(key, None)
         await self._release_unused_ips()
 
     def _is_leader(self) -> bool:
@@ -99,7 +99,7 @@ class ClusterSetIpAllocator:
     async def _release_unused_ips(self) -> None:
         for ident, addresses in sorted(self._address_manager.allocations_by_owner().items()):
             for address in addresses if ident.startswith(IDENT) else ():
-                if address.ip not in self._reservation_counts:
+                if address.ip not in self._reservation_refcounts:
                     with suppress(NotFound):
                         await self._address_manager.release(ident, address.ip)
 
@@ -114,11 +114,14 @@ class ClusterSetIpAllocator:
             new = self.gossiped_ips.get(key) or ()
             if new:
                 self._reserved_ips_by_service[key] = new
-            self._reservation_counts.update(new)
-            self._reservation_counts.subtract(old)
+            self._reservation_refcounts.update(new)
+            self._reservation_refcounts.subtract(old)
             changed += [*old, *new]
-        self._reservation_counts = +self._reservation_counts
+        self._reservation_refcounts = +self._reservation_refcounts
         self._reserve_address(
-            [(address, frozenset({PSEUDO_PEER} if address in self._reservation_counts else ())) for address in changed]
+            [
+                (address, frozenset({PSEUDO_PEER} if address in self._reservation_refcounts else ()))
+                for address in changed
+            ]
         )
         self.on_changed(keys)

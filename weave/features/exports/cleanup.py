@@ -21,5 +21,5 @@ def build_cleanup_component(addresses: ClusterSetIpAllocator, store: Store) -> C
     return Component(
         name="former exports",
         tasks=(reconciler.run,),
-        gossip_handlers={CLUSTERSET_IPS.channel: addresses.replica.receive},
+        gossip_handlers={CLUSTERSET_IPS.channel: addresses.replicated_ips.receive},
     )

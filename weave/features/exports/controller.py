@@ -58,7 +58,7 @@ class ExportDependencies:
     container_addresses: Callable[[], Collection[IPAddress]]
     """Returns the IPs of this host's containers."""
     local_services: LocalServices
-    set_imported_pools: Callable[[str, Pools], None]
+    set_imported_backend_pools: Callable[[str, Pools], None]
     """Sets the backend pools of an imported service in the load balancer."""
 
 
@@ -109,7 +109,7 @@ class ServiceExportController:
     @property
     def component(self) -> Component:
         """Return the tasks and handlers that the router runs for this feature."""
-        replica = self._clusterset_ip_allocator.replica
+        replica = self._clusterset_ip_allocator.replicated_ips
         return Component(
             name="exported services",
             restore_state=self.publisher.load_stored_exports,
@@ -119,7 +119,7 @@ class ServiceExportController:
             virtual_servers=self._virtual_servers,
             explain_unreachable=self._explain_missing_backends,
             capabilities={ALLOCATES: True} if self._clusterset_ip_allocator.can_allocate else {},
-            on_peers_changed=lambda _reachable: self.hosts_changed(),
+            on_peers_changed=lambda _reachable: self.handle_topology_change(),
             on_containers_changed=self.publisher.reconciler.trigger,
             rejected_message_counts=lambda: (
                 +Counter({"malformed export": self.gossip_table.invalid_entry_count + replica.invalid_entry_count})
@@ -143,7 +143,7 @@ class ServiceExportController:
             for key, service in sorted(self._imports.items())
         ]
 
-    def hosts_changed(self) -> None:
+    def handle_topology_change(self) -> None:
         """Reconcile, because a cluster has joined or left, or the reachability of a host has changed."""
         self._reconciler.trigger()
 
@@ -165,7 +165,7 @@ class ServiceExportController:
             self._cluster_set = hosts
             keys.update(self._exports_by_peer.all_keys())
             if (record_store := self._dependencies.dns_record_store) is not None:
-                record_store.joined.set_recently_reachable_peers(hosts.reachable_peers | hosts.recently_reachable)
+                record_store.joined.set_recently_reachable_peers(hosts.reachable_peers | hosts.peers_in_grace_period)
                 record_store.joined_clusters_changed()
         if hosts.reaches_all_clusters:
             self._initial_sync.mark_peer_connected()
@@ -202,14 +202,14 @@ class ServiceExportController:
         if service is not None:
             self._imports[key] = service
         addresses = [] if service is None else self._clusterset_ips_of(key, service)
-        self._dependencies.set_imported_pools(
+        self._dependencies.set_imported_backend_pools(
             key, {} if service is None else state.build_import_pools(service, addresses, self._cluster_set)
         )
         if (record_store := self._dependencies.dns_record_store) is None:
             return
         if is_kubernetes_service(key):
             assert record_store.clusterset is not None, "the cluster has a name"
-            record_store.clusterset.put(
+            record_store.clusterset.set_service_records(
                 key,
                 None
                 if service is None
@@ -242,7 +242,7 @@ class ServiceExportController:
     async def _allocate_clusterset_ips(self) -> None:
         if self._is_compaction_requested:
             self._is_compaction_requested = False
-            await self._clusterset_ip_allocator.replica.compact()
+            await self._clusterset_ip_allocator.replicated_ips.compact()
         needed = {key for key, service in self._imports.items() if not service.merged_export.is_headless}
         await self._clusterset_ip_allocator.reconcile(needed, may_release=self._cluster_set.reaches_all_clusters)
 
@@ -259,11 +259,11 @@ class ServiceExportController:
         for key, service in self._imports.items():
             if destination in self._clusterset_ips_of(key, service):
                 yield from findings.explain_missing_backends(
-                    key, service.clusters, state.build_import_pools(service, [destination], self._cluster_set)
+                    key, service.exporting_clusters, state.build_import_pools(service, [destination], self._cluster_set)
                 )
 
     def _warnings(self) -> Iterator[Finding]:
-        for key, reason in sorted(self.publisher.refusal_reasons.items()):
+        for key, reason in sorted(self.publisher.refusal_reason_by_service.items()):
             yield codes.EXPORT_REFUSED.finding(service=key, reason=reason)
         if self._services_over_limit:
             yield codes.TOO_MANY_IMPORTS.finding(

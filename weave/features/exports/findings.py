@@ -15,8 +15,11 @@ def build_virtual_server(key: str, address: IPAddress, pools: Pools) -> VirtualS
     `weave check` probes all listed backends on the same ports. So a backend is omitted if its target ports differ from
     those of the first backend.
     """
-    ports = {frontend: pool.backends[0].port if pool.backends else frontend.port for frontend, pool in pools.items()}
-    served = [(ports[frontend], set(pool.backends)) for frontend, pool in pools.items() if pool.backends]
+    ports = {
+        frontend: pool.active_backends[0].port if pool.active_backends else frontend.port
+        for frontend, pool in pools.items()
+    }
+    served = [(ports[frontend], set(pool.active_backends)) for frontend, pool in pools.items() if pool.active_backends]
     addresses = sorted({target.address for _, targets in served for target in targets})
     return VirtualServer(
         key,
@@ -39,5 +42,5 @@ def build_virtual_server(key: str, address: IPAddress, pools: Pools) -> VirtualS
 
 def explain_missing_backends(key: str, clusters: Sequence[str], pools: Pools) -> Iterator[Finding]:
     """Yield a failed step if the imported service `key`, which `clusters` export, has no backend in `pools`."""
-    if not any(pool.backends for pool in pools.values()):
+    if not any(pool.active_backends for pool in pools.values()):
         yield codes.IMPORTED_SERVICE_DOWN.finding(service=key, clusters=", ".join(clusters))

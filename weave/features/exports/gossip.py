@@ -67,7 +67,7 @@ class Export:
     ip_families: tuple[int, ...] = (4,)
     created_at: int = 0
     is_headless: bool = False
-    properties: Mapping[str, str] = field(default_factory=dict)
+    service_spec_fields: Mapping[str, str] = field(default_factory=dict)
     """The values of `weave.api.exports.PROPERTIES` that are set."""
     labels: Mapping[str, str] = field(default_factory=dict)
     annotations: Mapping[str, str] = field(default_factory=dict)
@@ -94,7 +94,7 @@ def encode_export(export: Export) -> bytes:
             "headless": export.is_headless,
             "families": export.ip_families,
             "ports": [list[Plain](port) for port in export.ports],
-            "properties": export.properties,
+            "properties": export.service_spec_fields,
             "labels": export.labels,
             "annotations": export.annotations,
             "backends": [[str(backend.address), backend.hostname, backend.target_ports] for backend in export.backends],

@@ -62,19 +62,19 @@ class ExportPublisher:
             debounce_s=DEBOUNCE_S,
             impact="cannot export services to other clusters",
         )
-        self.refusal_reasons: dict[str, str] = {}
+        self.refusal_reason_by_service: dict[str, str] = {}
         """The reason why each invalid export of the agent is not published."""
         self._gossip_table = table
         self._store = store
         self._cluster = cluster
         self._default_subnets = subnets
         self._get_local_services = services
-        self._attached_addresses = attached
+        self._get_container_ips = attached
         self._exports: dict[str, Export] = {}
         self._published_exports: set[str] = set()
         self._exports_seen_in_sync: set[str] = set()
         """The exports that the current full sync has listed so far."""
-        self._is_agent_sync_complete = False
+        self._has_full_sync_from_kube_agent = False
         self._lock = trio.Lock()
 
     async def load_stored_exports(self) -> None:
@@ -89,7 +89,7 @@ class ExportPublisher:
         """Apply a message from `weave-kube agent` that lists changed and removed exports (see `weave.kube.delta`).
 
         Return the response for the agent. Its key `complete` is true if a full sync has arrived since the router
-        started. Its key `refusal_reasons` maps each refused export to the reason.
+        started. Its key `refusal_reason_by_service` maps each refused export to the reason.
         """
         message = decode_cni_config(data)
         documents = {
@@ -104,17 +104,17 @@ class ExportPublisher:
             )
             ends = bool(message.get_bool("ends"))
             gone = (
-                {*self._exports, *self.refusal_reasons} - self._exports_seen_in_sync
+                {*self._exports, *self.refusal_reason_by_service} - self._exports_seen_in_sync
                 if ends
                 else set(message.get_strings("gone"))
             )
             await self._store_exports(documents, gone)
-            self._is_agent_sync_complete |= ends
-        return {"complete": self._is_agent_sync_complete, "refused": dict(self.refusal_reasons)}
+            self._has_full_sync_from_kube_agent |= ends
+        return {"complete": self._has_full_sync_from_kube_agent, "refused": dict(self.refusal_reason_by_service)}
 
     async def _store_exports(self, documents: Mapping[str, Mapping[str, object]], deleted: Collection[str]) -> None:
         exports = {key: value for key, value in self._exports.items() if key not in deleted}
-        refused = {key: reason for key, reason in self.refusal_reasons.items() if key not in deleted}
+        refused = {key: reason for key, reason in self.refusal_reason_by_service.items() if key not in deleted}
         for key, document in documents.items():
             exports.pop(key, None)
             refused.pop(key, None)
@@ -132,7 +132,7 @@ class ExportPublisher:
             await self._store.commit(rows)
             self.reconciler.trigger()
         self._exports = exports
-        self.refusal_reasons = refused
+        self.refusal_reason_by_service = refused
 
     async def _publish_exports(self) -> None:
         desired = dict(self._desired_exports())
@@ -148,7 +148,7 @@ class ExportPublisher:
             raise LocalError(errors[0])
 
     def _desired_exports(self) -> Iterator[tuple[str, Export]]:
-        attached = set(filter(self._is_in_default_subnet, self._attached_addresses())) if self._exports else set()
+        attached = set(filter(self._is_in_default_subnet, self._get_container_ips())) if self._exports else set()
         for key, export in self._exports.items():
             yield (
                 key,
@@ -168,7 +168,7 @@ class ExportPublisher:
                             for port in ports
                         ),
                         tuple(families),
-                        properties={api.SESSION_AFFINITY: "ClientIP"} if service.spec.is_sticky else {},
+                        service_spec_fields={api.SESSION_AFFINITY: "ClientIP"} if service.spec.is_sticky else {},
                         backends=tuple(
                             ExportedBackend(address, "", targets)
                             for address in backends

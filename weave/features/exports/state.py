@@ -33,7 +33,7 @@ class ClusterSet:
     clusters_by_peer: Mapping[PeerName, Cluster]
     """The cluster of each host of the local cluster and of the joined clusters."""
     reachable_peers: frozenset[PeerName]
-    recently_reachable: frozenset[PeerName] = frozenset()
+    peers_in_grace_period: frozenset[PeerName] = frozenset()
     """The hosts that became unreachable a moment ago. Their backends are used only if there are no other backends:
     the router on such a host is probably restarting, and its containers still run."""
     unreachable_clusters: frozenset[Cluster] = frozenset()
@@ -46,7 +46,7 @@ class ClusterSet:
 
     def is_reachable_or_in_grace(self, peer: PeerName) -> bool:
         """Return whether a host is reachable, or was reachable a moment ago."""
-        return peer in self.reachable_peers or peer in self.recently_reachable
+        return peer in self.reachable_peers or peer in self.peers_in_grace_period
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,9 +67,9 @@ class ImportedService:
 
     merged_export: Export
     """The oldest export, with the ports and IP families of all exports, and without backends."""
-    clusters: tuple[str, ...]
+    exporting_clusters: tuple[str, ...]
     """The exporting clusters, ordered by the age of their exports, the oldest first."""
-    conflicts: tuple[str, ...]
+    conflict_reasons: tuple[str, ...]
     """The reasons for the condition `Conflict` of a ServiceExport."""
     backends: tuple[ImportedBackend, ...]
 
@@ -137,7 +137,7 @@ def _conflict_reasons(exports: Sequence[Export]) -> Iterator[str]:
             "Type": export.is_headless,
             "Port": frozenset(export.ports),
             "IPFamily": export.ip_families,
-            **{name: export.properties.get(name) for name in api.PROPERTIES},
+            **{name: export.service_spec_fields.get(name) for name in api.PROPERTIES},
             "Labels": export.labels,
             "Annotations": export.annotations,
         }
@@ -159,14 +159,14 @@ def _import_backends(peer: PeerName, cluster: Cluster, export: Export) -> Iterat
             )
 
 
-def _eligible_backends(
+def _backends_for_new_connections(
     service: ImportedService, backends: Sequence[ImportedBackend], hosts: ClusterSet
 ) -> list[ImportedBackend]:
     """Return the backends that get the new connections of this host's clients."""
     on_host = [backend for backend in backends if backend.peer == hosts.local_peer]
-    if service.merged_export.properties.get(api.INTERNAL_TRAFFIC_POLICY) == "Local":
+    if service.merged_export.service_spec_fields.get(api.INTERNAL_TRAFFIC_POLICY) == "Local":
         return on_host
-    distribution = service.merged_export.properties.get(api.TRAFFIC_DISTRIBUTION)
+    distribution = service.merged_export.service_spec_fields.get(api.TRAFFIC_DISTRIBUTION)
     if distribution == "PreferSameNode" and on_host:
         return on_host
     reachable = [backend for backend in backends if backend.peer in hosts.reachable_peers]
@@ -183,7 +183,7 @@ def build_import_pools(
 ) -> dict[Frontend, Pool]:
     """Return a backend pool for each TCP and UDP port of the service's ClusterSet IPs."""
     by_frontend = {}
-    is_sticky = service.merged_export.properties.get(api.SESSION_AFFINITY) == "ClientIP"
+    is_sticky = service.merged_export.service_spec_fields.get(api.SESSION_AFFINITY) == "ClientIP"
     for address in addresses:
         for port in (port for port in service.merged_export.ports if port.protocol in PROTOCOL_NUMBERS):
             key = port.protocol, port.number
@@ -194,7 +194,7 @@ def build_import_pools(
             ]
             ready = {
                 BackendAddress(backend.address, backend.target_ports[key])
-                for backend in _eligible_backends(service, serving, hosts)
+                for backend in _backends_for_new_connections(service, serving, hosts)
             }
             by_frontend[Frontend(address, *key, port.last_port)] = Pool(
                 tuple(sorted(ready)),
@@ -245,7 +245,7 @@ def build_import_report(
 ) -> ServiceImportReport:
     """Describe an imported service for the API: its IPs, ports, and number of reachable backends per cluster."""
     settings = service.merged_export
-    counts = dict.fromkeys(service.clusters, 0)
+    counts = dict.fromkeys(service.exporting_clusters, 0)
     for backend in service.backends:
         counts[backend.cluster] += backend.peer in hosts.reachable_peers
     return {
@@ -263,8 +263,8 @@ def build_import_report(
             for port in settings.ports
         ],
         "Clusters": [{"Name": name, "Backends": count} for name, count in counts.items()],
-        "Conflicts": list(service.conflicts),
-        "Properties": dict(settings.properties),
+        "Conflicts": list(service.conflict_reasons),
+        "Properties": dict(settings.service_spec_fields),
         "Labels": dict(settings.labels),
         "Annotations": dict(settings.annotations),
     }

@@ -14,7 +14,7 @@ import trio
 
 from weave.addresses import ip_address
 from weave.features.flow_cache import conntrack, state
-from weave.features.flow_cache.kernel import KernelFlowCache
+from weave.features.flow_cache.kernel import BpfFlowCache
 from weave.features.flow_cache.state import BridgedFlow, CachedFlow, FlowUsage, QdiscSnapshot
 from weave.net.bridge.ports import BridgeForwardingView
 from weave.net.host import inspection
@@ -40,12 +40,12 @@ class FlowCacheManager:
     def __init__(self, udp_port: int) -> None:
         """Load the eBPF programs; raise `EnvironmentFailure` with the reason if this host cannot run them. Blocks."""
         with ExitStack() as stack:
-            self._kernel_cache = stack.enter_context(closing(KernelFlowCache()))
+            self._bpf_cache = stack.enter_context(closing(BpfFlowCache()))
             self._rtnetlink = stack.enter_context(Netlink())
             self._conntrack_netlink = stack.enter_context(Netlink(NETLINK_NETFILTER))
             conntrack.require_conntrack_netlink(self._conntrack_netlink)
             self._exit_stack = stack.pop_all()
-        self.entries: dict[bytes, CachedFlow] = {}
+        self.cached_flows: dict[bytes, CachedFlow] = {}
         self.forwarded_packet_count = 0
         """The number of packets that the cache has forwarded, as of the last sweep."""
         self._vxlan_port = udp_port
@@ -60,8 +60,8 @@ class FlowCacheManager:
 
     def take_byte_counts(self) -> Counter[FiveTuple]:
         """Return the bytes that the cache has forwarded for each flow since the last call."""
-        for key, entry in self.entries.items():
-            self._account_usage(entry, self._kernel_cache.read_usage(key))
+        for key, entry in self.cached_flows.items():
+            self._account_usage(entry, self._bpf_cache.read_usage(key))
         unreported = self._unreported_bytes
         self._unreported_bytes = Counter()
         return unreported
@@ -69,77 +69,77 @@ class FlowCacheManager:
     def close(self) -> None:
         """Remove all flows from the cache, and unload the eBPF programs. Blocks."""
         with self._exit_stack:
-            self._evict_flows(list(self.entries))
+            self._evict_flows(list(self.cached_flows))
 
     async def wait_for_candidate_flow(self) -> None:
         """Wait until the eBPF programs have proposed a busy flow for caching."""
-        await trio.lowlevel.wait_readable(self._kernel_cache.candidate_flows_fd)
+        await trio.lowlevel.wait_readable(self._bpf_cache.candidate_flows_fd)
 
     async def reconcile(self, ports: BridgeForwardingView, busy: Collection[int], now: float) -> None:
         """Cache the proposed flows, periodically evict idle flows, and attach the eBPF programs to the `busy` ports."""
-        proposals = self._kernel_cache.take_candidate_flows()
+        proposals = self._bpf_cache.take_candidate_flows()
         if now >= self.next_sweep_at:
             self.next_sweep_at = round(now + 1)
             self._sweep_flows(ports)
         self._admit_flows(proposals, ports)
-        attached_ports = {*busy, *ports.vxlan_ifindexes.values()} if busy else set()
+        attached_ports = {*busy, *ports.vxlan_ifindex_by_ip_version.values()} if busy else set()
         if not busy:
             self._attached_nics = set()
-        if not self._kernel_cache.is_attached_to_devices(attached_ports, self._attached_nics):
-            self._kernel_cache.set_vxlan_device(ports.vxlan_ifindexes.get(4, 0), self._vxlan_port)
-            await trio.to_thread.run_sync(self._kernel_cache.set_attached_devices, attached_ports, self._attached_nics)
+        if not self._bpf_cache.is_attached_to_devices(attached_ports, self._attached_nics):
+            self._bpf_cache.set_vxlan_device(ports.vxlan_ifindex_by_ip_version.get(4, 0), self._vxlan_port)
+            await trio.to_thread.run_sync(self._bpf_cache.set_attached_devices, attached_ports, self._attached_nics)
 
     def _sweep_flows(self, ports: BridgeForwardingView) -> None:
         self._admissions_since_sweep = 0
         retired = []
-        for key, entry in self.entries.items():
-            usage = self._kernel_cache.read_usage(key)
+        for key, entry in self.cached_flows.items():
+            usage = self._bpf_cache.read_usage(key)
             self._account_usage(entry, usage)
             if state.should_evict(entry, usage, ports, self._read_qdiscs()):
                 retired.append(key)
             entry.packets_at_last_sweep = usage.packets
         self._evict_flows(retired)
-        conntrack.set_tcp_liberal(self._conntrack_netlink, [entry.flow for entry in self.entries.values()])
+        conntrack.set_tcp_liberal(self._conntrack_netlink, [entry.flow for entry in self.cached_flows.values()])
         self._nic_by_vtep = {}
 
     def _admit_flows(self, proposals: Collection[tuple[bytes, int]], ports: BridgeForwardingView) -> None:
         for key, egress in proposals:
-            if self._admissions_since_sweep >= state.MAX_ADMISSIONS or len(self.entries) >= state.MAX_FLOWS:
+            if self._admissions_since_sweep >= state.MAX_ADMISSIONS or len(self.cached_flows) >= state.MAX_FLOWS:
                 return
             flow = BridgedFlow.from_key(key)
             qdiscs = self._read_qdiscs()
             target = state.find_forward_target(flow, egress, ports, qdiscs)
-            if target is None or key in self.entries:
+            if target is None or key in self.cached_flows:
                 continue
             self._admissions_since_sweep += 1
             nic = None if target.vtep is None else self._find_nic_for_vtep(target.vtep)
             conntrack.set_tcp_liberal(self._conntrack_netlink, [flow])
             if nic is None or nic in qdiscs.devices_with_ingress_qdisc:
-                self._kernel_cache.add_flow(key, target._replace(vtep=None), qdiscs.generation)
+                self._bpf_cache.add_flow(key, target._replace(vtep=None), qdiscs.qdisc_change_count)
             else:
-                self._kernel_cache.add_flow(key, target, qdiscs.generation)
+                self._bpf_cache.add_flow(key, target, qdiscs.qdisc_change_count)
                 self._attached_nics.add(nic)
-            self.entries[key] = CachedFlow(flow, target, qdiscs.generation)
+            self.cached_flows[key] = CachedFlow(flow, target, qdiscs.qdisc_change_count)
 
     def _evict_flows(self, keys: Collection[bytes]) -> None:
-        flows = [self.entries[key].flow for key in keys]
+        flows = [self.cached_flows[key].flow for key in keys]
         for key in keys:
-            self._kernel_cache.remove_flow(key)
-            del self.entries[key]
+            self._bpf_cache.remove_flow(key)
+            del self.cached_flows[key]
         conntrack.set_tcp_liberal(self._conntrack_netlink, flows)
-        conntrack.restore_timeouts(self._conntrack_netlink, flows)
+        conntrack.restore_conntrack_timeouts(self._conntrack_netlink, flows)
 
     def _account_usage(self, entry: CachedFlow, usage: FlowUsage) -> None:
-        added = usage.bytes - entry.accounted_usage.bytes
+        added = usage.bytes - entry.usage_added_to_totals.bytes
         connection = entry.flow.five_tuple
-        self.forwarded_packet_count += usage.packets - entry.accounted_usage.packets
-        entry.accounted_usage = usage
+        self.forwarded_packet_count += usage.packets - entry.usage_added_to_totals.packets
+        entry.usage_added_to_totals = usage
         if added and (connection in self._unreported_bytes or len(self._unreported_bytes) < MAX_UNREPORTED):
             self._unreported_bytes[connection] += added
 
     def _read_qdiscs(self) -> QdiscSnapshot:
-        changes = self._kernel_cache.read_qdisc_generation()
-        if self._qdiscs is None or self._qdiscs.generation != changes:
+        changes = self._bpf_cache.read_qdisc_change_count()
+        if self._qdiscs is None or self._qdiscs.qdisc_change_count != changes:
             self._qdiscs = QdiscSnapshot.from_dump(
                 changes, [*map(read_qdisc, self._rtnetlink.dump(dump_qdiscs(), "list the qdiscs"))]
             )

@@ -36,12 +36,12 @@ def set_tcp_liberal(netfilter: Netlink, flows: Sequence[BridgedFlow]) -> None:
     _update_entries(netfilter, [conntrack.set_tcp_liberal(flow.five_tuple) for flow in flows if flow.protocol == TCP])
 
 
-def restore_timeouts(netfilter: Netlink, flows: Sequence[BridgedFlow]) -> None:
+def restore_conntrack_timeouts(netfilter: Netlink, flows: Sequence[BridgedFlow]) -> None:
     """Reset the conntrack timeout of the established TCP connections among `flows`, after they leave the cache."""
     established = [
         flow
         for flow in flows
-        if flow.protocol == TCP and conntrack.is_established(_get_entry(netfilter, flow.five_tuple, _PURPOSE))
+        if flow.protocol == TCP and conntrack.is_tcp_established(_get_entry(netfilter, flow.five_tuple, _PURPOSE))
     ]
     if established:
         seconds = int(ESTABLISHED_TIMEOUT.read_text(encoding="ascii"))

@@ -46,14 +46,14 @@ def reason_unsupported() -> str:
     return ""
 
 
-class FlowCache:
+class FlowCacheController:
     """Runs the flow cache if it is enabled and the host supports it, and reports the cache's state."""
 
     def __init__(self, ports: Callable[[], BridgeForwardingView], udp_port: int, *, enabled: bool) -> None:
         """`ports` returns the current ports of the bridge. `udp_port` is the VXLAN port."""
-        self._bridge_ports = ports
+        self._get_bridge_view = ports
         self._vxlan_port = udp_port
-        self._loaded_cache: FlowCacheManager | None = None
+        self._cache_manager: FlowCacheManager | None = None
         self._disabled_reason = reason_unsupported() if enabled else DISABLED
         """Why the cache is off; empty while it is on."""
         self._busy_port_detector = BusyPortDetector()
@@ -77,14 +77,14 @@ class FlowCache:
 
     def take_byte_counts(self) -> Mapping[FiveTuple, int]:
         """Return the bytes that have bypassed the nftables counters since the last call, by flow."""
-        return {} if self._loaded_cache is None else self._loaded_cache.take_byte_counts()
+        return {} if self._cache_manager is None else self._cache_manager.take_byte_counts()
 
     def report(self) -> FlowCacheReport:
         """Return whether the cache is on, or why it is off."""
         flows, packets = (
             (0, 0)
-            if self._loaded_cache is None
-            else (len(self._loaded_cache.entries), self._loaded_cache.forwarded_packet_count)
+            if self._cache_manager is None
+            else (len(self._cache_manager.cached_flows), self._cache_manager.forwarded_packet_count)
         )
         return {
             "Enabled": not self._disabled_reason,
@@ -115,30 +115,30 @@ class FlowCache:
             self._unload_programs()
 
     async def _wait_for_candidate_flow(self) -> None:
-        if self._loaded_cache is None:
+        if self._cache_manager is None:
             await trio.sleep_forever()
-        await self._loaded_cache.wait_for_candidate_flow()
+        await self._cache_manager.wait_for_candidate_flow()
 
     async def _reconcile(self) -> None:
         if self._disabled_reason:
             return
         try:
             self._poll_port_packet_counts()
-            if self._loaded_cache is None and self._busy_port_detector.busy_ports:
+            if self._cache_manager is None and self._busy_port_detector.busy_ports:
                 await self._load_programs()
-            if self._loaded_cache is not None:
-                await self._loaded_cache.reconcile(
-                    self._bridge_ports(), self._busy_port_detector.busy_ports, trio.current_time()
+            if self._cache_manager is not None:
+                await self._cache_manager.reconcile(
+                    self._get_bridge_view(), self._busy_port_detector.busy_ports, trio.current_time()
                 )
         except OSError as exc:
             raise EnvironmentFailure(
                 f"cannot update the eBPF maps and links: {exc.strerror}; to run without the flow "
                 "cache, start the router with --no-flow-cache"
             ) from exc
-        if self._bridge_ports().veths_by_ifindex or self._busy_port_detector.busy_ports:
+        if self._get_bridge_view().veths_by_ifindex or self._busy_port_detector.busy_ports:
             self._reconciler.trigger_at(self._busy_port_detector.next_poll_at)
-        if self._loaded_cache is not None and self._loaded_cache.entries:
-            self._reconciler.trigger_at(self._loaded_cache.next_sweep_at)
+        if self._cache_manager is not None and self._cache_manager.cached_flows:
+            self._reconciler.trigger_at(self._cache_manager.next_sweep_at)
 
     def _poll_port_packet_counts(self) -> None:
         if (now := trio.current_time()) >= self._busy_port_detector.next_poll_at:
@@ -146,7 +146,7 @@ class FlowCache:
             self._busy_port_detector.update(
                 {
                     index: counts.get(veth.attachment.host_interface, 0)
-                    for index, veth in self._bridge_ports().veths_by_ifindex.items()
+                    for index, veth in self._get_bridge_view().veths_by_ifindex.items()
                 },
                 now,
             )
@@ -155,14 +155,14 @@ class FlowCache:
         from weave.features.flow_cache.cache import FlowCacheManager  # imported late: an idle host needs none of it
 
         try:
-            self._loaded_cache = await trio.to_thread.run_sync(FlowCacheManager, self._vxlan_port)
+            self._cache_manager = await trio.to_thread.run_sync(FlowCacheManager, self._vxlan_port)
         except EnvironmentFailure as exc:
             self._disabled_reason = str(exc)
             log.info("the flow cache is off", extra=fields(reason=exc))
 
     def _unload_programs(self) -> None:
-        active = self._loaded_cache
-        self._loaded_cache = None
+        active = self._cache_manager
+        self._cache_manager = None
         self._disabled_reason = "the router is stopping"
         if active is None:
             return

@@ -57,7 +57,7 @@ _SUBSCRIPTIONS = (
 _FIRST = bytes(4)
 
 
-class KernelFlowCache:
+class BpfFlowCache:
     """Owns the kernel objects of the flow cache. The kernel removes them when this object or the process ends."""
 
     def __init__(self, bytecode: Path = BYTECODE) -> None:
@@ -134,7 +134,7 @@ class KernelFlowCache:
         """Return the key and egress port of each busy flow that the eBPF programs have proposed since the last call."""
         return [state.PROPOSAL.unpack(record) for record in self._ring.read_records()]
 
-    def read_qdisc_generation(self) -> int:
+    def read_qdisc_change_count(self) -> int:
         """Return the number of changes to qdiscs and tc filters so far."""
         return int(state.CHANGES.unpack(self._maps["changes"].get(_FIRST))[0])
 

@@ -96,9 +96,9 @@ class CachedFlow:
 
     flow: BridgedFlow
     target: ForwardTarget
-    qdisc_generation: int
+    qdisc_change_count: int
     """The kernel's count of qdisc changes at admission. The entry is unusable after the next change."""
-    accounted_usage: FlowUsage = _UNUSED
+    usage_added_to_totals: FlowUsage = _UNUSED
     """The usage that the router has added to its totals."""
     packets_at_last_sweep: int | None = None
     """The entry's packet counter at the previous sweep; None before the first sweep."""
@@ -108,7 +108,7 @@ class CachedFlow:
 class QdiscSnapshot:
     """The devices with bandwidth limits or tc filters, which cached frames must not bypass."""
 
-    generation: int
+    qdisc_change_count: int
     """The kernel's count of qdisc changes before the qdiscs were listed."""
     devices_with_qdisc: frozenset[int]
     devices_with_ingress_qdisc: frozenset[int]
@@ -155,7 +155,7 @@ def find_forward_target(
 
 
 def _find_vxlan_ifindex(vtep: Packed, ports: BridgeForwardingView) -> int | None:
-    return ports.vxlan_ifindexes.get(4 if len(vtep) == 4 else 6)
+    return ports.vxlan_ifindex_by_ip_version.get(4 if len(vtep) == 4 else 6)
 
 
 def should_evict(entry: CachedFlow, usage: FlowUsage, ports: BridgeForwardingView, qdiscs: QdiscSnapshot) -> bool:
@@ -167,6 +167,6 @@ def should_evict(entry: CachedFlow, usage: FlowUsage, ports: BridgeForwardingVie
     return (
         bool(usage.is_closed)
         or is_slow
-        or entry.qdisc_generation != qdiscs.generation
+        or entry.qdisc_change_count != qdiscs.qdisc_change_count
         or find_forward_target(entry.flow, entry.target.egress_ifindex, ports, qdiscs) != entry.target
     )

@@ -44,7 +44,7 @@ def _to_target_port(service: ServiceReport, port: str) -> str:
     words = set(port.lower().split("/"))
     number = next((int(word) for word in words if word.isdecimal() and len(word) <= len(str(MAX_PORT))), 0)
     ports = [
-        service_port.mapping_for_port(number) or service_port for service_port in map(parse_port, service["Ports"])
+        service_port.single_port_mapping(number) or service_port for service_port in map(parse_port, service["Ports"])
     ]
     targets = {
         f"{service_port.protocol}/{service_port.target_port}"
@@ -69,7 +69,7 @@ class CountedFlow:
     minute_buckets: "array[int]" = field(default_factory=lambda: array("Q"))
     """The counts per minute, oldest first."""
 
-    def update_endpoints(self, client: FlowEndpointReport, server: FlowEndpointReport) -> bool:
+    def try_fill_endpoint_names(self, client: FlowEndpointReport, server: FlowEndpointReport) -> bool:
         """Fill in the flow's missing endpoint names; return False if an IP was reassigned to another container."""
         for old, new in ((self.client, client), (self.server, server)):
             if old["ContainerID"] and new["ContainerID"] not in ("", old["ContainerID"]):
@@ -87,7 +87,7 @@ class CountedFlow:
         self.minute_buckets[-2] += connections
         self.minute_buckets[-1] += byte_count
 
-    def totals_since(self, moment: float) -> tuple[int, int]:
+    def connections_and_bytes_since(self, moment: float) -> tuple[int, int]:
         """Return the connection and byte totals of the one-minute buckets from `moment` onwards."""
         recent = [
             start
@@ -159,7 +159,7 @@ class FlowStore:
         for flow in (*self.flows.values(), *self.flows_of_removed_containers):
             if now - flow.last_seen_at > since_s:
                 continue
-            connections, byte_count = flow.totals_since(now - since_s)
+            connections, byte_count = flow.connections_and_bytes_since(now - since_s)
             _, _, protocol, port = decode_flow_key(flow.key)
             reports.append(
                 {
@@ -185,7 +185,7 @@ class FlowStore:
             return
         endpoints = self._name_resolver.endpoint_at(client), self._name_resolver.endpoint_at(server)
         flow = self.flows.get(key)
-        if flow is not None and not flow.update_endpoints(*endpoints):
+        if flow is not None and not flow.try_fill_endpoint_names(*endpoints):
             self.flows_of_removed_containers.append(flow)
             flow = None
         if flow is None:

@@ -16,11 +16,11 @@ from weave.addresses import parse_address
 from weave.api.flows import COUNTED_S, FlowQuery, FlowReport, HttpRequestCountReport
 from weave.api.report import EndpointReport
 from weave.clock import sleep_aligned_to_second
-from weave.controllers.change_counter import ChangeCounter
+from weave.controllers.change_counter import GenerationCounter
 from weave.errors import EnvironmentFailure, WeaveError
 from weave.features.flows.aggregation import FlowStore
 from weave.features.flows.endpoints import EndpointNameResolver
-from weave.features.flows.history_file import HistoryFile
+from weave.features.flows.history_file import FlowHistoryFile
 from weave.features.flows.ruleset import (
     MAX_ELEMENTS,
     SETS,
@@ -29,12 +29,12 @@ from weave.features.flows.ruleset import (
     read_counter_totals,
     select_counters_to_evict,
 )
-from weave.features.flows.snapshot import decode_store, encode_store
+from weave.features.flows.snapshot import decode_flow_store, encode_flow_store
 from weave.logs import fields
 from weave.netlink.connection import Netlink, NetlinkFailure
 from weave.netlink.conntrack import FiveTuple
 from weave.netlink.constants import NETLINK_NETFILTER
-from weave.netlink.nftables import NFPROTO_BRIDGE, NOT_FOUND, Element, element_transaction
+from weave.netlink.nftables import NFPROTO_BRIDGE, NOT_FOUND, NftSetElement, element_transaction
 from weave.netlink.set_elements import dump_elements, read_elements
 from weave.nft.hooks import FLOWS, TableName
 from weave.nft.managed import ManagedTable
@@ -136,10 +136,10 @@ class FlowCollector:
         *,
         endpoint_names: EndpointNameResolver,
         endpoints: Callable[[], Sequence[EndpointReport]],
-        changes: ChangeCounter,
+        changes: GenerationCounter,
         nickname: str,
         file: Path,
-        history_file: HistoryFile,
+        history_file: FlowHistoryFile,
         policy_socket: Path,
         take_cached_bytes: Callable[[], Mapping[FiveTuple, int]] = dict,
     ) -> None:
@@ -151,7 +151,7 @@ class FlowCollector:
         self._take_flow_cache_byte_counts = take_cached_bytes
         self._name_resolver = endpoint_names
         self._endpoints = endpoints
-        self._endpoint_changes = changes
+        self._endpoint_change_counter = changes
         self._nickname = nickname
         self._snapshot_path = file
         self._history_file = history_file
@@ -178,7 +178,7 @@ class FlowCollector:
         """Poll the kernel's flow counters until cancelled."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._table.run)
-            nursery.start_soon(self._track_endpoints)
+            nursery.start_soon(self._run_endpoint_name_updates)
             nursery.start_soon(self._save_history)
             task_status.started()
             while True:
@@ -220,15 +220,15 @@ class FlowCollector:
                     await trio.to_thread.run_sync(self._history_file.merge_new_flows, self._flow_store)
             await trio.to_thread.run_sync(self._history_file.save)
 
-    async def _track_endpoints(self) -> None:
+    async def _run_endpoint_name_updates(self) -> None:
         """Keep the endpoint names up to date, so that the flows of short-lived containers get names too."""
         generation = None
         while True:
-            generation = await self._endpoint_changes.wait_for_change(generation)
-            await self._update_endpoints()
+            generation = await self._endpoint_change_counter.wait_for_change(generation)
+            await self._update_endpoint_names()
             await trio.sleep(ENDPOINTS_INTERVAL_S)
 
-    async def _update_endpoints(self) -> None:
+    async def _update_endpoint_names(self) -> None:
         async with self._endpoints_lock:
             for _ in self._name_resolver.update_in_batches(self._endpoints()):
                 await trio.lowlevel.checkpoint()
@@ -245,7 +245,7 @@ class FlowCollector:
                 self._poll_error = str(exc)
 
     async def _refresh_flow_store(self) -> None:
-        await self._update_endpoints()
+        await self._update_endpoint_names()
         if self._flow_store is None:
             self._flow_store = await self._load_or_create_flow_store()
         await self._table.apply()
@@ -260,7 +260,7 @@ class FlowCollector:
     async def _load_or_create_flow_store(self) -> FlowStore:
         """Return the flow store that the previous router process saved; or reset the counters and start empty."""
         try:
-            saved = decode_store(self._snapshot_path.read_text(encoding="utf-8"), self._name_resolver)
+            saved = decode_flow_store(self._snapshot_path.read_text(encoding="utf-8"), self._name_resolver)
         except FileNotFoundError:
             log.debug("no connection counters were saved")
         except (OSError, ValueError) as exc:
@@ -293,7 +293,7 @@ class FlowCollector:
 
     def _save_snapshot(self, store: FlowStore) -> None:
         try:
-            replace_file(self._snapshot_path, [encode_store(store)], 0o600)
+            replace_file(self._snapshot_path, [encode_flow_store(store)], 0o600)
         except OSError as exc:
             raise EnvironmentFailure(f"cannot save the flows in {self._snapshot_path}: {exc.strerror}") from exc
 
@@ -325,5 +325,7 @@ def delete_flow_counters(name: str, keys: Sequence[bytes]) -> None:
     """Delete the counters of these flows from the nftables set `name`, to make room when the set is nearly full."""
     with Netlink(NETLINK_NETFILTER) as netlink:
         for start in range(0, len(keys), DELETE_BATCH):
-            elements = [Element(NFPROTO_BRIDGE, FLOWS.name, name, key) for key in keys[start : start + DELETE_BATCH]]
+            elements = [
+                NftSetElement(NFPROTO_BRIDGE, FLOWS.name, name, key) for key in keys[start : start + DELETE_BATCH]
+            ]
             netlink.transact(element_transaction(elements, []), "delete the counters of idle flows")

@@ -62,7 +62,7 @@ class FlowController:
             name="flows",
             tasks=(self.run,),
             message_handlers={KIND: self.rpc.receive_message},
-            rejected_message_counts=lambda: self.rpc.rejection_counts,
+            rejected_message_counts=lambda: self.rpc.dropped_message_counts,
         )
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:

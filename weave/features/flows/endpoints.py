@@ -42,7 +42,7 @@ class EndpointNameResolver:
         self._latest_endpoints: Sequence[EndpointReport] = ()
         self._endpoints_by_address: dict[IPAddress, EndpointReport] = {}
         self._flow_endpoint_cache: dict[IPAddress, FlowEndpointReport] = {}
-        self._removed_addresses: dict[IPAddress, None] = {}
+        self._removed_container_ips: dict[IPAddress, None] = {}
         """The addresses of removed containers, oldest first."""
         self._local_addresses: set[IPAddress] = set()
         """Addresses on this host."""
@@ -81,17 +81,17 @@ class EndpointNameResolver:
         for address in _parse_endpoint_ips(row):
             self._endpoints_by_address[address] = row
             self._addresses_with_stale_names[address] = None
-            self._removed_addresses.pop(address, None)
+            self._removed_container_ips.pop(address, None)
             (self._local_addresses.add if row["Local"] else self._local_addresses.discard)(address)
 
     def _remove_endpoint(self, row: EndpointReport) -> None:
         for address in _parse_endpoint_ips(row):
             if self._endpoints_by_address.get(address) is row:
                 del self._endpoints_by_address[address]
-                self._removed_addresses[address] = None
-        while len(self._removed_addresses) > MAX_REMOVED:
-            oldest = next(iter(self._removed_addresses))
-            del self._removed_addresses[oldest]
+                self._removed_container_ips[address] = None
+        while len(self._removed_container_ips) > MAX_REMOVED:
+            oldest = next(iter(self._removed_container_ips))
+            del self._removed_container_ips[oldest]
             self._flow_endpoint_cache.pop(oldest, None)
             self._local_addresses.discard(oldest)
 

@@ -65,7 +65,9 @@ class FlowHistory:
         is_inside = bool(flow.client["ContainerID"] and flow.server["ContainerID"])
         return now - flow.last_seen_at <= MAX_SINCE_S, is_inside, flow.last_seen_at
 
-    def reports(self, now: float, since_s: float, host: str, counted: Sequence[FlowReport]) -> Iterator[FlowReport]:
+    def historical_flow_reports(
+        self, now: float, since_s: float, host: str, counted: Sequence[FlowReport]
+    ) -> Iterator[FlowReport]:
         """Yield the historical flows that no longer have a kernel counter. Their connection count is unknown."""
         listed = {flow_group_key(flow["From"], flow["To"], flow["Protocol"], flow["Port"]) for flow in counted}
         for key, flow in self.flows.items():

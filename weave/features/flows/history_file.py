@@ -27,7 +27,7 @@ def history_path(database: Path) -> Path:
     return Path(f"{database}.flows")
 
 
-class HistoryFile:
+class FlowHistoryFile:
     """Owns the history and its file. All methods block; only `save` may run concurrently with another method."""
 
     def __init__(self, path: Path, nickname: str) -> None:
@@ -70,7 +70,7 @@ class HistoryFile:
 
         Omit the flows in `counted`, which are already reported from the kernel's counters.
         """
-        return list(self._history.reports(time.time(), since_s, self._nickname, counted))
+        return list(self._history.historical_flow_reports(time.time(), since_s, self._nickname, counted))
 
     def save(self) -> None:
         """Rewrite the history file if the flow history has changed. A repeated failure is logged only once."""

@@ -17,7 +17,7 @@ async def _list_flows(controller: FlowController, call: ApiCall) -> ApiReply:
             call.text_argument("to") or "",
             call.text_argument("port") or "",
             DEFAULT_SINCE_S if since_s is None else since_s,
-            call.flag("denied"),
+            call.bool_argument("denied"),
         )
     )
     return ApiReply(render_flows(report), report)

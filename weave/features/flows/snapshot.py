@@ -15,7 +15,7 @@ from weave.features.flows.ruleset import PROTOCOLS, SETS, decode_flow_key
 FORMAT = 1
 
 
-def encode_store(store: FlowStore) -> str:
+def encode_flow_store(store: FlowStore) -> str:
     """Return the flow store as JSON."""
     endpoints: dict[tuple[str, ...], int] = {}
 
@@ -41,7 +41,7 @@ def encode_store(store: FlowStore) -> str:
     return json.dumps({"format": FORMAT, "seen": seen, "ends": list(endpoints), "flows": flows})
 
 
-def decode_store(text: str, endpoints: EndpointNameResolver) -> FlowStore:
+def decode_flow_store(text: str, endpoints: EndpointNameResolver) -> FlowStore:
     """Return the saved flow store; raise `ValueError` if the text is invalid."""
     store = FlowStore(endpoints)
     try:

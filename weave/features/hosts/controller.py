@@ -12,7 +12,7 @@ from weave.api import codes
 from weave.api.control import HostAddresses
 from weave.api.findings import Finding
 from weave.controllers.component import Component
-from weave.controllers.disk import BackgroundWriter
+from weave.controllers.disk import BackgroundStoreWriter
 from weave.controllers.synced import InitialGossipSync
 from weave.features.hosts.directory import FEATURE, MAX_ADDRESSES, TABLE, HostDirectory, decode_host, encode_addresses
 from weave.logs import fields
@@ -46,7 +46,7 @@ class HostAddressController:
         *,
         targets: Sequence[str],
         store: Store,
-        persister: BackgroundWriter,
+        persister: BackgroundStoreWriter,
         synced: InitialGossipSync,
         ring_owners: Callable[[], Collection[PeerName]],
         on_changed: Callable[[], None],
@@ -97,7 +97,7 @@ class HostAddressController:
             on_peers_changed=lambda _reachable: self._merge_reconciler.trigger(),
         )
 
-    def report(self) -> tuple[list[HostAddresses], bool]:
+    def host_addresses_snapshot(self) -> tuple[list[HostAddresses], bool]:
         """Return the addresses of all hosts, and whether the list is complete."""
         return self._host_addresses, self._is_host_list_complete
 
@@ -128,7 +128,7 @@ class HostAddressController:
 
     async def _merge_peer_records(self) -> None:
         peers = self._mesh.core.peers()
-        rows = self._host_directory.update(peers)
+        rows = self._host_directory.merge_peer_records(peers)
         known = {peer.name for peer in peers}
         if self._host_directory.hosts.keys() - known and trio.current_time() > self._started_at + FORGET_AFTER_S:
             rows += self._host_directory.retain_peers(known.union(self._ipam_range_owners()))
@@ -140,7 +140,7 @@ class HostAddressController:
             self._host_addresses = [
                 HostAddresses(name, host.nickname, name == self._local_peer, host.sorted_addresses)
                 for name, host in sorted(
-                    self._host_directory.hosts_with_target_fallback(self._connection_targets).items()
+                    self._host_directory.hosts_or_connection_targets(self._connection_targets).items()
                 )
             ]
             self._on_changed()
@@ -159,7 +159,7 @@ class HostAddressController:
                 await trio.lowlevel.wait_readable(listener)
                 notifications = receive_notifications(listener)
                 if notifications is None or any(
-                    (address := read_address(notification.body)) and self._should_publish(address)
+                    (address := read_address(notification.body)) and self._should_publish_address(address)
                     for notification in notifications
                 ):
                     self._publish_reconciler.trigger()
@@ -167,12 +167,14 @@ class HostAddressController:
     def _read_addresses(self) -> frozenset[IPAddress]:
         with Netlink() as netlink:
             return frozenset(
-                address.interface.ip for address in inspection.list_addresses(netlink) if self._should_publish(address)
+                address.cidr.ip
+                for address in inspection.list_addresses(netlink)
+                if self._should_publish_address(address)
             )
 
-    def _should_publish(self, address: Address) -> bool:
+    def _should_publish_address(self, address: Address) -> bool:
         """Return whether to publish this host address. IPv6 link-local addresses count only on the bridge."""
-        ip = address.interface.ip
+        ip = address.cidr.ip
         if address.is_vip or ip.is_loopback:
             return False
         try:

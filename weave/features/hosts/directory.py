@@ -75,7 +75,7 @@ class HostDirectory:
         self._last_decoded_peer_fields: dict[PeerName, object] = {}
         """The fields of each peer record that were last decoded."""
 
-    def update(self, peers: Iterable[PeerView]) -> list[Change]:
+    def merge_peer_records(self, peers: Iterable[PeerView]) -> list[Change]:
         """Merge the current peer records into the directory; return the database rows to store."""
         rows: list[Change] = []
         for peer in peers:
@@ -95,7 +95,7 @@ class HostDirectory:
                 )
         return rows
 
-    def hosts_with_target_fallback(self, targets: Iterable[str]) -> Mapping[str, HostRecord]:
+    def hosts_or_connection_targets(self, targets: Iterable[str]) -> Mapping[str, HostRecord]:
         """Return the known hosts by peer name.
 
         `targets` are the addresses that this router tries to connect to. Until a second host is known, each IP in

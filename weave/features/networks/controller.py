@@ -35,8 +35,8 @@ from weave.controllers.containers.rollback import rollback_on_error
 from weave.errors import WeaveError
 from weave.features.networks.records import (
     TABLE,
+    ContainerCniContext,
     SecondaryInterfaceRecord,
-    SecondaryInterfaceTarget,
     decode_record,
     encode_record,
     record_key,
@@ -81,15 +81,15 @@ class SecondaryInterfaceController:
         self._builtin_plugins = builtin
         self._set_default_gateways = use_gateways
         self._control_socket = socket
-        self._link_operations = links
-        self._mount_namespace = mount_namespace
+        self._interface_manager = links
+        self._plugin_mount_namespace = mount_namespace
         self._records: dict[tuple[str, str], SecondaryInterfaceRecord] = {}
         """The records by container and interface, in creation order."""
         self._container_locks = ContainerLocks()
         self._plugin_semaphore = trio.Semaphore(MAX_PLUGINS)
         self._delete_errors: dict[tuple[str, str], str] = {}
         """The error of each interface that could not be deleted."""
-        self._netns_deleted_since: dict[tuple[str, str], float] = {}
+        self._orphaned_since_by_key: dict[tuple[str, str], float] = {}
 
     @property
     def component(self) -> Component:
@@ -119,15 +119,15 @@ class SecondaryInterfaceController:
     async def attach(self, container: str, netns: Path, description: bytes) -> SecondaryInterfaceAttachment:
         """Create a secondary interface in a container, from the JSON description in an API request."""
         [made] = await self.add(
-            SecondaryInterfaceTarget(container, str(netns)), [read_secondary_interface(decode_cni_config(description))]
+            ContainerCniContext(container, str(netns)), [read_secondary_interface(decode_cni_config(description))]
         )
         async with rollback_on_error() as undo:
-            undo.push_async_callback(self.remove, container, owner="", interface=made.request.interface)
+            undo.push_async_callback(self.remove, container, owner="", interface=made.spec.interface)
             await self.on_attached(made)
         return made.attachment
 
     async def add(
-        self, target: SecondaryInterfaceTarget, desired: Sequence[SecondaryInterfaceSpec]
+        self, target: ContainerCniContext, desired: Sequence[SecondaryInterfaceSpec]
     ) -> list[SecondaryInterfaceRecord]:
         """Create interfaces in order. If one fails, roll back the earlier interfaces in reverse order."""
         async with self._container_locks.hold(target.container), rollback_on_error() as undo:
@@ -144,7 +144,7 @@ class SecondaryInterfaceController:
                 record = SecondaryInterfaceRecord(
                     target, extra, _require_container_netns(target.netns), self._next_creation_sequence()
                 )
-                if await self._link_operations.exists(
+                if await self._interface_manager.exists(
                     Path(target.netns), extra.interface
                 ):  # a rollback would delete it
                     raise Conflict(
@@ -157,7 +157,7 @@ class SecondaryInterfaceController:
             return made
 
     async def _add_interface(self, record: SecondaryInterfaceRecord) -> SecondaryInterfaceRecord:
-        extra = record.request
+        extra = record.spec
         await self._save_record(record)
         result: Values | None = None
         for plugin in extra.plugin_chain.plugins:
@@ -166,11 +166,11 @@ class SecondaryInterfaceController:
         await self._save_record(record)
         _verify_requested_mac(record)
         if extra.gateways:
-            await self._set_default_gateways(Path(record.target.netns), extra.interface, extra.gateways)
+            await self._set_default_gateways(Path(record.cni_context.netns), extra.interface, extra.gateways)
         log.info(
             "created a secondary interface",
             extra=fields(
-                container=record.target.container,
+                container=record.cni_context.container,
                 interface=extra.interface,
                 network=extra.network,
                 addresses=",".join(record.addresses),
@@ -191,8 +191,8 @@ class SecondaryInterfaceController:
             records = [
                 record
                 for record in reversed(self._records.values())
-                if (record.target.container, record.target.cni_ifname) == (container, owner)
-                and interface in (None, record.request.interface)
+                if (record.cni_context.container, record.cni_context.cni_ifname) == (container, owner)
+                and interface in (None, record.spec.interface)
             ]
             failures: list[WeaveError] = []
             for record in records:
@@ -207,9 +207,9 @@ class SecondaryInterfaceController:
     async def run_cni_check(self, container: str, owner: str) -> None:
         """Run CNI CHECK for the interfaces of one CNI request. Raise `CniError` if a plugin's check fails."""
         for record in self.records():
-            chain = record.request.plugin_chain
+            chain = record.spec.plugin_chain
             if (
-                (record.target.container, record.target.cni_ifname) == (container, owner)
+                (record.cni_context.container, record.cni_context.cni_ifname) == (container, owner)
                 and chain.allows_cni_check
                 and supports_check(chain.cni_version or OLDEST)
             ):
@@ -224,18 +224,20 @@ class SecondaryInterfaceController:
             for record in self._find_orphaned_records(trio.current_time()):
                 try:
                     await self.remove(
-                        record.target.container, owner=record.target.cni_ifname, interface=record.request.interface
+                        record.cni_context.container,
+                        owner=record.cni_context.cni_ifname,
+                        interface=record.spec.interface,
                     )
                 except WeaveError as exc:
                     log.warning(
                         "cannot delete a secondary interface of a container that has exited; retrying",
-                        extra=fields(container=record.target.container, reason=exc),
+                        extra=fields(container=record.cni_context.container, reason=exc),
                     )
 
     def _find_orphaned_records(self, now: float) -> list[SecondaryInterfaceRecord]:
         dead = [record for record in self._records.values() if record.is_netns_deleted]
-        self._netns_deleted_since = {record.key: self._netns_deleted_since.get(record.key, now) for record in dead}
-        return [record for record in reversed(dead) if now - self._netns_deleted_since[record.key] >= GRACE_S]
+        self._orphaned_since_by_key = {record.key: self._orphaned_since_by_key.get(record.key, now) for record in dead}
+        return [record for record in reversed(dead) if now - self._orphaned_since_by_key[record.key] >= GRACE_S]
 
     # -- one record -----------------------------------------------------------------------------------------------
 
@@ -249,19 +251,21 @@ class SecondaryInterfaceController:
             return
         record = self._records[record.key]
         failures: list[WeaveError] = []
-        for plugin in reversed(record.request.plugin_chain.plugins):
+        for plugin in reversed(record.spec.plugin_chain.plugins):
             try:
                 await self._invoke_plugin(CniCommand.DEL, record, plugin, record.cni_result)
             except WeaveError as exc:
                 failures.append(exc)
         if failures and record.cni_result is not None:
-            name = record.attachment.pod or short_id(record.target.container)
+            name = record.attachment.pod or short_id(record.cni_context.container)
             self._delete_errors[record.key] = f"cannot remove an interface of container {name}: {failures[0]}"
             raise failures[0]
         if failures:
             log.warning(
                 "cannot roll back a secondary interface whose creation failed",
-                extra=fields(container=record.target.container, interface=record.request.interface, reason=failures[0]),
+                extra=fields(
+                    container=record.cni_context.container, interface=record.spec.interface, reason=failures[0]
+                ),
             )
         await self._store.commit([Delete(TABLE, record_key(record))])
         self._records.pop(record.key, None)
@@ -270,9 +274,9 @@ class SecondaryInterfaceController:
     async def _delete_leftover_interface(self, record: SecondaryInterfaceRecord) -> None:
         """Delete the interface that a failed CNI ADD left behind, if the plugin's DEL did not delete it."""
         if not record.is_netns_deleted and not any(
-            plugin["type"] in MOVE_DEVICES for plugin in record.request.plugin_chain.plugins
+            plugin["type"] in MOVE_DEVICES for plugin in record.spec.plugin_chain.plugins
         ):
-            await self._link_operations.delete(Path(record.target.netns), record.request.interface)
+            await self._interface_manager.delete(Path(record.cni_context.netns), record.spec.interface)
 
     async def _save_record(self, record: SecondaryInterfaceRecord) -> None:
         await self._store.commit([Put(TABLE, record_key(record), encode_record(record))])
@@ -285,8 +289,8 @@ class SecondaryInterfaceController:
         self, verb: CniCommand, record: SecondaryInterfaceRecord, plugin: Values, previous: Values | None
     ) -> Values:
         """Invoke one CNI plugin. Prefix any error message with the interface name and the network name."""
-        extra = record.request
-        target = record.target
+        extra = record.spec
+        target = record.cni_context
         stdin = build_plugin_stdin(extra.plugin_chain, plugin, extra.capability_args, extra.args, previous)
         environment = {
             "CNI_COMMAND": verb.value,
@@ -307,7 +311,7 @@ class SecondaryInterfaceController:
                         target.cni_path,
                         {**environment, "WEAVE_SOCKET": str(self._control_socket)},
                         stdin,
-                        self._mount_namespace,
+                        self._plugin_mount_namespace,
                     )
                 ).values
         except WeaveError as exc:
@@ -317,17 +321,17 @@ class SecondaryInterfaceController:
 
 def _verify_requested_mac(record: SecondaryInterfaceRecord) -> None:
     """Raise `CniError` if the plugins ignored the requested MAC. For a pod, log a warning instead."""
-    requested = record.request.mac or record.request.capability_args.get("mac")
+    requested = record.spec.mac or record.spec.capability_args.get("mac")
     actual = record.attachment.mac
     if not requested or not actual or requested == actual.lower():
         return
     message = (
-        f"the plugins of network {record.request.network} gave {record.request.interface} the MAC {actual} instead "
+        f"the plugins of network {record.spec.network} gave {record.spec.interface} the MAC {actual} instead "
         f"of {requested}; append the plugin tuning to the configuration, or request no MAC"
     )
-    if not record.target.cni_ifname:
+    if not record.cni_context.cni_ifname:
         raise invalid_config_error(message)
-    log.warning("%s", message, extra=fields(container=record.target.container))
+    log.warning("%s", message, extra=fields(container=record.cni_context.container))
 
 
 def _require_container_netns(path: str) -> str:

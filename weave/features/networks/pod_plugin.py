@@ -18,7 +18,7 @@ from weave.controllers.containers.rollback import rollback_on_error
 from weave.errors import WeaveError
 from weave.features.networks.controller import SecondaryInterfaceController
 from weave.features.networks.pods import PodNetworkSelectionStore
-from weave.features.networks.records import PLUGIN_DIRECTORIES, SecondaryInterfaceTarget
+from weave.features.networks.records import PLUGIN_DIRECTORIES, ContainerCniContext
 
 
 class PodCniPlugin:
@@ -75,10 +75,10 @@ class PodCniPlugin:
         records = [
             record
             for record in self._secondary_interfaces.records()
-            if record.target.cni_network_name == call.conf.name
+            if record.cni_context.cni_network_name == call.conf.name
         ]
         for container, owner in sorted(
-            {(record.target.container, record.target.cni_ifname) for record in records} - valid
+            {(record.cni_context.container, record.cni_context.cni_ifname) for record in records} - valid
         ):
             try:
                 await self._secondary_interfaces.remove(container, owner=owner)
@@ -125,10 +125,10 @@ def _apply_config_overrides(call: CniCall, keys: Mapping[str, object]) -> CniCal
     return parse_cni_call(replace(call.raw_request, stdin=json.dumps(merged).encode()))
 
 
-def _build_interface_target(call: CniCall) -> SecondaryInterfaceTarget:
+def _build_interface_target(call: CniCall) -> ContainerCniContext:
     """Return the container and CNI parameters for secondary interfaces, with `IgnoreUnknown` set in `CNI_ARGS`."""
     args = call.raw_request.environment.get("CNI_ARGS", "")
-    return SecondaryInterfaceTarget(
+    return ContainerCniContext(
         call.container,
         call.netns,
         call.interface,

@@ -60,7 +60,7 @@ class PodNetworkSelectionStore:
         """With `expects_agent`, CNI ADD waits for the agent to report a pod, even if the agent has never connected."""
         self._store = store
         self._node = node
-        self._expects_agent = expects_agent
+        self._expects_kubernetes_agent = expects_agent
         self._selections_by_pod: dict[str, PodNetworkSelection] = {}
         """The selections, by `namespace/name` of the pod."""
         self._uid_and_labels_by_pod: dict[str, tuple[str, PodLabels]] = {}
@@ -68,7 +68,7 @@ class PodNetworkSelectionStore:
         self._on_labels_changed: Callable[[], None] | None = None
         self._agent_reports_every_pod = False
         self._is_agent_sync_complete = False
-        self._pods_seen_in_sync: set[str] = set()
+        self._pods_seen_in_full_sync: set[str] = set()
         """The pods that the current full sync has listed so far."""
         self._pods_changed = trio.Event()
 
@@ -103,7 +103,7 @@ class PodNetworkSelectionStore:
                 )
         self._update_labels(self._selections_by_pod, set())
 
-    async def update(self, data: bytes) -> bool:
+    async def apply_agent_update(self, data: bytes) -> bool:
         """Apply an update from the Kubernetes agent. Return whether a full sync has completed since the router started.
 
         The update's keys are `changed` (pods), `gone` (names of deleted pods) and `used` (true if the agent reports
@@ -111,14 +111,14 @@ class PodNetworkSelectionStore:
         """
         top = decode_cni_config(data)
         if top.get_bool("begins"):
-            self._pods_seen_in_sync = set()
+            self._pods_seen_in_full_sync = set()
         items = top.get_objects("changed", MAX_PODS)
         if self._on_labels_changed is None:
             items = [document.without_key("labels") for document in items]
         changed = {document.get_string("pod"): (_read_selection(document), document) for document in items}
-        self._pods_seen_in_sync |= changed.keys()
+        self._pods_seen_in_full_sync |= changed.keys()
         unlisted = (
-            {*self._selections_by_pod, *self._uid_and_labels_by_pod} - self._pods_seen_in_sync
+            {*self._selections_by_pod, *self._uid_and_labels_by_pod} - self._pods_seen_in_full_sync
             if top.get_bool("ends")
             else ()
         )
@@ -138,7 +138,7 @@ class PodNetworkSelectionStore:
         self._selections_by_pod |= selections
         for pod in gone:
             self._selections_by_pod.pop(pod, None)
-        self._pods_seen_in_sync -= gone
+        self._pods_seen_in_full_sync -= gone
         self._agent_reports_every_pod = is_used
         self._is_agent_sync_complete |= bool(top.get_bool("ends"))
         self._pods_changed.set()
@@ -206,7 +206,7 @@ class PodNetworkSelectionStore:
 
     @property
     def _must_wait_for_agent(self) -> bool:
-        return self._expects_agent or self._agent_reports_every_pod
+        return self._expects_kubernetes_agent or self._agent_reports_every_pod
 
     def _find_selected_networks(self, pod: str, uid: str) -> PodNetworkSelection | None:
         """Return the networks that a pod selects; None if unknown, or known only for an earlier pod of that name."""

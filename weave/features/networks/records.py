@@ -18,7 +18,7 @@ PLUGIN_DIRECTORIES = ("/opt/cni/bin", "/usr/lib/cni", "/usr/libexec/cni")
 
 
 @dataclass(frozen=True, slots=True)
-class SecondaryInterfaceTarget:
+class ContainerCniContext:
     """The container of a secondary interface, and the CNI request that created the interface."""
 
     container: str
@@ -36,8 +36,8 @@ class SecondaryInterfaceTarget:
 class SecondaryInterfaceRecord:
     """One secondary interface."""
 
-    target: SecondaryInterfaceTarget
-    request: SecondaryInterfaceSpec
+    cni_context: ContainerCniContext
+    spec: SecondaryInterfaceSpec
     netns_identity: str
     """The device and inode of the network namespace, which identify it even if its path is reused."""
     creation_sequence: int
@@ -48,12 +48,12 @@ class SecondaryInterfaceRecord:
     @property
     def key(self) -> tuple[str, str]:
         """Return the container id and the interface name, which together identify the record on this host."""
-        return self.target.container, self.request.interface
+        return self.cni_context.container, self.spec.interface
 
     @property
     def is_netns_deleted(self) -> bool:
         """Return whether the interface's network namespace no longer exists."""
-        return read_netns_inode(self.target.netns) != self.netns_identity
+        return read_netns_inode(self.cni_context.netns) != self.netns_identity
 
     @property
     def addresses(self) -> tuple[str, ...]:
@@ -63,14 +63,14 @@ class SecondaryInterfaceRecord:
     @property
     def attachment(self) -> SecondaryInterfaceAttachment:
         """Return the description of the interface for API clients."""
-        addresses, mac = extract_addresses_and_mac(self.cni_result or {}, self.request.interface)
-        args = parse_cni_args(self.target.cni_args)
+        addresses, mac = extract_addresses_and_mac(self.cni_result or {}, self.spec.interface)
+        args = parse_cni_args(self.cni_context.cni_args)
         namespace = args.get("K8S_POD_NAMESPACE")
         pod = args.get("K8S_POD_NAME")
         return SecondaryInterfaceAttachment(
-            self.target.container,
-            self.request.interface,
-            self.request.network,
+            self.cni_context.container,
+            self.spec.interface,
+            self.spec.network,
             mac,
             addresses,
             f"{namespace}/{pod}" if namespace and pod else "",
@@ -88,7 +88,7 @@ def record_key(record: SecondaryInterfaceRecord) -> bytes:
 
 def encode_record(record: SecondaryInterfaceRecord) -> bytes:
     """Encode a secondary interface as a row of the state file."""
-    target = record.target
+    target = record.cni_context
     return json.dumps(
         {
             "container": target.container,
@@ -99,7 +99,7 @@ def encode_record(record: SecondaryInterfaceRecord) -> bytes:
             "args": target.cni_args,
             "namespace": record.netns_identity,
             "number": record.creation_sequence,
-            "extra": record.request.to_json,
+            "extra": record.spec.to_json,
             "result": record.cni_result,
         }
     ).encode()
@@ -109,7 +109,7 @@ def decode_record(row: bytes) -> SecondaryInterfaceRecord:
     """Decode a secondary interface from a row of the state file. Raise `LocalError` if the row is corrupt."""
     try:
         top = decode_cni_config(row)
-        target = SecondaryInterfaceTarget(
+        target = ContainerCniContext(
             top.get_string("container"),
             top.get_string("netns"),
             top.get_string("owner"),

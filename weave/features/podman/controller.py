@@ -77,7 +77,7 @@ class PodmanController:
                 await self._network_controller.registry.remove(key)
 
     @contextmanager
-    def pin_network(self, name: str, subnets: tuple[IPNetwork, ...]) -> Iterator[None]:
+    def keep_network_during_setup(self, name: str, subnets: tuple[IPNetwork, ...]) -> Iterator[None]:
         """Keep a network and its gateways while a container is being attached."""
         setup = Counter([(PODMAN_PREFIX + name, subnets)])
         self._setup_requests_in_progress += setup
@@ -108,7 +108,7 @@ class PodmanController:
     async def _reconcile(self) -> None:
         self.stop_stale_dns_interception()
         await self._sync_networks()
-        await self._host_exposure.sync_outbound_gateways(self._list_used_subnets)
+        await self._host_exposure.sync_snat_gateways(self._list_used_subnets)
         containers = {attachment.container for attachment in self._list_attachments()}
         unhealthy = await trio.to_thread.run_sync(self._health_logs.find_unhealthy, containers) if containers else ()
         self._network_controller.set_unhealthy_containers("podman", frozenset(unhealthy))
@@ -122,7 +122,7 @@ class PodmanController:
         for attachment in self._list_attachments():
             key = str(attachment.network)
             if key not in registry.local_podman_networks:
-                subnets = self._network_controller.subnet_allocator.filter_dedicated_subnets(
+                subnets = self._network_controller.subnet_allocator.exclude_shared_subnets(
                     [address.network for address in attachment.addresses]
                 )
                 await registry.put(key, NetworkEntry(key.removeprefix(PODMAN_PREFIX), subnets))

@@ -24,7 +24,7 @@ class HealthLogReader:
     def __init__(self, proc: Path = PROC) -> None:
         self._proc_directory = proc
         self._log_paths: dict[str, Path] = {}
-        self._conmon_search_counts: dict[str, int] = {}
+        self._conmon_lookup_attempts: dict[str, int] = {}
         """The number of searches for each container's conmon."""
 
     def find_unhealthy(self, containers: Collection[str]) -> frozenset[str]:
@@ -34,12 +34,12 @@ class HealthLogReader:
             for container, path in self._log_paths.items()
             if container in containers and path.parent.is_dir()  # a restarted container has a new conmon
         }
-        self._conmon_search_counts = {
-            container: self._conmon_search_counts.get(container, 0) + 1
+        self._conmon_lookup_attempts = {
+            container: self._conmon_lookup_attempts.get(container, 0) + 1
             for container in containers
             if container not in self._log_paths
         }
-        if any(count <= MAX_SEARCHES for count in self._conmon_search_counts.values()):
+        if any(count <= MAX_SEARCHES for count in self._conmon_lookup_attempts.values()):
             self._log_paths |= {container: path for container, path in self._list_logs() if container in containers}
         return frozenset(container for container, path in self._log_paths.items() if _is_unhealthy(path))
 

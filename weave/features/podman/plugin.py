@@ -84,31 +84,31 @@ class NetavarkPlugin:
         spec = self._network_to_spec(network)
         if spec.requested_subnets:
             await self._controller.withdraw_removed_networks()
-        allocator.check_host_subnets_dedicated(spec.options, spec.requested_subnets)
+        allocator.check_host_scope_not_shared(spec.options, spec.requested_subnets)
         name = self._network_controller.registry.cluster_wide_network_name(spec.name, spec.options)
         allocator.check_subnets_unused(spec.requested_subnets, name)
         subnets = self._choose_subnets(spec)
         with allocator.reserve_subnets(spec, subnets):
             await self._controller.register_network(network.name, self._build_network_entry(network, subnets))
-        is_explicit = network.subnets or allocator.filter_dedicated_subnets(subnets)
+        is_explicit = network.subnets or allocator.exclude_shared_subnets(subnets)
         return netavark.build_create_response(definition, subnets if is_explicit else (), has_dns=network.has_dns)
 
     def _network_to_spec(self, network: PodmanNetwork) -> NetworkSpec:
         allocator = self._network_controller.subnet_allocator
         available = {range_.version for range_ in allocator.ipam_ranges}
         if network.is_ipv6_enabled:
-            allocator.check_ip_version(6)
+            allocator.require_range_for_ip_version(6)
         versions = {subnet.version for subnet in network.subnets} or {min(available, default=4)}
         return NetworkSpec(
             name=network.name,
             ip_versions=frozenset(available if network.is_ipv6_enabled else versions),
-            requested_subnets=self._check_subnets(network),
+            requested_subnets=self._require_subnets_in_range(network),
             options=parse_options(network.options),
             is_internal=network.is_internal,
             is_from_compose=network.is_from_compose,
         )
 
-    def _check_subnets(self, network: PodmanNetwork) -> tuple[IPNetwork, ...]:
+    def _require_subnets_in_range(self, network: PodmanNetwork) -> tuple[IPNetwork, ...]:
         if not self._address_manager.has_ipam_range:
             raise LocalError("this router has no IPAM (--ipalloc-range none), which Podman's networks need")
         for subnet in network.subnets:
@@ -123,22 +123,22 @@ class NetavarkPlugin:
             spec,
             ip_versions=spec.ip_versions - {subnet.version for subnet in subnets},
             requested_subnets=(),
-            options=replace(spec.options, wants_dedicated_subnet=bool(allocator.filter_dedicated_subnets(subnets))),
+            options=replace(spec.options, wants_dedicated_subnet=bool(allocator.exclude_shared_subnets(subnets))),
         )
         return (*subnets, *allocator.choose_subnets(remainder))
 
     def _build_network_entry(self, network: PodmanNetwork, subnets: Sequence[IPNetwork]) -> NetworkEntry:
         name = self._network_controller.registry.cluster_wide_network_name(network.name, parse_options(network.options))
-        return NetworkEntry(name, self._network_controller.subnet_allocator.filter_dedicated_subnets(subnets))
+        return NetworkEntry(name, self._network_controller.subnet_allocator.exclude_shared_subnets(subnets))
 
     # -- containers ---------------------------------------------------------------------------------------------------
 
     async def _set_up(self, call: CniCall, request: SetupRequest) -> dict[str, object]:
         network = request.network
-        subnets = self._check_subnets(network) or self._address_manager.default_subnets
+        subnets = self._require_subnets_in_range(network) or self._address_manager.default_subnets
         self._cni_add_preconditions.require_policy_enforced(ErrorCode.TRY_AGAIN)
         await self._attachment_manager.refuse_if_attached(call.container, call.interface)
-        with self._controller.pin_network(network.name, subnets):
+        with self._controller.keep_network_during_setup(network.name, subnets):
             async with rollback_on_error() as undo:
                 undo.push_async_callback(self._tear_down, call)
                 await self._network_controller.registry.put(
@@ -158,7 +158,7 @@ class NetavarkPlugin:
         self._controller.reconciler.trigger()
 
     async def _ensure_gateways(self, subnets: Sequence[IPNetwork]) -> list[IPAddress]:
-        return [(await self._host_exposure.ensure_outbound_gateway(subnet)).ip for subnet in subnets]
+        return [(await self._host_exposure.ensure_snat_gateway(subnet)).ip for subnet in subnets]
 
     async def _attach_container(
         self, call: CniCall, request: SetupRequest, subnets: Sequence[IPNetwork], gateways: Sequence[IPAddress]
@@ -175,14 +175,14 @@ class NetavarkPlugin:
                 mac=request.mac or None,
                 mtu=request.network.mtu,
                 routes=request.network.routes,
-                optional_routes=_build_routes(call.interface, subnets, gateways),
+                routes_if_absent=_build_routes(call.interface, subnets, gateways),
                 multicast_route=False,
                 network=PODMAN_PREFIX + request.network.name,
                 fail_if_exists=True,
             )
         )
         addresses = [address.ip for address in attachment.addresses]
-        await self._network_controller.previous_addresses.prefer_addresses(request.container_name, addresses)
+        await self._network_controller.previous_addresses.record_preferred_ips(request.container_name, addresses)
         return attachment
 
     async def _request_addresses(
@@ -195,8 +195,8 @@ class NetavarkPlugin:
         dynamic = [subnet for subnet in subnets if all(address.network != subnet for address in static)]
         previous = self._network_controller.previous_addresses
         for subnet in dynamic:
-            for address in previous.find_preferred_addresses(subnet, [request.container_name]).values():
-                await previous.claim_address(ipam_owner_id(call.container, call.interface), address, subnet)
+            for address in previous.find_preferred_ips(subnet, [request.container_name]).values():
+                await previous.reallocate_previous_ip(ipam_owner_id(call.container, call.interface), address, subnet)
         return (*map(StaticIpRequest, static), *map(DynamicIpRequest, dynamic))
 
     async def _set_up_dns(
@@ -208,9 +208,11 @@ class NetavarkPlugin:
             return [], []
         is_intercepted = await self._controller.intercept_dns(attachment.mac, Path(call.netns))
         is_isolated = self._has_dedicated_subnet([address.network for address in attachment.addresses])
-        is_scoped = not is_intercepted if is_isolated else network.appends_network_to_aliases
+        is_scoped = not is_intercepted if is_isolated else network.qualifies_dns_aliases
         search_domains = [*([f"{network.name}.{self._dns_domain}"] if is_scoped else []), self._dns_domain]
-        needs_forwarder = network.is_legacy or not netavark.can_use_host_name_servers(self._upstream_servers())
+        needs_forwarder = network.is_from_earlier_release or not netavark.can_use_host_name_servers(
+            self._upstream_servers()
+        )
         if is_intercepted and (network.is_internal or not needs_forwarder):
             return [], search_domains
         if not gateways:
@@ -223,13 +225,13 @@ class NetavarkPlugin:
                     call.interface,
                     requests,
                     multicast_route=False,
-                    optional_routes=(route,),
+                    routes_if_absent=(route,),
                 )
             )
         return [gateways[0] if gateways and is_isolated else bridge.ip], search_domains
 
     def _has_dedicated_subnet(self, subnets: Sequence[IPNetwork]) -> bool:
-        return bool(self._network_controller.subnet_allocator.filter_dedicated_subnets(subnets))
+        return bool(self._network_controller.subnet_allocator.exclude_shared_subnets(subnets))
 
 
 def _build_routes(interface: str, subnets: Sequence[IPNetwork], gateways: Sequence[IPAddress]) -> tuple[SpecRoute, ...]:

@@ -17,7 +17,7 @@ from weave.controllers.component import Component
 from weave.errors import EnvironmentFailure
 from weave.features.policy_guard.ruleset import blocking_ruleset
 from weave.net.naming import HOST_PREFIX
-from weave.nft.admission import has_admission_table, has_policy_rules
+from weave.nft.admission import has_policy_admission_table, has_policy_table
 from weave.nft.runner import load
 from weave.system.text_files import replace_file, sync_directory
 
@@ -29,7 +29,7 @@ class PolicyFailClosedGuard:
 
     def __init__(self, database: Path) -> None:
         """The marker is a separate file beside `database`, so that restoring the state file does not change it."""
-        self._npc_required_marker = database.with_name(f"{database.name}.policy")
+        self._npc_required_flag_file = database.with_name(f"{database.name}.policy")
         self._lock = trio.Lock()
         self._is_blocking_traffic = False
 
@@ -42,24 +42,24 @@ class PolicyFailClosedGuard:
         """Store whether containers must wait for `weave-npc` after a boot."""
         async with self._lock:
             try:
-                await trio.to_thread.run_sync(self._write_required_marker, is_required)
+                await trio.to_thread.run_sync(self._persist_npc_required, is_required)
             except OSError as exc:
-                raise EnvironmentFailure(f"cannot update {self._npc_required_marker}: {exc.strerror}") from exc
+                raise EnvironmentFailure(f"cannot update {self._npc_required_flag_file}: {exc.strerror}") from exc
 
-    def _write_required_marker(self, is_required: bool) -> None:
-        if is_required == self._npc_required_marker.exists():
+    def _persist_npc_required(self, is_required: bool) -> None:
+        if is_required == self._npc_required_flag_file.exists():
             return
         if is_required:
-            replace_file(self._npc_required_marker, [], 0o644, sync=True)
+            replace_file(self._npc_required_flag_file, [], 0o644, sync=True)
         else:
-            self._npc_required_marker.unlink()
-        sync_directory(self._npc_required_marker.parent)
+            self._npc_required_flag_file.unlink()
+        sync_directory(self._npc_required_flag_file.parent)
 
     async def _restore_blocking_state(self) -> None:
-        if not self._npc_required_marker.exists():
+        if not self._npc_required_flag_file.exists():
             return
-        if has_admission_table():
-            self._is_blocking_traffic = not has_policy_rules()  # the previous router process loaded the table
+        if has_policy_admission_table():
+            self._is_blocking_traffic = not has_policy_table()  # the previous router process loaded the table
         elif any(name.startswith(HOST_PREFIX) for _, name in socket.if_nameindex()):
             # This is no boot: the rules were removed from running containers while the router was stopped.
             await self.set_npc_required(is_required=False)
@@ -74,5 +74,7 @@ class PolicyFailClosedGuard:
             log.info("containers are blocked until weave-npc has loaded its rules")
 
     def _warnings(self) -> list[Finding]:
-        self._is_blocking_traffic = self._is_blocking_traffic and has_admission_table() and not has_policy_rules()
+        self._is_blocking_traffic = (
+            self._is_blocking_traffic and has_policy_admission_table() and not has_policy_table()
+        )
         return [codes.POLICY_NOT_LOADED.finding()] if self._is_blocking_traffic else []

@@ -24,7 +24,7 @@ from weave.errors import EnvironmentFailure, WeaveError
 from weave.features.policy_rollback.core import (
     RENEW_S,
     PolicyChangeLease,
-    PolicyWrite,
+    PolicyUndoRecord,
     RollbackAction,
     RollbackJournal,
     choose_rollback_action,
@@ -104,15 +104,15 @@ def journal_path_for(database: Path) -> Path:
 
 
 @dataclass(slots=True)
-class _PendingChange:
+class _TrackedPolicyChange:
     journal: RollbackJournal
     lease: PolicyChangeLease
-    ended: trio.Event = field(default_factory=trio.Event)
+    outcome_ready: trio.Event = field(default_factory=trio.Event)
     report: PolicyChangeReport = field(default_factory=lambda: PolicyChangeReport(State="watched", Reason=""))
 
-    def end(self, report: PolicyChangeReport) -> None:
+    def set_outcome(self, report: PolicyChangeReport) -> None:
         self.report = report
-        self.ended.set()
+        self.outcome_ready.set()
 
 
 class PolicyRollbackController:
@@ -120,7 +120,7 @@ class PolicyRollbackController:
 
     def __init__(self, file: Path) -> None:
         self._journal_path = file
-        self._latest_change: _PendingChange | None = None
+        self._latest_change: _TrackedPolicyChange | None = None
         """The latest policy change, retained after completion so that the client can fetch the outcome."""
         self._lock = trio.Lock()
         """The lock that serialises writes of policy files and objects."""
@@ -142,7 +142,7 @@ class PolicyRollbackController:
         if journal is not None:
             now = trio.current_time()
             left_s = min(journal.confirmation_deadline - time.time(), MAX_WATCH_S)  # the clock may have been changed
-            self._latest_change = _PendingChange(journal, PolicyChangeLease(now + left_s, now + RENEW_S))
+            self._latest_change = _TrackedPolicyChange(journal, PolicyChangeLease(now + left_s, now + RENEW_S))
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Roll back each policy change whose client has exited or whose deadline has passed, until cancelled."""
@@ -150,8 +150,10 @@ class PolicyRollbackController:
         await self._reconciler.run()
 
     @property
-    def _pending_change(self) -> _PendingChange | None:
-        return None if self._latest_change is None or self._latest_change.ended.is_set() else self._latest_change
+    def _pending_change(self) -> _TrackedPolicyChange | None:
+        return (
+            None if self._latest_change is None or self._latest_change.outcome_ready.is_set() else self._latest_change
+        )
 
     # -- API requests ------------ ----------------------------------------------------------------------------------
 
@@ -161,37 +163,42 @@ class PolicyRollbackController:
             if self._pending_change is not None:
                 raise Conflict("another policy change is pending; try again after it is confirmed or rolled back")
             async with _open_backend(change.kube_api_config) as backend:
-                written = [PolicyWrite(path, await backend.read(path)) for path in change.manifests]
+                written = [PolicyUndoRecord(path, await backend.read(path)) for path in change.manifests]
                 contents = {
                     path: await backend.merge_existing_metadata(path, content)
                     for path, content in change.manifests.items()
                 }
                 now = trio.current_time()
                 journal = RollbackJournal(
-                    secrets.token_hex(NAME_BYTES), time.time() + change.watch_s, written, change.kube_api_config
+                    secrets.token_hex(NAME_BYTES),
+                    time.time() + change.confirm_timeout_s,
+                    written,
+                    change.kube_api_config,
                 )
                 await self._save_journal(journal)
-                pending = self._latest_change = _PendingChange(journal, PolicyChangeLease(now + change.watch_s, now))
+                pending = self._latest_change = _TrackedPolicyChange(
+                    journal, PolicyChangeLease(now + change.confirm_timeout_s, now)
+                )
                 try:
                     stored = {path: await backend.write(path, content) for path, content in contents.items()}
                     pending.journal = replace(
-                        journal, writes=[replace(entry, written_content=stored[entry.path]) for entry in written]
+                        journal, undo_records=[replace(entry, written_content=stored[entry.path]) for entry in written]
                     )
                     await self._save_journal(pending.journal)
                     pending.lease.renewal_deadline = trio.current_time() + RENEW_S
                 finally:  # after a failure the change is due at once
                     self._reconciler.trigger()
-        log.info("applied a policy change", extra=fields(places=" ".join(contents), watch_s=change.watch_s))
+        log.info("applied a policy change", extra=fields(places=" ".join(contents), watch_s=change.confirm_timeout_s))
         return journal.change_id
 
     async def wait_for_outcome(self, name: str) -> PolicyChangeReport:
         """Long-poll for the outcome of a policy change. If the caller is cancelled, the change is rolled back."""
-        change = self._require_change(name)
+        change = self._get_change_by_id(name)
         is_broken = True
         change.lease.record_long_poll_start()
         try:
             with trio.move_on_after(LONG_POLL_S):
-                await change.ended.wait()
+                await change.outcome_ready.wait()
             is_broken = False
         finally:
             change.lease.record_long_poll_end(trio.current_time(), is_broken=is_broken)
@@ -200,20 +207,20 @@ class PolicyRollbackController:
 
     async def confirm_or_roll_back(self, name: str, *, keep: bool) -> PolicyChangeReport:
         """Confirm the policy change `name` if `keep` is true; otherwise roll it back."""
-        change = self._require_change(name)
+        change = self._get_change_by_id(name)
         async with self._lock:
-            if change.ended.is_set():
+            if change.outcome_ready.is_set():
                 return change.report
             if keep:
                 await trio.to_thread.run_sync(remove_file, self._journal_path)
                 log.info("a policy change was confirmed")
-                change.end({"State": "kept", "Reason": ""})
+                change.set_outcome({"State": "kept", "Reason": ""})
             else:
                 await self._roll_back(change, "`weave policy apply` requested the rollback")
             self._reconciler.trigger()
         return change.report
 
-    def _require_change(self, name: str) -> _PendingChange:
+    def _get_change_by_id(self, name: str) -> _TrackedPolicyChange:
         if self._latest_change is None or self._latest_change.journal.change_id != name:
             raise NotFound(
                 "this policy change is not pending; it may have been rolled back before the router restarted"
@@ -232,13 +239,13 @@ class PolicyRollbackController:
             else:
                 self._reconciler.trigger_at(change.lease.rollback_deadline)
 
-    async def _roll_back(self, change: _PendingChange, reason: str) -> None:
+    async def _roll_back(self, change: _TrackedPolicyChange, reason: str) -> None:
         skipped = await restore_policies(change.journal)
         await trio.to_thread.run_sync(remove_file, self._journal_path)
         if skipped:
             reason += f"; not restored, because modified since by another writer: {', '.join(skipped)}"
         log.warning("rolled back a policy change", extra=fields(reason=reason))
-        change.end({"State": ROLLED_BACK, "Reason": reason})
+        change.set_outcome({"State": ROLLED_BACK, "Reason": reason})
 
     async def _save_journal(self, journal: RollbackJournal) -> None:
         await trio.to_thread.run_sync(write_file, self._journal_path, encode_journal(journal).encode(), JOURNAL_MODE)
@@ -277,7 +284,7 @@ async def restore_policies(journal: RollbackJournal) -> list[str]:
     skipped = []
     with trio.move_on_after(RESTORE_DEADLINE_S) as scope:
         async with _open_backend(journal.kubernetes_credentials) as backend:
-            for written in journal.writes:
+            for written in journal.undo_records:
                 action = choose_rollback_action(written, await backend.read(written.path))
                 if action is RollbackAction.LEAVE:
                     skipped.append(written.path)

@@ -57,7 +57,7 @@ class PolicyChangeLease:
 
 
 @dataclass(frozen=True, slots=True)
-class PolicyWrite:
+class PolicyUndoRecord:
     """The content that a policy change wrote to one file or Kubernetes object."""
 
     path: str
@@ -78,7 +78,7 @@ class RollbackAction(Enum):
     """Another writer has changed the content since, so it is not restored."""
 
 
-def choose_rollback_action(written: PolicyWrite, current: bytes | None) -> RollbackAction:
+def choose_rollback_action(written: PolicyUndoRecord, current: bytes | None) -> RollbackAction:
     """Return how to roll back a policy file or object, given its `current` content."""
     if current == written.previous_content:
         return RollbackAction.NOTHING
@@ -98,7 +98,7 @@ class RollbackJournal:
     """Identifies the change."""
     confirmation_deadline: float
     """The deadline for the confirmation, in Unix time."""
-    writes: Sequence[PolicyWrite]
+    undo_records: Sequence[PolicyUndoRecord]
     kubernetes_credentials: Mapping[str, str] | None = field(default=None, repr=False)
     """The Kubernetes credentials, as in `PolicyChange`."""
 
@@ -107,7 +107,7 @@ def encode_journal(journal: RollbackJournal) -> str:
     """Return a journal as JSON."""
     rows = [
         [entry.path, _encode_base64(entry.previous_content), _encode_base64(entry.written_content)]
-        for entry in journal.writes
+        for entry in journal.undo_records
     ]
     return json.dumps(
         {
@@ -127,7 +127,7 @@ def decode_journal(text: str) -> RollbackJournal:
         if document["format"] != FORMAT:
             raise ValueError(f"rollback journal format {document['format']!r} is not supported")
         written = [
-            PolicyWrite(str(path), _decode_base64(before), _decode_base64(after))
+            PolicyUndoRecord(str(path), _decode_base64(before), _decode_base64(after))
             for path, before, after in document["written"]
         ]
         return RollbackJournal(str(document["name"]), float(document["deadline"]), written, document["access"])
@@ -161,7 +161,7 @@ def canonical_json(manifest: Mapping[str, object]) -> bytes:
     return json.dumps({**kept, "metadata": authored}, sort_keys=True, separators=(",", ":")).encode()
 
 
-def merge_foreign_metadata(manifest: Mapping[str, object], current: Mapping[str, object]) -> Mapping[str, object]:
+def merge_labels_and_annotations(manifest: Mapping[str, object], current: Mapping[str, object]) -> Mapping[str, object]:
     """Return a manifest plus the labels and annotations that other tools added to the current object."""
     old = current.get("metadata")
     new = manifest.get("metadata")

@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
 
 from weave.errors import LocalError
-from weave.features.policy_rollback.core import canonical_json, merge_foreign_metadata
+from weave.features.policy_rollback.core import canonical_json, merge_labels_and_annotations
 from weave.kube.client import KubeClient, open_client
 from weave.kube.config import ApiConfig
 from weave.kube.failure import NOT_FOUND, ApiFailure
@@ -42,7 +42,9 @@ class KubernetesPolicyBackend:
     async def merge_existing_metadata(self, path: str, content: bytes) -> bytes:
         """Return the manifest `content`, plus the labels and annotations that other tools added to the object."""
         current = await self._get_object(path)
-        return content if current is None else canonical_json(merge_foreign_metadata(json.loads(content), current))
+        return (
+            content if current is None else canonical_json(merge_labels_and_annotations(json.loads(content), current))
+        )
 
     async def write(self, path: str, content: bytes) -> bytes:
         """Create or replace the Kubernetes object at the API path `path`."""

@@ -14,12 +14,12 @@ import trio
 from store import Store
 from store.changes import Change, Delete, Put
 from weave.api.errors import Conflict, NotFound
-from weave.api.revocation import RevocationHost, RevocationReport
+from weave.api.revocation import RevocationHostReport, RevocationReport
 from weave.controllers.component import Component
 from weave.errors import CannotStore, LocalError, RemoteError
 from weave.features.revocation.gate import PASSWORD_ID, RevocationAdmissionPolicy
 from weave.features.revocation.previous_password import PASSWORD_TAG, PreviousPasswordController, password_tag
-from weave.features.revocation.record import ID_BYTES, RevocationRecord, Secret
+from weave.features.revocation.record import ID_BYTES, PasswordAndPsk, RevocationRecord
 from weave.features.revocation.state import Keyring, peers_reachable_without
 from weave.mesh.handshake.password import PSK_BYTES, password_to_psk
 from weave.mesh.handshake.reasons import RefusalReason, sanitize_text
@@ -47,7 +47,7 @@ HIDDEN_PEER = "hidden_peer"
 
 
 @dataclass(frozen=True, slots=True)
-class TunnelOperations:
+class TunnelRevocationCallbacks:
     """The operations on the sleeve and on the kernel tunnels that a revocation needs."""
 
     set_psks: Callable[[tuple[bytes, ...]], None]
@@ -62,7 +62,7 @@ class KnownHostLookups:
     nicknames: Callable[[], Mapping[PeerName, str]] = dict
     identity_of: Callable[[PeerName], bytes | None] = lambda _peer: None
     """Returns the stored public keys of a host of another cluster."""
-    is_awaiting_cluster_join: Callable[[], bool] = lambda: False
+    is_local_cluster_unjoined: Callable[[], bool] = lambda: False
     """Returns whether this host belongs to an existing cluster that has not connected to another cluster yet."""
 
 
@@ -75,7 +75,7 @@ class RevocationController:
         gate: RevocationAdmissionPolicy,
         meshes: Sequence[MeshService],
         store: Store,
-        tunnels: TunnelOperations,
+        tunnels: TunnelRevocationCallbacks,
         *,
         hosts: KnownHostLookups,
         previous_passwords: Collection[str] = (),
@@ -95,16 +95,16 @@ class RevocationController:
         )
         self._stored_record: RevocationRecord | None = None
         self._stored_expired_psks: frozenset[bytes] = frozenset()
-        self._has_stale_tunnels = False
+        self._needs_tunnel_rekey = False
         self._reconciler = Reconciler("revocation", self._reconcile, impact="a revocation is incomplete on this host")
         self._merge_reconciler = Reconciler(
-            "revocation merge", self._merge_concurrent_records, impact="cannot merge concurrent revocations"
+            "revocation merge", self._merge_concurrent_revocations, impact="cannot merge concurrent revocations"
         )
         gate.on_password_replaced.subscribe(self._evict_non_members)
-        gate.on_record_applied.subscribe(self._rekey_tunnels_after_revocation)
+        gate.on_revocation_applied.subscribe(self._rekey_tunnels_after_revocation)
         gate.on_passwords_expired.subscribe(self._on_passwords_expired)
         gate.should_keep_accepted_passwords.subscribe(self._record_predates_cluster_join)
-        gate.on_concurrent_record.subscribe(self._merge_reconciler.trigger)
+        gate.on_concurrent_revocation.subscribe(self._merge_reconciler.trigger)
         for mesh in meshes:
             mesh.core.add_features({PASSWORD_ID: b""})
         self._peer_without_inter_cluster_mesh = ""
@@ -134,9 +134,9 @@ class RevocationController:
         )
 
     @property
-    def passwords(self) -> tuple[str, ...]:
+    def accepted_passwords(self) -> tuple[str, ...]:
         """Return the passwords in use, the primary password first."""
-        return tuple(secret.password for secret in self._admission_policy.keyring.secrets)
+        return tuple(secret.password for secret in self._admission_policy.keyring.accepted_secrets)
 
     @property
     def revoked_peer_names(self) -> list[str]:
@@ -159,11 +159,11 @@ class RevocationController:
                 f"the revocation record in the state file is damaged ({exc}); restore the file from a "
                 "backup, or run `weave reset --force` and join the network again"
             ) from exc
-        self._admission_policy.restore(self._stored_record, self._stored_expired_psks)
+        self._admission_policy.restore_keyring(self._stored_record, self._stored_expired_psks)
         keyring = self._admission_policy.keyring
-        self._has_stale_tunnels = PENDING_KEY in rows
+        self._needs_tunnel_rekey = PENDING_KEY in rows
         self._tunnels.set_psks(keyring.psks)
-        if keyring.secrets[0] != keyring.configured_secrets[0]:
+        if keyring.accepted_secrets[0] != keyring.configured_secrets[0]:
             log.info("the configured password was replaced by a revocation; `weave password` prints the new password")
 
     # --- requests ------------------------------------------------------------------------------------------------
@@ -242,7 +242,7 @@ class RevocationController:
                 f"the routers of these hosts are too old to receive a new password: {', '.join(outdated)}; "
                 "upgrade them first, or revoke them too"
             )
-        self._check_peer_passwords_known(view for view in views if view.name in remaining)
+        self._require_known_peer_passwords(view for view in views if view.name in remaining)
         own = self._meshes[0].core.reachable_peers()
         for view in views:
             if view.name in remaining and view.name not in own and view.features.get(HIDDEN_PEER):
@@ -252,7 +252,7 @@ class RevocationController:
                 )
         return remaining
 
-    def _check_peer_passwords_known(self, peers: Iterable[PeerView]) -> None:
+    def _require_known_peer_passwords(self, peers: Iterable[PeerView]) -> None:
         """Raise `Conflict` if a peer would ignore the revocation, because this router lacks the peer's password."""
         tags = (None, *map(password_tag, self._admission_policy.psks()))
         for peer in peers:
@@ -277,7 +277,7 @@ class RevocationController:
     def _record_predates_cluster_join(self, record: RevocationRecord) -> bool:
         """Return whether a record is from the past of a network that this host's cluster is joining now."""
         return (
-            self._host_lookups.is_awaiting_cluster_join()
+            self._host_lookups.is_local_cluster_unjoined()
             and record.revoked_peers.isdisjoint(self._known_hosts())
             and not self._peer_identities(record.revoked_peers)
         )
@@ -321,7 +321,7 @@ class RevocationController:
     ) -> RevocationReport:
         nicknames = self._nicknames()
 
-        def hosts(peers: Collection[PeerName]) -> list[RevocationHost]:
+        def hosts(peers: Collection[PeerName]) -> list[RevocationHostReport]:
             return [
                 {"Name": peer, "NickName": nicknames.get(peer, "")}
                 for peer in sorted(peers, key=lambda peer: (nicknames.get(peer, ""), peer))
@@ -353,16 +353,16 @@ class RevocationController:
         Even a router that started with the new password may have tunnels to revoked hosts.
         """
         self._tunnels.set_psks(self._admission_policy.keyring.psks)
-        self._has_stale_tunnels = True
+        self._needs_tunnel_rekey = True
         self._reconciler.trigger()
 
     def _on_passwords_expired(self) -> None:
         self._tunnels.set_psks(self._admission_policy.keyring.psks)
         self._reconciler.trigger()
 
-    async def _merge_concurrent_records(self) -> None:
-        while self._admission_policy.has_pending_concurrent_record():
-            self._admission_policy.merge_concurrent_record(await _new_secret())
+    async def _merge_concurrent_revocations(self) -> None:
+        while self._admission_policy.has_revocation_to_merge():
+            self._admission_policy.merge_concurrent_revocation(await _new_secret())
 
     async def _reconcile(self) -> None:
         """Store the revocation record, remove the tunnels to evicted peers, and gossip the new password's ID.
@@ -378,13 +378,13 @@ class RevocationController:
             await self._store_keyring(keyring)
         except CannotStore as exc:
             failure = exc
-        if self._has_stale_tunnels or failure is not None:
+        if self._needs_tunnel_rekey or failure is not None:
             await self._tunnels.remove_unknown_peers()
             if failure is not None:
                 raise failure
             await self._store.commit([Delete(TABLE, PENDING_KEY)])
         if keyring is self._admission_policy.keyring:  # otherwise another pass follows
-            self._has_stale_tunnels = False
+            self._needs_tunnel_rekey = False
             for mesh in self._meshes:
                 mesh.set_feature(PASSWORD_ID, keyring.password_id)
 
@@ -401,7 +401,7 @@ class RevocationController:
             self._stored_expired_psks = keyring.expired_psks
 
 
-async def _new_secret() -> Secret:
+async def _new_secret() -> PasswordAndPsk:
     """Generate a password, and derive its key in a worker thread."""
     password = secrets.token_hex(PASSWORD_BYTES)
-    return Secret(password, await trio.to_thread.run_sync(password_to_psk, password))
+    return PasswordAndPsk(password, await trio.to_thread.run_sync(password_to_psk, password))

@@ -15,7 +15,7 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
 from weave.errors import RemoteError
-from weave.features.revocation.record import RecordOrder, RevocationRecord, Secret, merge_records
+from weave.features.revocation.record import PasswordAndPsk, RevocationRecord, RevocationRecordOrder, merge_records
 from weave.features.revocation.state import Keyring
 from weave.hooks import Hook, QueryHook
 from weave.logs import fields
@@ -23,7 +23,7 @@ from weave.mesh.gate import AdmissionPolicy
 from weave.mesh.handshake.exchange import HandshakeRefused, HandshakeResult, Hello
 from weave.mesh.handshake.reasons import RefusalReason
 from weave.mesh.invitations import JOINING_PEER
-from weave.mesh.link import Link
+from weave.mesh.link import ConnectionTransport
 from weave.mesh.messages import GossipDelta, Message, Unicast
 from weave.names import PeerName
 from weave.wire import Plain
@@ -46,7 +46,7 @@ class _ConnectedPeer:
     """The latest key that the peer is known to have: from the handshake, or from a record that the peer has sent."""
     password_id: object
     """The password ID in the peer's hello."""
-    concurrent_record: RevocationRecord | None = None
+    revocation_to_merge: RevocationRecord | None = None
     """A received record that must be merged with the local record."""
 
 
@@ -56,20 +56,20 @@ class RevocationAdmissionPolicy(AdmissionPolicy):
     def __init__(self, local_peer: PeerName, passwords: Sequence[str], psks: tuple[bytes, ...]) -> None:
         """`psks` are the stretched `passwords`."""
         super().__init__(psks)
-        self.keyring = Keyring(tuple(map(Secret, passwords, psks)))
+        self.keyring = Keyring(tuple(map(PasswordAndPsk, passwords, psks)))
         self.rejected_message_counts: Counter[str] = Counter()
         self.on_password_replaced = Hook[[]]()
         """Called when the meshes must evict the peers for which `is_member_after_rekey` is false."""
-        self.on_record_applied = Hook[[]]()
+        self.on_revocation_applied = Hook[[]]()
         self.on_passwords_expired = Hook[[]]()
         self.should_keep_accepted_passwords = QueryHook[[RevocationRecord], bool]()
         """Returns whether the accepted passwords stay valid, because no host that the record revokes can know them."""
-        self.on_concurrent_record = Hook[[]]()
-        """Called when a record has arrived that needs `merge_concurrent_record`."""
+        self.on_concurrent_revocation = Hook[[]]()
+        """Called when a record has arrived that needs `merge_concurrent_revocation`."""
         self._local_peer = local_peer
-        self._peers_by_link: dict[Link, _ConnectedPeer] = {}
+        self._peers_by_link: dict[ConnectionTransport, _ConnectedPeer] = {}
 
-    def restore(self, record: RevocationRecord | None, expired: Collection[bytes] = ()) -> None:
+    def restore_keyring(self, record: RevocationRecord | None, expired: Collection[bytes] = ()) -> None:
         """Apply the stored revocation record and the keys of the expired passwords, before the first connection."""
         self.keyring = replace(self.keyring, record=record).expire_passwords(expired)
 
@@ -111,7 +111,7 @@ class RevocationAdmissionPolicy(AdmissionPolicy):
             remote.identity.name, remote.identity.encode(), psk, remote.features.get(PASSWORD_ID)
         )
 
-    def register_connection(self, link: Link, established: HandshakeResult, /) -> None:
+    def register_connection(self, link: ConnectionTransport, established: HandshakeResult, /) -> None:
         """Send the revocation record to a new neighbour.
 
         Check first whether to refuse the neighbour, because the record may have changed during the handshake.
@@ -125,11 +125,11 @@ class RevocationAdmissionPolicy(AdmissionPolicy):
         )
         self._send_record([link])
 
-    def unregister_connection(self, link: Link, /) -> None:
+    def unregister_connection(self, link: ConnectionTransport, /) -> None:
         """Unregister a connection that has ended."""
         self._peers_by_link.pop(link, None)
 
-    def accepts_message(self, link: Link, message: Message, /) -> bool:
+    def accepts_message(self, link: ConnectionTransport, message: Message, /) -> bool:
         """Return whether the mesh should process a message. A revocation record is handled here instead.
 
         Gossip and unicast messages are dropped if the neighbour does not have the current password yet.
@@ -164,36 +164,36 @@ class RevocationAdmissionPolicy(AdmissionPolicy):
         self._send_record(list(self._peers_by_link))  # before the gossip that the eviction causes
         if has_new_keys:
             self.on_password_replaced()
-        self.on_record_applied()
+        self.on_revocation_applied()
 
-    def has_pending_concurrent_record(self) -> bool:
+    def has_revocation_to_merge(self) -> bool:
         """Return whether a neighbour has sent a concurrent revocation record that has not been merged yet."""
-        return any(neighbour.concurrent_record is not None for neighbour in self._peers_by_link.values())
+        return any(neighbour.revocation_to_merge is not None for neighbour in self._peers_by_link.values())
 
-    def merge_concurrent_record(self, secret: Secret) -> None:
+    def merge_concurrent_revocation(self, secret: PasswordAndPsk) -> None:
         """Merge one concurrent revocation record from a neighbour into the local record.
 
         `secret` becomes the new password. The neighbour's record is discarded if it is no longer concurrent with the
         local record.
         """
-        waiting = [neighbour for neighbour in self._peers_by_link.values() if neighbour.concurrent_record is not None]
+        waiting = [neighbour for neighbour in self._peers_by_link.values() if neighbour.revocation_to_merge is not None]
         if not waiting:
             return
-        received = waiting[0].concurrent_record
-        waiting[0].concurrent_record = None
-        local = self.keyring.active_record
+        received = waiting[0].revocation_to_merge
+        waiting[0].revocation_to_merge = None
+        local = self.keyring.active_revocation
         if (
             received is not None
             and local is not None
-            and self.keyring.compare_record(received) is RecordOrder.CONCURRENT
+            and self.keyring.compare_revocation(received) is RevocationRecordOrder.CONCURRENT
         ):
             self.apply_revocation_record(merge_records(local, received, secret))
 
     def is_member_after_rekey(self, peer: PeerName, identity: bytes) -> bool:
         """Return whether a peer stays in the mesh after a password change."""
-        return peer not in self.keyring.revoked_peers and self.keyring.is_member(identity)
+        return peer not in self.keyring.revoked_peers and self.keyring.is_listed_as_member(identity)
 
-    def _receive_record(self, link: Link, message: Unicast) -> None:
+    def _receive_record(self, link: ConnectionTransport, message: Unicast) -> None:
         neighbour = self._peers_by_link.get(link)
         if neighbour is None or message.hop_count or not self.keyring.configured_secrets:
             self.rejected_message_counts["unexpected revocation record"] += 1
@@ -203,30 +203,32 @@ class RevocationAdmissionPolicy(AdmissionPolicy):
         except RemoteError:
             self.rejected_message_counts["malformed revocation record"] += 1
             return
-        order = self.keyring.compare_record(record)
-        if order is not RecordOrder.NOT_NEWER and not self.keyring.may_apply_record(record, neighbour.psk):
+        order = self.keyring.compare_revocation(record)
+        if order is not RevocationRecordOrder.NOT_NEWER and not self.keyring.may_apply_revocation(
+            record, neighbour.psk
+        ):
             self.rejected_message_counts["revocation by a peer without the primary password"] += 1
             return
-        if order is RecordOrder.NEWER:
+        if order is RevocationRecordOrder.NEWER:
             self.apply_revocation_record(record)
-        elif order is RecordOrder.CONCURRENT:
-            neighbour.concurrent_record = record
-            self.on_concurrent_record()
+        elif order is RevocationRecordOrder.CONCURRENT:
+            neighbour.revocation_to_merge = record
+            self.on_concurrent_revocation()
         if record.secret.psk in self.keyring.psks:
             neighbour.psk = record.secret.psk
 
-    def _send_record(self, links: Sequence[Link]) -> None:
+    def _send_record(self, links: Sequence[ConnectionTransport]) -> None:
         """Send the active revocation record to the neighbours on `links`.
 
         The record contains the network's new password, so neighbours that may not receive it are skipped.
         """
-        record = self.keyring.active_record
+        record = self.keyring.active_revocation
         if record is None:
             return
         message = Unicast(self._local_peer, self._local_peer, 0, KIND, record.encode())
         for link in links:
             neighbour = self._peers_by_link[link]
-            if self.keyring.may_receive_record(
+            if self.keyring.may_receive_revocation(
                 neighbour.name, neighbour.identity, neighbour.psk, neighbour.password_id
             ):
                 link.send(replace(message, destination=neighbour.name))

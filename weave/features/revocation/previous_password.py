@@ -48,7 +48,7 @@ class PreviousPasswordController:
         self._previous_passwords = previous
         self._known_hosts = known_hosts
         self._published_password_tag = b""
-        self._earliest_expiry_at = trio.current_time() + START_DELAY_S
+        self._startup_grace_ends_at = trio.current_time() + START_DELAY_S
         self.reconciler = Reconciler(
             "previous password",
             self._reconcile,
@@ -56,7 +56,7 @@ class PreviousPasswordController:
             resync_s=RESYNC_S,
             impact="the previous password does not expire",
         )
-        gate.on_record_applied.subscribe(self.reconciler.trigger)
+        gate.on_revocation_applied.subscribe(self.reconciler.trigger)
 
     async def _reconcile(self) -> None:
         keyring = self._admission_policy.keyring
@@ -65,11 +65,13 @@ class PreviousPasswordController:
             self._published_password_tag = tag
             for mesh in self._meshes:
                 mesh.set_feature(PASSWORD_TAG, tag)
-        previous = {secret.psk for secret in keyring.secrets[1:] if secret.password in self._previous_passwords}
+        previous = {
+            secret.psk for secret in keyring.accepted_secrets[1:] if secret.password in self._previous_passwords
+        }
         if not previous:
             return
-        if trio.current_time() < self._earliest_expiry_at:
-            self.reconciler.trigger_at(self._earliest_expiry_at)
+        if trio.current_time() < self._startup_grace_ends_at:
+            self.reconciler.trigger_at(self._startup_grace_ends_at)
             return
         switched = {
             view.name for mesh in self._meshes for view in mesh.core.peers() if view.features.get(PASSWORD_TAG) == tag

@@ -29,7 +29,7 @@ MAX_RECORD_BYTES = MAX_PAYLOAD_BYTES - MAX_RETIRED * PSK_BYTES
 
 
 @dataclass(frozen=True, slots=True)
-class Secret:
+class PasswordAndPsk:
     """A password and its pre-shared key."""
 
     password: str = field(repr=False)
@@ -49,7 +49,7 @@ class RevocationRecord:
     """The state after all revocations: the new password, its recipients, the revoked peers and the retired keys."""
 
     revocation_ids: frozenset[bytes] = field(repr=False)
-    secret: Secret
+    secret: PasswordAndPsk
     member_fingerprints: frozenset[bytes]
     """The fingerprints of the identities that may receive the password."""
     revoked_peers: frozenset[PeerName]
@@ -62,7 +62,7 @@ class RevocationRecord:
     """The retired key that the members last shared with the unreachable hosts; empty if there are no such hosts."""
 
     @property
-    def common_ancestor_psk(self) -> bytes:
+    def last_shared_psk(self) -> bytes:
         """Return the retired key that a concurrent record of the same network retires too."""
         return self.unreachable_hosts_psk or self.retired_psks[0]
 
@@ -85,7 +85,9 @@ class RevocationRecord:
     def decode(cls, data: bytes) -> "RevocationRecord":
         """Decode a revocation record; raise `WireError` if it is invalid."""
         body = expect_map(unpack(data, max_bytes=MAX_PAYLOAD_BYTES), "a revocation record")
-        secret = Secret(expect_str(body.get("p"), "a password"), expect_bytes(body.get("k"), "a key", size=PSK_BYTES))
+        secret = PasswordAndPsk(
+            expect_str(body.get("p"), "a password"), expect_bytes(body.get("k"), "a key", size=PSK_BYTES)
+        )
         record = cls(
             revocation_ids=frozenset(_split_bytes(body.get("i"), "revocation IDs", ID_BYTES)),
             secret=secret,
@@ -118,7 +120,7 @@ class RevocationRecord:
         return len(self.encode()) - len(self.retired_psks) * PSK_BYTES < MAX_RECORD_BYTES - ID_BYTES
 
 
-class RecordOrder(Enum):
+class RevocationRecordOrder(Enum):
     """How a received revocation record relates to the local revocation record."""
 
     NOT_NEWER = auto()
@@ -126,28 +128,30 @@ class RecordOrder(Enum):
     CONCURRENT = auto()
 
 
-def compare_records(received: RevocationRecord, local: RevocationRecord) -> RecordOrder:
+def compare_records(received: RevocationRecord, local: RevocationRecord) -> RevocationRecordOrder:
     """Return whether the `received` revocation record is newer than `local`, not newer, or concurrent.
 
     If both records contain the same revocations, the record with the lower password ID counts as newer.
     """
     if received.revocation_ids.isdisjoint(local.revocation_ids) and (
-        {local.retired_psks[0], local.common_ancestor_psk}.isdisjoint(received.retired_psks)
+        {local.retired_psks[0], local.last_shared_psk}.isdisjoint(received.retired_psks)
         or received.secret.psk in local.retired_psks
     ):
-        return RecordOrder.NOT_NEWER  # an outdated record, or the record of another network that is being joined
+        return (
+            RevocationRecordOrder.NOT_NEWER
+        )  # an outdated record, or the record of another network that is being joined
     if received.revocation_ids == local.revocation_ids and received.revoked_peers == local.revoked_peers:
-        return RecordOrder.NEWER if received.secret.id < local.secret.id else RecordOrder.NOT_NEWER
+        return RevocationRecordOrder.NEWER if received.secret.id < local.secret.id else RevocationRecordOrder.NOT_NEWER
     if received.revocation_ids <= local.revocation_ids and received.revoked_peers <= local.revoked_peers:
-        return RecordOrder.NOT_NEWER
+        return RevocationRecordOrder.NOT_NEWER
     return (
-        RecordOrder.NEWER
+        RevocationRecordOrder.NEWER
         if received.revocation_ids > local.revocation_ids and received.revoked_peers >= local.revoked_peers
-        else RecordOrder.CONCURRENT
+        else RevocationRecordOrder.CONCURRENT
     )
 
 
-def merge_records(local: RevocationRecord, received: RevocationRecord, secret: Secret) -> RevocationRecord:
+def merge_records(local: RevocationRecord, received: RevocationRecord, secret: PasswordAndPsk) -> RevocationRecord:
     """Combine two concurrent revocation records; raise `LocalError` if the result is too large.
 
     Each record's password may have reached a host that the other record revokes. So the result has a third password,
@@ -172,7 +176,7 @@ def merge_records(local: RevocationRecord, received: RevocationRecord, secret: S
     )
 
 
-def psks_to_retire(keys: Iterable[bytes], secret: Secret) -> tuple[bytes, ...]:
+def psks_to_retire(keys: Iterable[bytes], secret: PasswordAndPsk) -> tuple[bytes, ...]:
     """Return the pre-shared keys that a revocation retires: the first `MAX_RETIRED` distinct `keys`.
 
     The key of the new password, `secret`, is never retired.

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 _PEERS = "Each item has one or more comma-separated peer names or nicknames."
 
 
-class ClusterMembership(Protocol):
+class JoinedClusterOperations(Protocol):
     """The operations on joined clusters that the revocation of a cluster needs."""
 
     def reports(self) -> list[ClusterReport]:
@@ -32,11 +32,11 @@ class ClusterMembership(Protocol):
     def departed_hosts(self) -> set[PeerName]:
         """Return the known peers of the other clusters that have left."""
 
-    async def leave(self, name: str | None) -> list[str]:
+    async def remove_cluster(self, name: str | None) -> list[str]:
         """Remove a cluster from the network."""
 
 
-def _cluster_hosts(clusters: ClusterMembership | None, name: str) -> list[PeerName]:
+def _cluster_hosts(clusters: JoinedClusterOperations | None, name: str) -> list[PeerName]:
     """Return the known hosts of a cluster, even if the cluster has left the network."""
     if clusters is None:
         raise FeatureDisabled(UNNAMED)
@@ -50,7 +50,7 @@ def _resolve_peers(controller: "RevocationController", call: ApiCall, name: str)
 
 
 async def _revoke(
-    controller: "RevocationController | None", clusters: ClusterMembership | None, call: ApiCall
+    controller: "RevocationController | None", clusters: JoinedClusterOperations | None, call: ApiCall
 ) -> ApiReply:
     if controller is None:
         raise Conflict(
@@ -66,12 +66,12 @@ async def _revoke(
         raise LocalError("specify the peers or the cluster to revoke")
     departed = set() if clusters is None else clusters.departed_hosts()  # before the revocation evicts them
     rows = [] if clusters is None else clusters.reports()
-    if call.flag("dry_run"):
+    if call.bool_argument("dry_run"):
         report = controller.plan_revocation(peers, keep)
     else:
         report = await controller.revoke(peers, keep)
         if clusters is not None and any(row["Name"] == cluster and row["State"] != LEFT for row in clusters.reports()):
-            await clusters.leave(cluster)
+            await clusters.remove_cluster(cluster)
     report["Offline"] = [host for host in report["Offline"] if host["Name"] not in departed]
     report["UnreachableClusters"] = [
         row["Name"] for row in rows if row["State"] == UNREACHABLE and row["Name"] != cluster
@@ -82,7 +82,7 @@ async def _revoke(
 async def _read_password(controller: "RevocationController | None", _call: ApiCall) -> ApiReply:
     if controller is None:
         raise NotFound("this network has no password; --password-file sets one")
-    return ApiReply(controller.passwords[0], {"password": controller.passwords[0]})
+    return ApiReply(controller.accepted_passwords[0], {"password": controller.accepted_passwords[0]})
 
 
 async def _list_invitations(invitations: InvitationStore, _call: ApiCall) -> ApiReply:
@@ -103,7 +103,7 @@ async def _revoke_invitations(invitations: InvitationStore, call: ApiCall) -> Ap
 
 
 def api_operations(
-    controller: "RevocationController | None", invitations: InvitationStore, clusters: ClusterMembership | None
+    controller: "RevocationController | None", invitations: InvitationStore, clusters: JoinedClusterOperations | None
 ) -> tuple[Operation, ...]:
     """Return the API operations of this feature. `controller` is None on a router without a password."""
     revoke_invitations = partial(_revoke_invitations, invitations)

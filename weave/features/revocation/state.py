@@ -13,9 +13,9 @@ from dataclasses import dataclass, field, replace
 
 from weave.features.revocation.record import (
     MAX_UNREACHABLE,
-    RecordOrder,
+    PasswordAndPsk,
     RevocationRecord,
-    Secret,
+    RevocationRecordOrder,
     check_record_size,
     compare_records,
     identity_fingerprint,
@@ -31,14 +31,14 @@ from weave.names import PeerName
 class Keyring:
     """The configured passwords of this router, and the latest revocation record."""
 
-    configured_secrets: tuple[Secret, ...]
+    configured_secrets: tuple[PasswordAndPsk, ...]
     """The primary password first; empty in a network without a password."""
     record: RevocationRecord | None = None
     expired_psks: frozenset[bytes] = field(default=frozenset(), repr=False)
     """The keys of configured passwords that are no longer accepted. The primary password never expires."""
 
     @property
-    def secrets(self) -> tuple[Secret, ...]:
+    def accepted_secrets(self) -> tuple[PasswordAndPsk, ...]:
         """Return the passwords in use, the primary password first."""
         valid = (
             *self.configured_secrets[:1],
@@ -53,10 +53,10 @@ class Keyring:
     @property
     def psks(self) -> tuple[bytes, ...]:
         """Return the pre-shared keys of the passwords in use."""
-        return tuple(secret.psk for secret in self.secrets)
+        return tuple(secret.psk for secret in self.accepted_secrets)
 
     @property
-    def active_record(self) -> RevocationRecord | None:
+    def active_revocation(self) -> RevocationRecord | None:
         """Return the revocation record if this router uses the record's password; otherwise None."""
         return self.record if self.record is not None and self.record.secret.psk in self.psks else None
 
@@ -68,17 +68,17 @@ class Keyring:
     @property
     def revoked_peers(self) -> frozenset[PeerName]:
         """Return the revoked peers; empty unless the password of the revocation record is in use."""
-        return frozenset() if (record := self.active_record) is None else record.revoked_peers
+        return frozenset() if (record := self.active_revocation) is None else record.revoked_peers
 
-    def is_member(self, identity: bytes) -> bool:
+    def is_listed_as_member(self, identity: bytes) -> bool:
         """Return whether the active revocation record lists a peer as a member, given the peer's public keys."""
-        return (record := self.active_record) is not None and identity_fingerprint(
+        return (record := self.active_revocation) is not None and identity_fingerprint(
             identity
         ) in record.member_fingerprints
 
-    def peer_has_concurrent_record(self, identity: bytes, password_id: object) -> bool:
+    def peer_has_concurrent_revocation(self, identity: bytes, password_id: object) -> bool:
         """Return whether a peer was unreachable during the revocation, and announces the password of another one."""
-        record = self.active_record
+        record = self.active_revocation
         return (
             record is not None
             and identity_fingerprint(identity) in record.unreachable_host_fingerprints
@@ -96,27 +96,27 @@ class Keyring:
             return RefusalReason.REVOKED
         if (
             psk not in self.record.retired_psks
-            or self.is_member(identity)
-            or self.peer_has_concurrent_record(identity, password_id)
+            or self.is_listed_as_member(identity)
+            or self.peer_has_concurrent_revocation(identity, password_id)
         ):
             return None
         return RefusalReason.PASSWORD_REPLACED
 
-    def may_receive_record(self, peer: PeerName, identity: bytes, psk: bytes, password_id: object) -> bool:
+    def may_receive_revocation(self, peer: PeerName, identity: bytes, psk: bytes, password_id: object) -> bool:
         """Return whether a neighbour may receive the active record, which contains the new password.
 
         Another accepted password is not enough, because a revoked host may know that password.
         """
-        record = self.active_record
+        record = self.active_revocation
         if record is None or peer in record.revoked_peers:
             return False
         return (
             psk == record.secret.psk
-            or self.is_member(identity)
-            or self.peer_has_concurrent_record(identity, password_id)
+            or self.is_listed_as_member(identity)
+            or self.peer_has_concurrent_revocation(identity, password_id)
         )
 
-    def may_apply_record(self, record: RevocationRecord, psk: bytes) -> bool:
+    def may_apply_revocation(self, record: RevocationRecord, psk: bytes) -> bool:
         """Return whether to adopt or merge a record from a neighbour that has proved the key `psk`.
 
         Adopting a record retires the primary password, and sends its key to the record's members. A revoked host may
@@ -133,25 +133,25 @@ class Keyring:
         If the peer is a member of the revocation record but announces another `password_id`, return the key that the
         members used before the revocation. If the peer has a concurrent record, return the key that both sides had.
         """
-        if self.record is not None and password_id != self.password_id and self.is_member(identity):
+        if self.record is not None and password_id != self.password_id and self.is_listed_as_member(identity):
             return self.record.retired_psks[0]
-        if self.record is not None and self.peer_has_concurrent_record(identity, password_id):
+        if self.record is not None and self.peer_has_concurrent_revocation(identity, password_id):
             return self.record.unreachable_hosts_psk
         return self.psks[0]
 
-    def compare_record(self, received: RevocationRecord) -> RecordOrder:
+    def compare_revocation(self, received: RevocationRecord) -> RevocationRecordOrder:
         """Return whether a received revocation record is newer than the local record, not newer, or concurrent.
 
         A record with this router's current password is never newer. Any other record is newer if this router does not
         use the local record's password.
         """
         if received.secret.id == self.password_id:
-            return RecordOrder.NOT_NEWER
-        record = self.active_record
+            return RevocationRecordOrder.NOT_NEWER
+        record = self.active_revocation
         if record is None or (
             received.revocation_ids.isdisjoint(record.revocation_ids) and self._uses_password_retired_by(received)
         ):
-            return RecordOrder.NEWER
+            return RevocationRecordOrder.NEWER
         return compare_records(received, record)
 
     def _uses_password_retired_by(self, record: RevocationRecord) -> bool:
@@ -166,9 +166,9 @@ class Keyring:
         passwords expire for the same reason, unless `keeps_accepted` is set.
         """
         keys = [record.retired_psks[0]]
-        if self.active_record is not None or self._uses_password_retired_by(record):
+        if self.active_revocation is not None or self._uses_password_retired_by(record):
             keys += [*(secret.psk for secret in self.configured_secrets), *self.psks]
-        keys += [*record.retired_psks, *(() if (last := self.active_record) is None else last.retired_psks)]
+        keys += [*record.retired_psks, *(() if (last := self.active_revocation) is None else last.retired_psks)]
         adopted = replace(self, record=replace(record, retired_psks=psks_to_retire(keys, record.secret)))
         if keeps_accepted or record.secret.psk not in self.psks:
             return adopted
@@ -187,7 +187,7 @@ class Keyring:
         self,
         peers: Collection[PeerName],
         remaining: Iterable[bytes],
-        secret: Secret,
+        secret: PasswordAndPsk,
         id_: bytes,
         unreachable: Iterable[bytes] = (),
     ) -> RevocationRecord:
@@ -196,7 +196,7 @@ class Keyring:
         `remaining` has the encoded public keys of each peer that may receive the new password, and `unreachable`
         those of each peer that may be on the other side of a partition.
         """
-        ids = frozenset({id_, *(() if (last := self.active_record) is None else last.revocation_ids)})
+        ids = frozenset({id_, *(() if (last := self.active_revocation) is None else last.revocation_ids)})
         retired = psks_to_retire([*self.psks, *(() if last is None else last.retired_psks)], secret)
         record = RevocationRecord(
             ids, secret, frozenset(map(identity_fingerprint, remaining)), self.revoked_peers.union(peers), retired
@@ -225,10 +225,10 @@ def peers_reachable_without(
     for peer in peers:
         if peer.reachable and peer.name not in excluded:
             links.setdefault(peer.name, set()).update(link.peer for link in peer.links if link.established)
-    return _connected_peers(local_peer, links)
+    return _peers_reachable_from(local_peer, links)
 
 
-def _connected_peers(start: PeerName, links: Mapping[PeerName, Collection[PeerName]]) -> frozenset[PeerName]:
+def _peers_reachable_from(start: PeerName, links: Mapping[PeerName, Collection[PeerName]]) -> frozenset[PeerName]:
     """Return the peers that are connected to `start` by links that both ends publish."""
     connected = {start}
     queue = [start]

@@ -24,17 +24,17 @@ from weave.features.balancing.host_table import LoadBalancerTable
 from weave.features.balancing.pools import Frontend, Pool, PoolChanges, PoolRegistry
 from weave.features.balancing.ruleset import Assignments
 from weave.features.balancing.slots import (
-    SlotAssignment,
-    assign_slots,
-    assign_slots_for_changes,
-    keep_backends_pending_gossip,
+    HashSlotAssignment,
+    assign_hash_slots,
+    assign_hash_slots_for_changes,
+    assign_pre_restart_backends,
 )
 from weave.features.services.balancing import (
     UsableBackendHosts,
-    client_pools,
-    external_pools,
-    internal_pools,
+    external_ip_pools,
+    pools_for_client,
     pools_in_subnets,
+    service_ip_pools,
 )
 from weave.features.services.namespaces import ServiceClient, run_in_client_namespaces
 from weave.features.services.state import ServiceState
@@ -54,7 +54,7 @@ class BackendPoolInputs:
     """The hosts whose backends serve routed clients; None if this host is not exposed."""
     host_as_client: ServiceClient
     """This host as a client."""
-    have_all_hosts_reported: bool
+    has_backends_from_all_hosts: bool
     """False after a restart, while some hosts may not have reported their backends yet."""
 
 
@@ -88,7 +88,7 @@ class ClientSideLoadBalancer:
         self._routed_client_pools = PoolRegistry()
         self._pools_by_subnets: dict[frozenset[IPNetwork], PoolRegistry] = {}
         """The pools of the containers that are in the same subnets."""
-        self._reported_backends: set[bytes] = set()
+        self._backends_seen_since_start: set[bytes] = set()
         """The backends that have been reported since this router started, until all hosts have reported."""
         self._lock = trio.Lock()
 
@@ -97,23 +97,23 @@ class ClientSideLoadBalancer:
         before = self._pool_inputs
         self._pool_inputs = inputs
         for name in names:
-            self._update_service(name, inputs)
+            self._update_service_pools(name, inputs)
         changes = self._host_client_pools.take_changes()
-        if before is not None and (before.host_as_client, before.have_all_hosts_reported) != (
+        if before is not None and (before.host_as_client, before.has_backends_from_all_hosts) != (
             inputs.host_as_client,
-            inputs.have_all_hosts_reported,
+            inputs.has_backends_from_all_hosts,
         ):
             changes = {**changes, **self._host_client_pools.pools}
         self.backend_tracker.update(self._all_pools.take_changes())
         try:
             self.host_client_table.update(
-                self._assign_backend_slots(inputs.host_as_client, changes, self.host_client_table.frontends)
+                self._assign_hash_slots(inputs.host_as_client, changes, self.host_client_table.frontends)
             )
         finally:
-            self.routed_client_table.update(assign_slots_for_changes(self._routed_client_pools.take_changes()))
-        if inputs.have_all_hosts_reported and before is not None and not before.have_all_hosts_reported:
+            self.routed_client_table.update(assign_hash_slots_for_changes(self._routed_client_pools.take_changes()))
+        if inputs.has_backends_from_all_hosts and before is not None and not before.has_backends_from_all_hosts:
             self.container_tables.require_full_reload()
-            self._reported_backends.clear()
+            self._backends_seen_since_start.clear()
             self.backend_tracker.request_conntrack_scan()
 
     async def sync_container_tables(self) -> None:
@@ -126,25 +126,27 @@ class ClientSideLoadBalancer:
             subnets = {client.subnets for client in containers}
             self._pools_by_subnets = {key: pools for key, pools in self._pools_by_subnets.items() if key in subnets}
             changes = {key: self._pools_for_subnets(key).take_changes() for key in subnets}
-            await self.container_tables.apply(
+            await self.container_tables.apply_frontend_changes(
                 {client: self._container_table_changes(client, changes[client.subnets]) for client in containers}
             )
         if self.backend_tracker.former_backends:
-            self.backend_tracker.forget_deleted_containers(self._container_addresses())
+            self.backend_tracker.prune_backends_without_container(self._container_addresses())
         if self.backend_tracker.needs_conntrack_scan:
             await self._end_stale_connections()
         await (
             self.container_tables.remove_empty_tables()
         )  # only now, because the scan covers only the containers with a table
 
-    async def apply_to_container(self, container: str) -> None:
+    async def load_container_table(self, container: str) -> None:
         """Load the load balancer table into the network namespace of a new container."""
         async with self._lock:
             clients = [client for client in self._get_container_clients() if client.container == container]
             await self.container_tables.track_clients(clients, is_complete=False)
-            await self.container_tables.apply({client: self._container_table_changes(client, {}) for client in clients})
+            await self.container_tables.apply_frontend_changes(
+                {client: self._container_table_changes(client, {}) for client in clients}
+            )
 
-    def _update_service(self, name: str, inputs: BackendPoolInputs) -> None:
+    def _update_service_pools(self, name: str, inputs: BackendPoolInputs) -> None:
         service = self._state.definitions.get(name)
         backends = self._state.backends(name)
         hosts = inputs.backend_hosts
@@ -158,27 +160,27 @@ class ClientSideLoadBalancer:
             ):
                 registry.set_pools(name, pools_in_subnets(imported, subnets))
             return
-        if not inputs.have_all_hosts_reported:
-            self._reported_backends.update(
+        if not inputs.has_backends_from_all_hosts:
+            self._backends_seen_since_start.update(
                 backend.address.packed
                 for peer, host_backends in backends.items()
                 if peer in hosts.reachable or peer in hosts.recently_reachable
                 for backend in host_backends
             )
         self._all_pools.set_pools(
-            name, internal_pools(service, backends, hosts) | external_pools(service, backends, hosts)
+            name, service_ip_pools(service, backends, hosts) | external_ip_pools(service, backends, hosts)
         )
         self._host_client_pools.set_pools(
-            name, client_pools(service, inputs.host_as_client.subnets, backends, hosts, has_external_ips=False)
+            name, pools_for_client(service, inputs.host_as_client.subnets, backends, hosts, has_external_ips=False)
         )  # the table weave_outside has these
         self._routed_client_pools.set_pools(
             name,
             {}
             if inputs.hosts_for_routed_clients is None
-            else internal_pools(service, backends, inputs.hosts_for_routed_clients, prefer_local=True),
+            else service_ip_pools(service, backends, inputs.hosts_for_routed_clients, prefer_local=True),
         )
         for subnets, registry in self._pools_by_subnets.items():
-            registry.set_pools(name, client_pools(service, subnets, backends, hosts, has_external_ips=True))
+            registry.set_pools(name, pools_for_client(service, subnets, backends, hosts, has_external_ips=True))
 
     def _pools_for_subnets(self, subnets: frozenset[IPNetwork]) -> PoolRegistry:
         if subnets not in self._pools_by_subnets:
@@ -187,7 +189,7 @@ class ClientSideLoadBalancer:
             for name, service in self._state.services().items():
                 registry.set_pools(
                     name,
-                    client_pools(
+                    pools_for_client(
                         service,
                         subnets,
                         self._state.backends(name),
@@ -203,17 +205,20 @@ class ClientSideLoadBalancer:
         """Return the incremental changes for a container's table, or a full replacement if the table is stale."""
         content = self.container_tables.frontend_table(client)
         if self.container_tables.can_update_incrementally(client):
-            return self._assign_backend_slots(client, changes, content.frontends)
+            return self._assign_hash_slots(client, changes, content.frontends)
         return content.changes_to_replace_all(
-            self._assign_backend_slots(client, self._pools_for_subnets(client.subnets).pools, content.frontends)
+            self._assign_hash_slots(client, self._pools_for_subnets(client.subnets).pools, content.frontends)
         )
 
-    def _assign_backend_slots(self, client: ServiceClient, changes: PoolChanges, before: Assignments) -> Changes:
-        def assignment(frontend: Frontend, pool: Pool) -> SlotAssignment:
-            if pool.backends or self._pool_inputs is None or self._pool_inputs.have_all_hosts_reported:
-                return assign_slots(pool, client.source_address(frontend.address))
-            return keep_backends_pending_gossip(
-                pool, client.source_address(frontend.address), before.get(frontend, EMPTY), self._reported_backends
+    def _assign_hash_slots(self, client: ServiceClient, changes: PoolChanges, before: Assignments) -> Changes:
+        def assignment(frontend: Frontend, pool: Pool) -> HashSlotAssignment:
+            if pool.active_backends or self._pool_inputs is None or self._pool_inputs.has_backends_from_all_hosts:
+                return assign_hash_slots(pool, client.source_address(frontend.address))
+            return assign_pre_restart_backends(
+                pool,
+                client.source_address(frontend.address),
+                before.get(frontend, EMPTY),
+                self._backends_seen_since_start,
             )
 
         return {frontend: None if pool is None else assignment(frontend, pool) for frontend, pool in changes.items()}
@@ -225,9 +230,9 @@ class ClientSideLoadBalancer:
             self.routed_client_table,
         ):  # outdated rules would create the deleted conntrack entries again
             with suppress(WeaveError):  # the reconciler of that table reports the error
-                await table.wait_until_applied()
+                await table.wait_until_kernel_in_sync()
         destinations = self.backend_tracker.take_snapshot(
-            self._container_addresses, is_complete=self._pool_inputs.have_all_hosts_reported
+            self._container_addresses, is_complete=self._pool_inputs.has_backends_from_all_hosts
         )
         if destinations is None:
             return

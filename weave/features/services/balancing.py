@@ -68,7 +68,7 @@ def build_pools(
     ]
     standby = {backend.address for backend in known if backend.state == BackendState.UP}.difference(ready)
     draining = [backend.address for backend in known if backend.state != BackendState.UP]
-    masqueraded = frozenset(backend.address for backend in known if backend.is_masqueraded)
+    masqueraded = frozenset(backend.address for backend in known if backend.needs_masquerade)
 
     def targets(addresses: Iterable[IPAddress], port: int) -> Iterable[BackendAddress]:
         return (BackendAddress(address, port) for address in addresses)
@@ -85,7 +85,7 @@ def build_pools(
     }
 
 
-def internal_pools(
+def service_ip_pools(
     service: Service, backends: Backends, hosts: UsableBackendHosts, *, prefer_local: bool = False
 ) -> dict[Frontend, Pool]:
     """Return the backend pools of all service IPs. Each pool is limited to its service IP's subnet."""
@@ -98,7 +98,7 @@ def internal_pools(
     }
 
 
-def external_pools(service: Service, backends: Backends, hosts: UsableBackendHosts) -> dict[Frontend, Pool]:
+def external_ip_pools(service: Service, backends: Backends, hosts: UsableBackendHosts) -> dict[Frontend, Pool]:
     """Return the backend pools of all external IPs. Each pool spans all subnets of the same IP version."""
     return {
         frontend: pool
@@ -120,7 +120,7 @@ def pools_in_subnets(all_pools: Pools, subnets: Iterable[IPNetwork]) -> dict[Fro
     }
 
 
-def client_pools(
+def pools_for_client(
     service: Service,
     subnets: Iterable[IPNetwork],
     backends: Backends,

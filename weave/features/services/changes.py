@@ -15,9 +15,9 @@ Settings = dict[str, tuple[str, str]]
 
 def describe_changes(before: Service, after: Service) -> list[str]:
     """Return one sentence for each setting that differs between two definitions of a service."""
-    new = _describe_settings(after)
+    new = _describe_service_options(after)
     changes = []
-    for name, (value, options) in _describe_settings(before).items():
+    for name, (value, options) in _describe_service_options(before).items():
         new_value, new_options = new[name]
         if value != new_value:
             is_omitted = options and not new_options
@@ -26,27 +26,27 @@ def describe_changes(before: Service, after: Service) -> list[str]:
     return changes
 
 
-def _describe_settings(service: Service) -> Settings:
+def _describe_service_options(service: Service) -> Settings:
     spec = service.spec
     check = service.spec.health_check
     ports = ",".join(map(str, sorted(spec.ports)))
     return {
         "ports": (ports, ports),
-        "backend selector": _describe_setting("--of", spec.selector, spec.name),
-        "health check": _describe_setting("--check", str(check), str(parse_health_check("", spec.ports))),
-        "health check host": _describe_setting("--check-host", check.host, ""),
-        "health check interval": _describe_setting("--check-interval", f"{check.interval_s}s", f"{CHECK_INTERVAL_S}s"),
-        "health check timeout": _describe_setting("--check-timeout", f"{check.timeout_s}s", f"{CHECK_TIMEOUT_S}s"),
+        "backend selector": _describe_option("--of", spec.selector, spec.name),
+        "health check": _describe_option("--check", str(check), str(parse_health_check("", spec.ports))),
+        "health check host": _describe_option("--check-host", check.host, ""),
+        "health check interval": _describe_option("--check-interval", f"{check.interval_s}s", f"{CHECK_INTERVAL_S}s"),
+        "health check timeout": _describe_option("--check-timeout", f"{check.timeout_s}s", f"{CHECK_TIMEOUT_S}s"),
         "sticky": ("on", "--sticky") if spec.is_sticky else ("off", ""),
         "near": ("on", "--near") if spec.prefers_local_backends else ("off", ""),
         "external IP": (
             ",".join(map(str, service.external_ips)) or "none",
             " ".join(f"--external-ip {address}" for address in service.external_ips),
         ),
-        "preferred hosts": _describe_setting("--prefer-host", ",".join(spec.owner_policy.preferred_hosts), ""),
-        "excluded hosts": _describe_setting("--exclude-host", ",".join(spec.owner_policy.excluded_hosts), ""),
+        "preferred hosts": _describe_option("--prefer-host", ",".join(spec.owner_policy.preferred_hosts), ""),
+        "excluded hosts": _describe_option("--exclude-host", ",".join(spec.owner_policy.excluded_hosts), ""),
     }
 
 
-def _describe_setting(option: str, value: str, default: str) -> tuple[str, str]:
+def _describe_option(option: str, value: str, default: str) -> tuple[str, str]:
     return value or "none", "" if value == default else f"{option} {quote(value)}"

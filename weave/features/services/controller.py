@@ -44,7 +44,7 @@ from weave.features.services.compatibility import HAS_SERVICES, HAS_SERVICES_V2,
 from weave.features.services.drains import BackendDrainTable
 from weave.features.services.external_ips import ExternalIpController
 from weave.features.services.gossip import BACKENDS, DEFINITIONS, DRAINS, Backend, BackendState, Service
-from weave.features.services.local_backends import LocalBackends
+from weave.features.services.local_backends import LocalBackendTracker
 from weave.features.services.namespaces import ServiceClient, attachments_to_clients
 from weave.features.services.registry import Reserve, ServiceRegistry
 from weave.features.services.report import service_reports
@@ -107,7 +107,7 @@ class ServiceController:
         self._state = ServiceState()
         self.on_changed = Hook[[]]()
         """Called when the result of `services_with_local_backends` may have changed."""
-        self.wait_for_imports = AsyncHook[[]]()
+        self.wait_for_imported_services = AsyncHook[[]]()
         """Returns once a restarted router has called `set_imported_pools` for all imported services."""
         self._external_ip_controller = ExternalIpController(
             self._state, vips, settings.external_range, settings.container_ranges
@@ -118,11 +118,11 @@ class ServiceController:
         )
         self._last_pool_inputs: tuple[BackendPoolInputs, frozenset[PeerName]] | None = None
         """The inputs of the pools and the failed VIP owners at the last pass."""
-        self._changed_services: set[str] = set()
+        self._services_with_stale_pools: set[str] = set()
         """The services whose pools must be recomputed."""
-        self._services_to_reselect: set[str] = set()
+        self._services_with_stale_backends: set[str] = set()
         """The services whose local backends must be selected again."""
-        self._local_backends = LocalBackends()
+        self._local_backends = LocalBackendTracker()
         self._nursery: trio.Nursery | None = None
         """Owns the health checks with a long timeout; None during the first round of health checks."""
         self._published_backends: dict[str, tuple[Backend, ...]] = {}
@@ -131,7 +131,7 @@ class ServiceController:
         self._peer_reachability = RecentlyReachablePeers()
         self._service_down_since: dict[str, float] = {}
         self._last_peer_joined_at = -inf
-        self._synced_at = inf
+        self._initial_sync_done_at = inf
         self._is_ready = trio.Event()
         self._create_reconcilers()
         self._subscribe_to_hooks(vips, exposure)
@@ -174,8 +174,8 @@ class ServiceController:
         vips.drain.on_drain_changed.subscribe(self.set_host_drained)
         vips.drain.get_service_reports.subscribe(self.reports)
         vips.drain.count_backend_connections.subscribe(self._count_backend_connections)
-        vips.controller.handover.on_vips_incoming.subscribe(
-            self._balancer.routed_client_table.drop_untracked_during_handover
+        vips.controller.handover.on_inbound_handover.subscribe(
+            self._balancer.routed_client_table.briefly_drop_untracked_tcp
         )
         vips.controller.handover.on_udp_flows_imported.subscribe(self._schedule_conntrack_rebalance)
         exposure.on_bridge_addresses_published.subscribe(lambda _addresses: self.containers_changed())
@@ -189,7 +189,7 @@ class ServiceController:
             gossip_handlers={
                 DEFINITIONS.channel: self._definitions.receive,
                 BACKENDS.channel: self._backends.receive,
-                DRAINS.channel: self._drains.replica.receive,
+                DRAINS.channel: self._drains.replicated_drains.receive,
                 ENDPOINTS: self.endpoints_changed,
             },
             capabilities={HAS_SERVICES: True, HAS_SERVICES_V2: True},
@@ -199,14 +199,14 @@ class ServiceController:
             metrics=self._metrics,
             warnings=self._warnings,
             explain_unreachable=self._explain_failure,
-            findings=lambda: findings.service_findings(self.reports()),
+            check_only_findings=lambda: findings.service_findings(self.reports()),
             virtual_servers=lambda: findings.virtual_servers(self.reports()),
             rejected_message_counts=lambda: (
                 +Counter(
                     {
                         "malformed service": self._definitions.invalid_entry_count
                         + self._backends.invalid_entry_count
-                        + self._drains.replica.invalid_entry_count
+                        + self._drains.replicated_drains.invalid_entry_count
                     }
                 )
             ),
@@ -225,11 +225,11 @@ class ServiceController:
             self._name_registrar.validate_name(spec.name)
         replaced = await self._registry.add(spec, requests, from_label=from_label)
         service = self._state.definitions.get(spec.name)
-        if service is not None and self._synced_at < inf:
+        if service is not None and self._initial_sync_done_at < inf:
             try:
                 await self._sync.reconcile_now()
-                await self._balancer.host_client_table.wait_until_applied()
-                await self._balancer.routed_client_table.wait_until_applied()
+                await self._balancer.host_client_table.wait_until_kernel_in_sync()
+                await self._balancer.routed_client_table.wait_until_kernel_in_sync()
                 if service.external_ips:
                     await self._vip_feature.dnat.reconciler.reconcile_now()
             except WeaveError as exc:
@@ -251,7 +251,7 @@ class ServiceController:
     async def set_backend_drained(self, name: str, container: str, *, is_drained: bool) -> ServiceReport:
         """Drain one backend of a service, or undo its drain. Return the service."""
         await self._drains.set_drained(name, container, is_drained=is_drained)
-        if self._synced_at < inf:
+        if self._initial_sync_done_at < inf:
             await self._sync.reconcile_now()
         if (report := next(iter(self.reports(name)), None)) is None:
             raise Conflict(f"the service {name} was removed by a concurrent command")
@@ -289,7 +289,7 @@ class ServiceController:
             },
         )
 
-    def advertised_ips(self) -> tuple[Collection[IPAddress], Collection[tuple[str, IPAddress]]]:
+    def partition_ips_for_bgp(self) -> tuple[Collection[IPAddress], Collection[tuple[str, IPAddress]]]:
         """Return two lists: the service IPs to advertise by BGP, and (name, IP) of services with no local backend."""
         local = self._balancer.routed_client_table.vips_with_backend(
             backend.address
@@ -329,7 +329,7 @@ class ServiceController:
     def set_imported_pools(self, name: str, pools: Pools) -> None:
         """Set the backend pools of a service imported from joined clusters. If `pools` is empty, remove the service."""
         if pools != self._state.imported_backend_pools.pop(name, {}):
-            self._changed_services.add(name)
+            self._services_with_stale_pools.add(name)
             self._sync.trigger()
         if pools:
             self._state.imported_backend_pools[name] = pools
@@ -346,7 +346,7 @@ class ServiceController:
         ):
             with trio.move_on_after(ATTACH_TIMEOUT_S):
                 await self._is_ready.wait()
-                await self._balancer.apply_to_container(attachment.container)
+                await self._balancer.load_container_table(attachment.container)
 
     # --- events --------------------------------------------------------------------------------------------------
 
@@ -357,7 +357,7 @@ class ServiceController:
             self._sync.trigger()
 
     def _reselect_all_backends(self) -> None:
-        self._services_to_reselect.update(self._state.definitions.all_keys())
+        self._services_with_stale_backends.update(self._state.definitions.all_keys())
         self._selection.trigger()
 
     def _definitions_changed(self, names: Sequence[str]) -> None:
@@ -367,12 +367,12 @@ class ServiceController:
             self._name_registrar.record_store.set_service_ips(
                 name, [] if service is None else [address.ip for address in service.addresses]
             )
-        self._services_to_reselect.update(names)
+        self._services_with_stale_backends.update(names)
         self._selection.trigger()
         self._services_changed(names)
 
     def _services_changed(self, names: Sequence[str]) -> None:
-        self._changed_services.update(names)
+        self._services_with_stale_pools.update(names)
         self._sync.trigger()
         self.on_changed()
 
@@ -405,8 +405,8 @@ class ServiceController:
             await nursery.start(self._checks.run)
             self._nursery = nursery
             await self._initial_sync.wait()
-            await self.wait_for_imports()
-            self._synced_at = trio.current_time()
+            await self.wait_for_imported_services()
+            self._initial_sync_done_at = trio.current_time()
             nursery.start_soon(self._sync.run)
             nursery.start_soon(self._repair.run)
             await trio.sleep(FIRST_REPORT_S)
@@ -415,8 +415,8 @@ class ServiceController:
 
     async def _select_local_backends(self) -> None:
         """Recompute which local containers are backends of which services, omitting containers being detached."""
-        names = self._services_to_reselect
-        self._services_to_reselect = set()
+        names = self._services_with_stale_backends
+        self._services_with_stale_backends = set()
         services = self._state.services_by_name(names)
         announced = self._container_addresses() if services else ()
         attachments = (
@@ -457,7 +457,7 @@ class ServiceController:
 
     async def _update_tables(self) -> None:
         hosts = self._usable_backend_hosts()
-        failed = self._vip_feature.controller.failed_peers()
+        failed = self._vip_feature.controller.recently_failed_owners()
         now = trio.current_time()
         routed = (
             hosts
@@ -470,8 +470,8 @@ class ServiceController:
             ServiceClient("", "", "", tuple(self._datapath.bridge_addresses())),
             self._have_all_hosts_reported_backends(),
         )
-        names = self._changed_services
-        self._changed_services = set()
+        names = self._services_with_stale_pools
+        self._services_with_stale_pools = set()
         if self._last_pool_inputs != (inputs, failed):
             self._last_pool_inputs = inputs, failed
             names.update(self._state.definitions.all_keys(), self._state.imported_backend_pools)
@@ -519,7 +519,7 @@ class ServiceController:
 
     def _have_all_hosts_reported_backends(self) -> bool:
         """Return whether all hosts that own IP ranges have reported their backends, or the wait has timed out."""
-        if trio.current_time() >= self._synced_at + RESTART_S:
+        if trio.current_time() >= self._initial_sync_done_at + RESTART_S:
             return True
         owners = {owner.peer for ring in (self._ipam.views() if self._ipam else ()) for owner in ring.owners}
         return (

@@ -79,7 +79,7 @@ class BackendDrainTable:
         self._name_registrar = name_registrar
         self._endpoints = endpoints
         self._drains = LwwMap[tuple[str, str], bool]()
-        self.replica = ReplicatedMap(mesh, me, store, DRAINS, self._drains, lambda _keys: on_changed())
+        self.replicated_drains = ReplicatedMap(mesh, me, store, DRAINS, self._drains, lambda _keys: on_changed())
         self.is_host_drained = False
         """Whether all backends on this host are drained, by `weave drain`."""
 
@@ -114,7 +114,7 @@ class BackendDrainTable:
         if bool(self._drains.get((service, container))) != is_drained:
             if is_drained:
                 await self._evict_stale_drain_if_full({*owners.values()})
-            await self.replica.put((service, container), is_drained or None)
+            await self.replicated_drains.put((service, container), is_drained or None)
             log.info(
                 "backend drained" if is_drained else "backend drain undone",
                 extra=fields(service=service, container=short_id(container)),
@@ -126,17 +126,17 @@ class BackendDrainTable:
         """Delete the drain state of all backends of a removed service."""
         for key in sorted(self._drains.live_values()):
             if key[0] == service:
-                await self.replica.put(key, None)
+                await self.replicated_drains.put(key, None)
 
     async def collect_garbage(self) -> None:
         """Compact the gossip channel `drains`, and delete this peer's entries for services that no longer exist.
 
         Such entries remain if an older router removed the service.
         """
-        await self.replica.compact()
+        await self.replicated_drains.compact()
         for key in self._drains.published_by(self._local_peer):
             if self._drains.get(key) and self._state.definitions.get(key[0]) is None:
-                await self.replica.put(key, None)
+                await self.replicated_drains.put(key, None)
 
     def _backend_ip_and_dns_names(self, address: IPAddress) -> list[str]:
         names = (
@@ -163,7 +163,7 @@ class BackendDrainTable:
             raise LocalError(
                 f"limit of {MAX_DRAINS} drained backends reached; undo a drain with `weave service drain --undo`"
             )
-        await self.replica.put(stale, None)
+        await self.replicated_drains.put(stale, None)
 
     async def _wait_until_drain_applied(
         self, service: str, peer: PeerName, address: IPAddress, *, is_drained: bool

@@ -7,7 +7,7 @@ from weave.addresses import IPAddress, IPNetwork, parse_address
 from weave.api.errors import Conflict
 from weave.api.services import ANY, ServiceSpec
 from weave.errors import LocalError
-from weave.features.services.balancing import UsableBackendHosts, external_pools
+from weave.features.services.balancing import UsableBackendHosts, external_ip_pools
 from weave.features.services.gossip import Service
 from weave.features.services.state import ServiceState
 from weave.features.vip.election import VipRequest, merge_requests
@@ -36,7 +36,7 @@ class ExternalIpController:
         self._container_ranges = tuple(container_ranges)
         self._services_with_external_ips: set[str] = set()
         """The services that have external IPs."""
-        self._dnat.expect_backend_pools(SOURCE)
+        self._dnat.mark_backend_pools_incomplete(SOURCE)
 
     async def allocate(self, spec: ServiceSpec) -> tuple[IPAddress, ...]:
         """Return the external IPs for a new or changed service; raise `LocalError` if they are not available."""
@@ -68,7 +68,7 @@ class ExternalIpController:
         for name in removed:
             self._dnat.set_pools(name, {})
         for name, service in services.items():
-            self._dnat.set_pools(name, external_pools(service, self._state.backends(name), hosts))
+            self._dnat.set_pools(name, external_ip_pools(service, self._state.backends(name), hosts))
         if removed or services:
             self._services_with_external_ips = (self._services_with_external_ips - removed).union(services)
             self._request_vips()

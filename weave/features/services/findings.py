@@ -30,7 +30,7 @@ def virtual_servers(services: Iterable[ServiceReport]) -> Iterator[VirtualServer
                 tuple((port.protocol, range(port.port, port.last_port + 1)) for port in ports if port.is_range),
                 _healthy_backends(service, address.version),
                 masqueraded,
-                is_external=text not in service["Addresses"],
+                is_external_ip=text not in service["Addresses"],
                 has_client_affinity=service["Sticky"] or service["Near"],
             )
 

@@ -88,7 +88,7 @@ class Backend:
     address: IPAddress
     state: BackendState
     down_reason: str = ""
-    is_masqueraded: bool = False
+    needs_masquerade: bool = False
     """Whether the container's default route bypasses weave, so that external clients must be masqueraded."""
 
 
@@ -126,7 +126,7 @@ def encode_definition(entry: VersionedValue[Service]) -> bytes:
 def legacy_port_list(ports: Sequence[ServicePort]) -> list[ServicePort]:
     """Return the port list for older routers, with port ranges expanded to at most `MAX_PORTS` single ports."""
     further = (
-        published.mapping_for_port(port)
+        published.single_port_mapping(port)
         for published in ports
         for port in range(published.port + 1, published.last_port + 1)
     )
@@ -203,7 +203,7 @@ def encode_backends(backends: Iterable[Backend]) -> bytes:
             else [backend.address.packed, int(backend.state), backend.down_reason[:MAX_REASON_CHARACTERS]]
             for backend in kept
         ],
-        "h": [backend.address.packed for backend in kept if backend.is_masqueraded],
+        "h": [backend.address.packed for backend in kept if backend.needs_masquerade],
     }
     if any(backend.state == BackendState.DRAINING for backend in kept):
         body["d"] = [backend.address.packed for backend in kept if backend.state == BackendState.DRAINING]

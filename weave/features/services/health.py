@@ -30,7 +30,7 @@ class BackendHealth:
     down_reason: str = ""
     """Why the last check failed; empty while the backend is up."""
     has_been_checked: bool = False
-    _rise_fall_count: int = 0
+    _consecutive_result_count: int = 0
     """The number of consecutive results that contradict the state, or of failures of a starting backend."""
 
     def record_result(self, failure: str, now: float) -> None:
@@ -39,10 +39,10 @@ class BackendHealth:
         is_starting = self.state == BackendState.STARTING
         self.has_been_checked = True
         is_expected = is_up == (self.state == BackendState.UP) and not is_starting
-        self._rise_fall_count = 0 if is_expected else self._rise_fall_count + 1
-        if (is_up and is_starting) or (not is_starting and self._rise_fall_count >= THRESHOLD):
+        self._consecutive_result_count = 0 if is_expected else self._consecutive_result_count + 1
+        if (is_up and is_starting) or (not is_starting and self._consecutive_result_count >= THRESHOLD):
             self.state = BackendState.UP if is_up else BackendState.DOWN
-            self._rise_fall_count = 0
+            self._consecutive_result_count = 0
         self.down_reason = "" if self.state == BackendState.UP else failure or self.down_reason
-        delay_s = min(self._rise_fall_count * RECHECK_S, self.interval_s)
+        delay_s = min(self._consecutive_result_count * RECHECK_S, self.interval_s)
         self.next_check_at = now + delay_s if delay_s else round(now + self.interval_s)

@@ -35,13 +35,13 @@ class _LocalBackend:
     service: Service
     attachment: ContainerAttachment
     health: BackendHealth
-    is_masqueraded: bool = False
-    next_route_check_at: float = -inf
+    needs_masquerade: bool = False
+    next_default_route_check_at: float = -inf
     is_background_check_running: bool = False
     """Whether a health check with a long timeout is running."""
 
 
-class LocalBackends:
+class LocalBackendTracker:
     """Tracks the health of each local backend."""
 
     def __init__(self) -> None:
@@ -137,7 +137,7 @@ class LocalBackends:
         except OutOfResources as exc:
             now = trio.current_time()
             member.health.next_check_at = now + RECHECK_S
-            held_back = self._warning_rate_limit.admit_event("postponed", now)
+            held_back = self._warning_rate_limit.admit_log_event("postponed", now)
             if held_back is not None:
                 log.warning("health check postponed", extra=fields(backend=address, reason=exc, held_back=held_back))
 
@@ -154,7 +154,7 @@ class LocalBackends:
                 address,
                 BackendState.DRAINING if is_draining else member.health.state,
                 member.health.down_reason,
-                member.is_masqueraded,
+                member.needs_masquerade,
             )
 
         changed = sorted(self._changed_services)
@@ -195,11 +195,11 @@ async def _check_backend(member: _LocalBackend, address: IPAddress, limit: trio.
     async with limit:
         external_ip = next((vip for vip in member.service.external_ips if vip.version == address.version), None)
         if external_ip is None or member.attachment.netns is None:
-            member.is_masqueraded = False
-            member.next_route_check_at = -inf
-        elif trio.current_time() >= member.next_route_check_at:
-            member.is_masqueraded = not await routes_through_weave(member.attachment, external_ip)
-            member.next_route_check_at = trio.current_time() + ROUTE_CHECK_INTERVAL_S
+            member.needs_masquerade = False
+            member.next_default_route_check_at = -inf
+        elif trio.current_time() >= member.next_default_route_check_at:
+            member.needs_masquerade = not await routes_through_weave(member.attachment, external_ip)
+            member.next_default_route_check_at = trio.current_time() + ROUTE_CHECK_INTERVAL_S
         failure = await run_health_check(member.attachment, address, member.service.spec.health_check)
     member.health.record_result(failure, trio.current_time())
     if member.service.spec.health_check.kind == "none" and not failure:

@@ -75,11 +75,11 @@ async def run_in_client_namespaces(
     results = dict[ServiceClient, T | WeaveError]()
     batch_size = max_concurrent_operations("namespaces", BATCH_SIZE, descriptors_each=2)
     for start in range(0, len(waiting), batch_size):
-        results |= await _run_batch(waiting[start : start + batch_size], job)
+        results |= await _run_batch_in_namespaces(waiting[start : start + batch_size], job)
     return results
 
 
-async def _run_batch(
+async def _run_batch_in_namespaces(
     clients: Iterable[ServiceClient], job: Callable[[ServiceClient, Netlink], T]
 ) -> dict[ServiceClient, T | WeaveError]:
     results: dict[ServiceClient, T | WeaveError] = {}

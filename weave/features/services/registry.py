@@ -51,13 +51,13 @@ class ServiceRegistry:
         external_ips: ExternalIpController,
     ) -> None:
         self._state = state
-        self._replica = replica
+        self._replicated_definitions = replica
         self._local_peer = me
         self._address_manager = address_manager
         self._reserve_address = reserve
         self._external_ip_controller = external_ips
         self._reserved_ips_by_service: dict[str, frozenset[IPAddress]] = {}
-        self._reservation_counts: Counter[IPAddress] = Counter()
+        self._service_count_by_ip: Counter[IPAddress] = Counter()
         """The number of services that use each address."""
         self._lock = trio.Lock()
         address_manager.find_address_conflict.subscribe(self._find_conflicting_owner)
@@ -94,7 +94,7 @@ class ServiceRegistry:
         async with self._lock:
             if self._state.definitions.get(check_service_name(name)) is None:
                 raise NotFound(f"there is no service {name}; to list the services, run `weave service ls`")
-            await self._replica.put(name, None)
+            await self._replicated_definitions.put(name, None)
             log.info("service removed", extra=fields(service=name))
             await self._release_unused_ips()
 
@@ -104,9 +104,9 @@ class ServiceRegistry:
         Also resolve conflicts between definitions that were created from identical container labels.
         """
         async with self._lock:
-            await self._replica.compact()
+            await self._replicated_definitions.compact()
             for name in self._state.auto_resolvable_conflicts(self._local_peer):
-                await self._replica.put(name, self._state.definitions.get(name))
+                await self._replicated_definitions.put(name, self._state.definitions.get(name))
             await self._release_unused_ips()
 
     def reserve_addresses(self, names: Iterable[str]) -> None:
@@ -117,23 +117,23 @@ class ServiceRegistry:
             new = self._state.service_ips([name])
             if new:
                 self._reserved_ips_by_service[name] = new
-            self._reservation_counts.update(new)
-            self._reservation_counts.subtract(old)
+            self._service_count_by_ip.update(new)
+            self._service_count_by_ip.subtract(old)
             changed |= old ^ new
         if changed:
             self._reserve_address(
                 [
-                    (address, frozenset({PSEUDO_PEER} if self._reservation_counts[address] else ()))
+                    (address, frozenset({PSEUDO_PEER} if self._service_count_by_ip[address] else ()))
                     for address in sorted(changed, key=lambda address: (address.version, address.packed))
                 ]
             )
         for address in changed:
-            if not self._reservation_counts[address]:
-                del self._reservation_counts[address]
+            if not self._service_count_by_ip[address]:
+                del self._service_count_by_ip[address]
 
     def _find_conflicting_owner(self, owner_id: str, address: IPAddress) -> str | None:
         """Return the allocation owner of the service that has this IP, unless that service claims the IP itself."""
-        if address not in self._reservation_counts:
+        if address not in self._service_count_by_ip:
             return None
         owners = [
             OWNER_PREFIX + name for name, addresses in self._reserved_ips_by_service.items() if address in addresses
@@ -141,7 +141,7 @@ class ServiceRegistry:
         return None if owner_id in owners else min(owners)
 
     async def _store_service(self, service: Service) -> None:
-        await self._replica.put(service.spec.name, service)
+        await self._replicated_definitions.put(service.spec.name, service)
         log.info(
             "service set",
             extra=fields(
@@ -154,8 +154,8 @@ class ServiceRegistry:
     ) -> None:
         """Allocate the service IPs and store the service. Release the IPs if any step fails."""
         owner_id = OWNER_PREFIX + spec.name
-        expanded = self._address_manager.expand_default_subnet(requests)
-        used = self._reservation_counts
+        expanded = self._address_manager.expand_dual_stack_requests(requests)
+        used = self._service_count_by_ip
         for request in expanded:
             if isinstance(request, StaticIpRequest) and request.cidr.ip in used:
                 raise Conflict(f"{request.cidr.ip} is the address of another service; choose another --address")

@@ -32,7 +32,7 @@ def service_reports(
             "NickName": nicknames.get(peer) or peer,
             "Reason": member.down_reason,
             "State": member.state.name.lower() if peer in reachable else "unreachable",
-            "SeesClients": not member.is_masqueraded,
+            "SeesClients": not member.needs_masquerade,
         }
 
     return [

@@ -91,8 +91,8 @@ async def _add_service(controller: ServiceController, call: ApiCall) -> ApiReply
             ports,
             call.text_argument("of") or name,
             check,
-            call.flag("sticky"),
-            call.flag("near"),
+            call.bool_argument("sticky"),
+            call.bool_argument("near"),
             parse_external_ips([*call.list_argument("external_ips"), *call.list_argument("outside")]),
             read_owner_policy(call),
         ),
@@ -109,7 +109,9 @@ async def _remove_service(controller: ServiceController, call: ApiCall) -> ApiRe
 async def _drain_backend(controller: ServiceController, call: ApiCall) -> ApiReply:
     return ApiReply(
         json_value=await controller.set_backend_drained(
-            call.path_parameters["service"], call.text_argument("container") or "", is_drained=not call.flag("undo")
+            call.path_parameters["service"],
+            call.text_argument("container") or "",
+            is_drained=not call.bool_argument("undo"),
         )
     )
 

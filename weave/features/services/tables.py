@@ -64,7 +64,7 @@ class _ContainerTable:
     failing_since: float | None = None
 
     @property
-    def needs_load(self) -> bool:
+    def needs_full_load(self) -> bool:
         """Return whether this container's table is missing or outdated, so that `nft` has to load it."""
         return self.load_state is TableLoadState.OUTDATED or (
             self.load_state is TableLoadState.MISSING and bool(self.frontend_table.frontends)
@@ -78,7 +78,7 @@ class ContainerServiceTables:
         self.errors_by_client: dict[ServiceClient, str] = {}
         """The containers that cannot reach services, with the reason."""
         self.load_error: WeaveError | None = None
-        """The `nft` error from loading a table during the last `apply` or `reload_damaged_tables`."""
+        """The `nft` error from loading a table during the last `apply_frontend_changes` or `reload_damaged_tables`."""
         self._tables: dict[ServiceClient, _ContainerTable] = {}
         self._is_client_list_complete = False
         self._lock = trio.Lock()
@@ -113,7 +113,7 @@ class ContainerServiceTables:
         return self._tables[client].can_update_incrementally
 
     def require_full_reload(self) -> None:
-        """Mark all containers' tables as stale, so that the next `apply` reloads them."""
+        """Mark all containers' tables as stale, so that the next `apply_frontend_changes` reloads them."""
         for table in self._tables.values():
             table.can_update_incrementally = False
 
@@ -140,7 +140,7 @@ class ContainerServiceTables:
                     client: reason for client, reason in self.errors_by_client.items() if client in self._tables
                 }
 
-    async def apply(self, changes: Mapping[ServiceClient, Changes]) -> None:
+    async def apply_frontend_changes(self, changes: Mapping[ServiceClient, Changes]) -> None:
         """Apply frontend changes to the load balancer table of each container in `changes`."""
         for client in changes:  # in case this task is cancelled while it waits for the lock
             self._tables[client].can_update_incrementally = False
@@ -206,7 +206,7 @@ class ContainerServiceTables:
         A new table is loaded empty and then filled through netlink, which is faster.
         """
         self.load_error = None
-        for client in [client for client in clients if self._tables[client].needs_load]:
+        for client in [client for client in clients if self._tables[client].needs_full_load]:
             table = self._tables[client]
             is_new = table.load_state is TableLoadState.MISSING
             table.load_state = TableLoadState.OUTDATED

@@ -35,7 +35,7 @@ def export_entries(vips: Collection[IPAddress], ranges: Collection[IPNetwork]) -
     return entries
 
 
-def filter_locally_masqueraded(entries: Iterable[NatEntry]) -> list[NatEntry]:
+def select_snat_to_local_ip(entries: Iterable[NatEntry]) -> list[NatEntry]:
     """Return the established connections whose backends send their replies to an address of this host."""
     local_addresses = _local_addresses()
     return [entry for entry in entries if nat_entries.is_established(entry) and entry.snat_address in local_addresses]
@@ -79,7 +79,7 @@ def _find_source_address(netlink: Netlink, backend: IPAddress) -> IPAddress | No
         if exc.code not in (errno.ENETUNREACH, errno.EHOSTUNREACH):
             raise
         return None
-    return None if route is None else route.source
+    return None if route is None else route.preferred_source
 
 
 def _resolve_tuple_collision(netlink: Netlink, entry: NatEntry, creation: Message) -> None:
@@ -130,7 +130,8 @@ def delete_entries_blocking_snat(vips: Collection[IPAddress]) -> None:
         entries = [
             entry
             for entry in read_entries(netlink, addresses=vips, has_dnat=False)
-            if entry.snat_address in vips and nat_entries.is_open(entry)  # the kernel rejects a lookup of ICMP by ports
+            if entry.snat_address in vips
+            and nat_entries.is_udp_or_open_tcp(entry)  # the kernel rejects a lookup of ICMP by ports
         ]
         matches = [(_find_entry(netlink, entry.original_tuple), entry) for entry in entries]
         delete_entries(
@@ -183,4 +184,4 @@ def _update_entries(netlink: Netlink, messages: Sequence[Message]) -> None:
 
 def _local_addresses() -> frozenset[IPAddress]:
     with Netlink() as netlink:
-        return frozenset(address.interface.ip for address in inspection.list_addresses(netlink))
+        return frozenset(address.cidr.ip for address in inspection.list_addresses(netlink))

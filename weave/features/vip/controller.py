@@ -48,7 +48,7 @@ from weave.features.vip.eligibility import (
 from weave.features.vip.failover import MonitoredVipGroup, VipOwnerFailureDetector
 from weave.features.vip.gossip import CHANNEL, MAX_MACS, HostGossipEntry
 from weave.features.vip.handover import ConnectionHandover, Receivers
-from weave.features.vip.interfaces import PROBE_TIMEOUT_S, RENEWAL_S, VipInterfaces
+from weave.features.vip.interfaces import PROBE_TIMEOUT_S, RENEWAL_S, VipLanManager
 from weave.features.vip.reasons import (
     BY_BGP,
     DRAINED,
@@ -93,13 +93,13 @@ class VipController:
         self._settings = settings
         self._mesh = mesh
         self._local_peer = me
-        self._exposure = exposure
+        self._host_exposure = exposure
         self._initial_sync = synced
         self.handover = ConnectionHandover(mesh, me, settings.container_ranges)
-        self._interfaces = VipInterfaces(settings.bridge, self._handle_dad_probe)
+        self._interfaces = VipLanManager(settings.bridge, self._handle_dad_probe)
         self.on_lan_changed = self._interfaces.on_lan_changed
         self._failure_detector = VipOwnerFailureDetector(
-            mesh, me, self._interfaces, self._is_vip_in_use, self._take_over_vips
+            mesh, me, self._interfaces, self._is_vip_claimed_or_answered, self._take_over_vips
         )
         self._claims = VipClaimTable(mesh, me, self._notify_subscribers)
         self._requests_by_feature: dict[str, Mapping[IPAddress, VipRequest]] = {}
@@ -114,12 +114,12 @@ class VipController:
         self._vips_in_handover: set[IPAddress] = set()
         """The VIPs whose connections this host is handing over."""
         self._shutdown_finished = trio.Event()
-        self._acquiring_vips: set[IPAddress] = set()
+        self._vips_being_acquired: set[IPAddress] = set()
         self._adopted_vip_deadlines: dict[IPAddress, float] = {}
         """The VIPs of the previous router process that have not been in an election yet, each with a deadline."""
-        self._contested_vips: set[IPAddress] = set()
+        self._vips_with_stale_claims: set[IPAddress] = set()
         """The owned VIPs that a superseded owner also claimed at the last election."""
-        self._failed_peer_expiry: dict[PeerName, float] = {}
+        self._failed_owner_expires_at: dict[PeerName, float] = {}
         """The failed owners whose VIPs this host took over, each with an expiry time."""
         self._subscribers: list[Callable[[], None]] = []
         self.vips_kept_at_shutdown: frozenset[IPAddress] = frozenset()
@@ -134,7 +134,7 @@ class VipController:
             max_backoff_s=RENEWAL_S,
         )
         self._renewal_reconciler = Reconciler(
-            "vip-renewal", self._renew_vips, impact="the VIPs of this host may expire", max_backoff_s=RENEWAL_S
+            "vip-renewal", self._renew_vip_lease, impact="the VIPs of this host may expire", max_backoff_s=RENEWAL_S
         )
         exposure.on_bridge_addresses_published.subscribe(lambda _addresses: self._election_reconciler.trigger())
 
@@ -155,7 +155,7 @@ class VipController:
                 () if client else explain_ownerless_vip(self.vip_reports(), address)
             ),
             rejected_message_counts=lambda: (
-                rpc.rejection_counts + Counter({"malformed outside address": self._claims.invalid_entry_count})
+                rpc.dropped_message_counts + Counter({"malformed outside address": self._claims.invalid_entry_count})
             ),
         )
 
@@ -172,7 +172,7 @@ class VipController:
             self._merged_requests = {vip: election.merge_requests([*self._requests_for(vip)]) for vip in vips}
             self._election_reconciler.trigger()
 
-    def add_nft_dependency(self, source: str, tables: Reconciler) -> None:
+    def require_nft_tables_for_vips(self, source: str, tables: Reconciler) -> None:
         """Make this host ineligible for the VIPs of the feature `source` while the reconciler `tables` is failing."""
         self._nft_reconcilers_by_feature[source] = tables
 
@@ -219,7 +219,7 @@ class VipController:
             peer for peer, claim in self._claims.claims_for(vip).items() if claim.ineligibility_reason == BY_BGP
         )
 
-    def superseded_owners(self, vip: IPAddress) -> frozenset[PeerName]:
+    def stale_claimants(self, vip: IPAddress) -> frozenset[PeerName]:
         """Return the former owners that still claim a VIP after its failover."""
         owner = self.owner(vip)
         return frozenset(
@@ -238,11 +238,13 @@ class VipController:
             if self._claims.local_claim(vip).ineligibility_reason == BY_BGP and self.owner(vip) is None
         )
 
-    def failed_peers(self) -> frozenset[PeerName]:
+    def recently_failed_owners(self) -> frozenset[PeerName]:
         """Return the hosts whose VIPs this host has just taken over. The mesh may still list them as reachable."""
         now = trio.current_time()
-        self._failed_peer_expiry = {peer: expiry for peer, expiry in self._failed_peer_expiry.items() if now < expiry}
-        return frozenset(self._failed_peer_expiry)
+        self._failed_owner_expires_at = {
+            peer: expiry for peer, expiry in self._failed_owner_expires_at.items() if now < expiry
+        }
+        return frozenset(self._failed_owner_expires_at)
 
     async def wait_until_claims_published(self) -> None:
         """Wait until this host has published a claim for each requested VIP."""
@@ -305,7 +307,7 @@ class VipController:
         return [
             vip_report(
                 vip,
-                (request.purpose for request in self._requests_for(vip)),
+                (request.display_name for request in self._requests_for(vip)),
                 self._claims.claims_for(vip),
                 reachable,
                 self._preferred_owners(vip),
@@ -360,7 +362,7 @@ class VipController:
 
     def _receive_claims(self, changes: Sequence[ChannelChange]) -> None:
         for change in changes:
-            self._failed_peer_expiry.pop(change.owner, None)
+            self._failed_owner_expires_at.pop(change.owner, None)
         self._claims.receive(changes)
 
     def _notify_subscribers(self) -> None:
@@ -380,9 +382,9 @@ class VipController:
         )
 
     def _read_host_state(self) -> HostEligibilityState:
-        exposed = frozenset(filter(self._exposure.is_exposed_for_ip_version, (4, 6)))
+        exposed = frozenset(filter(self._host_exposure.is_exposed_for_ip_version, (4, 6)))
         return HostEligibilityState(
-            self._exposure.bridge_subnets,
+            self._host_exposure.bridge_subnets,
             exposed,
             frozenset(filter(is_forwarding, exposed)),
             self._is_drained,
@@ -476,7 +478,7 @@ class VipController:
     async def shut_down(self) -> None:
         """Withdraw this host's VIP claims, so that the standbys take over without a timeout.
 
-        The VIPs that were passed to `keep_routes_at_shutdown` stay on this host.
+        The VIPs that were passed to `prepare_graceful_restart` stay on this host.
         """
         self.vips_kept_at_shutdown &= self.owned_vips()
         successors = self._find_next_owners(self.owned_vips() - self.vips_kept_at_shutdown)
@@ -529,10 +531,10 @@ class VipController:
         self._failure_detector.set_monitored_vips(
             self._group_monitored_vips(vip for vip, action in actions.items() if action is ElectionAction.MONITOR)
         )
-        self._record_vip_owners()
-        before = self._contested_vips
-        self._contested_vips = {vip for vip in self.owned_vips() if self.superseded_owners(vip)}
-        for vip in before - self._contested_vips:  # clients may have cached the MAC of the other owner
+        self._update_last_owners()
+        before = self._vips_with_stale_claims
+        self._vips_with_stale_claims = {vip for vip in self.owned_vips() if self.stale_claimants(vip)}
+        for vip in before - self._vips_with_stale_claims:  # clients may have cached the MAC of the other owner
             self._interfaces.announce(vip)
 
     def _claim_adopted_vip(self, vip: IPAddress, host: HostEligibilityState) -> None:
@@ -561,7 +563,7 @@ class VipController:
         )
         self._claims.publish(vip, claim)
         action = self._decide_election_action(vip)
-        is_justified = action is ElectionAction.KEEP and (is_owned or vip in self._acquiring_vips)
+        is_justified = action is ElectionAction.KEEP and (is_owned or vip in self._vips_being_acquired)
         if (is_owned or claim.term) and not is_justified:
             return ElectionAction.RELEASE
         if action is ElectionAction.ACQUIRE:
@@ -575,7 +577,7 @@ class VipController:
             vip, self._local_peer, self._claims.claims_for(vip), self._reachable_peers(), self._preferred_owners(vip)
         )
 
-    def _record_vip_owners(self) -> None:
+    def _update_last_owners(self) -> None:
         before = self._last_owners
         self._last_owners = {vip: owner for vip in self._merged_requests if (owner := self.last_owner(vip)) is not None}
         for vip, owner in self._last_owners.items() - before.items():
@@ -649,11 +651,11 @@ class VipController:
         return bool(vips)
 
     def _start_acquiring(self, vip: IPAddress) -> None:
-        if vip not in self._acquiring_vips and self._decide_election_action(vip) in (
+        if vip not in self._vips_being_acquired and self._decide_election_action(vip) in (
             ElectionAction.ACQUIRE,
             ElectionAction.MONITOR,
         ):
-            self._acquiring_vips.add(vip)
+            self._vips_being_acquired.add(vip)
             term = election.next_term(self._claims.claims_for(vip))
             self._claims.publish(vip, replace(self._claims.local_claim(vip), term=term, is_owner=False))
             self._nursery.start_soon(self._acquire_vip, vip)
@@ -673,7 +675,7 @@ class VipController:
                 trio.current_time() + BACKOFF_S,
             )
         finally:
-            self._acquiring_vips.discard(vip)
+            self._vips_being_acquired.discard(vip)
             self._election_reconciler.trigger()
 
     async def _probe_vip_is_free(self, vip: IPAddress) -> bool:
@@ -706,7 +708,7 @@ class VipController:
         )
         self._election_reconciler.trigger()
 
-    async def _renew_vips(self) -> None:
+    async def _renew_vip_lease(self) -> None:
         """Renew the VIP lease, resolve address conflicts, and rerun the election if eligibility has changed."""
         owned = self.owned_vips()
         if not (self._merged_requests or owned):
@@ -714,7 +716,7 @@ class VipController:
         self._renewal_reconciler.trigger_at(int(trio.current_time()) + RENEWAL_S)  # a whole second, to share a wake-up
         try:
             self._refresh_interfaces()
-            for vip, mac in self._interfaces.renew_and_find_conflicts().items():
+            for vip, mac in self._interfaces.renew_lease_and_find_conflicts().items():
                 self._resolve_address_conflict(vip, mac)
         finally:
             if self.owned_vips() != owned or self._read_host_state() != self._host_state:
@@ -758,11 +760,11 @@ class VipController:
             "failover: the VIP owner is not responding; taking over its VIPs",
             extra=fields(owner=self._nickname(group.owner), addresses=",".join(map(str, group.vips))),
         )
-        self._failed_peer_expiry[group.owner] = trio.current_time() + FAILED_PEER_TTL_S
+        self._failed_owner_expires_at[group.owner] = trio.current_time() + FAILED_PEER_TTL_S
         for vip in group.vips:
             self._start_acquiring(vip)
 
-    async def _is_vip_in_use(self, vip: IPAddress) -> bool:
+    async def _is_vip_claimed_or_answered(self, vip: IPAddress) -> bool:
         self._refresh_interfaces()
         return bool(self._claims.local_claim(vip).term or vip in self.owned_vips() or await self._interfaces.probe(vip))
 

@@ -21,7 +21,7 @@ from weave.features.balancing.connections import BackendPoolSnapshot, BackendTra
 from weave.features.balancing.conntrack import end_stale_connections
 from weave.features.balancing.host_table import LoadBalancerTable
 from weave.features.balancing.pools import PoolChanges, PoolRegistry, Pools
-from weave.features.balancing.slots import assign_slots_for_changes
+from weave.features.balancing.slots import assign_hash_slots_for_changes
 from weave.features.vip.conntrack import repair_br_netfilter_entries
 from weave.features.vip.controller import VipController
 from weave.features.vip.former_backends import find_connected_backends
@@ -79,7 +79,7 @@ class DnatController:
         self._vips = vips
         self._list_endpoints = endpoints
         self._list_attachments = attachments
-        self._previous_idle_former_backends: set[IPAddress] = set()
+        self._backends_idle_at_last_check: set[IPAddress] = set()
         """The former backends that had no open connections at the last check."""
         self._idle_former_backends: set[IPAddress] = set()
         """The former backends that the next reconcile removes from the return path."""
@@ -87,8 +87,8 @@ class DnatController:
         """Called with all external IPs when a frontend is added or removed."""
         self._pool_registry = PoolRegistry()
         self._backend_tracker = BackendTracker()
-        self._features_awaiting_pools: set[str] = set()
-        self._return_path: ReturnPathConfig | None = None
+        self._incomplete_pool_sources: set[str] = set()
+        self._desired_return_path: ReturnPathConfig | None = None
         """None while the tables of the previous router process must stay unchanged."""
         self._applied_return_path: ReturnPathConfig | None = None
         self._is_waiting_for_snat_rules = False
@@ -99,9 +99,7 @@ class DnatController:
         self.return_path_nft_tables = ManagedTable(
             "external-ips-return", (VIP_SNAT, VIP_RETURN_PATH), self._build_return_path_tables, impact=IMPACT
         )
-        self._dnat_table.add_restore_dependency(
-            self.return_path_nft_tables
-        )  # the first packet of a connection fixes its SNAT
+        self._dnat_table.restore_after(self.return_path_nft_tables)  # the first packet of a connection fixes its SNAT
         self._ingress_relay_table = ManagedTable(
             "external-ips-relay",
             [*RELAYS.values()],
@@ -111,11 +109,13 @@ class DnatController:
         )
         self.reconciler = Reconciler("external-ips", self._reconcile, impact=IMPACT, debounce_s=DEBOUNCE_S)
         self._conntrack_reconciler = Reconciler(
-            "vip-conntrack", self._update_conntrack, impact="connections to removed backends of external IPs may hang"
+            "vip-conntrack",
+            self._clean_up_stale_conntrack,
+            impact="connections to removed backends of external IPs may hang",
         )
         self._former_backend_reconciler = Reconciler(
             "vip-former-backends",
-            self._find_idle_former_backends,
+            self._expire_idle_former_backends,
             impact="former backends of external IPs stay in the nftables tables",
             debounce_s=FORMER_CHECK_S,
         )
@@ -131,7 +131,7 @@ class DnatController:
         self.return_path_nft_tables.on_applied.subscribe(self._conntrack_repair_reconciler.trigger)
         vips.subscribe(self._owners_changed)
         vips.handover.on_udp_flows_imported.subscribe(self._schedule_udp_flow_rebalance)
-        vips.handover.on_vips_incoming.subscribe(self._dnat_table.drop_untracked_during_handover)
+        vips.handover.on_inbound_handover.subscribe(self._dnat_table.briefly_drop_untracked_tcp)
 
     @property
     def component(self) -> Component:
@@ -153,22 +153,22 @@ class DnatController:
             warnings=self._warnings,
         )
 
-    def expect_backend_pools(self, source: str) -> None:
+    def mark_backend_pools_incomplete(self, source: str) -> None:
         """Keep the previous router process's DNAT tables until `source` calls `mark_backend_pools_complete`."""
-        self._features_awaiting_pools.add(source)
+        self._incomplete_pool_sources.add(source)
 
     def mark_backend_pools_complete(self, source: str) -> None:
         """Record that a feature has set all of its backend pools."""
-        if source in self._features_awaiting_pools:
-            self._features_awaiting_pools.remove(source)
+        if source in self._incomplete_pool_sources:
+            self._incomplete_pool_sources.remove(source)
             self.reconciler.trigger()
 
     def set_pools(self, service: str, pools: Pools) -> None:
         """Replace the frontends of one service. Every host must set the same frontends."""
         if (
-            self._return_path is not None
-            and self._return_path.backends_by_frontend
-            and (added := missing_backend_set_elements(self._return_path, pools))
+            self._desired_return_path is not None
+            and self._desired_return_path.backends_by_frontend
+            and (added := missing_backend_set_elements(self._desired_return_path, pools))
         ):
             # Another host may DNAT to a new backend before `nft` has updated the return path here.
             with suppress(WeaveError):  # the next pass reloads the table, and reports an error
@@ -189,15 +189,17 @@ class DnatController:
     def are_rules_up_to_date(self) -> bool:
         """Return whether the loaded rules are up to date."""
         return (
-            not self._pool_registry.has_changes and not self._is_waiting_for_snat_rules and self._dnat_table.is_applied
+            not self._pool_registry.has_changes
+            and not self._is_waiting_for_snat_rules
+            and self._dnat_table.is_kernel_in_sync
         )
 
     async def _reconcile(self) -> None:
-        if self._return_path is None and self._features_awaiting_pools and self._dnat_table.exists_in_kernel():
+        if self._desired_return_path is None and self._incomplete_pool_sources and self._dnat_table.exists_in_kernel():
             return
         changes = self._pool_registry.take_changes()
-        before = self._return_path
-        self._return_path = path = self._compute_return_path(changes)
+        before = self._desired_return_path
+        self._desired_return_path = path = self._compute_return_path(changes)
         self._last_vip_owners = self._vip_owners()
         self._ingress_relay_table.trigger()
         if before is None or before.backends_by_frontend.keys() != path.backends_by_frontend.keys():
@@ -213,22 +215,22 @@ class DnatController:
                 await self._apply_return_path()
         finally:
             self._is_waiting_for_snat_rules = False
-            self._dnat_table.update(assign_slots_for_changes(changes))
+            self._dnat_table.update(assign_hash_slots_for_changes(changes))
         await self._apply_return_path()
-        await self._dnat_table.wait_until_applied()
+        await self._dnat_table.wait_until_kernel_in_sync()
         self._conntrack_reconciler.trigger()
 
     def _compute_return_path(self, changes: PoolChanges) -> ReturnPathConfig:
         """Return the content of the nftables return path tables after applying these changes to the backend pools."""
         pools = self._pool_registry.pools
         changed = {*changes, *self._backend_tracker.former_backends}
-        self._backend_tracker.forget_idle_backends(self._idle_former_backends)
+        self._backend_tracker.forget_drained_backends(self._idle_former_backends)
         self._idle_former_backends = set()
         self._backend_tracker.update(changes)
         if self._backend_tracker.former_backends:
-            self._backend_tracker.forget_deleted_containers(self._container_addresses())
+            self._backend_tracker.prune_backends_without_container(self._container_addresses())
             self._former_backend_reconciler.trigger()
-        members = {} if self._return_path is None else dict(self._return_path.backends_by_frontend)
+        members = {} if self._desired_return_path is None else dict(self._desired_return_path.backends_by_frontend)
         for frontend in changed:
             if frontend in pools:
                 members[frontend] = pools[frontend].all_backends.union(
@@ -247,31 +249,31 @@ class DnatController:
 
     async def _apply_return_path(self) -> None:
         """Reload the return path tables if their content has changed. Health checks do not affect these tables."""
-        if (path := self._return_path) != self._applied_return_path:
+        if (path := self._desired_return_path) != self._applied_return_path:
             self._applied_return_path = None
             await self.return_path_nft_tables.apply()
             self._applied_return_path = path
 
     def _build_return_path_tables(self) -> list[Table] | None:
-        if self._return_path is None:
+        if self._desired_return_path is None:
             return None
-        return return_path_tables(self._return_path) if self._return_path.backends_by_frontend else []
+        return return_path_tables(self._desired_return_path) if self._desired_return_path.backends_by_frontend else []
 
     def _build_ingress_relay_tables(self) -> list[Table] | None:
-        if self._return_path is None or not self._return_path.backends_by_frontend:
-            return None if self._return_path is None else []
+        if self._desired_return_path is None or not self._desired_return_path.backends_by_frontend:
+            return None if self._desired_return_path is None else []
         return ingress_relay_tables(
             ingress_relay_configs(
-                self._return_path.backends_by_frontend,
+                self._desired_return_path.backends_by_frontend,
                 self._vip_owners(),
                 self._local_peer,
-                *self._map_endpoints_to_hosts(),
+                *self._index_hosts_and_bridge_ips(),
             ),
             self._container_ranges,
             self._bridge,
         )
 
-    def _map_endpoints_to_hosts(self) -> tuple[dict[IPAddress, str], dict[tuple[str, int], IPAddress]]:
+    def _index_hosts_and_bridge_ips(self) -> tuple[dict[IPAddress, str], dict[tuple[str, int], IPAddress]]:
         """Return two maps: container IP to host, and (host, IP version) to that host's on-link bridge address."""
         endpoints = [(endpoint.peer or self._local_peer, endpoint) for endpoint in self._list_endpoints()]
         bridges = [
@@ -286,24 +288,22 @@ class DnatController:
             {(peer, address.version): address.ip for peer, address in bridges if address.network in on_link},
         )
 
-    async def _update_conntrack(self) -> None:
+    async def _clean_up_stale_conntrack(self) -> None:
         if not self._backend_tracker.needs_conntrack_scan or not self.are_rules_up_to_date():
             return
         if (snapshot := self._backend_tracker.take_snapshot(self._container_addresses, is_complete=False)) is not None:
             containers = [
                 address
-                for address in snapshot.deleted_container_backends
+                for address in snapshot.deleted_container_ips
                 if any(address in network for network in self._container_ranges)
             ]
-            await trio.to_thread.run_sync(
-                _end_stale_connections, replace(snapshot, deleted_container_backends=containers)
-            )
+            await trio.to_thread.run_sync(_end_stale_connections, replace(snapshot, deleted_container_ips=containers))
 
     def _on_return_path_tables_damaged(self, _table: TableName) -> None:
         self._needs_conntrack_repair = True
 
     async def _repair_br_netfilter_entries(self) -> None:
-        path = self._return_path
+        path = self._desired_return_path
         if not self._needs_conntrack_repair or path is None or not self.return_path_nft_tables.loaded_table(VIP_SNAT):
             return
         backends = {target.address for targets in path.backends_by_frontend.values() for target in targets}
@@ -319,15 +319,15 @@ class DnatController:
         ) and self.return_path_nft_tables.nft_client.element_keys(VIP_RETURN_PATH, OVERFLOW):
             yield codes.RETURN_PATH_FULL.finding(limit=MAX_NEXT_HOPS)
 
-    async def _find_idle_former_backends(self) -> None:
+    async def _expire_idle_former_backends(self) -> None:
         """Request the removal of the former backends that had no connections at two consecutive checks."""
         former = dict(self._backend_tracker.former_backends)
         idle = {target.address for targets in former.values() for target in targets}
         if idle:
             idle -= await find_connected_backends(former, self._list_attachments())
             self._former_backend_reconciler.trigger()
-        self._idle_former_backends = idle & self._previous_idle_former_backends
-        self._previous_idle_former_backends = idle - self._idle_former_backends
+        self._idle_former_backends = idle & self._backends_idle_at_last_check
+        self._backends_idle_at_last_check = idle - self._idle_former_backends
         if self._idle_former_backends:
             self.reconciler.trigger()
 
@@ -349,10 +349,10 @@ class DnatController:
 
     def _owners_changed(self) -> None:
         if (
-            self._return_path is not None
-            and self._return_path.backends_by_frontend
+            self._desired_return_path is not None
+            and self._desired_return_path.backends_by_frontend
             and (
-                self._failed_ingress_macs() != self._return_path.failed_ingress_macs
+                self._failed_ingress_macs() != self._desired_return_path.failed_ingress_macs
                 or self._last_vip_owners != self._vip_owners()
             )
         ):
@@ -364,7 +364,7 @@ class DnatController:
     def _failed_ingress_macs(self) -> frozenset[str]:
         """Return the bridge MACs of the failed ingress hosts, to which replies must no longer be sent."""
         owners = self._vip_owners()
-        superseded = frozenset[PeerName]().union(*map(self._vips.superseded_owners, owners))
+        superseded = frozenset[PeerName]().union(*map(self._vips.stale_claimants, owners))
         advertisers = frozenset[PeerName]().union(*map(self._vips.bgp_advertisers, owners))
         dead = self._unreachable_host_tracker.dead_ingress_hosts(
             {*filter(None, owners.values())}, superseded, trio.current_time(), advertisers

@@ -28,7 +28,7 @@ RELEASE_TIMEOUT_S = 10.0
 """Allows for both rounds of a handover, and for the election between them."""
 
 
-class HostDrain:
+class HostDrainController:
     """Stores whether this host is drained, and passes the setting to the features."""
 
     def __init__(self, store: Store, vips: VipController, nickname: str) -> None:
@@ -75,7 +75,7 @@ class HostDrain:
         return {
             "Drained": is_drained,
             "Outside": moved,
-            "Warnings": [*unowned_vip_warnings(moved), *self._service_warnings()] if is_drained else [],
+            "Warnings": [*unowned_vip_warnings(moved), *self._last_backend_warnings()] if is_drained else [],
             "Connections": await self._count_open_connections(),
         }
 
@@ -102,7 +102,7 @@ class HostDrain:
         self._is_drained = is_drained
         self.on_drain_changed(is_drained)
 
-    def _service_warnings(self) -> Iterator[str]:
+    def _last_backend_warnings(self) -> Iterator[str]:
         for service in chain.from_iterable(self.get_service_reports.all_results()):
             hosts = {backend["NickName"] for backend in service["Backends"]}
             serving = {backend["NickName"] for backend in service["Backends"] if backend["State"] == "up"}

@@ -25,7 +25,7 @@ from weave.names import PeerName
 class VipRequest:
     """A feature's request to elect an owner for a VIP."""
 
-    purpose: str
+    display_name: str
     """The purpose of the VIP as shown in reports, such as `service shop`."""
     preferred_owners: frozenset[PeerName] = frozenset()
     """The preferred owners. If any of these hosts is eligible, only these hosts are candidates."""
@@ -70,7 +70,7 @@ def merge_requests(requests: Sequence[VipRequest]) -> VipRequest:
     if len(requests) == 1:
         return requests[0]
     return VipRequest(
-        requests[0].purpose,
+        requests[0].display_name,
         next((request.preferred_owners for request in requests if request.preferred_owners), frozenset()),
         frozenset(host for request in requests for host in request.backend_hosts),
         frozenset(subnet for request in requests for subnet in request.backend_subnets),

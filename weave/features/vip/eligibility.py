@@ -61,35 +61,35 @@ class LanSnapshot:
         self._devices = {device.index: device for device in devices}
         self._source_routing_tables = [(rule.source, rule.table) for rule in rules if rule.source is not None]
         self.bridge_ifindex = next((device.index for device in devices if device.name == bridge), 0)
-        self.vip_lease_addresses = [address for address in addresses if address.is_vip]
+        self.vip_and_lease_addresses = [address for address in addresses if address.is_vip]
         """The lease address, and the VIPs that a graceful restart or an older release added to a NIC."""
         present = [address for address in addresses if not address.is_vip and address.ifindex in self._devices]
         self.ipvs_addresses = frozenset(
-            address.interface.ip for address in present if self._interface_name(address) == IPVS_DEVICE
+            address.cidr.ip for address in present if self._interface_name(address) == IPVS_DEVICE
         )
         self.permanent_addresses = {
-            address.interface.ip: self._interface_name(address)
+            address.cidr.ip: self._interface_name(address)
             for address in present
             if self._interface_name(address) != IPVS_DEVICE
         }
         """The host's permanent addresses, with the interface name."""
-        self._connected_addresses = [
+        self._global_nic_addresses = [
             address
             for address in present
-            if address.scope == RT_SCOPE_UNIVERSE and address.interface.ip in self.permanent_addresses
+            if address.scope == RT_SCOPE_UNIVERSE and address.cidr.ip in self.permanent_addresses
         ]
-        self._subnets = [(address.interface.network, address) for address in self._connected_addresses]
+        self._subnets = [(address.cidr.network, address) for address in self._global_nic_addresses]
         self._subnets += [
             (route.destination, address)
             for route in routes
-            for address in self._connected_addresses
+            for address in self._global_nic_addresses
             if route.gateway is None
             and route.destination.prefixlen
-            and (route.ifindex, route.destination.version) == (address.ifindex, address.interface.version)
-            and address.interface.network.num_addresses == 1
-            and address.interface.ip in route.destination
+            and (route.ifindex, route.destination.version) == (address.ifindex, address.cidr.version)
+            and address.cidr.network.num_addresses == 1
+            and address.cidr.ip in route.destination
         ]
-        addressed = [self._devices[address.ifindex] for address in self._connected_addresses]
+        addressed = [self._devices[address.ifindex] for address in self._global_nic_addresses]
         self.local_macs = tuple(
             dict.fromkeys(
                 device.mac
@@ -120,7 +120,7 @@ class LanSnapshot:
             elif not device.has_arp or device.is_loopback:
                 reason = IneligibilityReason(IneligibilityCode.NO_ARP, (device.name,))
             else:
-                return Nic(device.index, device.name, device.mac, address.interface.ip)
+                return Nic(device.index, device.name, device.mac, address.cidr.ip)
         return reason
 
     def find_source_routing_table(self, vip: IPAddress, nic: Nic) -> int | None:

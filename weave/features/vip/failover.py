@@ -20,7 +20,7 @@ from weave.controllers.rpc import Body, RpcChannel, call_all_hosts
 from weave.errors import WeaveError
 from weave.features.vip.eligibility import Nic
 from weave.features.vip.gossip import CHANNEL, decode_vip
-from weave.features.vip.interfaces import PROBE_TIMEOUT_S, VipInterfaces
+from weave.features.vip.interfaces import PROBE_TIMEOUT_S, VipLanManager
 from weave.features.vip.lan import LEASE_S
 from weave.features.vip.reasons import NO_INTERFACE
 from weave.logs import fields
@@ -79,7 +79,7 @@ class VipOwnerFailureDetector:
         self,
         mesh: MeshService,
         me: PeerName,
-        interfaces: VipInterfaces,
+        interfaces: VipLanManager,
         is_answered: Callable[[IPAddress], Awaitable[bool]],
         on_failed: Callable[[MonitoredVipGroup], None],
     ) -> None:
@@ -90,7 +90,7 @@ class VipOwnerFailureDetector:
         self._mesh = mesh
         self._local_peer = me
         self._interfaces = interfaces
-        self._is_vip_in_use = is_answered
+        self._is_vip_claimed_or_answered = is_answered
         self._on_failed = on_failed
         self._probe_states: dict[MonitoredVipGroup, _ProbeState] = {}
         self.rpc = RpcChannel(mesh, CHANNEL, self._answer_probe_request)
@@ -177,4 +177,7 @@ class VipOwnerFailureDetector:
 
     async def _answer_probe_request(self, request: Body) -> Mapping[str, Plain]:
         vip = decode_vip(expect_bytes(request.get("address"), "a VIP", max_len=16))
-        return {"sees": await self._is_vip_in_use(vip), "lan": self._interfaces.nic_or_reason(vip) != NO_INTERFACE}
+        return {
+            "sees": await self._is_vip_claimed_or_answered(vip),
+            "lan": self._interfaces.nic_or_reason(vip) != NO_INTERFACE,
+        }

@@ -10,8 +10,8 @@ from weave.controllers.containers.exposure import HostExposure
 from weave.controllers.synced import InitialGossipSync
 from weave.features.vip.controller import VipController, poll_until
 from weave.features.vip.dnat import DnatController
-from weave.features.vip.drain import HostDrain
-from weave.features.vip.load_balancers import LoadBalancerTracker
+from weave.features.vip.drain import HostDrainController
+from weave.features.vip.load_balancers import LoadBalancerServiceTracker
 from weave.features.vip.reply_routes import ReplyRouteController
 from weave.features.vip.reverse_path import RpFilterRuleController
 from weave.mesh.service import MeshService
@@ -44,7 +44,7 @@ class VipFeature:
         )
         reply_routes = ReplyRouteController(settings.bridge, [peer.address for peer in settings.bgp_peers])
         self.dnat.on_vips_changed.subscribe(reply_routes.set_vips)
-        self.load_balancers = LoadBalancerTracker(
+        self.load_balancers = LoadBalancerServiceTracker(
             store,
             self.controller,
             self.dnat,
@@ -52,8 +52,8 @@ class VipFeature:
             lambda: {**mesh.core.nicknames(), me: settings.nickname},
         )
         for source in ("services", "kubernetes"):
-            self.controller.add_nft_dependency(source, self.dnat.reconciler)
-        self.drain = HostDrain(drain_store, self.controller, settings.nickname)
+            self.controller.require_nft_tables_for_vips(source, self.dnat.reconciler)
+        self.drain = HostDrainController(drain_store, self.controller, settings.nickname)
         self.components = (
             self.drain.component,
             self.controller.handover.component,

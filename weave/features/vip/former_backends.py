@@ -37,7 +37,7 @@ async def find_connected_backends(
     return connected
 
 
-def open_connection_ports(sockets: Iterable[TcpSocket]) -> set[int]:
+def local_ports_of_connections(sockets: Iterable[TcpSocket]) -> set[int]:
     """Return the local ports of the sockets that may still carry data, including half-closed connections."""
     return {tcp_socket.local_port for tcp_socket in sockets if tcp_socket.state not in (TCP_LISTEN, TCP_TIME_WAIT)}
 
@@ -54,4 +54,4 @@ def _find_backends_in_conntrack(addresses: Collection[IPAddress]) -> set[IPAddre
 
 async def _read_connected_ports(netns: Path) -> set[int]:
     with namespace(netns) as descriptor:
-        return open_connection_ports(await run_in_netns_async(descriptor, lambda _cleanup: read_tcp_sockets()))
+        return local_ports_of_connections(await run_in_netns_async(descriptor, lambda _cleanup: read_tcp_sockets()))

@@ -91,16 +91,16 @@ class ConnectionHandover:
         self._local_peer = me
         self._container_ranges = ranges
         self._run_in_thread = run_in_thread
-        self.on_vips_incoming = Hook[[Collection[IPAddress]]]()
+        self.on_inbound_handover = Hook[[Collection[IPAddress]]]()
         """Called with the VIPs whose packets are about to arrive, while some of their entries are still missing."""
         self.on_udp_flows_imported = Hook[[]]()
         """Called when UDP flows have been copied to this host. Their backends may be draining already."""
         self._rpc = RpcChannel(mesh, CONNTRACK, self._handle_conntrack_request)
-        self._receivers_by_vip: dict[IPAddress, Set[PeerName]] = {}
+        self._new_ingress_hosts_by_vip: dict[IPAddress, Set[PeerName]] = {}
         """The other hosts that receive the packets of each VIP, while this host may have entries for the VIP."""
-        self._sent_entries: set[tuple[PeerName, bytes]] = set()
+        self._sent_conntrack_keys: set[tuple[PeerName, bytes]] = set()
         """The receiver and the key of each entry that the last `send_conntrack_entries` has copied."""
-        self._received_connections: dict[IPAddress, set[FiveTuple]] = {}
+        self._imported_snat_tuples_by_vip: dict[IPAddress, set[FiveTuple]] = {}
         """The masqueraded TCP connections of each VIP that have arrived since the VIP's last handover."""
         self._vips_received_by_handover: set[IPAddress] = set()
         """The VIPs that came with a handover. After a failover, only the previous owner has the idle connections."""
@@ -123,7 +123,7 @@ class ConnectionHandover:
             tasks=(self._rpc.run, self._refresh_reconciler.run, self._cleanup_reconciler.run),
             message_handlers={CONNTRACK: self._rpc.receive_message},
             capabilities={CONNTRACK: True},
-            rejected_message_counts=lambda: self._rpc.rejection_counts,
+            rejected_message_counts=lambda: self._rpc.dropped_message_counts,
         )
 
     def handover_capable_peers(self) -> frozenset[PeerName]:
@@ -137,18 +137,18 @@ class ConnectionHandover:
     def owner_changed(self, vip: IPAddress, owner: PeerName) -> None:
         """Record the new owner of a VIP. This also prepares this host's entries for a failback after a failover."""
         if owner == self._local_peer:
-            self._receivers_by_vip.pop(vip, None)
+            self._new_ingress_hosts_by_vip.pop(vip, None)
             self._vips_needing_conntrack_cleanup.add(vip)
             self._cleanup_reconciler.trigger_at(trio.current_time() + SETTLE_S)
         else:
-            self._receivers_by_vip[vip] = {owner}
+            self._new_ingress_hosts_by_vip[vip] = {owner}
             self._vips_received_by_handover.discard(vip)
             self._refresh_reconciler.trigger()
 
     async def send_conntrack_entries(self, receivers: Receivers) -> None:
         """Copy this host's entries before the VIPs that it owns move."""
         for vip in receivers:
-            self._received_connections.pop(vip, None)
+            self._imported_snat_tuples_by_vip.pop(vip, None)
         await self._send_conntrack_entries(
             receivers, is_first=True, with_copies=True, complete_vips=frozenset(self._vips_received_by_handover)
         )
@@ -156,7 +156,7 @@ class ConnectionHandover:
     async def send_new_conntrack_entries(self, receivers: Receivers) -> None:
         """Copy the entries that are newer than the last `send_conntrack_entries`, after VIPs have moved."""
         await self._send_conntrack_entries(receivers, is_first=False, with_copies=False)
-        self._sent_entries = set()
+        self._sent_conntrack_keys = set()
 
     async def exchange_conntrack_entries(
         self, vips: Collection[IPAddress], senders: Set[PeerName], receivers: Set[PeerName], *, is_first: bool
@@ -181,14 +181,14 @@ class ConnectionHandover:
                 )
 
         _, errors = await call_all_hosts({sender: sender for sender in ordered}, ask, ROUND_TIMEOUT_S)
-        self._log_errors(errors)
+        self._log_handover_errors(errors)
 
     async def count_transit_connections(self) -> Counter[IPAddress]:
         """Count, for each VIP, the TCP connections that have moved but whose replies still pass this host."""
-        moved = dict(self._receivers_by_vip)
+        moved = dict(self._new_ingress_hosts_by_vip)
         if not moved:
             return Counter()
-        entries = await self._run_in_thread(conntrack.filter_locally_masqueraded, await self._export_entries(moved))
+        entries = await self._run_in_thread(conntrack.select_snat_to_local_ip, await self._export_entries(moved))
         closed: set[NatEntry] = set()
 
         async def ask(peer: PeerName, _name: str) -> None:
@@ -222,7 +222,7 @@ class ConnectionHandover:
         self, receivers: Receivers, *, is_first: bool, with_copies: bool, complete_vips: Set[IPAddress] = frozenset()
     ) -> None:
         if is_first:
-            self._sent_entries = set()
+            self._sent_conntrack_keys = set()
         peers = self._handover_capable_receivers(receivers)
         if not peers:
             return
@@ -235,21 +235,22 @@ class ConnectionHandover:
                     if with_copies or not is_unused_imported_entry(entry)
                 ]
         except (WeaveError, trio.TooSlowError) as exc:
-            self._log_errors({self._local_peer: str(exc) or "reading conntrack timed out"})
+            self._log_handover_errors({self._local_peer: str(exc) or "reading conntrack timed out"})
             return
 
         async def send_to(peer: PeerName, _name: str) -> None:
             unsent = [
                 entry
                 for entry in entries
-                if peer in receivers[vip_of(entry)] and (peer, entry.id_attributes) not in self._sent_entries
+                if peer in receivers[vip_of(entry)]
+                and (peer, entry.packed_identity_attributes) not in self._sent_conntrack_keys
             ]
             for batch in _chunks(unsent, ENTRIES_PER_REQUEST):
                 reply = await self._rpc.call(peer, {"add": encode_entries(batch)})
                 if "error" in reply:
-                    self._log_errors({peer: expect_str(reply["error"], "an error")})
+                    self._log_handover_errors({peer: expect_str(reply["error"], "an error")})
                     return
-                self._sent_entries.update((peer, entry.id_attributes) for entry in batch)
+                self._sent_conntrack_keys.update((peer, entry.packed_identity_attributes) for entry in batch)
             for vips in _chunks([vip for vip in receivers if is_first and peer in receivers[vip]], VIPS_PER_REQUEST):
                 complete: list[Plain] = [vip.packed for vip in vips if vip in complete_vips]
                 await self._rpc.call(peer, {"incoming": [vip.packed for vip in vips], "complete": complete})
@@ -257,11 +258,11 @@ class ConnectionHandover:
         _, errors = await call_all_hosts(
             {peer: peer for peer in peers}, send_to, max(0.0, deadline - trio.current_time())
         )
-        self._log_errors(errors)
-        self._receivers_by_vip |= {vip: hosts - {self._local_peer} for vip, hosts in receivers.items()}
+        self._log_handover_errors(errors)
+        self._new_ingress_hosts_by_vip |= {vip: hosts - {self._local_peer} for vip, hosts in receivers.items()}
         self._refresh_reconciler.trigger_at(trio.current_time() + REFRESH_INTERVAL_S)
 
-    def _log_errors(self, errors: Mapping[str, str]) -> None:
+    def _log_handover_errors(self, errors: Mapping[str, str]) -> None:
         nicknames = self._mesh.core.nicknames() if errors else {}
         for peer, reason in errors.items():
             log.warning(
@@ -269,21 +270,21 @@ class ConnectionHandover:
                 extra=fields(host=nicknames.get(PeerName(peer)) or peer, reason=reason),
             )
 
-    async def _prepare_for_incoming_vips(
+    async def _prepare_inbound_handover(
         self, vips: Collection[IPAddress], complete_vips: Collection[IPAddress]
     ) -> None:
         """Expect the packets of these VIPs. For `complete_vips`, the owner has sent every open connection."""
-        self.on_vips_incoming(vips)
+        self.on_inbound_handover(vips)
         self._vips_received_by_handover.update(vips)
-        received = {five_tuple for vip in vips for five_tuple in self._received_connections.pop(vip, ())}
-        if remote_vips := self._receivers_by_vip.keys() & complete_vips:
+        received = {five_tuple for vip in vips for five_tuple in self._imported_snat_tuples_by_vip.pop(vip, ())}
+        if remote_vips := self._new_ingress_hosts_by_vip.keys() & complete_vips:
             await self._run_in_thread(conntrack.delete_closed_entries, remote_vips, self._container_ranges, received)
 
     async def _handle_conntrack_request(self, request: Body) -> Mapping[str, Plain]:
         try:
             return await self._execute_conntrack_request(request)
         except EnvironmentFailure as exc:
-            self._log_errors({self._local_peer: str(exc)})
+            self._log_handover_errors({self._local_peer: str(exc)})
             return {"error": "cannot update conntrack; see the log of that host"}
 
     async def _execute_conntrack_request(self, request: Body) -> Mapping[str, Plain]:
@@ -291,11 +292,13 @@ class ConnectionHandover:
             entries = _parse_entries(request["add"])
             await self._run_in_thread(conntrack.import_entries, entries)
             for entry in filter(is_masqueraded_tcp, entries):
-                self._received_connections.setdefault(entry.original_destination, set()).add(entry.original_tuple)
+                self._imported_snat_tuples_by_vip.setdefault(entry.original_destination, set()).add(
+                    entry.original_tuple
+                )
             if any(entry.protocol == IPPROTO_UDP and entry.is_dnat for entry in entries):
                 self.on_udp_flows_imported()
         elif "incoming" in request:
-            await self._prepare_for_incoming_vips(
+            await self._prepare_inbound_handover(
                 _parse_vips(request["incoming"]), _parse_vips(request.get("complete", []))
             )
         elif "refresh" in request:

@@ -44,7 +44,7 @@ PROBES_PER_RENEWAL = 8
 """The number of owned VIPs that each renewal probes for an address conflict, round-robin."""
 
 
-class VipInterfaces:
+class VipLanManager:
     """Manages the kernel state of the VIPs that this host owns."""
 
     def __init__(self, bridge: str, on_dad: Callable[[IPAddress, str], None]) -> None:
@@ -60,7 +60,7 @@ class VipInterfaces:
         self._nic_by_owned_vip: dict[IPAddress, Nic] = {}
         self._lease_expires_at = self._resync_at = -inf
         self._probe_seq_by_vip: dict[IPAddress, int] = {}
-        self._unprobed_vips: list[IPAddress] = []
+        self._conflict_probe_queue: list[IPAddress] = []
         """The VIPs that remain in the current round of conflict probes."""
         self._lan_change_listener: socket.socket | None = None
         self._is_lan_snapshot_stale = True
@@ -161,7 +161,7 @@ class VipInterfaces:
         """
         routed = lan.read_vip_routes(self._netlink)
         self._read_lan()
-        previous = {address.interface.ip for address in self.lan.vip_lease_addresses}
+        previous = {address.cidr.ip for address in self.lan.vip_and_lease_addresses}
         if LEASE_ADDRESS in previous:
             previous |= {vip for vip, device in routed.items() if device == self.lan.bridge_ifindex}
         nics = {vip: nic for vip in previous - {LEASE_ADDRESS} if (nic := self.nic(vip)) is not None}
@@ -219,7 +219,7 @@ class VipInterfaces:
         self._announce_once(vip)
         self._nursery.start_soon(self._repeat_announcement, vip)
 
-    def renew_and_find_conflicts(self) -> Mapping[IPAddress, str]:
+    def renew_lease_and_find_conflicts(self) -> Mapping[IPAddress, str]:
         """Renew the lease of the owned VIPs. Return the VIPs in an address conflict, with the conflicting MAC."""
         self._release_if_lease_expired()
         if not self._nic_by_owned_vip:
@@ -255,8 +255,8 @@ class VipInterfaces:
             self.lan.bridge_ifindex,
             [
                 address
-                for address in self.lan.vip_lease_addresses
-                if address.interface.ip != LEASE_ADDRESS and self.nic(address.interface.ip) is not None
+                for address in self.lan.vip_and_lease_addresses
+                if address.cidr.ip != LEASE_ADDRESS and self.nic(address.cidr.ip) is not None
             ],
         )
 
@@ -299,9 +299,9 @@ class VipInterfaces:
             for vip, number in self._probe_seq_by_vip.items()
             if vip in self._nic_by_owned_vip
         }
-        self._unprobed_vips = self._unprobed_vips or [*self._nic_by_owned_vip]
-        chosen = self._unprobed_vips[:PROBES_PER_RENEWAL]
-        self._unprobed_vips = self._unprobed_vips[PROBES_PER_RENEWAL:]
+        self._conflict_probe_queue = self._conflict_probe_queue or [*self._nic_by_owned_vip]
+        chosen = self._conflict_probe_queue[:PROBES_PER_RENEWAL]
+        self._conflict_probe_queue = self._conflict_probe_queue[PROBES_PER_RENEWAL:]
         self._probe_seq_by_vip = {
             vip: self.prober.send_probe(self._nic_by_owned_vip[vip], vip)
             for vip in chosen

@@ -29,7 +29,7 @@ from weave.net.host import inspection
 from weave.net.host.sysctl import kernel_supports_ipv6
 from weave.netlink import constants as nl
 from weave.netlink import messages, policy_routing, vips
-from weave.netlink.codec import KernelReply, Message, read_header
+from weave.netlink.codec import KernelReply, Message, read_fixed_header
 from weave.netlink.connection import Netlink, NetlinkFailure
 from weave.netlink.listener import listen, receive_notifications
 from weave.netlink.replies import Address, read_address, read_neighbour, read_route
@@ -95,15 +95,15 @@ def has_lan_changed(listener: socket.socket) -> bool:
 
 def requires_resync(notification: KernelReply) -> bool:
     """Return whether a netlink notification requires a VIP resync. Lease renewals and unrelated routes do not."""
-    if notification.kind in (nl.RTM_NEWROUTE, nl.RTM_DELROUTE):
-        family, _, _, _, table, protocol, *_ = read_header(messages.ROUTE, notification.body)
+    if notification.message_type in (nl.RTM_NEWROUTE, nl.RTM_DELROUTE):
+        family, _, _, _, table, protocol, *_ = read_fixed_header(messages.ROUTE, notification.body)
         if family == nl.AF_INET6 and table == nl.RT_TABLE_MAIN and protocol in CONFIGURED_PROTOCOLS:
             return True  # it may be an on-link route
-        return notification.kind == nl.RTM_DELROUTE and protocol == messages.PROTOCOL
-    if notification.kind == nl.RTM_NEWRULE:
+        return notification.message_type == nl.RTM_DELROUTE and protocol == messages.PROTOCOL
+    if notification.message_type == nl.RTM_NEWRULE:
         rule = policy_routing.read_rule(notification.body)
         return not rule.is_added_by_weave and rule.priority != RULE_PRIORITY
-    return notification.kind != nl.RTM_NEWADDR or LEASE_ADDRESS.packed not in notification.body
+    return notification.message_type != nl.RTM_NEWADDR or LEASE_ADDRESS.packed not in notification.body
 
 
 def renew_vip_lease(netlink: Netlink) -> None:
@@ -143,8 +143,8 @@ def end_vip_lease(netlink: Netlink) -> None:
     _run_deletions(
         netlink,
         [
-            messages.delete_address(address.ifindex, address.interface)
-            for address in read_lan(netlink, "").vip_lease_addresses
+            messages.delete_address(address.ifindex, address.cidr)
+            for address in read_lan(netlink, "").vip_and_lease_addresses
         ],
     )
 
@@ -200,12 +200,12 @@ def remove_stale_vips(netlink: Netlink, keep: Mapping[IPAddress, Nic], bridge: i
     _run_deletions(
         netlink,
         [
-            *(messages.delete_address(address.ifindex, address.interface) for address in legacy),
+            *(messages.delete_address(address.ifindex, address.cidr) for address in legacy),
             *(
                 vips.delete_proxy_neighbour(proxy.ifindex, proxy.address)
                 for proxy in proxies
                 if proxy is not None
-                and proxy.protocol == messages.PROTOCOL
+                and proxy.origin_protocol == messages.PROTOCOL
                 and routed.get(proxy.address, bridge) == bridge
                 and (proxy.address not in keep or keep[proxy.address].ifindex != proxy.ifindex)
             ),

@@ -134,9 +134,9 @@ def virtual_servers(services: Iterable[LoadBalancerService]) -> Iterator[Virtual
                     address,
                     {(protocol, port): target},
                     backends=tuple(pod.address for pod in usable if pod.port == target),
-                    is_external=True,
+                    is_external_ip=True,
                     has_client_affinity=service.has_local_traffic_policy or service.has_session_affinity,
-                    has_source_ranges=service.source_ranges is not None,
+                    restricts_source_ranges=service.source_ranges is not None,
                 )
 
 

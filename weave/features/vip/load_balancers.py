@@ -34,7 +34,7 @@ MAX_SERVICES = 4096
 """The maximum number of services in one message from the Kubernetes agent."""
 
 
-class LoadBalancerTracker:
+class LoadBalancerServiceTracker:
     """Tracks the cluster's services of type LoadBalancer."""
 
     def __init__(
@@ -56,11 +56,11 @@ class LoadBalancerTracker:
         """The peers that were alive when the pools were last computed."""
         self._last_live_nodes: set[str] = set()
         self._services: dict[str, LoadBalancerService] = {}
-        self._has_full_sync = False
+        self._is_agent_sync_complete = False
         """Whether the agent has sent a full sync since this router started."""
-        self._services_seen_in_sync: set[str] = set()
+        self._services_seen_in_full_sync: set[str] = set()
         """The services that the current full sync has listed so far."""
-        vips.subscribe(self._apply_services)
+        vips.subscribe(self._update_pools_and_vips)
 
     @property
     def component(self) -> Component:
@@ -97,7 +97,7 @@ class LoadBalancerTracker:
                     "ignoring an invalid LoadBalancer service in the state file",
                     extra=fields(service=key.decode(), reason=exc),
                 )
-        self._apply_services(self._services)
+        self._update_pools_and_vips(self._services)
 
     async def update_services(self, data: bytes) -> Mapping[str, object]:
         """Apply an update of the LoadBalancer services from the Kubernetes agent.
@@ -109,16 +109,16 @@ class LoadBalancerTracker:
         """
         message = decode_cni_config(data)
         if message.get_bool("begins"):
-            self._services_seen_in_sync = set()
+            self._services_seen_in_full_sync = set()
         changed = {
             document.get_string("service"): (parse_service(document), document)
             for document in message.get_objects("changed", MAX_SERVICES)
         }
-        self._services_seen_in_sync |= changed.keys()
+        self._services_seen_in_full_sync |= changed.keys()
         gone = {name for name in message.get_strings("gone") if name in self._services}
         if message.get_bool("ends"):
-            gone |= self._services.keys() - self._services_seen_in_sync
-            self._has_full_sync = True
+            gone |= self._services.keys() - self._services_seen_in_full_sync
+            self._is_agent_sync_complete = True
         await self._store_changes(
             {name: item for name, (service, item) in changed.items() if service != self._services.get(name)}, gone
         )
@@ -126,9 +126,9 @@ class LoadBalancerTracker:
         for name in gone:
             del self._services[name]
         if changed or gone or self._last_live_peers != self._live_peers:  # a failed host may have recovered
-            self._apply_services({*changed, *gone})
+            self._update_pools_and_vips({*changed, *gone})
         return {
-            "complete": self._has_full_sync,
+            "complete": self._is_agent_sync_complete,
             "held": sorted(map(str, self._vips.owned_vips())),
             "vacant": find_vips_without_eligible_host(self._vips.vip_reports()),
         }
@@ -144,13 +144,13 @@ class LoadBalancerTracker:
 
     def _peers_changed(self, reachable: frozenset[PeerName]) -> None:
         self._reachable_peers = reachable
-        self._apply_services()
+        self._update_pools_and_vips()
 
     @property
     def _live_peers(self) -> frozenset[PeerName]:
-        return self._reachable_peers - self._vips.failed_peers()
+        return self._reachable_peers - self._vips.recently_failed_owners()
 
-    def _apply_services(self, changed: Collection[str] = ()) -> None:
+    def _update_pools_and_vips(self, changed: Collection[str] = ()) -> None:
         services = [service for _, service in sorted(self._services.items())]
         nodes = self._node_names_by_peer()
         self._last_live_peers = self._live_peers

@@ -30,7 +30,7 @@ def vip_of(entry: NatEntry) -> IPAddress:
 
 def needs_handover(entry: NatEntry, local_addresses: Collection[IPAddress], ranges: Iterable[IPNetwork]) -> bool:
     """Return whether an open connection follows its VIP. Those of hosts and containers are DNATed where they start."""
-    if not is_open(entry) or entry.zone:
+    if not is_udp_or_open_tcp(entry) or entry.zone:
         return False
     if not entry.is_dnat:
         return entry.snat_address != entry.client_address
@@ -39,7 +39,7 @@ def needs_handover(entry: NatEntry, local_addresses: Collection[IPAddress], rang
     )
 
 
-def is_open(entry: NatEntry) -> bool:
+def is_udp_or_open_tcp(entry: NatEntry) -> bool:
     """Return whether this is a UDP flow, or a TCP connection in which data may still follow."""
     return entry.protocol == IPPROTO_UDP or (entry.protocol == IPPROTO_TCP and entry.tcp_state in OPEN_TCP_STATES)
 
@@ -122,10 +122,10 @@ def is_shadowing_snat_entry(present: NatEntry, entry: NatEntry) -> bool:
 
 def supersedes_local_entry(entry: NatEntry, present: NatEntry) -> bool:
     """Return whether another host's entry replaces the entry that this host has for the same tuple."""
-    return is_shadowing_snat_entry(present, entry) or recency_score(entry) > recency_score(present)
+    return is_shadowing_snat_entry(present, entry) or last_activity_rank(entry) > last_activity_rank(present)
 
 
-def recency_score(entry: NatEntry) -> float:
+def last_activity_rank(entry: NatEntry) -> float:
     """Return a number that is higher for the entry of a connection that has seen a packet more recently."""
     if entry.protocol == IPPROTO_TCP and entry.tcp_state not in OPEN_TCP_STATES:
         return -inf
@@ -134,14 +134,14 @@ def recency_score(entry: NatEntry) -> float:
 
 
 def encode_entries(entries: Iterable[NatEntry]) -> bytes:
-    """Encode the entries of open connections. The timeout on the wire is the `recency_score`."""
+    """Encode the entries of open connections. The timeout on the wire is the `last_activity_rank`."""
     return b"".join(
         RECORD.pack(
             len(entry.client_address.packed),
             entry.protocol,
             entry.tcp_state,
             entry.has_seen_reply,
-            int(recency_score(entry)),
+            int(last_activity_rank(entry)),
             entry.client_address.packed,
             entry.original_destination.packed,
             entry.server_address.packed,

@@ -14,7 +14,7 @@ from weave.features.vip.uplinks import (
     MAX_UPLINKS,
     RULE_PRIORITY,
     Uplink,
-    find_uplinks,
+    find_secondary_uplinks,
     is_routing_change,
     uplink_fwmark_table,
 )
@@ -52,7 +52,7 @@ class ReplyRouteController:
         self._resync_at = 0.0
         self._are_uplinks_stale = False
         """Whether the external IPs or the host's routing have changed since the last read began."""
-        self._uplinks: Sequence[Uplink] | None = None
+        self._secondary_uplinks: Sequence[Uplink] | None = None
         self._table = ManagedTable("uplink-marks", (UPLINKS,), self._desired_tables, impact=IMPACT)
         self._reconciler = Reconciler("uplinks", self._reconcile, impact=IMPACT)
         self.component = Component(
@@ -81,15 +81,15 @@ class ReplyRouteController:
                     self._resync()
 
     def _desired_tables(self) -> list[Table] | None:
-        if self._uplinks is None:
+        if self._secondary_uplinks is None:
             return None
-        return [uplink_fwmark_table(self._uplinks, self._vips or ())] if self._uplinks else []
+        return [uplink_fwmark_table(self._secondary_uplinks, self._vips or ())] if self._secondary_uplinks else []
 
     async def _reconcile(self) -> None:
         if self._vips is None:
             return
         now = trio.current_time()
-        before = self._uplinks
+        before = self._secondary_uplinks
         if self._are_uplinks_stale:
             self._are_uplinks_stale = False
             self._resync_at = 0.0
@@ -108,7 +108,7 @@ class ReplyRouteController:
             _sync_rules_and_routes(
                 uplinks, _all_routing_table_keys() if had_table else map(_routing_table_key, before or ()), self._bridge
             )
-            self._uplinks = uplinks
+            self._secondary_uplinks = uplinks
             await self._table.apply()
             self._resync_at = due
         if self._vips:
@@ -125,7 +125,7 @@ class ReplyRouteController:
                 for route in map(read_route, netlink.dump(messages.dump_routes(version), "list routes"))
                 if route is not None
             ]
-        return find_uplinks(vips, self._bgp_peers, devices, addresses, routes, nl.RT_TABLE_MAIN)
+        return find_secondary_uplinks(vips, self._bgp_peers, devices, addresses, routes, nl.RT_TABLE_MAIN)
 
     def _learn_gateway(self, uplink: Uplink) -> IPAddress | None:
         """Infer an uplink's gateway from the source MAC of inbound packets. Return None if several MACs were seen."""
@@ -135,7 +135,7 @@ class ReplyRouteController:
         previous = next(
             (
                 known.gateway
-                for known in self._uplinks or ()
+                for known in self._secondary_uplinks or ()
                 if known.gateway_mac_set_name == uplink.gateway_mac_set_name
             ),
             None,

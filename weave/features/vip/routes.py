@@ -5,8 +5,8 @@ from functools import partial
 from weave.api.server.operations import WAIT_DEADLINE_S, ApiCall, ArgumentSpec, ArgumentType, Operation
 from weave.api.server.replies import ApiReply
 from weave.api.vip import VipOwnerPolicy, parse_owner_policy
-from weave.features.vip.drain import HostDrain
-from weave.features.vip.load_balancers import LoadBalancerTracker
+from weave.features.vip.drain import HostDrainController
+from weave.features.vip.load_balancers import LoadBalancerServiceTracker
 
 OWNER_FIELDS = (
     ArgumentSpec("prefer_hosts", ArgumentType.TEXTS, "The nicknames of the preferred owners of the VIP.", ("h1",)),
@@ -20,19 +20,19 @@ def read_owner_policy(call: ApiCall) -> VipOwnerPolicy:
     return parse_owner_policy(call.list_argument("prefer_hosts"), call.list_argument("exclude_hosts"))
 
 
-async def _update_load_balancers(controller: LoadBalancerTracker, call: ApiCall) -> ApiReply:
+async def _update_load_balancers(controller: LoadBalancerServiceTracker, call: ApiCall) -> ApiReply:
     return ApiReply(json_value=await controller.update_services(call.body))
 
 
-async def _set_host_drain(drain: HostDrain, _call: ApiCall, *, is_drained: bool) -> ApiReply:
+async def _set_host_drain(drain: HostDrainController, _call: ApiCall, *, is_drained: bool) -> ApiReply:
     return ApiReply(json_value=await drain.set_drained(is_drained=is_drained))
 
 
-async def _drain_report(drain: HostDrain, _call: ApiCall) -> ApiReply:
+async def _drain_report(drain: HostDrainController, _call: ApiCall) -> ApiReply:
     return ApiReply(json_value=await drain.report())
 
 
-def api_operations(controller: LoadBalancerTracker, drain: HostDrain) -> tuple[Operation, ...]:
+def api_operations(controller: LoadBalancerServiceTracker, drain: HostDrainController) -> tuple[Operation, ...]:
     """Return the API operations of this feature."""
     return (
         Operation(

@@ -22,7 +22,7 @@ from dataclasses import dataclass
 from weave.addresses import IPAddress, IPNetwork
 from weave.features.balancing.pools import PROTOCOL_NUMBERS, BackendAddress, Frontend, Pools
 from weave.features.balancing.ruleset import SEED
-from weave.netlink.nftables import NFPROTO_BRIDGE, Element
+from weave.netlink.nftables import NFPROTO_BRIDGE, NftSetElement
 from weave.nft.connections import IS_CLOSING, SHORT_TIMEOUT
 from weave.nft.hooks import (
     FROM_EXTERNAL,
@@ -79,11 +79,11 @@ def return_path_tables(path: ReturnPathConfig) -> list[Table]:
     return [_snat_table(path), _reply_redirect_table(path)]
 
 
-def missing_backend_set_elements(path: ReturnPathConfig, pools: Pools) -> list[Element]:
+def missing_backend_set_elements(path: ReturnPathConfig, pools: Pools) -> list[NftSetElement]:
     """Return the nftables set elements for the backends in `pools` that the return path tables still lack."""
     return sorted(
         {
-            Element(
+            NftSetElement(
                 NFPROTO_BRIDGE,
                 VIP_RETURN_PATH.name,
                 f"{'range_' if frontend.last_port else ''}backends{frontend.address.version}",

@@ -15,10 +15,10 @@ from dataclasses import dataclass
 
 from weave.addresses import IPAddress, IPNetwork
 from weave.netlink import constants as nl
-from weave.netlink.codec import KernelReply, read_header
+from weave.netlink.codec import KernelReply, read_fixed_header
 from weave.netlink.messages import ROUTE
 from weave.netlink.replies import Address, KernelRoute
-from weave.nft.hooks import UPLINK_MASK, UPLINKS, is_quotable_ifname, quote_interface
+from weave.nft.hooks import UPLINK_MASK, UPLINKS, is_quotable_ifname, quote_ifname
 from weave.nft.table import IP, NftSet, SetUpdateMethod, Table, address_sets, base_chain
 
 MAX_UPLINKS = 15
@@ -53,7 +53,7 @@ class Uplink:
         return f"routers{self.ip_version}_{self.ifindex}"
 
 
-def find_uplinks(
+def find_secondary_uplinks(
     vips: Collection[IPAddress],
     bgp_peers: Collection[IPAddress],
     devices: Mapping[int, str],
@@ -104,13 +104,13 @@ def _on_link_subnets(
 ) -> Iterator[tuple[int, IPNetwork]]:
     """Yield the ifindex and subnet of each address. With DHCPv6, the address is a /128 in an on-link route."""
     for address in addresses:
-        if address.interface.network.num_addresses > 1:
-            yield address.ifindex, address.interface.network
+        if address.cidr.network.num_addresses > 1:
+            yield address.ifindex, address.cidr.network
             continue
         for route in routes:
             is_on_link = (route.table, route.ifindex, route.gateway) == (main_table, address.ifindex, None)
             is_subnet = 0 < route.destination.prefixlen < route.destination.max_prefixlen
-            if is_on_link and is_subnet and address.interface.ip in route.destination:
+            if is_on_link and is_subnet and address.cidr.ip in route.destination:
                 yield address.ifindex, route.destination
 
 
@@ -120,10 +120,10 @@ def is_routing_change(notification: KernelReply) -> bool:
     Routes and rules that weave adds are ignored. When a NIC goes down, the kernel deletes its IPv4 routes without a
     notification. The resync then happens when the NIC comes up and the kernel reports its subnet route.
     """
-    if notification.kind not in (nl.RTM_NEWROUTE, nl.RTM_DELROUTE):
-        return notification.kind == nl.RTM_DELRULE
-    table, protocol = read_header(ROUTE, notification.body)[4:6]
-    is_deletion = notification.kind == nl.RTM_DELROUTE
+    if notification.message_type not in (nl.RTM_NEWROUTE, nl.RTM_DELROUTE):
+        return notification.message_type == nl.RTM_DELRULE
+    table, protocol = read_fixed_header(ROUTE, notification.body)[4:6]
+    is_deletion = notification.message_type == nl.RTM_DELROUTE
     return protocol in CONFIGURED_PROTOCOLS and (
         table == nl.RT_TABLE_MAIN or (table == nl.RT_TABLE_COMPAT and is_deletion)
     )
@@ -146,7 +146,7 @@ def uplink_fwmark_table(uplinks: Sequence[Uplink], vips: Iterable[IPAddress]) ->
             )
         )
         is_routed = (
-            f"iifname {quote_interface(uplink.device)} ct direction original "
+            f"iifname {quote_ifname(uplink.device)} ct direction original "
             f"ct original {ip} daddr @vips{uplink.ip_version} fib saddr . iif oif missing"
         )
         requests += [

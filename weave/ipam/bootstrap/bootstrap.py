@@ -31,7 +31,7 @@ from weave.ipam.encoding.entries import (
     VoteEntry,
     encode_observer_request,
 )
-from weave.ipam.encoding.rows import RowCodec
+from weave.ipam.encoding.rows import IpamRowCodec
 from weave.ipam.limits import SEED_COPIES
 from weave.ipam.outbox import PendingEffects
 from weave.names import PeerName
@@ -58,18 +58,18 @@ class RingBootstrap:
         self.free_space_hints: dict[PeerName, FreeSpaceEntry] = {}
         self.configured_peers: frozenset[PeerName] = frozenset()
         """The peers that the operator configured this peer to connect to."""
-        self._yielding_peers: set[PeerName] = set()
+        self._peers_yielding_tiebreak: set[PeerName] = set()
         """The remote peers that yield to another ring."""
         self._local_peer = local_peer
         self._address_range = address_range
         self.mode = mode
         self._outbox = outbox
         self._key_codec = GossipKeyCodec(address_range)
-        self._row_codec = RowCodec(address_range)
-        self._durable_vote = self.paxos.vote
+        self._row_codec = IpamRowCodec(address_range)
+        self._last_stored_vote = self.paxos.vote
         """The last stored vote. A vote without a promise need not be stored."""
         self._initial_allocations_by_peer: dict[PeerName, InitialAllocation] = {}
-        self._waiting_observer_ranges: dict[PeerName, IPNetwork] = {}
+        self._observer_ring_requests: dict[PeerName, IPNetwork] = {}
         self._mismatched_ranges: dict[PeerName, IPNetwork] = {}
         self._reachable_peers: frozenset[PeerName] = frozenset()
 
@@ -83,9 +83,9 @@ class RingBootstrap:
             case FreeSpaceEntry():
                 _set_or_remove(self.free_space_hints, peer, entry if entry.ring_id else None)
             case RingTiebreakEntry(is_yielding):
-                (self._yielding_peers.add if is_yielding else self._yielding_peers.discard)(peer)
+                (self._peers_yielding_tiebreak.add if is_yielding else self._peers_yielding_tiebreak.discard)(peer)
             case ObserverRingRequestEntry(network):
-                _set_or_remove(self._waiting_observer_ranges, peer, network)
+                _set_or_remove(self._observer_ring_requests, peer, network)
                 self._record_range_mismatch(peer, network)
             case VoteEntry(network, vote):
                 self._record_range_mismatch(peer, network)
@@ -107,8 +107,8 @@ class RingBootstrap:
         `is_needed` means that local requests are waiting for a ring. `is_synced` means that the startup sync is over,
         so an existing ring would have been discovered.
         """
-        is_observer_waiting = any(peer in self._reachable_peers for peer in self._waiting_observer_ranges)
-        self.paxos.set_ring_needed(is_needed and self.paxos.is_voter, is_observer_waiting, now)
+        is_observer_waiting = any(peer in self._reachable_peers for peer in self._observer_ring_requests)
+        self.paxos.set_awaiting_ring(is_needed and self.paxos.is_voter, is_observer_waiting, now)
         initial = self._choose_ring(is_synced)
         if initial is None and self._may_vote(is_synced):
             self.paxos.step(now)
@@ -131,10 +131,10 @@ class RingBootstrap:
         if is_over or not self.paxos.is_voter:
             self._outbox.publish(self._key_codec.vote, None)
             return
-        promise = replace(self.paxos.vote, has_waiting_requests=False)
-        if promise != self._durable_vote:
+        promise = replace(self.paxos.vote, is_awaiting_ring=False)
+        if promise != self._last_stored_vote:
             self._outbox.persist([self._row_codec.put_vote(promise)])
-            self._durable_vote = promise
+            self._last_stored_vote = promise
         self._outbox.publish(self._key_codec.vote, encode_vote(self._address_range.network, self.paxos.vote))
 
     def _choose_ring(self, is_synced: bool) -> InitialAllocation | None:
@@ -146,10 +146,10 @@ class RingBootstrap:
             for initial in self._remote_initial_allocations()
             if self._matches_local_range(initial)
         }
-        live = self._live_ring_ids()
+        live = self._reachable_ring_ids()
         if live:
             return max((local[ring] for ring in live if ring in local), key=self.ring_precedence, default=None)
-        decision = self.paxos.chosen_peers()
+        decision = self.paxos.chosen_initial_peers()
         if decision is not None:
             return InitialAllocation.divide_among(self._address_range.network, decision)
         return max(local.values(), key=self.ring_precedence, default=None) if is_synced else None
@@ -162,7 +162,9 @@ class RingBootstrap:
 
     def has_known_ring(self) -> bool:
         """Return whether any peer, reachable or not, is known to have a ring for the configured range."""
-        return bool(self._live_ring_ids()) or any(map(self._matches_local_range, self._remote_initial_allocations()))
+        return bool(self._reachable_ring_ids()) or any(
+            map(self._matches_local_range, self._remote_initial_allocations())
+        )
 
     # --- with a ring ---------------------------------------------------------------------------------------------
 
@@ -193,7 +195,9 @@ class RingBootstrap:
         All connected peers compute the same result.
         """
         members = self.reachable_peers_in_ring(ring.ring_id)
-        is_yielding = not self._yielding_peers.isdisjoint(members) or (is_local and self._yields_to_other_ring(ring))
+        is_yielding = not self._peers_yielding_tiebreak.isdisjoint(members) or (
+            is_local and self._should_yield_tiebreak(ring)
+        )
         return len(members) + is_local, not is_yielding, ring.tie_break_key
 
     def publish_ring_tiebreak(self, local: InitialAllocation) -> None:
@@ -202,25 +206,27 @@ class RingBootstrap:
         A peer yields if the competing ring predates its own. If neither ring predates the other, a peer yields if it is
         configured to connect to a member of the competing ring.
         """
-        self._outbox.publish(self._key_codec.joining, JOINING if self._yields_to_other_ring(local) else None)
+        self._outbox.publish(self._key_codec.joining, JOINING if self._should_yield_tiebreak(local) else None)
 
-    def ring_predates(self, ring: InitialAllocation, other: InitialAllocation, local: InitialAllocation) -> bool:
+    def is_ring_presumed_older(
+        self, ring: InitialAllocation, other: InitialAllocation, local: InitialAllocation
+    ) -> bool:
         """Return whether `ring` has outlived one of its initial peers and `other` has not. `local` is this peer's ring.
 
         That is the case after a first host has lost its state file, and has created `other` under a new peer name.
         """
-        return self._is_missing_initial_peer(ring, local) and not self._is_missing_initial_peer(other, local)
+        return self._has_ring_lost_initial_peer(ring, local) and not self._has_ring_lost_initial_peer(other, local)
 
-    def _is_missing_initial_peer(self, ring: InitialAllocation, local: InitialAllocation) -> bool:
+    def _has_ring_lost_initial_peer(self, ring: InitialAllocation, local: InitialAllocation) -> bool:
         members = {*self.reachable_peers_in_ring(ring.ring_id), *([self._local_peer] if ring == local else [])}
         return not members.issuperset(ring.peers)
 
-    def _yields_to_other_ring(self, local: InitialAllocation) -> bool:
-        others = self._live_ring_ids() - {local.ring_id}
+    def _should_yield_tiebreak(self, local: InitialAllocation) -> bool:
+        others = self._reachable_ring_ids() - {local.ring_id}
         competing = [ring for ring in self._remote_initial_allocations() if ring.ring_id in others]
-        if any(self.ring_predates(ring, local, local) for ring in competing):
+        if any(self.is_ring_presumed_older(ring, local, local) for ring in competing):
             return True
-        if any(self.ring_predates(local, ring, local) for ring in competing):
+        if any(self.is_ring_presumed_older(local, ring, local) for ring in competing):
             return False
         return any(
             self.free_space_hints[peer].ring_id != local.ring_id
@@ -230,7 +236,7 @@ class RingBootstrap:
 
     def competing_ring(self, local: InitialAllocation) -> tuple[PeerName, InitialAllocation] | None:
         """Return a reachable member of the competing ring with the highest precedence, and that ring."""
-        others = self._live_ring_ids() - {local.ring_id}
+        others = self._reachable_ring_ids() - {local.ring_id}
         known = {
             initial.ring_id: initial for initial in self._remote_initial_allocations() if initial.ring_id in others
         }
@@ -257,7 +263,7 @@ class RingBootstrap:
     def _remote_initial_allocations(self) -> Iterable[InitialAllocation]:
         return self._initial_allocations_by_peer.values()
 
-    def _live_ring_ids(self) -> set[bytes]:
+    def _reachable_ring_ids(self) -> set[bytes]:
         return {hint.ring_id for peer, hint in self.free_space_hints.items() if peer in self._reachable_peers}
 
     def _matches_local_range(self, initial: InitialAllocation) -> bool:

@@ -47,14 +47,16 @@ class InitialAllocation:
         the last peers get no block and must request space later.
         """
         whole = AddressBlock(int(self.network.network_address), self.network.num_addresses)
-        return list(_divide(whole, self.peers))
+        return list(_divide_block_among_peers(whole, self.peers))
 
 
-def _divide(block: AddressBlock, peers: Sequence[PeerName]) -> Iterator[tuple[AddressBlock, PeerName]]:
+def _divide_block_among_peers(
+    block: AddressBlock, peers: Sequence[PeerName]
+) -> Iterator[tuple[AddressBlock, PeerName]]:
     if len(peers) == 1 or block.size == 1:
         yield block, peers[0]
         return
     middle = (len(peers) + 1) // 2
     low, high = block.halves()
-    yield from _divide(low, peers[:middle])
-    yield from _divide(high, peers[middle:])
+    yield from _divide_block_among_peers(low, peers[:middle])
+    yield from _divide_block_among_peers(high, peers[middle:])

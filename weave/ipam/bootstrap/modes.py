@@ -29,7 +29,7 @@ class ObserverMode:
 class RejoinMode(ObserverMode):
     """The mode of a first host that has lost its state file: it waits for the ring of its earlier network."""
 
-    previous_router_evidence: str
+    leftover_state_description: str
     """What the earlier router left on this host."""
 
 

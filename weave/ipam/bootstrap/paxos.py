@@ -43,9 +43,9 @@ NO_BALLOT = Ballot(0, PeerName(""))
 class Vote:
     """The Paxos state of one voting peer: its promised ballot, and its accepted ballot and value."""
 
-    expected_voters: int
+    expected_voter_count: int
     """The number of electors that this elector is configured to expect."""
-    has_waiting_requests: bool = False
+    is_awaiting_ring: bool = False
     """Whether requests on the elector's host are waiting for the ring."""
     promised_ballot: Ballot = NO_BALLOT
     accepted_ballot: Ballot = NO_BALLOT
@@ -57,7 +57,7 @@ class Paxos:
     """A Paxos proposer and acceptor. A non-voting peer passes 0 as the `expected` voter count, and only learns."""
 
     def __init__(self, local_peer: PeerName, expected: int, stored: Vote | None, rng: "Random") -> None:
-        self.vote = replace(stored or Vote(expected), expected_voters=expected, has_waiting_requests=False)
+        self.vote = replace(stored or Vote(expected), expected_voter_count=expected, is_awaiting_ring=False)
         """The local state, which must be durable before it is published."""
         self.is_voter = expected > 0
         self._local_peer = local_peer
@@ -67,8 +67,8 @@ class Paxos:
         self._ballot = NO_BALLOT
         self._next_ballot_at = inf
         self._backoff_s = limits.ELECTION_RETRY_S
-        self._ring_needed_at = inf
-        self._is_observer_waiting = False
+        self._awaiting_ring_since = inf
+        self._is_observer_awaiting_ring = False
 
     # --- events --------------------------------------------------------------------------------------------------
 
@@ -96,15 +96,15 @@ class Paxos:
         """Update the set of reachable remote peers."""
         self._reachable_peers = reachable
 
-    def set_ring_needed(self, is_needed: bool, is_observer_waiting: bool, now: float) -> None:
+    def set_awaiting_ring(self, is_needed: bool, is_observer_waiting: bool, now: float) -> None:
         """Set whether any request is waiting for the IPAM ring. Paxos ballots start only while a request waits."""
-        self._is_observer_waiting = is_observer_waiting
-        if self.vote.has_waiting_requests != is_needed:
-            self.vote = replace(self.vote, has_waiting_requests=is_needed)
-        if not self._is_ring_needed():
-            self._ring_needed_at = self._next_ballot_at = inf
-        elif self._ring_needed_at == inf:
-            self._ring_needed_at = self._next_ballot_at = now
+        self._is_observer_awaiting_ring = is_observer_waiting
+        if self.vote.is_awaiting_ring != is_needed:
+            self.vote = replace(self.vote, is_awaiting_ring=is_needed)
+        if not self._is_any_peer_awaiting_ring():
+            self._awaiting_ring_since = self._next_ballot_at = inf
+        elif self._awaiting_ring_since == inf:
+            self._awaiting_ring_since = self._next_ballot_at = now
 
     def step(self, now: float) -> None:
         """Run the acceptor and proposer steps that are possible; `vote` then contains the new local state."""
@@ -127,17 +127,17 @@ class Paxos:
 
         Counting the reachable voters prevents two separate rings if the configured peer count is too low.
         """
-        return self.expected_voters // 2 + 1
+        return self.expected_voter_count // 2 + 1
 
     @property
-    def expected_voters(self) -> int:
+    def expected_voter_count(self) -> int:
         """Return the expected number of Paxos voters.
 
         This is the highest count that any voter has configured, or the number of reachable voters if that is higher.
         """
         return max(
-            self.vote.expected_voters,
-            *(vote.expected_voters for vote in self._remote_votes.values()),
+            self.vote.expected_voter_count,
+            *(vote.expected_voter_count for vote in self._remote_votes.values()),
             len(self.voters()),
         )
 
@@ -146,7 +146,7 @@ class Paxos:
         reachable = [peer for peer in self._remote_votes if peer in self._reachable_peers]
         return sorted([*reachable, *([self._local_peer] if self.is_voter else [])])
 
-    def chosen_peers(self) -> tuple[PeerName, ...] | None:
+    def chosen_initial_peers(self) -> tuple[PeerName, ...] | None:
         """Return the peers that Paxos chose to share the IPAM range initially; None if there is no decision yet."""
         counts: dict[Ballot, int] = {}
         values: dict[Ballot, tuple[PeerName, ...]] = {}
@@ -175,11 +175,11 @@ class Paxos:
 
     # --- proposer ------------------------------------------------------------------------------------------------
 
-    def _is_ring_needed(self) -> bool:
+    def _is_any_peer_awaiting_ring(self) -> bool:
         return (
-            self.vote.has_waiting_requests
-            or self._is_observer_waiting
-            or any(vote.has_waiting_requests for vote in self._remote_votes.values())
+            self.vote.is_awaiting_ring
+            or self._is_observer_awaiting_ring
+            or any(vote.is_awaiting_ring for vote in self._remote_votes.values())
         )
 
     def _start_ballot(self, now: float) -> None:
@@ -200,8 +200,8 @@ class Paxos:
         electors = self.voters()
         if len(electors) < self.quorum:
             return limits.ELECTION_RETRY_S  # `reschedule_ballot` is called when further electors appear
-        wait_until = self._ring_needed_at
-        if len(electors) < self.vote.expected_voters:
+        wait_until = self._awaiting_ring_since
+        if len(electors) < self.vote.expected_voter_count:
             wait_until += limits.ELECTION_GRACE_S
         if electors[0] != self._local_peer:
             wait_until += limits.PROPOSAL_DELAY_S * (1 + self._rng.random())
@@ -209,7 +209,7 @@ class Paxos:
 
     def reschedule_ballot(self, now: float) -> None:
         """Re-evaluate when to start the first ballot, after the set of reachable voters has changed."""
-        if self._ring_needed_at < inf and self._ballot == NO_BALLOT:
+        if self._awaiting_ring_since < inf and self._ballot == NO_BALLOT:
             self._next_ballot_at = min(self._next_ballot_at, now)
 
     def _propose_value(self) -> None:

@@ -27,7 +27,7 @@ class RingAdvertiser:
         outbox: PendingEffects,
     ) -> None:
         self._initial_allocation = initial
-        self._encoded_allocation = encode_initial_allocation(initial)
+        self._encoded_initial_allocation = encode_initial_allocation(initial)
         self._key_codec = keys
         self._bootstrap = bootstrap
         self._address_pool = space
@@ -58,7 +58,7 @@ class RingAdvertiser:
         if self._bootstrap.should_publish_initial_allocation(
             self._initial_allocation, is_published=is_published, in_holdoff=self._is_in_publish_holdoff
         ):
-            self._outbox.publish(self._key_codec.initial, self._encoded_allocation)
+            self._outbox.publish(self._key_codec.initial, self._encoded_initial_allocation)
         elif is_published:
             self._outbox.publish(self._key_codec.initial, None)
 

@@ -30,7 +30,7 @@ class StartupRingSync:
         self._next_request_at = inf
         self._nonce = -1
         self._min_sync_duration_s = 0.0
-        self._earliest_completion_at = inf
+        self._min_duration_ends_at = inf
         """The time from which a response completes the sync; infinity until the first request is sent."""
 
     def start(self, now: float, timeout_s: float = limits.SYNC_GRACE_S, settle_s: float = 0.0) -> None:
@@ -42,7 +42,7 @@ class StartupRingSync:
         earlier = now if self.is_done or self._timeout_at == inf else self._timeout_at
         self._timeout_at = max(earlier, now + timeout_s)
         self._min_sync_duration_s = settle_s if self.is_done else max(settle_s, self._min_sync_duration_s)
-        self._earliest_completion_at = inf
+        self._min_duration_ends_at = inf
         self._next_request_at = now
         self._nonce = -1  # a response to an earlier request may be stale
         self.is_done = False
@@ -56,7 +56,7 @@ class StartupRingSync:
         if self.is_done or not peers or now < self._next_request_at:
             return None
         self._next_request_at = now + limits.SYNC_INTERVAL_S
-        self._earliest_completion_at = min(self._earliest_completion_at, now + self._min_sync_duration_s)
+        self._min_duration_ends_at = min(self._min_duration_ends_at, now + self._min_sync_duration_s)
         self._nonce = self._rng.randint(1, MAX_NONCE)
         return peers[self._rng.randrange(len(peers))], self._nonce
 
@@ -66,8 +66,8 @@ class StartupRingSync:
 
     def record_ring_sync_reply(self, now: float) -> bool:
         """Record that a peer has answered the ring sync request; return whether the sync is complete."""
-        self.is_done = self.is_done or now >= self._earliest_completion_at
-        self._next_request_at = max(self._next_request_at, self._earliest_completion_at)
+        self.is_done = self.is_done or now >= self._min_duration_ends_at
+        self._next_request_at = max(self._next_request_at, self._min_duration_ends_at)
         return self.is_done
 
     def deadline(self, *, may_request: bool) -> float:

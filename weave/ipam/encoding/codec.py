@@ -121,8 +121,8 @@ def encode_vote(network: IPNetwork, vote: Vote) -> bytes:
     return wire.pack(
         [
             str(network),
-            vote.expected_voters,
-            vote.has_waiting_requests,
+            vote.expected_voter_count,
+            vote.is_awaiting_ring,
             _ballot_fields(vote.promised_ballot),
             _ballot_fields(vote.accepted_ballot),
             encode_peer_names(vote.accepted_value),

@@ -73,7 +73,7 @@ class FreeSpaceEntry:
 class RingTiebreakEntry:
     """A gossip entry that says whether a peer yields to a competing IPAM ring in a tie."""
 
-    is_yielding: bool
+    yields_to_competing_ring: bool
 
 
 BootstrapEntry: TypeAlias = (

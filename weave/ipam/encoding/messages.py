@@ -32,12 +32,12 @@ class SpaceDenialReason(IntEnum):
 
 @dataclass(frozen=True, slots=True)
 class SpaceRequest:
-    """A request for free address space in the interval from `low` to `high`."""
+    """A request for free address space in the interval from `start_address` to `end_address`."""
 
     nonce: int
-    low: int
-    high: int
-    is_reclaim: bool = False
+    start_address: int
+    end_address: int
+    is_used_by_sender: bool = False
     """Whether the sender's containers already use all these addresses; older versions ignore this field."""
 
 
@@ -61,7 +61,7 @@ class SpaceDenial:
 
 
 @dataclass(frozen=True, slots=True)
-class RingViewRequest:
+class PeerRangesRequest:
     """A request for the receiver's view of the IPAM ranges that `range_owner` owns.
 
     It is used for takeover, handover and sync.
@@ -72,8 +72,8 @@ class RingViewRequest:
 
 
 @dataclass(frozen=True, slots=True)
-class RingViewResponse:
-    """The response to a `RingViewRequest`: the IPAM ring records that the responding peer knows."""
+class PeerRangesResponse:
+    """The response to a `PeerRangesRequest`: the IPAM ring records that the responding peer knows."""
 
     nonce: int
     ranges: tuple[OwnedRange, ...]
@@ -84,18 +84,20 @@ class RingViewResponse:
 
 
 @dataclass(frozen=True, slots=True)
-class HandoverMessage:
+class RangeHandoverMessage:
     """A message that hands a leaving peer's address ranges to the receiver, which confirms by gossiping the ranges."""
 
     nonce: int
     ranges: tuple[OwnedRange, ...]
 
 
-Message: TypeAlias = SpaceRequest | SpaceGrant | SpaceDenial | RingViewRequest | RingViewResponse | HandoverMessage
+Message: TypeAlias = (
+    SpaceRequest | SpaceGrant | SpaceDenial | PeerRangesRequest | PeerRangesResponse | RangeHandoverMessage
+)
 _REQUEST, _GRANT, _DENY, _VIEW_REQUEST, _VIEW, _HANDOVER = range(1, 7)
 _CARRIERS: tuple[tuple[int, Callable[[int, tuple[OwnedRange, ...]], Message]], ...] = (
     (_GRANT, SpaceGrant),
-    (_HANDOVER, HandoverMessage),
+    (_HANDOVER, RangeHandoverMessage),
 )
 
 
@@ -117,8 +119,8 @@ def decode(address_range: AllocationRange, ring_id: bytes, payload: bytes) -> Me
 def _encode_body(address_range: AllocationRange, message: Message) -> tuple[int, list[wire.Plain]]:
     match message:
         case SpaceRequest():
-            bounds = _encode_interval(address_range, message.low, message.high)
-            return _REQUEST, [*bounds, True] if message.is_reclaim else bounds
+            bounds = _encode_interval(address_range, message.start_address, message.end_address)
+            return _REQUEST, [*bounds, True] if message.is_used_by_sender else bounds
         case SpaceGrant():
             return _GRANT, [_encode_ranges(address_range, message.ranges)]
         case SpaceDenial():
@@ -127,12 +129,12 @@ def _encode_body(address_range: AllocationRange, message: Message) -> tuple[int,
                 message.allocation_owner_id,
                 _encode_ranges(address_range, message.ranges),
             ]
-        case RingViewRequest():
+        case PeerRangesRequest():
             return _VIEW_REQUEST, [peer_name_to_bytes(message.range_owner)]
-        case RingViewResponse():
+        case PeerRangesResponse():
             intervals = [_encode_interval(address_range, *interval) for interval in message.in_use_intervals]
             return _VIEW, [_encode_ranges(address_range, message.ranges), *([intervals] if intervals else [])]
-        case HandoverMessage():
+        case RangeHandoverMessage():
             return _HANDOVER, [_encode_ranges(address_range, message.ranges)]
 
 
@@ -144,7 +146,7 @@ def _decode_body(address_range: AllocationRange, kind: object, nonce: int, rest:
     if kind == _VIEW:
         (ranges,) = codec.expect_fields(rest, "ranges", 1)
         in_use = wire.expect_list(rest[1], "addresses in use", max_len=MAX_INTERVALS) if len(rest) > 1 else []
-        return RingViewResponse(
+        return PeerRangesResponse(
             nonce,
             _decode_ranges(address_range, ranges),
             tuple(
@@ -165,7 +167,7 @@ def _decode_body(address_range: AllocationRange, kind: object, nonce: int, rest:
         )
     if kind == _VIEW_REQUEST:
         (peer,) = codec.expect_fields(rest, "request for a view", 1)
-        return RingViewRequest(nonce, codec.decode_peer_name(peer))
+        return PeerRangesRequest(nonce, codec.decode_peer_name(peer))
     return None
 
 

@@ -50,7 +50,7 @@ def table_names(family: int) -> tuple[str, str, str, str]:
     return f"{prefix}.ring", f"{prefix}.used", f"{prefix}.seed", f"{prefix}.paxos"
 
 
-class RowCodec:
+class IpamRowCodec:
     """Encodes IPAM state changes as database rows, and loads the stored state."""
 
     def __init__(self, address_range: AllocationRange) -> None:

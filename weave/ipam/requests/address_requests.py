@@ -11,7 +11,7 @@ from weave.addresses import IPAddress, IPInterface, IPNetwork
 from weave.errors import LocalError
 from weave.ipam.blocks import AllocationRange
 from weave.ipam.effects import Outcome
-from weave.ipam.encoding.rows import RowCodec
+from weave.ipam.encoding.rows import IpamRowCodec
 from weave.ipam.errors import AddressNotHeld, AddressTaken, Released
 from weave.ipam.limits import FREED_HOLD_S, MAX_IDENT_CHARS, MAX_PENDING, MIN_SUBNET_ADDRESSES
 from weave.ipam.outbox import PendingEffects
@@ -54,7 +54,7 @@ class AddressRequestQueue:
         self._address_range = address_range
         self._address_pool = space
         self._outbox = outbox
-        self._row_codec = RowCodec(address_range)
+        self._row_codec = IpamRowCodec(address_range)
         self._isolated_subnets: tuple[IPNetwork, ...] = ()
         self._static_ips: frozenset[int] = frozenset()
 
@@ -98,7 +98,7 @@ class AddressRequestQueue:
         interfaces = [self._address_range.to_interface(address, allocated[address]) for address in sorted(allocated)]
         return [interface for interface in interfaces if subnet is None or interface.network == subnet]
 
-    def pending_intervals(self) -> Iterator[tuple[int, int]]:
+    def requested_address_intervals(self) -> Iterator[tuple[int, int]]:
         """Yield each distinct interval `(low, high)` from which a pending request needs an address."""
         return iter(dict.fromkeys(spec.bounds for spec in self.pending_by_id.values()))
 
@@ -172,21 +172,21 @@ class AddressRequestQueue:
             raise LocalError(f"{len(self.pending_by_id)} address requests are already pending; try again later")
         self.pending_by_id[request] = address_request
 
-    def serve_pending(self) -> None:
+    def serve_pending_requests(self) -> None:
         """Answer all waiting requests that can be served now."""
         for request, spec in list(self.pending_by_id.items()):
             outcome = self.existing_allocation(spec) or self.try_allocate(spec)
             if outcome is not None:
                 self.complete(request, outcome)
 
-    def serve_from_last_resort_ips(self, bounds: tuple[int, int]) -> None:
-        """Serve pending requests with fallback addresses (`last_resort_ip`), because no peer has free addresses.
+    def allocate_fallback_addresses(self, bounds: tuple[int, int]) -> None:
+        """Serve pending requests with fallback addresses (`next_fallback_address`), because no peer has free addresses.
 
         Only requests for the interval `bounds` are served, and only if they do not claim a specific IP.
         """
         for request, spec in list(self.pending_by_id.items()):
             if spec.bounds == bounds and spec.claimed_address is None:
-                address = self._address_pool.last_resort_ip(
+                address = self._address_pool.next_fallback_address(
                     *bounds, self._exclusion_filter(spec), from_top=self._is_for_isolated_network(spec)
                 )
                 if address is None:
@@ -215,18 +215,18 @@ class AddressRequestQueue:
                 raise AddressNotHeld(f"{address} is not allocated to {owner_id}")
             allocated = [spec]
         else:
-            self._fail_pending_of(owner_id)
+            self._fail_requests_of_owner(owner_id)
         for allocated_address in allocated:
             self._address_pool.release(allocated_address, now + FREED_HOLD_S)
         self._outbox.persist([self._row_codec.delete_address(allocated_address) for allocated_address in allocated])
         self._outbox.queue_request_result(request, None)
 
-    def fail_pending(self, reason: str) -> None:
+    def fail_pending_requests(self, reason: str) -> None:
         """Fail all pending requests with this reason."""
         for request in list(self.pending_by_id):
             self.complete(request, LocalError(reason))
 
-    def _fail_pending_of(self, owner_id: str) -> None:
+    def _fail_requests_of_owner(self, owner_id: str) -> None:
         for request, spec in list(self.pending_by_id.items()):
             if spec.owner_id == owner_id:
                 self.complete(request, Released(f"{owner_id} was released before it got an address"))

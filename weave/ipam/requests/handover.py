@@ -1,6 +1,6 @@
 """Hands this peer's address ranges over to a successor when this peer leaves the network permanently.
 
-Several peers may leave at once, unaware of each other. So this peer first sends a `RingViewRequest` to the peers that
+Several peers may leave at once, unaware of each other. So this peer first sends a `PeerRangesRequest` to the peers that
 own the fewest addresses. A peer that is also leaving denies the request, and the successor is chosen among the other
 peers that answer. This peer retransmits the handover until the successor gossips the ranges, because no other peer
 could retransmit it.
@@ -12,7 +12,7 @@ from math import inf
 from typing import TYPE_CHECKING
 
 from weave.ipam import limits
-from weave.ipam.encoding.messages import MAX_NONCE, HandoverMessage, RingViewRequest
+from weave.ipam.encoding.messages import MAX_NONCE, PeerRangesRequest, RangeHandoverMessage
 from weave.ipam.ownership import RingOwnership
 from weave.ipam.requests.takeovers import End, Send
 from weave.ipam.ring import OwnedRange
@@ -30,16 +30,16 @@ class _HandoverState:
     nonce: int
     deadline: float
     """The deadline of the current phase: first for the candidates' responses, then for the successor's confirmation."""
-    pending_candidates: set[PeerName]
+    candidates_yet_to_reply: set[PeerName]
     """Candidates that have not answered yet."""
     resend_at: float = -inf
-    staying_candidates: set[PeerName] = field(default_factory=set)
+    candidates_staying_in_mesh: set[PeerName] = field(default_factory=set)
     """Candidates that stay in the network."""
-    leaving_candidates: set[PeerName] = field(default_factory=set)
+    candidates_leaving_mesh: set[PeerName] = field(default_factory=set)
     """Candidates that are leaving too."""
     successor: PeerName | None = None
     transferred_ranges: tuple[OwnedRange, ...] = ()
-    address_count: int = 0
+    transferred_address_count: int = 0
 
 
 class RangeHandover:
@@ -69,29 +69,31 @@ class RangeHandover:
         )
 
     def record_successor_reply(self, peer: PeerName, nonce: int, *, stays: bool) -> bool:
-        """Record a candidate successor's reply to the `RingViewRequest`; return False if no reply was expected.
+        """Record a candidate successor's reply to the `PeerRangesRequest`; return False if no reply was expected.
 
         `stays` is False if the candidate is also leaving the network.
         """
         handover = self._handover
-        if handover is None or handover.nonce != nonce or peer not in handover.pending_candidates:
+        if handover is None or handover.nonce != nonce or peer not in handover.candidates_yet_to_reply:
             return False
-        handover.pending_candidates.discard(peer)
-        (handover.staying_candidates if stays else handover.leaving_candidates).add(peer)
+        handover.candidates_yet_to_reply.discard(peer)
+        (handover.candidates_staying_in_mesh if stays else handover.candidates_leaving_mesh).add(peer)
         return True
 
-    def step(self, reachable: frozenset[PeerName], ring_peers: Iterable[PeerName], now: float) -> None:
+    def advance_handover(self, reachable: frozenset[PeerName], ring_peers: Iterable[PeerName], now: float) -> None:
         """Advance the handover: query the candidates, choose a successor, send the ranges, or finish."""
         handover = self._handover
         if handover is None:
             return
         if handover.successor is None:
-            handover.pending_candidates &= reachable
-            if handover.pending_candidates and now < handover.deadline:
-                self._query_candidates(handover, now)
+            handover.candidates_yet_to_reply &= reachable
+            if handover.candidates_yet_to_reply and now < handover.deadline:
+                self._probe_successor_candidates(handover, now)
                 return
             # if no candidate responded, fall back to any reachable peer that is not known to be leaving
-            staying = handover.staying_candidates & reachable or set(ring_peers) - handover.leaving_candidates
+            staying = (
+                handover.candidates_staying_in_mesh & reachable or set(ring_peers) - handover.candidates_leaving_mesh
+            )
             if not staying:
                 self._finish(handover)
                 return
@@ -103,7 +105,7 @@ class RangeHandover:
             self._send_ranges(handover)
 
     def deadline(self) -> float:
-        """Return the time at which `step` must next be called."""
+        """Return the time at which `advance_handover` must next be called."""
         return inf if self._handover is None else min(self._handover.deadline, self._handover.resend_at)
 
     def cancel(self, request: int) -> None:
@@ -116,21 +118,21 @@ class RangeHandover:
     def _successor_sort_key(self, peer: PeerName) -> tuple[int, PeerName]:
         return self._ownership.address_count_of(peer), peer
 
-    def _query_candidates(self, handover: _HandoverState, now: float) -> None:
-        """Send a `RingViewRequest` to each candidate successor that has not answered yet, to check that it is alive.
+    def _probe_successor_candidates(self, handover: _HandoverState, now: float) -> None:
+        """Send a `PeerRangesRequest` to each candidate successor that has not answered yet, to check that it is alive.
 
-        `RingViewRequest` serves as the probe because routers of older weave versions also answer it.
+        `PeerRangesRequest` serves as the probe because routers of older weave versions also answer it.
         """
         if now >= handover.resend_at:
             handover.resend_at = now + limits.VIEW_RESEND_S
-            for peer in sorted(handover.pending_candidates):
-                self._send(peer, RingViewRequest(handover.nonce, peer))
+            for peer in sorted(handover.candidates_yet_to_reply):
+                self._send(peer, PeerRangesRequest(handover.nonce, peer))
 
     def _transfer(self, handover: _HandoverState, successor: PeerName, now: float) -> None:
         """Record in the IPAM ring that the successor now owns all of this peer's address ranges."""
         segments = list(self._ownership.owned_segments)
         handover.successor = successor
-        handover.address_count = sum(segment.size for segment in segments)
+        handover.transferred_address_count = sum(segment.size for segment in segments)
         handover.transferred_ranges = tuple(self._ownership.ring.transfer_all(segments, successor, self._local_peer))
         handover.resend_at = now
         handover.deadline = now + limits.HANDOVER_TIMEOUT_S
@@ -141,8 +143,8 @@ class RangeHandover:
         rest = [range_ for range_ in handover.transferred_ranges if not self._ownership.is_published_by_owner(range_)]
         for at in range(0, len(rest), limits.MAX_ENTRIES_PER_MESSAGE):
             part = tuple(rest[at : at + limits.MAX_ENTRIES_PER_MESSAGE])
-            self._send(handover.successor, HandoverMessage(handover.nonce, part))
+            self._send(handover.successor, RangeHandoverMessage(handover.nonce, part))
 
     def _finish(self, handover: _HandoverState) -> None:
         self._handover = None
-        self._on_done(handover.request_id, handover.address_count)
+        self._on_done(handover.request_id, handover.transferred_address_count)

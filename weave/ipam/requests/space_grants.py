@@ -27,7 +27,7 @@ class SpaceGranter:
     ) -> None:
         self._local_peer = local_peer
         self._ownership = ownership
-        self._reachable_peers = reachable
+        self._get_reachable_peers = reachable
         self._grant_cache: OrderedDict[tuple[PeerName, int], SpaceGrant] = OrderedDict()
 
     def grant_or_deny(self, peer: PeerName, request: SpaceRequest) -> SpaceGrant | SpaceDenial:
@@ -39,7 +39,9 @@ class SpaceGranter:
         if known is not None:
             return known
         given = (
-            self._grant_reclaimed_ranges(peer, request) if request.is_reclaim else self._transfer_block(peer, request)
+            self._grant_reclaimed_ranges(peer, request)
+            if request.is_used_by_sender
+            else self._transfer_block(peer, request)
         )
         if not given:
             return self._deny(request)
@@ -52,16 +54,18 @@ class SpaceGranter:
     def _transfer_block(self, peer: PeerName, request: SpaceRequest) -> list[OwnedRange]:
         """Return a list with the ownership transfer of one address block to `peer`; empty if the request is denied."""
         ownership = self._ownership
-        if request.high - request.low == 1:  # a claim of one address ignores the reuse delay
-            grant = next(self._transferable_blocks(request.low, request.high, peer), None)
-            if ownership.address_pool.is_quarantined(request.low):
+        if request.end_address - request.start_address == 1:  # a claim of one address ignores the reuse delay
+            grant = next(self._transferable_blocks(request.start_address, request.end_address, peer), None)
+            if ownership.address_pool.is_quarantined(request.start_address):
                 return []
         else:
-            grant = ownership.address_pool.largest_grantable_block(ownership.owned_segments, request.low, request.high)
+            grant = ownership.address_pool.largest_grantable_block(
+                ownership.owned_segments, request.start_address, request.end_address
+            )
         if grant is None:
             return []
         segment, block = grant
-        if ownership.ring.changed_block_count >= MAX_WRITTEN and block != segment.range.block:
+        if ownership.ring.reassigned_block_count >= MAX_WRITTEN and block != segment.range.block:
             return []
         return [ownership.ring.transfer(segment, block, peer, self._local_peer)]
 
@@ -71,9 +75,14 @@ class SpaceGranter:
         `peer` lost these IPs when its ranges were taken over. IPs that are now in use on another host are not
         transferred.
         """
-        if self._ownership.ring.changed_block_count >= MAX_WRITTEN or request.high - request.low > MAX_RECLAIM:
+        if (
+            self._ownership.ring.reassigned_block_count >= MAX_WRITTEN
+            or request.end_address - request.start_address > MAX_RECLAIM
+        ):
             return []
-        blocks = islice(self._transferable_blocks(request.low, request.high, peer), MAX_ENTRIES_PER_MESSAGE)
+        blocks = islice(
+            self._transferable_blocks(request.start_address, request.end_address, peer), MAX_ENTRIES_PER_MESSAGE
+        )
         return [self._ownership.ring.transfer(segment, block, peer, self._local_peer) for segment, block in blocks]
 
     def _transferable_blocks(self, low: int, high: int, peer: PeerName) -> Iterator[tuple[RingSegment, AddressBlock]]:
@@ -83,7 +92,7 @@ class SpaceGranter:
         paired with the segment of the IPAM ring that contains the block.
         """
         space = self._ownership.address_pool
-        others = self._reachable_peers() - {peer}
+        others = self._get_reachable_peers() - {peer}
         for segment in self._ownership.owned_segments:
             start = max(low, segment.start)
             end = min(high, segment.end)
@@ -100,10 +109,12 @@ class SpaceGranter:
     def _deny(self, request: SpaceRequest) -> SpaceDenial:
         space = self._ownership.address_pool
         ring = self._ownership.ring
-        if not space.owned_space.count_between(request.low, request.high):
-            owners = tuple(ring.overlapping_ranges(request.low, request.high, SHOWN_RANGES))
+        if not space.owned_space.count_between(request.start_address, request.end_address):
+            owners = tuple(ring.overlapping_ranges(request.start_address, request.end_address, SHOWN_RANGES))
             return SpaceDenial(request.nonce, SpaceDenialReason.NOT_OWNER, ranges=owners)
-        allocation = space.allocation(request.low) if request.high - request.low == 1 else None
+        allocation = (
+            space.allocation(request.start_address) if request.end_address - request.start_address == 1 else None
+        )
         if allocation is not None:
             return SpaceDenial(request.nonce, SpaceDenialReason.IN_USE, allocation.owner_id)
         return SpaceDenial(request.nonce, SpaceDenialReason.NONE_FREE)

@@ -74,7 +74,7 @@ class SpaceRequester:
         self._intervals_to_reclaim: frozenset[Bounds] = frozenset()
         self._sent_requests: OrderedDict[tuple[PeerName, int], Bounds] = OrderedDict()
 
-    def set_needed_intervals(self, needed: Iterable[Bounds], in_use: Iterable[Bounds] = ()) -> None:
+    def set_intervals_to_request(self, needed: Iterable[Bounds], in_use: Iterable[Bounds] = ()) -> None:
         """Set the address intervals to request from other peers. Requests that are already in progress continue.
 
         `needed` lists the intervals in which free addresses are needed. `in_use` lists the intervals to reclaim because
@@ -125,7 +125,7 @@ class SpaceRequester:
             search.denied_by.add(peer)
         return bounds
 
-    def awaited_peers(self) -> set[PeerName]:
+    def peers_yet_to_reply(self) -> set[PeerName]:
         """Return the peers that have not answered a space request."""
         return {
             peer

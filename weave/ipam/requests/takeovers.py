@@ -1,10 +1,10 @@
 """Takes over all space of a dead peer.
 
 The addresses of the dead peer's containers stay reserved, because the peer may return with those containers. A takeover
-first waits until the local view of the ring is up to date (`startup_sync`). Then it sends a `RingViewRequest` to all
+first waits until the local view of the ring is up to date (`startup_sync`). Then it sends a `PeerRangesRequest` to all
 reachable peers, because the dead peer may have granted ranges shortly before it died. If two peers take over the same
-ranges, the `RingViewRequest` reveals the conflict, and one peer aborts. In case that message is lost, taken-over space
-is quarantined, so that gossip settles the ownership before an address is allocated twice.
+ranges, the `PeerRangesRequest` reveals the conflict, and one peer aborts. In case that message is lost, taken-over
+space is quarantined, so that gossip settles the ownership before an address is allocated twice.
 """
 
 from collections.abc import Callable, Iterable
@@ -18,8 +18,8 @@ from weave.ipam.effects import Outcome
 from weave.ipam.encoding.messages import (
     MAX_NONCE,
     Message,
-    RingViewRequest,
-    RingViewResponse,
+    PeerRangesRequest,
+    PeerRangesResponse,
     SpaceDenial,
     SpaceDenialReason,
 )
@@ -40,7 +40,7 @@ class Takeover:
 
     dead_peer: PeerName
     nonce: int
-    awaited_peers: set[PeerName] = field(default_factory=set)
+    peers_yet_to_reply: set[PeerName] = field(default_factory=set)
     """The peers that have not answered yet."""
     resend_at: float = inf
     deadline: float = inf
@@ -62,7 +62,7 @@ class RangeTakeoverManager:
         """Start taking over the ranges of another peer, which must be unreachable."""
         self._takeovers[request] = Takeover(peer, self._rng.randint(1, MAX_NONCE))
 
-    def answer_ring_view_request(self, source: PeerName, query: RingViewRequest) -> RingViewResponse | SpaceDenial:
+    def answer_ring_view_request(self, source: PeerName, query: PeerRangesRequest) -> PeerRangesResponse | SpaceDenial:
         """Return the known ring records; those that `query.range_owner` owns or wrote come first.
 
         The sender is either taking over the ranges of `query.range_owner` or syncing its own ranges. If the sender and
@@ -76,10 +76,10 @@ class RangeTakeoverManager:
         ranges = sorted(
             self._ownership.ring.ranges(), key=lambda range_: query.range_owner not in (range_.owner, range_.written_by)
         )
-        in_use = self._used_intervals_of(query.range_owner) if query.range_owner == source else ()
-        return RingViewResponse(query.nonce, tuple(ranges[: limits.MAX_ENTRIES_PER_MESSAGE]), in_use)
+        in_use = self._in_use_ip_intervals_of(query.range_owner) if query.range_owner == source else ()
+        return PeerRangesResponse(query.nonce, tuple(ranges[: limits.MAX_ENTRIES_PER_MESSAGE]), in_use)
 
-    def _used_intervals_of(self, peer: PeerName) -> tuple[tuple[int, int], ...]:
+    def _in_use_ip_intervals_of(self, peer: PeerName) -> tuple[tuple[int, int], ...]:
         """Return the intervals of a dead peer's ranges that contain IPs still in use on some host."""
         ring = self._ownership.ring
         space = self._ownership.address_pool
@@ -91,23 +91,23 @@ class RangeTakeoverManager:
         for address in ring.address_range.addresses_in_range(space.allocated_outside_owned_space):
             if ring.range_at(address).owner == peer:
                 in_use.add(address, address + 1)
-        return in_use.coalesce(limits.MAX_INTERVALS)
+        return in_use.covering_intervals(limits.MAX_INTERVALS)
 
-    def on_ring_view_response(self, peer: PeerName, view: RingViewResponse) -> bool:
-        """Record a peer's response to a `RingViewRequest`; return whether the response was expected."""
+    def on_ring_view_response(self, peer: PeerName, view: PeerRangesResponse) -> bool:
+        """Record a peer's response to a `PeerRangesRequest`; return whether the response was expected."""
         for takeover in self._takeovers.values():
-            if takeover.nonce == view.nonce and peer in takeover.awaited_peers:
-                takeover.awaited_peers.discard(peer)
+            if takeover.nonce == view.nonce and peer in takeover.peers_yet_to_reply:
+                takeover.peers_yet_to_reply.discard(peer)
                 return True
         return False
 
     def on_ring_view_denied(self, peer: PeerName, nonce: int) -> bool:
-        """Abort the takeover whose `RingViewRequest` was denied by `peer`; return whether there was such a takeover.
+        """Abort the takeover whose `PeerRangesRequest` was denied by `peer`; return whether there was such a takeover.
 
         The denial means that `peer` is taking over the same ranges.
         """
         for request, takeover in list(self._takeovers.items()):
-            if takeover.nonce == nonce and peer in takeover.awaited_peers:
+            if takeover.nonce == nonce and peer in takeover.peers_yet_to_reply:
                 self._abort_takeover(request, peer)
                 return True
         return False
@@ -139,7 +139,7 @@ class RangeTakeoverManager:
     ) -> None:
         """Advance each takeover of a dead peer's ranges.
 
-        A takeover asks the other peers for their view of those ranges (`RingViewRequest`). The takeover ends once all
+        A takeover asks the other peers for their view of those ranges (`PeerRangesRequest`). The takeover ends once all
         peers have answered or the wait times out.
 
         `ring_peers` are the reachable members of the ring, or None while the local copy of the ring may be stale. A
@@ -149,12 +149,12 @@ class RangeTakeoverManager:
             if takeover.deadline == inf:
                 if ring_peers is None:
                     continue
-                takeover.awaited_peers = set(ring_peers)
+                takeover.peers_yet_to_reply = set(ring_peers)
                 takeover.resend_at = now
                 takeover.deadline = now + limits.VIEW_TIMEOUT_S
-            takeover.awaited_peers &= reachable
-            if takeover.awaited_peers and now < takeover.deadline:
-                self._request_views(takeover, now)
+            takeover.peers_yet_to_reply &= reachable
+            if takeover.peers_yet_to_reply and now < takeover.deadline:
+                self._request_ring_views(takeover, now)
                 continue
             del self._takeovers[request]
             is_alive = takeover.dead_peer in reachable
@@ -163,11 +163,11 @@ class RangeTakeoverManager:
                 peer_alive_error(takeover.dead_peer) if is_alive else self._take_over_ranges(takeover.dead_peer, now),
             )
 
-    def _request_views(self, takeover: Takeover, now: float) -> None:
+    def _request_ring_views(self, takeover: Takeover, now: float) -> None:
         if now >= takeover.resend_at:
             takeover.resend_at = now + limits.VIEW_RESEND_S
-            for peer in sorted(takeover.awaited_peers):
-                self._send(peer, RingViewRequest(takeover.nonce, takeover.dead_peer))
+            for peer in sorted(takeover.peers_yet_to_reply):
+                self._send(peer, PeerRangesRequest(takeover.nonce, takeover.dead_peer))
 
     def deadline(self) -> float:
         """Return the time at which `advance_takeovers` must next be called."""

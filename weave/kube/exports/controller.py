@@ -17,11 +17,11 @@ from weave.api.exports import ServiceImportReport
 from weave.errors import EnvironmentFailure
 from weave.kube import limits
 from weave.kube.client import KubeClient
-from weave.kube.delta import Document, delta_messages
+from weave.kube.delta import Document, build_router_sync_messages
 from weave.kube.endpoint_slices import watch_slices
 from weave.kube.exports import objects
 from weave.kube.failure import CONFLICT, NOT_FOUND, ApiFailure
-from weave.kube.informer import Informer, ObjectUpdate, keep_unparsed
+from weave.kube.informer import Informer, ObjectUpdate, identity_parser
 from weave.kube.loadbalancers.allocator import standby_delay_s
 from weave.kube.loadbalancers.endpoints import ParsedEndpointSlice, read_slice
 from weave.kube.node.clients import RouterClient
@@ -50,12 +50,12 @@ class KubeServiceExportController:
         self._rng = rng
         self._router = router
         self._nodes = nodes
-        self._exports = Informer(keep_unparsed)
-        self._imports = Informer(keep_unparsed)
+        self._exports = Informer(identity_parser)
+        self._imports = Informer(identity_parser)
         self._services = Informer[Object](lambda service: {"spec": service.get("spec")})
         self._slices = Informer(read_slice, index=lambda endpoint_slice: endpoint_slice.service_key)
         self._namespaces = Informer(lambda value: None if metadata(value).get("deletionTimestamp") else True)
-        self._synced_exports: dict[str, Document] | None = None
+        self._exports_sent_to_router: dict[str, Document] | None = None
         """The documents that the router has; None if it needs a full sync."""
         self._export_refusal_reasons: Mapping[str, str] = {}
         self._router_reconciler = Reconciler(
@@ -92,7 +92,7 @@ class KubeServiceExportController:
 
     def _slices_changed(self, updates: Sequence[ObjectUpdate[ParsedEndpointSlice]]) -> None:
         exports = self._exports.snapshot()
-        if self._synced_exports is None or any(
+        if self._exports_sent_to_router is None or any(
             endpoint_slice.service_key in exports for update in updates for endpoint_slice in update.old_and_new_values
         ):
             self._router_reconciler.trigger()
@@ -103,19 +103,19 @@ class KubeServiceExportController:
         if not await self._router.is_ready():
             self._router_reconciler.trigger_at(trio.current_time() + limits.POLL_ROUTER_S)
             return
-        desired = dict(self._export_documents())
-        sent, self._synced_exports = (
-            self._synced_exports,
+        desired = dict(self._build_exports_json())
+        sent, self._exports_sent_to_router = (
+            self._exports_sent_to_router,
             None,
         )  # if this pass fails halfway, the next pass does a full sync
-        for message in list(delta_messages(desired, sent)) or [{}]:
+        for message in list(build_router_sync_messages(desired, sent)) or [{}]:
             is_complete, self._export_refusal_reasons = await self._router.send_exports(message)
         if is_complete:
-            self._synced_exports = desired
+            self._exports_sent_to_router = desired
         else:  # the router has restarted
             self._router_reconciler.trigger()
 
-    def _export_documents(self) -> Iterator[tuple[str, Document]]:
+    def _build_exports_json(self) -> Iterator[tuple[str, Document]]:
         services = self._services.snapshot()
         is_leader = standby_delay_s(self._node, self._nodes.snapshot()) is not None
         for key, export in sorted(self._exports.snapshot().items()):
@@ -132,7 +132,7 @@ class KubeServiceExportController:
         delay = standby_delay_s(self._node, self._nodes.snapshot())
         if (
             delay is None
-            or self._synced_exports is None
+            or self._exports_sent_to_router is None
             or not (self._imports.is_synced and self._namespaces.is_synced)
         ):
             return
@@ -141,7 +141,7 @@ class KubeServiceExportController:
             return
         errors = []
         for write in list(
-            self._api_server_writes({row["Name"]: row for row in report["Services"] if "/" in row["Name"]})
+            self._export_and_import_writers({row["Name"]: row for row in report["Services"] if "/" in row["Name"]})
         ):
             try:
                 with trio.fail_after(limits.REQUEST_DEADLINE_S):
@@ -156,7 +156,7 @@ class KubeServiceExportController:
         if errors:
             raise EnvironmentFailure(errors[0])
 
-    def _api_server_writes(
+    def _export_and_import_writers(
         self, imported: Mapping[str, ServiceImportReport]
     ) -> Iterator[Callable[[], Awaitable[None]]]:
         """Yield one function for each ServiceExport and ServiceImport, which syncs that object to the API server.

@@ -64,12 +64,12 @@ def build_export_json(
         "created": _parse_timestamp(as_text(metadata(export).get("creationTimestamp"))),
         "headless": spec.get("clusterIP") == "None",
         "families": sorted({6 if name == "IPv6" else 4 for name in as_list(spec.get("ipFamilies"))})
-        or _legacy_ip_families(spec),
+        or _families_from_cluster_ip(spec),
         "ports": [
             [name, protocol.lower(), port.get("port"), 0, as_text(port.get("appProtocol"))]
             for (name, protocol), port in zip(names, ports, strict=True)
         ],
-        "properties": _service_properties(spec),
+        "properties": _traffic_policy_properties(spec),
         "labels": as_mapping(export_spec.get("exportedLabels")),
         "annotations": as_mapping(export_spec.get("exportedAnnotations")),
         "backends": [[address, *rest] for address, rest in sorted(backends.items())],
@@ -77,7 +77,7 @@ def build_export_json(
     return document if len(json.dumps(document)) <= api.MAX_EXPORT_BYTES else {"service": key, "oversized": True}
 
 
-def _legacy_ip_families(spec: Object) -> list[int]:
+def _families_from_cluster_ip(spec: Object) -> list[int]:
     """Return the IP family of a service without `ipFamilies`, as in Kubernetes 1.20."""
     return [6 if ":" in as_text(spec.get("clusterIP")) else 4]
 
@@ -89,7 +89,7 @@ def _parse_timestamp(timestamp: str) -> int:
         return -1  # the router refuses the export
 
 
-def _service_properties(spec: Object) -> dict[str, str]:
+def _traffic_policy_properties(spec: Object) -> dict[str, str]:
     timeout_s = as_mapping(as_mapping(spec.get("sessionAffinityConfig")).get("clientIP")).get("timeoutSeconds")
     properties = {
         api.SESSION_AFFINITY: as_text(spec.get("sessionAffinity")) or "None",

@@ -34,9 +34,9 @@ from weave.kube.loadbalancers.statuses import (
     ServiceStatusChange,
     allocation_failed_event,
     ip_assigned_event,
+    load_balancer_status_patch,
     plan_ip_additions,
     plan_ip_removals,
-    status_patch,
     unsupported_annotations_event,
 )
 from weave.kube.node.nodes import NodeView, weave_nodes
@@ -157,7 +157,7 @@ class ExternalIpAllocator:
     async def _set_status(self, services: _Services, change: ServiceStatusChange) -> bool:
         """Write a service's external IPs to its status. On HTTP 409 or 404, reread the service and return False."""
         namespace, _, name = change.service_key.partition("/")
-        patch = status_patch(services[change.service_key], change.addresses)
+        patch = load_balancer_status_patch(services[change.service_key], change.addresses)
         try:
             services[change.service_key] = await self._client.patch(SERVICES.path(namespace, name, "status"), patch)
         except ApiFailure as failure:
@@ -182,7 +182,7 @@ class ExternalIpAllocator:
         events = [(key, allocation_failed_event(key, services[key], error)) for key, error in decision.errors.items()]
         events += [
             (key, unsupported_annotations_event(services[key], names))
-            for key in sorted(requests.keys() - decision.other_load_balancer_services)
+            for key in sorted(requests.keys() - decision.services_with_other_lb_ips)
             if (names := unsupported_annotations(services[key]))
         ]
         warnings = {(key, event.message): event for key, event in events}

@@ -36,7 +36,7 @@ class AllocationResult:
     assignments: Record
     errors: Mapping[str, str] = field(default_factory=dict)
     """The reason why a service did not get the IPs it requested, or the conflict over its IP, by service key."""
-    other_load_balancer_services: frozenset[str] = frozenset()
+    services_with_other_lb_ips: frozenset[str] = frozenset()
     """The services that have an IP from another load balancer; weave does not modify them."""
 
 

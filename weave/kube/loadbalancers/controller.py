@@ -14,12 +14,12 @@ import trio
 
 from weave.kube import limits
 from weave.kube.client import KubeClient
-from weave.kube.delta import Document, delta_messages
+from weave.kube.delta import Document, build_router_sync_messages
 from weave.kube.endpoint_slices import watch_slices
 from weave.kube.events import EventRecorder
 from weave.kube.informer import Informer, ObjectUpdate
 from weave.kube.loadbalancers.allocator import ExternalIpAllocator, keep_if_load_balancer
-from weave.kube.loadbalancers.destinations import service_documents
+from weave.kube.loadbalancers.destinations import load_balancer_services_json
 from weave.kube.loadbalancers.endpoints import ParsedEndpointSlice, read_slice
 from weave.kube.loadbalancers.requests import status_addresses
 from weave.kube.loadbalancers.statuses import announced_event, not_announced_event
@@ -55,7 +55,7 @@ class LoadBalancerController:
         self._slices = Informer(read_slice, index=lambda endpoint_slice: endpoint_slice.service_key)
         self._desired_services: dict[str, Document] | None = None
         """The cached documents of the services; None after a service or one of its endpoints has changed."""
-        self._synced_services: dict[str, Document] | None = None
+        self._services_sent_to_router: dict[str, Document] | None = None
         """The documents that the router has; None if it needs a full sync."""
         self._announced_ips: frozenset[str] = frozenset()
         self._unannounced_since: dict[str, float] = {}
@@ -122,24 +122,24 @@ class LoadBalancerController:
             return
         services = self._services.snapshot()
         if self._desired_services is None:
-            self._desired_services = self._service_documents(services)
+            self._desired_services = self._build_services_json(services)
         desired = self._desired_services
-        sent, self._synced_services = (
-            self._synced_services,
+        sent, self._services_sent_to_router = (
+            self._services_sent_to_router,
             None,
         )  # if this pass fails halfway, the next pass does a full sync
-        for message in list(delta_messages(desired, sent)) or [{}]:
+        for message in list(build_router_sync_messages(desired, sent)) or [{}]:
             state = await self._router.send_load_balancers(message)
-        if not state.has_full_sync:  # the router has restarted
+        if not state.has_all_services:  # the router has restarted
             self._reconciler.trigger()
             return
-        self._synced_services = desired
+        self._services_sent_to_router = desired
         self._post_announced_events(services, state.announced_ips)
         self._post_not_announced_events(services, state.unannounced_reasons)
 
-    def _service_documents(self, services: Mapping[str, Object]) -> dict[str, Document]:
+    def _build_services_json(self, services: Mapping[str, Object]) -> dict[str, Document]:
         options = self._options
-        documents = service_documents(
+        documents = load_balancer_services_json(
             services, self._slices.lookup_by_index, options.external_ip_pools, options.pod_ranges
         )
         exclusion = {"excluded": [options.node]} if self._is_local_node_excluded else {}

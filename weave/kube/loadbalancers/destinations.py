@@ -30,7 +30,7 @@ MAX_PORTS_BYTES = 32 * 1024
 PROTOCOLS = {"TCP": "tcp", "UDP": "udp"}
 
 
-def service_documents(
+def load_balancer_services_json(
     services: Mapping[str, Object],
     slices: Callable[[str], Sequence[ParsedEndpointSlice]],
     pool_config: PoolConfig,
@@ -106,7 +106,7 @@ def _ports_with_backends(
             {
                 "port": port.get("port"),
                 "protocol": PROTOCOLS[protocol],
-                "backends": _backend_documents((as_text(port.get("name")), protocol), slices, most, on_host),
+                "backends": _port_backends_json((as_text(port.get("name")), protocol), slices, most, on_host),
             }
             for port in ports
             if (protocol := as_text(port.get("protocol")) or "TCP") in PROTOCOLS
@@ -116,7 +116,7 @@ def _ports_with_backends(
         most = most * 3 // 4
 
 
-def _backend_documents(
+def _port_backends_json(
     port: tuple[str, str], slices: Sequence[ParsedEndpointSlice], max_backends: int, on_host: set[SliceEndpoint]
 ) -> list[Document]:
     """Return the backends of a port, grouped by node and target port."""

@@ -61,7 +61,7 @@ class IpRequest:
     requested_ips: tuple[IPAddress, ...]
     sharing_key: str
     """Services with the same sharing key may share an IP; empty disables sharing."""
-    sharing_namespaces: frozenset[str]
+    ip_sharing_namespaces: frozenset[str]
     """The namespaces whose services may share the IP. Only Cilium's sharing key is limited to some namespaces."""
     pool: str
     """The name of the requested address pool; empty if the service names no pool."""
@@ -75,7 +75,7 @@ class IpRequest:
 
     def may_share_with(self, other: "IpRequest") -> bool:
         """Return whether this service allows sharing its IP with the namespace of another service."""
-        return not self.sharing_namespaces.isdisjoint((ANY_NAMESPACE, other.service_key.partition("/")[0]))
+        return not self.ip_sharing_namespaces.isdisjoint((ANY_NAMESPACE, other.service_key.partition("/")[0]))
 
 
 def read_requests(services: Mapping[str, Object], *, is_default_class: bool) -> dict[str, IpRequest]:
@@ -144,7 +144,7 @@ def _read_request(key: str, service: Object) -> IpRequest:
         requires_all_families=spec.get("ipFamilyPolicy") != "PreferDualStack",
         requested_ips=requested,
         sharing_key=_first_annotation(annotations, SHARING)[1],
-        sharing_namespaces=_sharing_namespaces(key, annotations),
+        ip_sharing_namespaces=_ip_sharing_namespaces(key, annotations),
         pool=_first_annotation(annotations, POOL)[1].lower(),
         ports=frozenset(
             port for port in map(parse_service_port, map(as_mapping, as_list(spec.get("ports")))) if port[1]
@@ -155,7 +155,7 @@ def _read_request(key: str, service: Object) -> IpRequest:
     )
 
 
-def _sharing_namespaces(key: str, annotations: Object) -> frozenset[str]:
+def _ip_sharing_namespaces(key: str, annotations: Object) -> frozenset[str]:
     if _first_annotation(annotations, SHARING)[0] not in CILIUM_SHARING:
         return frozenset({ANY_NAMESPACE})
     return frozenset(

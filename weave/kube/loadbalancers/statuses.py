@@ -67,12 +67,12 @@ def plan_ip_additions(
 
 
 def _desired_ips(key: str, current_ips: tuple[IPAddress, ...], decision: AllocationResult) -> tuple[IPAddress, ...]:
-    if key in decision.other_load_balancer_services:
+    if key in decision.services_with_other_lb_ips:
         return current_ips
     return decision.assignments[key].addresses if key in decision.assignments else ()
 
 
-def status_patch(service: Object, addresses: tuple[IPAddress, ...]) -> Object:
+def load_balancer_status_patch(service: Object, addresses: tuple[IPAddress, ...]) -> Object:
     """Return the patch that sets the IPs; it fails with a conflict if the service has changed."""
     ingress = [{"ip": str(address)} for address in addresses]
     return {

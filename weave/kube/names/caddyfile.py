@@ -41,7 +41,7 @@ class Directive:
 class ServerBlock:
     """One top-level block of a Corefile: a server block, or a reusable snippet such as `(name) { ... }`."""
 
-    keys: tuple[str, ...]
+    zone_keys: tuple[str, ...]
     directives: tuple[Directive, ...]
     start_offset: int
     end_offset: int

@@ -18,14 +18,14 @@ import trio
 from weave.errors import WeaveError
 from weave.kube import limits
 from weave.kube.client import KubeClient
-from weave.kube.delta import Document, delta_messages
+from weave.kube.delta import Document, build_router_sync_messages
 from weave.kube.endpoint_slices import watch_slices
 from weave.kube.failure import DENIED, FORBIDDEN, ApiFailure
-from weave.kube.informer import Informer, keep_unparsed
+from weave.kube.informer import Informer, identity_parser
 from weave.kube.names.cleanup import UninstallServiceAccount
 from weave.kube.names.corefile import StubZone
 from weave.kube.names.pod_names import desired_dns_records, registered_dns_records
-from weave.kube.names.services import service_dns_documents
+from weave.kube.names.services import service_dns_json_chunks
 from weave.kube.names.stub_zone import StubZoneEditor
 from weave.kube.node.clients import RouterClient
 from weave.kube.node.nodes import NodeView
@@ -61,7 +61,7 @@ class StubZoneController:
         self._zone_reconciler = Reconciler(
             "stub-zone", self._reconcile_zone, impact="cannot update the stub zone in CoreDNS", max_backoff_s=inf
         )
-        self._account_reconciler = Reconciler(
+        self._service_account_reconciler = Reconciler(
             "cleanup-account",
             self._reconcile_cleanup_account,
             max_backoff_s=inf,
@@ -81,7 +81,7 @@ class StubZoneController:
         try:
             async with trio.open_nursery() as nursery:
                 await nursery.start(self._zone_reconciler.run)
-                await self._account_reconciler.run()
+                await self._service_account_reconciler.run()
         finally:
             with trio.move_on_after(limits.CLEANUP_S, shield=True):
                 try:
@@ -105,7 +105,7 @@ class StubZoneController:
             interval = inf
         finally:
             self._zone_reconciler.trigger_at(trio.current_time() + interval * self._rng.uniform(0.5, 1.0))
-            self._account_reconciler.trigger()
+            self._service_account_reconciler.trigger()
         if self._is_enabled and had_coredns and not self._has_coredns:
             log.info(
                 "no CoreDNS configuration found; configure the cluster DNS to forward weave's domain",
@@ -120,24 +120,24 @@ class StubZoneController:
     async def _clean_up_stub_zone(self) -> None:
         """Remove the stub zone with weave's service account, or with the cleanup account if that fails."""
         try:
-            await self._remove_stub_zone(self._editor)
+            await self._remove_zone_if_uninstalling(self._editor)
         except WeaveError:
             if self._service_account.client is None:
                 raise
             try:
-                await self._remove_stub_zone(self._editor.with_client(self._service_account.client))
+                await self._remove_zone_if_uninstalling(self._editor.with_client(self._service_account.client))
             except ApiFailure as failure:
                 if failure.status not in DENIED:
                     raise
                 log.info("another agent has removed the stub zone from CoreDNS")
 
-    async def _remove_stub_zone(self, editor: StubZoneEditor) -> None:
+    async def _remove_zone_if_uninstalling(self, editor: StubZoneEditor) -> None:
         if await editor.is_weave_being_uninstalled(self._namespace):
             await editor.remove()
             await self._service_account.delete()
 
 
-async def run_dns(
+async def run_dns_controllers(
     options: NodeOptions,
     client: KubeClient,
     router: RouterClient,
@@ -210,16 +210,16 @@ class ClusterDnsSync:
     """Syncs all services to the router, which serves the cluster domain from them."""
 
     def __init__(self, router: RouterClient) -> None:
-        self.services = Informer(keep_unparsed)
-        self.slices = Informer(keep_unparsed, index=service_key_of)
+        self.services = Informer(identity_parser)
+        self.slices = Informer(identity_parser, index=service_key_of)
         self._router = router
-        self._documents_by_service: dict[str, dict[str, Document]] = {}
+        self._dns_json_by_service: dict[str, dict[str, Document]] = {}
         """The cached documents of each service. A change of the service or its endpoints evicts the entry."""
-        self._synced_by_incarnation: dict[tuple[str, int], dict[str, Document]] = {}
+        self._sent_json_by_router_process: dict[tuple[str, int], dict[str, Document]] = {}
         """The service documents that were sent to the router, keyed by the router's incarnation."""
-        self.services.subscribe(lambda updates: self._evict_cached_documents(update.key for update in updates))
+        self.services.subscribe(lambda updates: self._evict_cached_dns_json(update.key for update in updates))
         self.slices.subscribe(
-            lambda updates: self._evict_cached_documents(
+            lambda updates: self._evict_cached_dns_json(
                 service_key_of(endpoint_slice) for update in updates for endpoint_slice in update.old_and_new_values
             )
         )
@@ -238,26 +238,26 @@ class ClusterDnsSync:
             nursery.start_soon(watch_slices, client, self.slices.apply, rng)
             nursery.start_soon(reconciler.run)
 
-    def desired_documents(self) -> dict[str, Document]:
+    def desired_dns_json(self) -> dict[str, Document]:
         """Return the DNS data of all services, to be synced to the router."""
         for key, service in self.services.snapshot().items():
-            if key not in self._documents_by_service:
-                self._documents_by_service[key] = service_dns_documents(key, service, self.slices.lookup_by_index(key))
+            if key not in self._dns_json_by_service:
+                self._dns_json_by_service[key] = service_dns_json_chunks(key, service, self.slices.lookup_by_index(key))
         return {
-            key: document for documents in self._documents_by_service.values() for key, document in documents.items()
+            key: document for documents in self._dns_json_by_service.values() for key, document in documents.items()
         }
 
-    def _evict_cached_documents(self, services: Iterable[str]) -> None:
+    def _evict_cached_dns_json(self, services: Iterable[str]) -> None:
         for key in services:
-            self._documents_by_service.pop(key, None)
+            self._dns_json_by_service.pop(key, None)
 
     async def _sync(self) -> None:
-        sent, self._synced_by_incarnation = (
-            self._synced_by_incarnation,
+        sent, self._sent_json_by_router_process = (
+            self._sent_json_by_router_process,
             {},
         )  # if this pass fails halfway, the next pass does a full sync
         incarnation = await self._router.peer_name_and_uid()
-        desired = self.desired_documents()
-        for message in delta_messages(desired, sent.get(incarnation)):
+        desired = self.desired_dns_json()
+        for message in build_router_sync_messages(desired, sent.get(incarnation)):
             await self._router.send_dns_services(message)
-        self._synced_by_incarnation = {incarnation: desired}
+        self._sent_json_by_router_process = {incarnation: desired}

@@ -75,7 +75,7 @@ def render_coredns_custom_file(corefile: str, stub: StubZone, imported_files: It
     return _render_stub_section(corefile, stub, _served_zones(corefile, imported_files))
 
 
-def imports_custom_servers(corefile: str) -> bool:
+def imports_coredns_custom(corefile: str) -> bool:
     """Return whether the Corefile imports server blocks from the ConfigMap `coredns-custom`, as on k3s and AKS."""
     return any(map(_CUSTOM_SERVERS.search, imported_files(corefile)))
 
@@ -94,7 +94,7 @@ def reverse_zones(network: IPNetwork) -> list[str]:
 def _render_stub_section(corefile: str, stub: StubZone, served_zones: Collection[_Site]) -> str:
     """Return the stub zone's server block; empty if the Corefile already serves all of weave's zones."""
     main = _cluster_server_block(parse_server_blocks(corefile))
-    port = _DEFAULT_PORT if main is None else _parse_block_key(main.keys[0])[1]
+    port = _DEFAULT_PORT if main is None else _parse_block_key(main.zone_keys[0])[1]
     domains = [stub.domain, *([CLUSTERSET_DOMAIN] if stub.forwards_clusterset_domain else [])]
     zones = domains, [zone for range_ in stub.pod_ranges for zone in reverse_zones(range_)]
     names, addresses = ([zone for zone in part if (zone, port) not in served_zones] for part in zones)
@@ -142,9 +142,9 @@ def _find_directives(block: ServerBlock | None, name: str) -> list[Directive]:
 def _cluster_server_block(blocks: Iterable[ServerBlock]) -> ServerBlock | None:
     """Return the block with the `kubernetes` plugin, or else the block for the root zone."""
     candidates = [
-        block for block in blocks if _find_directives(block, "kubernetes") and not block.keys[0].startswith("(")
+        block for block in blocks if _find_directives(block, "kubernetes") and not block.zone_keys[0].startswith("(")
     ]
-    return candidates[0] if candidates else next((b for b in blocks if _parse_block_key(b.keys[0])[0] == ""), None)
+    return candidates[0] if candidates else next((b for b in blocks if _parse_block_key(b.zone_keys[0])[0] == ""), None)
 
 
 def _served_zones(corefile: str, imported_files: Iterable[str]) -> set[_Site]:
@@ -153,7 +153,7 @@ def _served_zones(corefile: str, imported_files: Iterable[str]) -> set[_Site]:
     for text in imported_files:
         with suppress(BadCorefile):
             blocks += parse_server_blocks(text)
-    return {_parse_block_key(key) for block in blocks for key in block.keys}
+    return {_parse_block_key(key) for block in blocks for key in block.zone_keys}
 
 
 def _parse_block_key(key: str) -> _Site:

@@ -21,16 +21,16 @@ MAX_PORTS_PER_PART = 100
 """The limit on the ports of one endpoint in one document."""
 
 
-def service_dns_documents(key: str, service: Object, slices: Iterable[Object]) -> dict[str, Document]:
+def service_dns_json_chunks(key: str, service: Object, slices: Iterable[Object]) -> dict[str, Document]:
     """Return a service's IPs, ports and endpoints as JSON objects for the router's DNS server.
 
     The first object has the key `key`. A service too large for one message continues in `key/1`, `key/2` and so on.
     """
-    parts = split_service_into_chunks(service_to_dns_document(service, slices))
+    parts = split_service_into_chunks(service_dns_json(service, slices))
     return {f"{key}/{number}" if number else key: part for number, part in enumerate(parts)}
 
 
-def service_to_dns_document(service: Object, slices: Iterable[Object]) -> Document:
+def service_dns_json(service: Object, slices: Iterable[Object]) -> Document:
     """Return the fields of a service that DNS needs."""
     meta = metadata(service)
     spec = as_mapping(service.get("spec"))
@@ -41,7 +41,7 @@ def service_to_dns_document(service: Object, slices: Iterable[Object]) -> Docume
     endpoints = [
         endpoint
         for endpoint_slice in sorted(slices, key=lambda endpoint_slice: as_text(metadata(endpoint_slice).get("name")))
-        for endpoint in _endpoint_documents(endpoint_slice, is_headless=not addresses)
+        for endpoint in _ready_endpoints_json(endpoint_slice, is_headless=not addresses)
     ]
     return {
         **document,
@@ -83,7 +83,7 @@ def _encoded_size(value: object) -> int:
     return len(json.dumps(value)) + len(", ")
 
 
-def _endpoint_documents(value: Object, *, is_headless: bool) -> Iterable[Document]:
+def _ready_endpoints_json(value: Object, *, is_headless: bool) -> Iterable[Document]:
     ports = _named_ports(value.get("ports"), "port") if is_headless else []
     if value.get("addressType") not in ("IPv4", "IPv6"):
         return

@@ -21,7 +21,7 @@ from weave.kube.names.corefile import (
     CUSTOM_KEY,
     StubZone,
     add_stub_zone,
-    imports_custom_servers,
+    imports_coredns_custom,
     remove_stub_zone,
     render_coredns_custom_file,
 )
@@ -48,7 +48,7 @@ class _ConfigMapEntry:
     """Empty if the key should be deleted."""
 
     @property
-    def is_current(self) -> bool:
+    def has_desired_content(self) -> bool:
         return as_text(as_mapping(self.config_map.get("data")).get(self.key)) == self.desired_content
 
 
@@ -102,7 +102,7 @@ class StubZoneEditor:
 
     async def _update_config_map_entry(self, file: _ConfigMapEntry, *, is_enabled: bool) -> bool:
         """Update a key of CoreDNS's ConfigMap to its desired content; return False on a write conflict."""
-        if file.is_current:
+        if file.has_desired_content:
             return True
         if not await self._write_config_map_entry(file):
             return False
@@ -119,7 +119,7 @@ class StubZoneEditor:
     async def _build_config_map_entry(self, main: Object, *, is_enabled: bool) -> _ConfigMapEntry:
         data = as_mapping(main.get("data"))
         corefile = as_text(data.get(KEY))
-        if not imports_custom_servers(corefile):
+        if not imports_coredns_custom(corefile):
             others = [as_text(value) for key, value in data.items() if key != KEY]
             return _ConfigMapEntry(
                 main,

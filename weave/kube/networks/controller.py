@@ -20,9 +20,9 @@ from weave.cni.network_files import find_cni_config, read_cni_configs
 from weave.cni.selections import MAIN_INTERFACE
 from weave.kube import limits
 from weave.kube.client import KubeClient
-from weave.kube.delta import Document, delta_messages
+from weave.kube.delta import Document, build_router_sync_messages
 from weave.kube.failure import CONFLICT, DENIED, NOT_FOUND, ApiFailure
-from weave.kube.informer import Informer, keep_unparsed
+from weave.kube.informer import Informer, identity_parser
 from weave.kube.networks.plans import (
     NetworkDefinitions,
     add_pod_and_namespace_labels,
@@ -140,7 +140,7 @@ def network_status_annotation(pod: object) -> str:
     return as_text(as_mapping(metadata(pod).get("annotations")).get(STATUS))
 
 
-def status_patch(status: str) -> dict[str, object]:
+def network_status_patch(status: str) -> dict[str, object]:
     """Return the patch that sets a pod's network-status annotation."""
     return {"metadata": {"annotations": {STATUS: status}}}
 
@@ -196,9 +196,9 @@ class SecondaryNetworkController:
         self._router = router
         self._rng = rng
         self._pods = pods
-        self._attachment_definitions = Informer(keep_unparsed)
-        self._namespaces = Informer(keep_unparsed)
-        self._synced_pods: dict[str, Document] | None = None
+        self._attachment_definitions = Informer(identity_parser)
+        self._namespaces = Informer(identity_parser)
+        self._pods_sent_to_router: dict[str, Document] | None = None
         """The documents that the router has; None if it needs a full sync."""
         self._interface_reconciler = Reconciler(
             "pod-interfaces",
@@ -234,7 +234,7 @@ class SecondaryNetworkController:
     async def _sync(self) -> None:
         if not (self._pods.is_synced and self._namespaces.is_synced):
             return
-        if self._synced_pods is None and not await self._router.is_ready():
+        if self._pods_sent_to_router is None and not await self._router.is_ready():
             return
         definitions = NetworkDefinitions(
             self._attachment_definitions.snapshot(),
@@ -244,21 +244,24 @@ class SecondaryNetworkController:
         )
         desired = await trio.to_thread.run_sync(
             partial(
-                self._pod_documents,
+                self._build_pods_json,
                 self._pods.snapshot(),
                 definitions,
                 has_definitions=self._attachment_definitions.is_synced,
             )
         )
-        sent, self._synced_pods = self._synced_pods, None  # if this pass fails halfway, the next pass does a full sync
-        for message in list(delta_messages(desired, sent)) or [{}]:
+        sent, self._pods_sent_to_router = (
+            self._pods_sent_to_router,
+            None,
+        )  # if this pass fails halfway, the next pass does a full sync
+        for message in list(build_router_sync_messages(desired, sent)) or [{}]:
             is_complete = await self._router.send_pod_interfaces({**message, "used": True})
         if is_complete:
-            self._synced_pods = desired
+            self._pods_sent_to_router = desired
         elif sent is not None:  # the router has restarted
             self._interface_reconciler.trigger()
 
-    def _pod_documents(
+    def _build_pods_json(
         self, pods: Mapping[str, Object], definitions: NetworkDefinitions, *, has_definitions: bool
     ) -> dict[str, Document]:
         """Return each pod's desired interfaces and labels. This method reads files, so it can block.
@@ -278,7 +281,7 @@ class SecondaryNetworkController:
 
     async def _annotate_pods(self) -> None:
         pods = {key: pod for key, pod in self._pods.snapshot().items() if has_networks_annotation(pod)}
-        if pods and (sent := self._synced_pods) is not None and not has_multus(self._options.cni_conf):
+        if pods and (sent := self._pods_sent_to_router) is not None and not has_multus(self._options.cni_conf):
             statuses = network_status(await self._router.attachments(), await self._router.secondary_interfaces(), sent)
             for key in pods_with_stale_status(pods, statuses):
                 await self._patch_network_status(key, statuses[key])
@@ -288,7 +291,7 @@ class SecondaryNetworkController:
         namespace, _, name = key.partition("/")
         try:
             with trio.fail_after(limits.REQUEST_DEADLINE_S):
-                await self._client.patch(PODS.path(namespace, name, "status"), status_patch(status))
+                await self._client.patch(PODS.path(namespace, name, "status"), network_status_patch(status))
         except ApiFailure as failure:
             if failure.status != NOT_FOUND:
                 raise

@@ -20,9 +20,9 @@ from weave.errors import EnvironmentFailure
 from weave.kube import limits
 from weave.kube.client import STRATEGIC_PATCH, KubeClient
 from weave.kube.exports.controller import KubeServiceExportController
-from weave.kube.informer import Informer, ObjectUpdate, keep_unparsed
+from weave.kube.informer import Informer, ObjectUpdate, identity_parser
 from weave.kube.loadbalancers.controller import LoadBalancerController
-from weave.kube.names.controller import run_dns
+from weave.kube.names.controller import run_dns_controllers
 from weave.kube.networks.controller import SecondaryNetworkController
 from weave.kube.node.clients import PolicyControllerClient, RouterClient
 from weave.kube.node.cni_install import CniPaths, install
@@ -64,9 +64,9 @@ class Agent:
         """Pods can start on this node."""
         self._sent_peer_addresses: tuple[str, ...] | None = None
         self._peer_addresses_sent_at = 0.0
-        self._condition_set_on_node_uid: str | None = None
+        self._network_condition_node_uid: str | None = None
         """The uid of the Node object on which the condition was set."""
-        self._router_incarnation: tuple[str, int] | None = None
+        self._router_peer_name_and_uid: tuple[str, int] | None = None
         self._running_since = 0.0
         self._reclaim_service: IpRangeReclaimService | None = None
         fast = partial(Reconciler, max_backoff_s=limits.POLL_ROUTER_S)
@@ -93,7 +93,7 @@ class Agent:
         client = self._client
         rng = self._rng
         remove_file(options.ready_file)
-        pods = Informer(keep_unparsed)
+        pods = Informer(identity_parser)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(partial(list_and_watch, client, NODES, self._nodes.apply, rng=rng))
             nursery.start_soon(
@@ -113,7 +113,7 @@ class Agent:
                 self._reclaim_reconciler,
             ):
                 nursery.start_soon(reconciler.run)
-            nursery.start_soon(run_dns, options, client, self._router, rng, pods, self._nodes)
+            nursery.start_soon(run_dns_controllers, options, client, self._router, rng, pods, self._nodes)
             nursery.start_soon(SecondaryNetworkController(options, client, self._router, rng, pods).run)
             nursery.start_soon(LoadBalancerController(options, client, rng, self._router, self._nodes).run)
             if cluster := options.dns.cluster_name:
@@ -153,7 +153,7 @@ class Agent:
             )
         await trio.to_thread.run_sync(self._install_cni, await query_portmap_cni_versions(self._cni_paths.bin_dir))
         self._is_ready_for_pods = True
-        self._condition_set_on_node_uid = None
+        self._network_condition_node_uid = None
         self._network_condition_reconciler.trigger()
         log.info("pods can start on this node", extra=fields(node=self._options.node))
 
@@ -180,7 +180,7 @@ class Agent:
         now = trio.current_time()
         if targets == self._sent_peer_addresses and now - self._peer_addresses_sent_at < RESEND_S:
             return
-        await self._router.connect(targets)
+        await self._router.replace_peer_addresses(targets)
         if targets != self._sent_peer_addresses:
             log.info("the router's peer address list changed", extra=fields(targets=",".join(targets) or "none"))
         self._sent_peer_addresses = targets
@@ -189,7 +189,7 @@ class Agent:
     async def _reconcile_network_condition(self) -> None:
         """Clear the NetworkUnavailable condition when the router is ready. Clear it again if the Node is recreated."""
         node = self._nodes.snapshot().get(self._options.node)
-        if not self._is_ready_for_pods or node is None or node.uid == self._condition_set_on_node_uid:
+        if not self._is_ready_for_pods or node is None or node.uid == self._network_condition_node_uid:
             return
         with trio.fail_after(limits.REQUEST_DEADLINE_S):
             await self._client.patch(
@@ -197,7 +197,7 @@ class Agent:
                 network_unavailable_patch(rfc3339_now(), is_up=True),
                 STRATEGIC_PATCH,
             )
-        self._condition_set_on_node_uid = node.uid
+        self._network_condition_node_uid = node.uid
 
     # --- the cluster record --------------------------------------------------------------------------------------
 
@@ -213,8 +213,8 @@ class Agent:
         if not self._is_ready_for_pods or not self._nodes.is_synced:
             return
         incarnation = await self._router.peer_name_and_uid()
-        if incarnation != self._router_incarnation:
-            self._router_incarnation = incarnation
+        if incarnation != self._router_peer_name_and_uid:
+            self._router_peer_name_and_uid = incarnation
             self._running_since = trio.current_time()
         if trio.current_time() - self._running_since < limits.SETTLE_S:
             return
@@ -227,7 +227,7 @@ class Agent:
         if self._reclaim_service is None or self._reclaim_service.saved_membership.peer_name != saved.peer_name:
             self._reclaim_service = self._build_reclaim_service(saved)
         await self._reclaim_service.execute_next_step()
-        if self._reclaim_service.made_progress:
+        if self._reclaim_service.should_requeue:
             self._trigger_reclaim()
 
     def _build_reclaim_service(self, saved: SavedMembership) -> IpRangeReclaimService:

@@ -29,7 +29,7 @@ T = TypeVar("T")
 class ExternalIpState:
     """The state of the services' external IPs, as the local router reports it."""
 
-    has_full_sync: bool
+    has_all_services: bool
     """The router has the complete list of services."""
     announced_ips: frozenset[str]
     """The IPs that this node announces."""
@@ -126,7 +126,7 @@ class RouterClient(_UnixSocketClient):
         """Return the peers that the router can reach."""
         return frozenset(peer["Name"] for peer in (await self.status_report())["Router"]["Peers"] if peer["Reachable"])
 
-    async def connect(self, targets: Sequence[str]) -> None:
+    async def replace_peer_addresses(self, targets: Sequence[str]) -> None:
         """Replace the list of peer addresses that the router connects to."""
         await self._request_or_raise("POST", "connect", body={"peer": list(targets), "replace": True})
 

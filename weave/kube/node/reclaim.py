@@ -64,7 +64,7 @@ class IpRangeReclaimer:
     cluster_record_id: str
     """The id of the record that the local peer is a member of."""
     _own_claim_requested_at: dict[str, float] = field(default_factory=dict)
-    _observed_claims: dict[str, tuple[LeavingMember, float]] = field(default_factory=dict)
+    _takeover_claims_seen: dict[str, tuple[LeavingMember, float]] = field(default_factory=dict)
     _takeover_postponed_until: dict[str, float] = field(default_factory=dict)
 
     def peers_of_deleted_nodes(self, record: ClusterMembershipRecord, nodes: Set[str]) -> dict[str, str]:
@@ -84,7 +84,7 @@ class IpRangeReclaimer:
             is_removed = record.record_id == self.cluster_record_id or self.local_peer in record.leaving_members
             return LocalPeerRemoved() if is_removed else RejoinCluster()
         self.cluster_record_id = record.record_id
-        self._observe_claims(record, now)
+        self._track_takeover_claims(record, now)
         for peer, leaving in sorted(record.leaving_members.items()):
             if self._takeover_postponed_until.get(peer, now) > now:
                 continue
@@ -104,14 +104,14 @@ class IpRangeReclaimer:
                     now + limits.POLL_RECORD_S,
                     *(
                         since + limits.LEASE_S
-                        for _, since in self._observed_claims.values()
+                        for _, since in self._takeover_claims_seen.values()
                         if since + limits.LEASE_S > now
                     ),
                 ]
             )
         )
 
-    def record_claim(self, peer: str, requested_at: float) -> None:
+    def record_own_takeover_claim(self, peer: str, requested_at: float) -> None:
         """Record this agent's claim on a deleted peer's IP ranges. The lease runs from `requested_at`."""
         self._own_claim_requested_at[peer] = requested_at
 
@@ -120,13 +120,13 @@ class IpRangeReclaimer:
         self._own_claim_requested_at.pop(peer, None)
         self._takeover_postponed_until[peer] = now + limits.REFUSED_RETRY_S
 
-    def _observe_claims(self, record: ClusterMembershipRecord, now: float) -> None:
+    def _track_takeover_claims(self, record: ClusterMembershipRecord, now: float) -> None:
         """Record when each claim on a deleted node's IP ranges last changed, so that a stalled claim can expire."""
-        self._observed_claims = {
+        self._takeover_claims_seen = {
             peer: (
                 leaving,
-                self._observed_claims[peer][1]
-                if peer in self._observed_claims and self._observed_claims[peer][0] == leaving
+                self._takeover_claims_seen[peer][1]
+                if peer in self._takeover_claims_seen and self._takeover_claims_seen[peer][0] == leaving
                 else now,
             )
             for peer, leaving in record.leaving_members.items()
@@ -141,7 +141,7 @@ class IpRangeReclaimer:
     def _may_claim_leaving_member(
         self, record: ClusterMembershipRecord, peer: str, leaving: LeavingMember, now: float
     ) -> bool:
-        is_abandoned = now - self._observed_claims[peer][1] >= limits.LEASE_S
+        is_abandoned = now - self._takeover_claims_seen[peer][1] >= limits.LEASE_S
         return (
             leaving.takeover_peer in ("", self.local_peer)
             or leaving.takeover_peer not in record.members

@@ -53,7 +53,7 @@ class IpRangeReclaimService:
         `nodes` returns the cluster's node names. `save_record_id` saves the ID of the cluster record that this node has
         joined.
         """
-        self.made_progress = False
+        self.should_requeue = False
         """Another step may be due immediately."""
         self._local_node_name = node
         self.saved_membership = saved
@@ -63,11 +63,11 @@ class IpRangeReclaimService:
         self._get_node_names = nodes
         self._save_record_id = save_record_id
         self._reclaimer = IpRangeReclaimer(saved.peer_name, saved.record_id)
-        self._logged_reachable_peers: frozenset[str] = frozenset()
+        self._peers_logged_as_reachable: frozenset[str] = frozenset()
 
     async def execute_next_step(self) -> None:
         """Read the cluster record and execute the next reclaim step."""
-        self.made_progress = False
+        self.should_requeue = False
         with trio.fail_after(limits.REQUEST_DEADLINE_S):
             stored = await self._record_store.read()
             if stored.record is None or not stored.record.ipam_seed_peers:
@@ -94,12 +94,12 @@ class IpRangeReclaimService:
     async def _still_reachable_peers(self, deleted: Mapping[str, str]) -> frozenset[str]:
         """Return the peers that the router still reaches although their Nodes are deleted. Log each peer once."""
         reachable = frozenset(deleted) & await self._router.reachable_peers() if deleted else frozenset()
-        for peer in sorted(reachable - self._logged_reachable_peers):
+        for peer in sorted(reachable - self._peers_logged_as_reachable):
             log.info(
                 "a deleted node is still reachable; not reclaiming its IP ranges until it is down",
                 extra=fields(peer=peer, node=deleted[peer]),
             )
-        self._logged_reachable_peers = reachable
+        self._peers_logged_as_reachable = reachable
         return reachable
 
     def _require_same_ipam_seed(self, record: ClusterMembershipRecord) -> None:
@@ -116,11 +116,11 @@ class IpRangeReclaimService:
         with trio.fail_after(limits.REQUEST_DEADLINE_S):
             if deleted_node and not await self._is_node_deleted(deleted_node):
                 return
-            self.made_progress = True
+            self.should_requeue = True
             if await self._record_store.write(
                 claim_member_takeover(stored.record, peer, self.saved_membership.peer_name), stored.version
             ):
-                self._reclaimer.record_claim(peer, requested_at)
+                self._reclaimer.record_own_takeover_claim(peer, requested_at)
                 log.info("taking over the addresses of a deleted node", extra=fields(peer=peer, node=deleted_node))
 
     async def _is_node_deleted(self, node: str) -> bool:
@@ -134,7 +134,7 @@ class IpRangeReclaimService:
             self._reclaimer.postpone_takeover(peer, trio.current_time())
             raise EnvironmentFailure(f"cannot take over the addresses of {peer} yet: {exc}") from exc
         log.info("took over the addresses of a peer", extra=fields(peer=peer))
-        self.made_progress = True
+        self.should_requeue = True
         while True:
             with trio.fail_after(limits.REQUEST_DEADLINE_S):
                 stored = await self._record_store.read()
@@ -153,7 +153,7 @@ class IpRangeReclaimService:
         await self._rejoin_cluster(stored, record)
 
     async def _rejoin_cluster(self, stored: VersionedMembershipRecord, record: ClusterMembershipRecord) -> None:
-        self.made_progress = True
+        self.should_requeue = True
         if await self._record_store.write(
             add_member(record, self.saved_membership.peer_name, self._local_node_name), stored.version
         ):

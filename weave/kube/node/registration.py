@@ -76,7 +76,7 @@ class NodeRegistration:
                     seed = await self._execute_join_step(verdict, stored)
             except (ApiFailure, trio.TooSlowError) as exc:
                 self._log_wait_reason(f"cannot ask the API server: {str(exc) or 'request timed out'}")
-                seed = self._offline_ipam_seed()
+                seed = self._ipam_seed_for_offline_start()
             if seed:
                 return seed
             await trio.sleep(RETRY_S)
@@ -167,7 +167,7 @@ class NodeRegistration:
             if not continuation:
                 return nodes
 
-    def _offline_ipam_seed(self) -> tuple[str, ...]:
+    def _ipam_seed_for_offline_start(self) -> tuple[str, ...]:
         """Return the saved IPAM seed, so that an existing member can start while the API server is unreachable."""
         if (
             not self._stored_membership.ipam_seed_peers

@@ -35,7 +35,7 @@ class ClusterRecordStore:
                 decode_record(stored.content) if stored.content else None, stored.resource_version
             )
         except RemoteError as exc:
-            raise EnvironmentFailure(f"cannot read the ConfigMap {self._config_map.name}: {exc}") from exc
+            raise EnvironmentFailure(f"cannot read the ConfigMap {self._config_map.namespaced_name}: {exc}") from exc
 
     async def write(self, record: ClusterMembershipRecord, version: str) -> bool:
         """Write the membership record if the ConfigMap still has this resource version; return False on a conflict."""

@@ -19,7 +19,7 @@ from weave.kube.client import KubeClient
 from weave.kube.config_map import SingleKeyConfigMap
 from weave.kube.loadbalancers import record
 from weave.kube.loadbalancers.requests import status_addresses
-from weave.kube.loadbalancers.statuses import status_patch
+from weave.kube.loadbalancers.statuses import load_balancer_status_patch
 from weave.kube.names.corefile import StubZone
 from weave.kube.names.stub_zone import DAEMON_SET_NAME, StubZoneEditor
 from weave.kube.node import cni_install, registry
@@ -37,7 +37,9 @@ NAME = "weave-uninstall"
 
 async def uninstall_node(options: NodeOptions, client: KubeClient) -> None:
     """Clean up this node. Retry until the DaemonSet weave-net is deleted and the router has stopped."""
-    await retry_until_done("uninstall", partial(_clean_node, options, client), impact="cannot clean up this node yet")
+    await retry_until_done(
+        "uninstall", partial(_remove_weave_from_node, options, client), impact="cannot clean up this node yet"
+    )
     log.info("removed weave from this node", extra=fields(node=options.node, purged=options.purge))
 
 
@@ -79,7 +81,7 @@ async def _require_daemonset_deleted(namespace: str, client: KubeClient) -> None
             )
 
 
-async def _clean_node(options: NodeOptions, client: KubeClient) -> None:
+async def _remove_weave_from_node(options: NodeOptions, client: KubeClient) -> None:
     await _require_daemonset_deleted(options.namespace, client)
     await run_python_module(["weave.router.uninstall"])
     paths = cni_install.CniPaths(options.cni_source, options.cni_bin, options.cni_conf)
@@ -125,4 +127,6 @@ async def _clear_external_ips(namespace: str, client: KubeClient) -> None:
         present = status_addresses(service)
         kept = tuple(address for address in present if address not in assignment.addresses)
         if kept != present:
-            await client.patch(SERVICES.path(service_namespace, name, "status"), status_patch(service, kept))
+            await client.patch(
+                SERVICES.path(service_namespace, name, "status"), load_balancer_status_patch(service, kept)
+            )

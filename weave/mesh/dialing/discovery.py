@@ -58,7 +58,7 @@ class PeerDiscovery:
         self._nearest_ring_peers: list[Side] | None = None
         self._is_partial_mesh = False
         self._blocked_addresses: dict[str, None] = {}
-        self._forgotten_peers: dict[PeerName, str] = {}
+        self._blocked_address_by_peer: dict[PeerName, str] = {}
         """The peers that `weave forget` keeps from being stored or lost, each with the address that the user gave."""
         self._rejoined_neighbours: set[PeerName] = set()
         """The lost neighbours that are in the topology again, until the next `select_neighbours`."""
@@ -84,19 +84,21 @@ class PeerDiscovery:
         lost = [
             (name, neighbour)
             for name, neighbour in {**self.lost_neighbours, **left}.items()
-            if name not in known and name not in self._forgotten_peers
+            if name not in known and name not in self._blocked_address_by_peer
         ]
         self.lost_neighbours = dict(lost[-MAX_LOST:])
         self.selected_neighbours = {
             name: neighbour for name, neighbour in self.selected_neighbours.items() if name in known
         }
-        self._forgotten_peers = {name: key for name, key in self._forgotten_peers.items() if name in known}
+        self._blocked_address_by_peer = {
+            name: key for name, key in self._blocked_address_by_peer.items() if name in known
+        }
         if self._blocked_addresses:
             claimed = {key for name in known for key in self.addresses_of(name)}
             self._blocked_addresses = {key: None for key in self._blocked_addresses if key in claimed}
         return True
 
-    def restore(self, peers: Mapping[PeerName, tuple[str, ...]], now: float) -> None:
+    def restore_stored_peers(self, peers: Mapping[PeerName, tuple[str, ...]], now: float) -> None:
         """Add the stored neighbours of the previous router process as lost neighbours."""
         for name, addresses in islice(peers.items(), MAX_LOST):
             if name == self._local_peer or not addresses:
@@ -120,7 +122,7 @@ class PeerDiscovery:
             keys = [
                 key for key in self._addresses_by_neighbour.get(name, ()) if key not in neighbour.wrong_peer_addresses
             ]
-            if keys and name not in self._forgotten_peers and len(peers) < MAX_LOST:
+            if keys and name not in self._blocked_address_by_peer and len(peers) < MAX_LOST:
                 peers[name] = tuple(sorted(keys, key=lambda key: host_of(key) != host))
         return peers
 
@@ -156,7 +158,7 @@ class PeerDiscovery:
         for name, addresses in self._addresses_by_neighbour.items():
             if name == peer or key in addresses:
                 self.lost_neighbours.pop(name, None)
-                self._forgotten_peers[name] = key
+                self._blocked_address_by_peer[name] = key
         if any(key in self.addresses_of(name) for name in self._addresses_by_known_peer if name not in up):
             self._blocked_addresses.pop(key, None)
             self._blocked_addresses[key] = None
@@ -166,7 +168,9 @@ class PeerDiscovery:
     def unblock_address(self, key: str) -> None:
         """Undo `weave forget` for an address, so that discovery may dial the address again."""
         self._blocked_addresses.pop(key, None)
-        self._forgotten_peers = {name: address for name, address in self._forgotten_peers.items() if address != key}
+        self._blocked_address_by_peer = {
+            name: address for name, address in self._blocked_address_by_peer.items() if address != key
+        }
 
     def select_neighbours(self, now: float, up: Collection[PeerName], user_keys: Collection[str]) -> None:
         """Select the neighbours to dial from the known peers.
@@ -226,14 +230,14 @@ class PeerDiscovery:
         """Return how long to wait before dialling a peer, so that the peer with the lower name dials first."""
         return 0.0 if self._local_peer < name else self._rng.uniform(DIAL_DELAY_LOW_S, DIAL_DELAY_HIGH_S)
 
-    def is_missing_neighbours(self, now: float, up: Collection[PeerName]) -> bool:
+    def has_connecting_neighbours(self, now: float, up: Collection[PeerName]) -> bool:
         """Return whether any neighbour is disconnected but not yet considered unreachable."""
         return any(
             name not in up and not candidate.needs_replacement(now)
             for name, candidate in self.selected_neighbours.items()
         )
 
-    def no_address_deadlines(self, now: float) -> list[float]:
+    def undialable_peer_deadlines(self, now: float) -> list[float]:
         """Return the times at which neighbours without a usable address time out, so that replacements are dialled."""
         ends = (
             candidate.disconnected_since + NO_ADDRESS_TIMEOUT_S

@@ -66,7 +66,7 @@ class SurplusConnectionTracker:
         self._surplus_since: dict[int, float] = {}
         self._close_not_before = -inf
 
-    def set_surplus(self, unneeded: Iterable[int], now: float) -> None:
+    def set_surplus_connections(self, unneeded: Iterable[int], now: float) -> None:
         """Set the connections that are no longer needed. Connections that were already listed keep their timestamps."""
         self._surplus_since = {
             connection_id: self._surplus_since.get(connection_id, now) for connection_id in sorted(unneeded)
@@ -78,7 +78,7 @@ class SurplusConnectionTracker:
             return inf
         return max(self._close_not_before, min(self._surplus_since.values()) + SURPLUS_AFTER_S)
 
-    def pop_due(self, now: float) -> tuple[int, ...]:
+    def pop_connections_to_close(self, now: float) -> tuple[int, ...]:
         """Return the connection that has been unneeded the longest, if it is due to be closed."""
         if now < self.next_close_at():
             return ()
@@ -183,10 +183,10 @@ class DialPlanner:
         if self._discovery.set_known_peers(peers):
             self._schedule_replan(now)
 
-    def restore(self, peers: Mapping[PeerName, tuple[str, ...]], now: float) -> None:
+    def restore_stored_peers(self, peers: Mapping[PeerName, tuple[str, ...]], now: float) -> None:
         """Dial the peers that the previous router process has stored, unless discovery is off."""
         if self._config.discovery:
-            self._discovery.restore(peers, now)
+            self._discovery.restore_stored_peers(peers, now)
             self._schedule_replan(now)
 
     def peers_to_store(self) -> dict[PeerName, tuple[str, ...]]:
@@ -282,7 +282,7 @@ class DialPlanner:
         """Return the time to call `plan` next; infinity if nothing is pending."""
         return self._next_plan_at
 
-    def targets(self) -> list[DialTargetView]:
+    def target_views(self) -> list[DialTargetView]:
         """Return the state of all configured targets, then of all discovered peers that are not connected."""
         reached = self._live_connections.connected_peers()
         views: list[DialTargetView] = []
@@ -363,8 +363,10 @@ class DialPlanner:
 
     def _pop_connections_to_close(self, now: float) -> tuple[int, ...]:
         """Return the surplus connection to close now, if any."""
-        self._surplus_connections.set_surplus(self._surplus_connection_ids(), now)
-        return () if self._must_keep_surplus_connections(now) else self._surplus_connections.pop_due(now)
+        self._surplus_connections.set_surplus_connections(self._surplus_connection_ids(), now)
+        return (
+            () if self._must_keep_surplus_connections(now) else self._surplus_connections.pop_connections_to_close(now)
+        )
 
     def _surplus_connection_ids(self) -> list[int]:
         """Return the connections to discovered peers that are no longer needed.
@@ -388,7 +390,7 @@ class DialPlanner:
 
         They may be closed once this peer is connected to all its reachable neighbours, or is at its connection limit.
         """
-        return not self._is_at_connection_limit() and self._discovery.is_missing_neighbours(
+        return not self._is_at_connection_limit() and self._discovery.has_connecting_neighbours(
             now, self._live_connections.peers()
         )
 
@@ -407,7 +409,7 @@ class DialPlanner:
             ]
         if not self._must_keep_surplus_connections(now):
             times.append(self._surplus_connections.next_close_at())
-        times += self._discovery.no_address_deadlines(now)
+        times += self._discovery.undialable_peer_deadlines(now)
         return min(times, default=inf)
 
     def _normalize_address(self, target: str | None) -> str | None:

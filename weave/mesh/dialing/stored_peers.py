@@ -23,12 +23,12 @@ class StoredPeers:
     """The rows of the table `mesh_peer`."""
 
     def __init__(self, rows: Mapping[bytes, bytes]) -> None:
-        self.addresses: dict[PeerName, tuple[str, ...]] = {}
+        self.addresses_by_peer: dict[PeerName, tuple[str, ...]] = {}
         self._invalid_row_keys: list[bytes] = []
         for key, value in sorted(rows.items()):
             try:
                 name = peer_name_from_bytes(wire.expect_bytes(key, "peer name", size=PEER_NAME_BYTES))
-                self.addresses[name] = _decode(value)
+                self.addresses_by_peer[name] = _decode(value)
             except RemoteError:
                 self._invalid_row_keys.append(key)
 
@@ -36,15 +36,15 @@ class StoredPeers:
         """Replace the stored peers; return the state file changes."""
         removed = [
             *self._invalid_row_keys,
-            *(peer_name_to_bytes(name) for name in self.addresses if name not in addresses),
+            *(peer_name_to_bytes(name) for name in self.addresses_by_peer if name not in addresses),
         ]
         changes: list[Change] = [Delete(TABLE, key) for key in removed]
         changes += [
             Put(TABLE, peer_name_to_bytes(name), wire.pack(list(keys)))
             for name, keys in addresses.items()
-            if self.addresses.get(name) != keys
+            if self.addresses_by_peer.get(name) != keys
         ]
-        self.addresses = dict(addresses)
+        self.addresses_by_peer = dict(addresses)
         self._invalid_row_keys = []
         return changes
 

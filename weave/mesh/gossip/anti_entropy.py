@@ -154,7 +154,7 @@ class AntiEntropy:
     def _on_entry_request(self, connection: MeshConnection, message: EntryRequest) -> None:
         """Queue the entries that the other peer requests."""
         for owner, above in message.known_versions:
-            if self._channel.serves_entries_of(owner):
+            if self._channel.may_send_entries_of(owner):
                 connection.outbox.add(self._channel.name, self._channel.entries_after(owner, above))
         connection.outbox.end_anti_entropy_reply(self._channel.name)
         exchange = self._initiated_exchanges.get(connection.connection_id)
@@ -220,7 +220,7 @@ class AntiEntropy:
             local_need, remote_need = self._versions_to_request_and_send(row)
             if local_need is not None:
                 wants.append((row.owner, local_need))
-            if remote_need is not None and self._channel.serves_entries_of(row.owner):
+            if remote_need is not None and self._channel.may_send_entries_of(row.owner):
                 missing_remotely.append((row.owner, remote_need))
         listed = {row.owner for row in message.summaries}
         missing_remotely += [(owner, 0) for owner in self._owners_missing_from_summaries(message.bucket_mask, listed)]

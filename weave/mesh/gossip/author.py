@@ -32,7 +32,7 @@ class EntryWriteResult:
 
     entries: Sequence[GossipEntry] = ()
     """The entries to send to other peers; a floor comes last."""
-    dropped_keys: tuple[bytes, ...] = ()
+    keys_below_min_version: tuple[bytes, ...] = ()
     """The keys that a raised floor removed."""
 
 
@@ -123,10 +123,10 @@ class LocalEntryWriter:
     def _sign_and_store(self, key: bytes, version: int, value: bytes | None) -> GossipEntry:
         entry = write_entry(self._channel.name, self._local_peer, key, version, value, self._signer)
         merged = self._channel.put(entry)
-        assert merged.is_new, "local versions only grow"
+        assert merged.is_entry_accepted, "local versions only grow"
         return entry
 
     def _publish_min_version(self, fresh: Sequence[GossipEntry], version: int) -> EntryWriteResult:
         """Publish a new minimum valid version, which deletes this peer's older gossip entries."""
         min_version = write_entry(self._channel.name, self._local_peer, MIN_VERSION_KEY, version, b"", self._signer)
-        return EntryWriteResult([*fresh, min_version], self._channel.put(min_version).dropped_keys)
+        return EntryWriteResult([*fresh, min_version], self._channel.put(min_version).keys_below_min_version)

@@ -56,9 +56,9 @@ class OwnerSummary:
 class MergeResult:
     """The result of merging one entry into a channel."""
 
-    is_new: bool
+    is_entry_accepted: bool
     changes: tuple[ChannelChange, ...] = ()
-    dropped_keys: tuple[bytes, ...] = ()
+    keys_below_min_version: tuple[bytes, ...] = ()
     """The keys that a raised floor removed."""
     rejection_reason: str = ""
     """The reason for rejecting the entry, or a note of a version conflict that the entry won."""
@@ -108,7 +108,7 @@ class GossipChannel:
         """Return whether a peer was reachable at the last call of `set_replicated_owners`."""
         return owner in self._reachable_peers
 
-    def serves_entries_of(self, owner: PeerName) -> bool:
+    def may_send_entries_of(self, owner: PeerName) -> bool:
         """Return whether a neighbour that names this peer gets its entries. A departed peer's tombstones are served."""
         return self.is_durable or owner in self._reachable_peers
 

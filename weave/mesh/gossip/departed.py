@@ -28,17 +28,17 @@ class DepartedPeerTracker:
         """`channels` are the durable channels; `rules` has the retention rules by channel name."""
         self._channels = channels
         self._retention_by_channel = rules
-        self._delete_at: dict[PeerName, float] = {}
+        self._purge_at_by_peer: dict[PeerName, float] = {}
         """The departed peers in the order of their departure, each with the end of its retention time."""
 
-    def names(self) -> frozenset[PeerName]:
+    def departed_peers(self) -> frozenset[PeerName]:
         """Return the departed peers whose entries are still stored."""
-        return frozenset(self._delete_at)
+        return frozenset(self._purge_at_by_peer)
 
     def unmark_departed(self, names: Iterable[PeerName]) -> None:
         """Stop treating these peers as departed until the next `update`, because their entries have changed."""
         for name in names:
-            self._delete_at.pop(name, None)
+            self._purge_at_by_peer.pop(name, None)
 
     def update(self, present: Collection[PeerName], retired: Collection[PeerName], now: float) -> None:
         """Update the departed peers. `present` peers are reachable or connected; `retired` peers ran `weave reset`.
@@ -46,14 +46,18 @@ class DepartedPeerTracker:
         The entries of known departed peers are not read again, because other entries have replaced them.
         """
         self.unmark_departed(present)
-        owners = {channel: channel.entries_by_owner.keys() - self._delete_at.keys() for channel in self._channels}
+        owners = {
+            channel: channel.entries_by_owner.keys() - self._purge_at_by_peer.keys() for channel in self._channels
+        }
         absent = set[PeerName]().union(*owners.values()).difference(present)
-        if not absent and not self._delete_at:
+        if not absent and not self._purge_at_by_peer:
             return
-        needed = set[PeerName]().union(*(self._retained_owners(channel, owners[channel]) for channel in self._channels))
+        needed = set[PeerName]().union(*(self._peers_to_retain(channel, owners[channel]) for channel in self._channels))
         self.unmark_departed(needed)
         for name in sorted(absent - needed):
-            self._delete_at[name] = now + (limits.FORGET_RETIRED_AFTER_S if name in retired else limits.FORGET_AFTER_S)
+            self._purge_at_by_peer[name] = now + (
+                limits.FORGET_RETIRED_AFTER_S if name in retired else limits.FORGET_AFTER_S
+            )
 
     def pop_peers_to_purge(self, now: float, *, has_older_router: bool) -> list[PeerName]:
         """Remove and return the departed peers whose entries must be deleted now.
@@ -65,17 +69,17 @@ class DepartedPeerTracker:
             channel.entries_by_owner for channel in self._channels if channel.name not in self._retention_by_channel
         )
         writers = set[PeerName]().union(*configuration)
-        due = [name for name in self._delete_at if name in writers][: -limits.MAX_DEPARTED]
-        others = sorted(self._delete_at.keys() - writers)
+        due = [name for name in self._purge_at_by_peer if name in writers][: -limits.MAX_DEPARTED]
+        others = sorted(self._purge_at_by_peer.keys() - writers)
         if len(others) > limits.MAX_DEPARTED:
             due += others
         elif not has_older_router:
-            due += [name for name in others if now >= self._delete_at[name]]
+            due += [name for name in others if now >= self._purge_at_by_peer[name]]
         for name in due:
-            del self._delete_at[name]
+            del self._purge_at_by_peer[name]
         return due
 
-    def _retained_owners(self, channel: GossipChannel, owners: Collection[PeerName]) -> set[PeerName]:
+    def _peers_to_retain(self, channel: GossipChannel, owners: Collection[PeerName]) -> set[PeerName]:
         """Return the peers that a channel's retention rule needs, given the entries of `owners`."""
         entries = [
             (owner, entry.key, entry.value)

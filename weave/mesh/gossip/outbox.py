@@ -20,10 +20,10 @@ class Outbox:
 
     def __init__(self) -> None:
         self._queued_entries: dict[str, dict[tuple[PeerName, bytes], GossipEntry]] = {}
-        self._channels_in_anti_entropy: set[str] = set()
+        self._channels_to_send_root_hash: set[str] = set()
 
     def __bool__(self) -> bool:
-        return bool(self._queued_entries or self._channels_in_anti_entropy)
+        return bool(self._queued_entries or self._channels_to_send_root_hash)
 
     def __len__(self) -> int:
         return sum(map(len, self._queued_entries.values()))
@@ -36,22 +36,22 @@ class Outbox:
 
     def end_anti_entropy_reply(self, channel: str) -> None:
         """Mark the end of an anti-entropy reply. The last message of the reply then carries the local root hash."""
-        self._channels_in_anti_entropy.add(channel)
+        self._channels_to_send_root_hash.add(channel)
 
     def drain(
         self, root_hash_of: Callable[[str], int], identity_of: IdentityOf, max_messages: int
     ) -> list[GossipDelta]:
         """Dequeue gossip entries, and return them in at most `max_messages` delta messages."""
         deltas: list[GossipDelta] = []
-        for channel in sorted(self._queued_entries.keys() | self._channels_in_anti_entropy):
+        for channel in sorted(self._queued_entries.keys() | self._channels_to_send_root_hash):
             waiting = self._queued_entries.pop(channel, {})
             chunks = _split_into_chunks(_sort_entries(waiting.values()))
             room = max_messages - len(deltas)
             for chunk in chunks[room:]:
                 self.add(channel, chunk)
             deltas += [GossipDelta(channel, _group_by_owner(chunk, identity_of)) for chunk in chunks[:room]]
-            if channel in self._channels_in_anti_entropy and len(chunks) < room:
-                self._channels_in_anti_entropy.discard(channel)
+            if channel in self._channels_to_send_root_hash and len(chunks) < room:
+                self._channels_to_send_root_hash.discard(channel)
                 deltas.append(GossipDelta(channel, (), root_hash_of(channel)))
         return deltas
 

@@ -27,12 +27,12 @@ class LocalVersionTracker:
 
     def __init__(self, incarnation: int) -> None:
         self.incarnation = incarnation
-        self.foreign_version_seen_at = -inf
+        self.unknown_own_version_seen_at = -inf
         """When entries that are newer than the state file last arrived."""
         self.next_incarnation_bump_at = inf
         """The time at which the next incarnation bump is due."""
         self._has_bumped_incarnation = False
-        self._highest_foreign_version = 0
+        self._max_unknown_own_version = 0
         self._bump_not_before = -inf
         self._bump_backoff_s = limits.REASSERT_INTERVAL_S
 
@@ -41,15 +41,15 @@ class LocalVersionTracker:
         """Return this process's first gossip version; lower versions belong to this peer's previous processes."""
         return self.incarnation << INCARNATION_SHIFT
 
-    def is_foreign_version(self, version: int) -> bool:
+    def is_unknown_own_version(self, version: int) -> bool:
         """Return whether a received version is higher than any that this peer's previous processes could have used."""
         return version > self.first_version
 
-    def record_foreign_version(self, version: int, now: float) -> bool:
+    def record_unknown_own_version(self, version: int, now: float) -> bool:
         """Record a version that another process wrote with this peer's key; return True if that process is a clone."""
-        is_answer = self._has_bumped_incarnation and version > self._highest_foreign_version
-        self._highest_foreign_version = max(self._highest_foreign_version, version)
-        self.foreign_version_seen_at = now
+        is_answer = self._has_bumped_incarnation and version > self._max_unknown_own_version
+        self._max_unknown_own_version = max(self._max_unknown_own_version, version)
+        self.unknown_own_version_seen_at = now
         self.next_incarnation_bump_at = min(self.next_incarnation_bump_at, max(now + GATHER_S, self._bump_not_before))
         return is_answer
 
@@ -59,9 +59,9 @@ class LocalVersionTracker:
         Repeated bumps back off exponentially, to limit the traffic between two clones.
         """
         self.next_incarnation_bump_at = inf
-        if not self.is_foreign_version(self._highest_foreign_version):
+        if not self.is_unknown_own_version(self._max_unknown_own_version):
             return False
-        self.incarnation = (self._highest_foreign_version >> INCARNATION_SHIFT) + INCARNATION_BUMP
+        self.incarnation = (self._max_unknown_own_version >> INCARNATION_SHIFT) + INCARNATION_BUMP
         self._has_bumped_incarnation = True
         self._bump_not_before = now + self._bump_backoff_s
         self._bump_backoff_s = min(2 * self._bump_backoff_s, limits.REASSERT_INTERVAL_MAX_S)

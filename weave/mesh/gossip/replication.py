@@ -94,7 +94,7 @@ class PinnedPeerKeys:
 class GossipReceiveResult:
     """The result of merging received gossip entries: changes for the listeners, and rows for the state file."""
 
-    changes: list[ChannelChange] = field(default_factory=list)
+    channel_changes: list[ChannelChange] = field(default_factory=list)
     store_changes: list[Change] = field(default_factory=list)
     has_new_entries: bool = False
     unknown_self_originated_entries: list[GossipEntry] = field(default_factory=list)
@@ -107,7 +107,7 @@ class GossipReceiveResult:
 class EntryRemovalResult:
     """The result of removing a peer's gossip entries: changes for the listeners by channel, and state file rows."""
 
-    changes: dict[str, tuple[ChannelChange, ...]] = field(default_factory=dict)
+    changes_by_channel: dict[str, tuple[ChannelChange, ...]] = field(default_factory=dict)
     store_changes: list[Change] = field(default_factory=list)
 
 
@@ -201,7 +201,7 @@ class Gossip:
     def receive(self, connection_id: int, delta: GossipDelta, next_hops: NextHops, now: float) -> GossipReceiveResult:
         """Merge received gossip entries, and queue the new entries for forwarding."""
         received = GossipReceiveResult()
-        self._count_rejection(MALFORMED_ENTRY, delta.malformed_count)
+        self._count_rejection(MALFORMED_ENTRY, delta.malformed_entry_count)
         replica = self.replicas.get(delta.channel)
         if replica is None:
             self._count_rejection(UNKNOWN_CHANNEL)
@@ -285,7 +285,7 @@ class Gossip:
             if durable:
                 removed.store_changes += [rows.delete_entry_row(name, owner, key) for key in sorted(held.entries)]
             if changes := channel.forget_peer(owner):
-                removed.changes[name] = changes
+                removed.changes_by_channel[name] = changes
         if not has_other_entries:
             self.pinned_keys.forget(owner)
         if owner in self._peers_with_stored_identity and (durable or not has_other_entries):
@@ -298,7 +298,7 @@ class Gossip:
         for replica in self.replicas.values():
             replica.channel.set_replicated_owners(reachable, departed)
 
-    def withdrawn_peers(self) -> set[PeerName]:
+    def peers_with_withdrawn_record(self) -> set[PeerName]:
         """Return the peers that have withdrawn their description, as `weave reset` does."""
         return {
             owner
@@ -356,7 +356,7 @@ class Gossip:
             return
         self.pinned_keys.pin(group.owner, group.owner_identity)
         if group.owner == self._local_peer:
-            fresh = self._handle_self_originated(replica, fresh, received, now)
+            fresh = self._handle_received_own_entries(replica, fresh, received, now)
         merged = self._merge(replica, fresh, received)
         if merged:
             received.has_new_entries = True
@@ -364,7 +364,7 @@ class Gossip:
             for connection in next_hops(group.owner, connection_id, now):
                 connection.outbox.add(channel.name, merged)
 
-    def _handle_self_originated(
+    def _handle_received_own_entries(
         self, replica: ChannelReplica, fresh: list[GossipEntry], received: GossipReceiveResult, now: float
     ) -> list[GossipEntry]:
         """Process entries that a previous process or a clone signed with the local key; return the entries to merge.
@@ -375,9 +375,9 @@ class Gossip:
         top = max(entry.version for entry in fresh)
         if replica.channel.is_durable:
             self.entry_writers[replica.channel.name].advance_version_past(top)
-        if own.is_foreign_version(top):
+        if own.is_unknown_own_version(top):
             received.unknown_self_originated_entries += fresh
-            received.is_from_clone |= own.record_foreign_version(top, now)
+            received.is_from_clone |= own.record_unknown_own_version(top, now)
         received.has_new_entries = True
         return fresh if replica.channel.is_durable else []
 
@@ -392,13 +392,13 @@ class Gossip:
             merged = channel.put(entry)
             if merged.rejection_reason:
                 self._count_rejection(merged.rejection_reason)
-            if not merged.is_new:
+            if not merged.is_entry_accepted:
                 continue
             kept.append(entry)
-            received.changes.extend(merged.changes)
+            received.channel_changes.extend(merged.changes)
             if channel.is_durable:
                 received.store_changes.extend(
-                    self._entries_to_rows(channel.name, entry.owner, [entry], merged.dropped_keys)
+                    self._entries_to_rows(channel.name, entry.owner, [entry], merged.keys_below_min_version)
                 )
         return kept
 
@@ -412,7 +412,7 @@ class Gossip:
         for connection in next_hops(self._local_peer, None, now):
             connection.outbox.add(name, written.entries)
         return (
-            self._entries_to_rows(name, self._local_peer, written.entries, written.dropped_keys)
+            self._entries_to_rows(name, self._local_peer, written.entries, written.keys_below_min_version)
             if replica.channel.is_durable
             else []
         )

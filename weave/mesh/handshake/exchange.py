@@ -104,13 +104,13 @@ class Handshake:
             raise LocalError("the identity in the hello message differs from the local handshake identity")
         self.result: HandshakeResult | None = None
         self._is_initiator = initiator
-        self._hello = hello
+        self._local_hello = hello
         self._authorize = authorize
         self._select_psk = select_psk
         self._psks = tuple(psks[:1] if initiator else psks)
         self._identity = identity
         self._ephemeral_seed = ephemeral
-        self._preamble = Preamble.build(hello.protocol_min, hello.protocol_max, self._psks)
+        self._local_preamble = Preamble.build(hello.protocol_min, hello.protocol_max, self._psks)
         self._noise: HandshakeState | None = None
         self._ciphers: tuple[CipherState, CipherState] | None = None
         self._remote_preamble: Preamble | None = None
@@ -124,7 +124,7 @@ class Handshake:
     def start(self) -> bytes:
         """Return the bytes that open the handshake; empty for the responder."""
         if self._is_initiator:
-            self._noise = self._start_noise(self._preamble)
+            self._noise = self._start_noise(self._local_preamble)
             self._send(_RecordType.NOISE, self._noise.write_message())
         return self._take_outbox()
 
@@ -164,11 +164,11 @@ class Handshake:
 
     def _receive_preamble(self) -> None:
         try:
-            check_preamble_prefix(self._buffer, self._preamble)
+            check_preamble_prefix(self._buffer, self._local_preamble)
             if len(self._buffer) < PREAMBLE_BYTES:
                 return
             remote = Preamble.parse(bytes(self._buffer[:PREAMBLE_BYTES]))
-            self._protocol_version = self._preamble.negotiate_version(remote)
+            self._protocol_version = self._local_preamble.negotiate_version(remote)
         except HandshakeRefused as exc:
             if exc.reason is RefusalReason.NOT_WEAVE:
                 raise
@@ -245,7 +245,7 @@ class Handshake:
         self._remote_hello = self._decode_hello(payload)
         self._step = _HandshakeStep.VERDICT
 
-    def _on_verdict(self, body: bytes) -> None:
+    def _on_accept_or_refusal(self, body: bytes) -> None:
         assert self._ciphers is not None
         assert self._remote_hello is not None
         send, receive = self._ciphers
@@ -263,14 +263,14 @@ class Handshake:
             NoiseSession(send, receive),
             leftover,
             self._protocol_version,
-            noise.psk_index,
+            noise.active_psk_index,
             noise.psk,
         )
 
     # -- hellos and verdicts ------------------------------------------------------------------------------------------
 
     def _encode_hello(self) -> bytes:
-        return self._preamble.raw + self._hello.encode()
+        return self._local_preamble.raw + self._local_hello.encode()
 
     def _decode_hello(self, payload: bytes) -> Hello:
         """Return the remote peer's hello; reject a hello that contradicts the preamble or the authenticated key."""
@@ -292,20 +292,20 @@ class Handshake:
     def _accept_or_refuse_peer(self, remote: Hello) -> None:
         """Send the handshake verdict: an empty record to accept the remote peer, or else a refusal."""
         assert self._ciphers is not None
-        reason = self._own_key_refusal_reason(remote) or self._authorize(remote, self._noise_state().psk)
+        reason = self._self_or_clone_refusal(remote) or self._authorize(remote, self._noise_state().psk)
         if isinstance(reason, tuple):
             raise self.refuse(*reason)
         if reason is not None:
-            local_label = _describe_peer(self._hello)
+            local_label = _describe_peer(self._local_hello)
             remote_label = _describe_peer(remote)
             raise self.refuse(reason, f"{local_label} refused {remote_label}")
         self._send(_RecordType.VERDICT, self._ciphers[0].encrypt(b""))
 
-    def _own_key_refusal_reason(self, remote: Hello) -> RefusalReason | None:
+    def _self_or_clone_refusal(self, remote: Hello) -> RefusalReason | None:
         """Reject a peer that presents the local key: the peer is either this process itself or a clone."""
-        if remote.identity.signing_key != self._hello.identity.signing_key:
+        if remote.identity.signing_key != self._local_hello.identity.signing_key:
             return None
-        return RefusalReason.SELF_CONNECTION if remote.uid == self._hello.uid else RefusalReason.CLONED_IDENTITY
+        return RefusalReason.SELF_CONNECTION if remote.uid == self._local_hello.uid else RefusalReason.CLONED_IDENTITY
 
     def _refusal_to_error(self, body: bytes) -> HandshakeRefused:
         """Convert a received refusal to a local `HandshakeRefused`; no reply is needed."""
@@ -324,7 +324,7 @@ class Handshake:
     def _send(self, kind: _RecordType, body: bytes) -> None:
         if not self._preamble_sent:
             self._preamble_sent = True
-            self._outbox += self._preamble.raw
+            self._outbox += self._local_preamble.raw
         self._outbox += _HEADER.pack(kind, len(body)) + body
 
     def _take_outbox(self) -> bytes:
@@ -337,7 +337,7 @@ _HANDLERS: dict[tuple[_HandshakeStep, _RecordType], Callable[[Handshake, bytes],
     (_HandshakeStep.MESSAGE_1, _RecordType.NOISE): Handshake._on_noise_message_1,
     (_HandshakeStep.MESSAGE_2, _RecordType.NOISE): Handshake._on_noise_message_2,
     (_HandshakeStep.MESSAGE_3, _RecordType.NOISE): Handshake._on_noise_message_3,
-    (_HandshakeStep.VERDICT, _RecordType.VERDICT): Handshake._on_verdict,
+    (_HandshakeStep.VERDICT, _RecordType.VERDICT): Handshake._on_accept_or_refusal,
 }
 
 

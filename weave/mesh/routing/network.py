@@ -65,25 +65,25 @@ class MeshTopologyView:
         self._local_peer = local_peer
         self._route_cache = route_cache
         self._topology = Topology()
-        self._graph_fingerprint = -1
+        self._graph_links_hash = -1
         self.graph = EMPTY
         self._peers_with_link_changes: set[PeerName] = set()
         """The peers whose links changed since the last refresh."""
         self.reachable_peers: frozenset[PeerName] = frozenset((local_peer,))
         self._has_new_peer_records = False
         """Whether any peer published a new record of itself since the last refresh."""
-        self._rejection_reasons: list[str] = []
+        self._record_rejection_reasons: list[str] = []
         self._peer_views: dict[PeerName, PeerView] = {}
         """The views that `peers` has built and that are still valid. A change of one peer rebuilds only its view."""
         self._sorted_views: list[PeerView] | None = None
         """The cached result of `peers`; None after a change."""
-        self._renamed_peers: set[PeerName] = set()
+        self._peers_with_new_nickname: set[PeerName] = set()
         """The peers whose nickname is outdated in the links of `_peer_views`."""
 
     @property
     def is_stale(self) -> bool:
-        """Return whether a peer's description or the established links have changed since the last `refresh`."""
-        return self._has_new_peer_records or self._graph_fingerprint != self._topology.links_fingerprint
+        """Return whether a peer's description or the established links have changed since `recompute_graph`."""
+        return self._has_new_peer_records or self._graph_links_hash != self._topology.established_links_hash
 
     def apply_topology_changes(self, changes: Iterable[ChannelChange]) -> list[str]:
         """Apply gossiped topology changes. Treat invalid records as absent, and return the rejection reasons."""
@@ -93,8 +93,8 @@ class MeshTopologyView:
                 self._set_peer(change.owner, self._decode_peer_record(change.value))
             elif change.key == topology.LINKS_KEY and change.owner != self._local_peer:
                 self._set_links(change.owner, self._decode_links_record(change.owner, change.value))
-        refused = self._rejection_reasons
-        self._rejection_reasons = []
+        refused = self._record_rejection_reasons
+        self._record_rejection_reasons = []
         return refused
 
     def set_own_links(self, links: tuple[LinkRecord, ...]) -> None:
@@ -102,13 +102,13 @@ class MeshTopologyView:
         self._invalidate_peer_view(self._local_peer)
         self._set_links(self._local_peer, topology.build_links_record(self._local_peer, links))
 
-    def refresh(self) -> TopologyChange:
+    def recompute_graph(self) -> TopologyChange:
         """Recompute the graph; return which peers became reachable or unreachable."""
-        is_rewired = self._graph_fingerprint != self._topology.links_fingerprint
+        is_rewired = self._graph_links_hash != self._topology.established_links_hash
         is_large_topology_change = is_rewired and len(self._peers_with_link_changes) > limits.MASS_CHANGE_PEERS
         if is_rewired:
-            self._graph_fingerprint = self._topology.links_fingerprint
-            self.graph = self._route_cache.graphs.get(self._graph_fingerprint, self._build_graph)
+            self._graph_links_hash = self._topology.established_links_hash
+            self.graph = self._route_cache.graphs.get(self._graph_links_hash, self._build_graph)
             self._peers_with_link_changes.clear()
         has_new_peer_records = self._has_new_peer_records
         self._has_new_peer_records = False
@@ -150,8 +150,8 @@ class MeshTopologyView:
         """Return all known peers, reachable or not, sorted by name."""
         if self._sorted_views is None:
             valid = self._peer_views
-            renamed = self._renamed_peers
-            self._renamed_peers = set()
+            renamed = self._peers_with_new_nickname
+            self._peers_with_new_nickname = set()
             if renamed:
                 valid = {
                     name: view for name, view in valid.items() if renamed.isdisjoint([link.peer for link in view.links])
@@ -199,7 +199,7 @@ class MeshTopologyView:
         before = self.nickname(owner)
         self._has_new_peer_records |= self._topology.set_peer(owner, record)
         if self._peer_views and self.nickname(owner) != before:
-            self._renamed_peers.add(owner)
+            self._peers_with_new_nickname.add(owner)
 
     def _set_links(self, owner: PeerName, record: PeerLinksRecord) -> None:
         if self._topology.set_links(owner, record):
@@ -211,7 +211,7 @@ class MeshTopologyView:
         try:
             return self._route_cache.peer_records.get(value, lambda: topology.decode_peer(value))
         except RemoteError:
-            self._rejection_reasons.append(BAD_PEER_RECORD)
+            self._record_rejection_reasons.append(BAD_PEER_RECORD)
             return None
 
     def _decode_links_record(self, owner: PeerName, value: bytes | None) -> PeerLinksRecord:
@@ -220,7 +220,7 @@ class MeshTopologyView:
         try:
             return self._route_cache.link_records.get((owner, value), lambda: topology.decode_links(owner, value))
         except RemoteError:
-            self._rejection_reasons.append(BAD_LINKS_RECORD)
+            self._record_rejection_reasons.append(BAD_LINKS_RECORD)
             return NO_LINKS
 
     def _collect_peer_addresses(self) -> Addresses:

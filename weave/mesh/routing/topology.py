@@ -57,7 +57,7 @@ class PeerLinksRecord:
 
     links: tuple[LinkRecord, ...] = ()
     established_peers: frozenset[PeerName] = frozenset()
-    fingerprint: int = 0
+    established_links_hash: int = 0
     """A hash of 64 bits over the owner and its established links."""
 
 
@@ -110,7 +110,7 @@ def withdrawn_peers(changes: Iterable[ChannelChange]) -> set[PeerName]:
     return {change.owner for change in changes if change.key == PEER_KEY and change.value is None}
 
 
-def addresses_of_clone(value: bytes | None, local_peer: LocalPeer) -> tuple[str, ...]:
+def cloned_peer_addresses(value: bytes | None, local_peer: LocalPeer) -> tuple[str, ...]:
     """Return a clone's addresses from `value`, a received peer description that is signed with this peer's key.
 
     This host's own addresses are omitted, so the description of a previous process on this host normally yields none.
@@ -173,7 +173,7 @@ class Topology:
     def __init__(self) -> None:
         self.peers: dict[PeerName, PeerRecord] = {}
         self.links_by_peer: dict[PeerName, PeerLinksRecord] = {}
-        self.links_fingerprint = 0
+        self.established_links_hash = 0
 
     def set_peer(self, owner: PeerName, record: PeerRecord | None) -> bool:
         """Replace the description of a peer; return whether it changed."""
@@ -192,8 +192,8 @@ class Topology:
             self.links_by_peer.pop(owner, None)
         else:
             self.links_by_peer[owner] = record
-        self.links_fingerprint ^= before.fingerprint ^ record.fingerprint
-        return before.fingerprint != record.fingerprint
+        self.established_links_hash ^= before.established_links_hash ^ record.established_links_hash
+        return before.established_links_hash != record.established_links_hash
 
 
 def _decode_strings(value: object, subject: str) -> tuple[str, ...]:

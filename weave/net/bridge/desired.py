@@ -27,7 +27,7 @@ class DesiredForwarding:
         self.bridge_has_ipv6 = True
         """Whether the bridge accepts neighbour entries of IPv6. Call `mark_all_dirty` after a change."""
         self._is_all_dirty = True
-        self._local_entries = NO_LOCAL
+        self._local_macs_and_ips = NO_LOCAL
         self._vteps: Mapping[PeerName, Packed] | None = None
         self._last_endpoint_list: Sequence[Endpoint] | None = None
         self._endpoints_by_id: dict[int, Endpoint] = {}
@@ -68,13 +68,15 @@ class DesiredForwarding:
         self._is_all_dirty |= self._last_endpoint_list is None
         self._last_endpoint_list = endpoints
 
-    def set_local_entries(self, local: LocalMacsAndIps, macs: Collection[Mac], addresses: Collection[Packed]) -> None:
+    def set_local_macs_and_ips(
+        self, local: LocalMacsAndIps, macs: Collection[Mac], addresses: Collection[Packed]
+    ) -> None:
         """Replace the local MACs and IPs.
 
         `macs` and `addresses` are the container MACs and IPs that may have changed since the last call.
         """
-        self._dirty_addresses |= local.bridge_addresses ^ self._local_entries.bridge_addresses
-        self._local_entries = local
+        self._dirty_addresses |= local.bridge_addresses ^ self._local_macs_and_ips.bridge_addresses
+        self._local_macs_and_ips = local
         self._dirty_addresses.update(addresses)
         self._removed_local_ips.update(address for address in addresses if address not in local.container_macs_by_ip)
         for mac in macs:
@@ -93,7 +95,7 @@ class DesiredForwarding:
             self._dirty_addresses |= (
                 self._endpoints_by_ip.keys()
                 | actual.neighbours.keys()
-                | self._local_entries.container_macs_by_ip.keys()
+                | self._local_macs_and_ips.container_macs_by_ip.keys()
             )
         for macs in batches(sorted(self._dirty_macs)):
             pairs = [(mac, actual.vtep_by_mac.get(mac), self.vtep_for(mac, actual)) for mac in macs]
@@ -121,7 +123,7 @@ class DesiredForwarding:
 
     def vtep_for(self, mac: Mac, actual: ForwardingEntries) -> Packed | None:
         """Return the VTEP address for a MAC; None if the MAC needs no FDB entry."""
-        if mac in self._local_entries.macs:
+        if mac in self._local_macs_and_ips.macs:
             return None
         if self._vteps is None or self._last_endpoint_list is None:
             return actual.vtep_by_mac.get(mac)
@@ -132,15 +134,16 @@ class DesiredForwarding:
         """Return the MAC with which the bridge answers ARP or NDP for an IP; None if the bridge must not answer."""
         if len(address) != 4 and not self.bridge_has_ipv6:
             return None
-        local = self._local_entries.container_macs_by_ip.get(address)
-        if local is not None or address in self._local_entries.bridge_addresses:
+        local = self._local_macs_and_ips.container_macs_by_ip.get(address)
+        if local is not None or address in self._local_macs_and_ips.bridge_addresses:
             return local
         if self._vteps is None or self._last_endpoint_list is None:
             return None if address in self._removed_local_ips else actual.neighbours.get(address)
         candidates = [
             (endpoint.peer or "", mac)
             for endpoint in self._endpoints_by_ip.get(address, ())
-            if (mac := _mac_of(endpoint)) not in self._local_entries.macs and self._preferred_endpoint(mac) is endpoint
+            if (mac := _mac_of(endpoint)) not in self._local_macs_and_ips.macs
+            and self._preferred_endpoint(mac) is endpoint
         ]
         return min(candidates)[1] if candidates else None
 

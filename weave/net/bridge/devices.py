@@ -105,7 +105,7 @@ def _sleeve_device(config: DatapathConfig, mtu: int, *, no_link_local: bool) -> 
         master=config.bridge,
         port_options=TUNNEL_PORT,
         disables_ipv6_link_local=no_link_local,
-        group=TUNNELS,
+        link_group=TUNNELS,
     )
 
 
@@ -132,11 +132,11 @@ def _vxlan_device(config: DatapathConfig, version: int, mtu: int, *, no_link_loc
         naming.tunnel_mac(name, config.peer),
         mtu,
         immutable_options=fixed,
-        write_only_options={nl.IFLA_VXLAN_LOCAL6: _UNSPECIFIED} if version == 6 else {},
+        unreported_options={nl.IFLA_VXLAN_LOCAL6: _UNSPECIFIED} if version == 6 else {},
         master=config.bridge,
         port_options=TUNNEL_PORT,
         disables_ipv6_link_local=no_link_local,
-        group=TUNNELS,
+        link_group=TUNNELS,
     )
 
 
@@ -199,8 +199,8 @@ def _to_actual_devices(links: Mapping[str, NetworkDevice]) -> dict[str, ActualDe
             master=names.get(link.master, str(link.master)) if link.master else None,
             is_link_local_disabled=link.ipv6_addr_gen_mode in (None, nl.IN6_ADDR_GEN_MODE_NONE),
             options=link.info_data,
-            port_options=link.port_options,
-            group=link.group,
+            port_options=link.bridge_port_options,
+            link_group=link.link_group,
         )
         for name, link in links.items()
     }
@@ -220,9 +220,9 @@ def _apply_step(step: DeviceStep, netlink: Netlink, links: Mapping[str, NetworkD
         case RemoveDevice(name, index):
             netlink.run([messages.delete_link(index)], f"remove {name}")
         case CreateDevice(desired) if desired.kind == TAP_KIND:
-            run_in_netns(namespace, partial(tap.create, desired.name))
+            run_in_netns(namespace, partial(tap.ensure_tap, desired.name))
         case CreateDevice(desired):
-            data = {**desired.immutable_options, **desired.write_only_options, **desired.options}
+            data = {**desired.immutable_options, **desired.unreported_options, **desired.options}
             create = messages.create_link(desired.name, desired.kind, desired.mac, data)
             netlink.run([create], f"create the {desired.kind} {desired.name}")
         case AlterDevice():
@@ -248,8 +248,8 @@ def _reconfigure_link_messages(step: AlterDevice, links: Mapping[str, NetworkDev
         changes.append(messages.set_link_info_data(step.index, step.kind, step.options))
     if step.remove_link_local:
         changes.append(messages.disable_ipv6_link_local(step.index))
-    if step.group is not None:
-        changes.append(messages.set_group(step.index, step.group))
+    if step.link_group is not None:
+        changes.append(messages.set_group(step.index, step.link_group))
     if step.master is not None and step.master in links:
         changes.append(messages.set_master(step.index, links[step.master].index))
     if step.port_options:

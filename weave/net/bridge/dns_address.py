@@ -97,7 +97,7 @@ class DnsAddressManager:
     def _add_to_bridge(self) -> None:
         with Netlink() as netlink:
             index = read_link(netlink.query(messages.get_link(self._bridge), f"find the bridge {self._bridge}")).index
-            batch = [messages.add_address(index, _with_host_prefix(address)) for address in self.addresses]
+            batch = [messages.add_address(index, _with_max_prefix_length(address)) for address in self.addresses]
             for error in netlink.run_collecting_errors(batch):
                 if error.code != errno.EEXIST:
                     address = self.addresses[error.message_index]
@@ -109,12 +109,12 @@ def remove_from_bridge(bridge: str, addresses: Sequence[IPAddress]) -> None:
     with Netlink() as netlink:
         index = read_link(netlink.query(messages.get_link(bridge), f"find the bridge {bridge}")).index
         for error in netlink.run_collecting_errors(
-            [messages.delete_address(index, _with_host_prefix(address)) for address in addresses]
+            [messages.delete_address(index, _with_max_prefix_length(address)) for address in addresses]
         ):
             if error.code != errno.EADDRNOTAVAIL:
                 address = addresses[error.message_index]
                 raise NetlinkFailure(f"remove {address} from the bridge {bridge}", error.code, error.reason)
 
 
-def _with_host_prefix(address: IPAddress) -> IPInterface:
+def _with_max_prefix_length(address: IPAddress) -> IPInterface:
     return parse_ip_interface(f"{address}/{address.max_prefixlen}")

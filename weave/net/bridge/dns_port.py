@@ -18,7 +18,7 @@ import trio
 
 from weave.addresses import IPAddress
 from weave.errors import EnvironmentFailure
-from weave.netlink.nftables import NFPROTO_INET, Element, element_transaction
+from weave.netlink.nftables import NFPROTO_INET, NftSetElement, element_transaction
 from weave.nft.hooks import DNS_PORT_REWRITE
 from weave.nft.managed import ManagedTable
 from weave.nft.runner import is_in_user_namespace
@@ -141,7 +141,8 @@ class DnsPortRewriter:
             try:
                 self.table.update_elements(
                     element_transaction(
-                        _listen_set_elements(before - self._addresses), _listen_set_elements(self._addresses - before)
+                        _listen_address_elements(before - self._addresses),
+                        _listen_address_elements(self._addresses - before),
                     )
                 )
             except EnvironmentFailure:
@@ -151,8 +152,8 @@ class DnsPortRewriter:
         return [port_rewrite_table(self._addresses, has_socket_match=self._nft_socket_support.is_supported)]
 
 
-def _listen_set_elements(addresses: Collection[IPAddress]) -> list[Element]:
+def _listen_address_elements(addresses: Collection[IPAddress]) -> list[NftSetElement]:
     return sorted(
-        Element(NFPROTO_INET, DNS_PORT_REWRITE.name, f"listen{address.version}", address.packed)
+        NftSetElement(NFPROTO_INET, DNS_PORT_REWRITE.name, f"listen{address.version}", address.packed)
         for address in addresses
     )

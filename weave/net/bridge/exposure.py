@@ -35,7 +35,7 @@ class BridgeAddressManager:
         self._netlink = netlink
         self._netns_fd = namespace
         self._repair_log = repairs
-        self.has_enabled_forwarding = False
+        self.has_turned_on_ip_forwarding = False
         self._addresses: set[IPInterface] = set()
         self._masqueraded_addresses: set[IPInterface] = set()
         """The addresses that are exposed with masquerading, which applies to their subnets."""
@@ -58,12 +58,12 @@ class BridgeAddressManager:
         return frozenset(address.network for address in self._exposed_addresses)
 
     def adopt_existing_addresses(self) -> None:
-        """Treat all IPs that are on the bridge at start-up as weave's. `restore` later replaces this set of IPs."""
+        """Treat all IPs that are on the bridge at start-up as weave's, until `restore_addresses_and_snat` runs."""
         self._addresses = set(inspection.interface_addresses(self._netlink, self._overlay.bridge_index))
 
     def reconcile(self) -> None:
         """Add missing addresses to the bridge. Also enable IPv4 forwarding if an IPv4 subnet is masqueraded."""
-        if any(address.version == 4 for address in self._masqueraded_addresses) and self._enable_forwarding():
+        if any(address.version == 4 for address in self._masqueraded_addresses) and self._enable_ip_forwarding():
             self._repair_log.record(
                 "forward",
                 "another program set net.ipv4.ip_forward to 0, which cut off containers from "
@@ -73,7 +73,7 @@ class BridgeAddressManager:
         missing = self._addresses - set(inspection.interface_addresses(self._netlink, self._overlay.bridge_index))
         self._add_addresses(list(in_order(missing)))
 
-    async def restore(
+    async def restore_addresses_and_snat(
         self,
         interfaces: Collection[IPInterface],
         masqueraded: Collection[IPInterface],
@@ -87,7 +87,7 @@ class BridgeAddressManager:
         missing = list(in_order(set(interfaces) - self._addresses))
         self._masqueraded_addresses = set(masqueraded)
         self._addresses = set(interfaces)
-        await self._set_overlay_subnets(self._addresses)
+        await self._set_bridge_subnets(self._addresses)
         self._add_addresses(missing)
         await self._update_masquerading()
         await self._announce_addresses(missing)
@@ -96,7 +96,7 @@ class BridgeAddressManager:
         """Add an address to the bridge; return whether the address is new."""
         if interface in self._addresses:
             return False
-        await self._set_overlay_subnets({*self._addresses, interface})
+        await self._set_bridge_subnets({*self._addresses, interface})
         self._add_addresses([interface])
         self._addresses.add(interface)
         await self._announce_addresses([interface])
@@ -113,7 +113,7 @@ class BridgeAddressManager:
         known = interface in self._addresses
         self._addresses.discard(interface)
         self._netlink.run_collecting_errors([messages.delete_address(self._overlay.bridge_index, interface)])
-        await self._set_overlay_subnets(self._addresses)
+        await self._set_bridge_subnets(self._addresses)
         return known
 
     async def expose(self, interface: IPInterface, *, masquerade: bool) -> None:
@@ -138,7 +138,7 @@ class BridgeAddressManager:
         before = self._overlay.firewall.subnets_to_masquerade
         after = frozenset(address.network for address in self._masqueraded_addresses)
         if any(subnet.version == 4 for subnet in after):
-            self._enable_forwarding()
+            self._enable_ip_forwarding()
         if after == before:
             return
         await self._overlay.set_masqueraded_subnets(after)
@@ -150,10 +150,10 @@ class BridgeAddressManager:
                     extra=fields(subnet=subnet),
                 )
 
-    async def _set_overlay_subnets(self, addresses: Collection[IPInterface]) -> None:
+    async def _set_bridge_subnets(self, addresses: Collection[IPInterface]) -> None:
         await self._overlay.set_bridge_subnets(frozenset(address.network for address in addresses))
 
-    def _enable_forwarding(self) -> bool:
+    def _enable_ip_forwarding(self) -> bool:
         """Enable IPv4 forwarding; return False if it was enabled already."""
         try:
             was_off = run_in_netns(self._netns_fd, sysctl.enable_ipv4_forwarding)
@@ -162,7 +162,7 @@ class BridgeAddressManager:
                 f"cannot enable IPv4 forwarding: {exc.strerror}; set net.ipv4.ip_forward=1 with sysctl"
             ) from exc
         if was_off:
-            self.has_enabled_forwarding = True
+            self.has_turned_on_ip_forwarding = True
             log.info(
                 "IPv4 forwarding enabled for masqueraded container subnets", extra=fields(bridge=self._config.bridge)
             )

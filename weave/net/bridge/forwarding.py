@@ -24,7 +24,7 @@ from weave.netlink import messages
 from weave.netlink.codec import Message
 from weave.netlink.connection import Netlink, NetlinkFailure
 from weave.netlink.constants import NTF_EXT_LEARNED
-from weave.netlink.replies import RawNeighbour, read_raw_neighbour
+from weave.netlink.replies import RawNeighbourOrFdbEntry, read_raw_neighbour
 
 T = TypeVar("T")
 ADDRESS_BYTES = {SLEEVE_VERSION: len(SLEEVE), 4: messages.IPV4_OCTETS, 6: messages.IPV6_OCTETS}
@@ -86,7 +86,7 @@ class ForwardingTable:
                 for entry in entries:
                     if (
                         entry.ifindex == bridge
-                        and entry.protocol == messages.PROTOCOL
+                        and entry.origin_protocol == messages.PROTOCOL
                         and entry.destination is not None
                     ):
                         table._neighbours[Packed(entry.destination)] = Mac(entry.mac)
@@ -206,9 +206,9 @@ class ForwardingTable:
         return len(batch)
 
 
-def _dump_entries(netlink: Netlink, request: Message, subject: str) -> Iterator[list[RawNeighbour]]:
+def _dump_entries(netlink: Netlink, request: Message, subject: str) -> Iterator[list[RawNeighbourOrFdbEntry]]:
     """Dump the kernel's FDB or neighbour entries, and yield them in batches."""
-    for bodies, is_interrupted in netlink.dump_batches(request, subject):
+    for bodies, is_interrupted in netlink.dump_in_chunks(request, subject):
         if is_interrupted:
             raise NetlinkFailure(subject, errno.EAGAIN, "the forwarding table changed during the netlink dump")
         yield [read_raw_neighbour(body) for body in bodies]

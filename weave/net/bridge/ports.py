@@ -16,7 +16,7 @@ class BridgeForwardingView:
 
     veths_by_ifindex: Mapping[int, VethRecord]
     """The veth pairs, by the ifindex of the host end."""
-    vxlan_ifindexes: Mapping[int, int]
+    vxlan_ifindex_by_ip_version: Mapping[int, int]
     """The ifindex of each VXLAN device, by the IP version of its underlay."""
     vtep_by_mac: Mapping[Mac, Packed]
     """The underlay address for each remote MAC; empty for a MAC behind the sleeve."""

@@ -8,7 +8,7 @@ falls back to the old route.
 from collections.abc import Iterable, Mapping
 
 from weave.netlink import messages
-from weave.netlink.codec import Message, attribute, read_attributes, read_header, read_u32, u32
+from weave.netlink.codec import Message, attribute, read_attributes, read_fixed_header, read_u32, u32
 from weave.netlink.connection import Netlink
 from weave.netlink.constants import NLM_F_CREATE, NLM_F_EXCL, RT_TABLE_MAIN, RTA_PRIORITY, RTA_TABLE, RTM_NEWROUTE
 
@@ -44,7 +44,7 @@ def plan_default_route_demotion(bodies: Iterable[bytes], version: int) -> list[l
 
 
 def _is_default_route(body: bytes) -> bool:
-    _, prefix, _, _, table, *_ = read_header(messages.ROUTE, body)
+    _, prefix, _, _, table, *_ = read_fixed_header(messages.ROUTE, body)
     return prefix == 0 and table == RT_TABLE_MAIN
 
 
@@ -58,7 +58,7 @@ def modified_route_message(kind: int, body: bytes, changes: Mapping[int, int]) -
 
     `changes` overrides attributes of the route: its metric or its routing table.
     """
-    family, prefix, source, service, table, *fields, flags = read_header(messages.ROUTE, body)
+    family, prefix, source, service, table, *fields, flags = read_fixed_header(messages.ROUTE, body)
     header = messages.ROUTE.pack(
         family, prefix, source, service, 0 if RTA_TABLE in changes else table, *fields, flags & RTNH_F_ONLINK
     )

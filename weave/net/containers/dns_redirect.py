@@ -16,7 +16,7 @@ DEFAULTS = ("8.8.8.8", "8.8.4.4")
 """The name servers that Docker falls back to if the host's name servers are on loopback."""
 
 
-def redirect_rules(servers: Iterable[str], resolver: IPAddress) -> str:
+def dns_redirect_nft_script(servers: Iterable[str], resolver: IPAddress) -> str:
     """Return the nft commands that replace a container's table of DNS redirection (DNAT) rules."""
     addresses = [ip_address(strip_zone_id(server)) for server in servers]
     upstreams = {address for address in addresses if address.version == 4 and not address.is_loopback}
@@ -42,7 +42,7 @@ async def redirect_dns(netns: Path, servers: Iterable[str], answering: IPAddress
     if answering.version == 4:
         with namespace(netns) as descriptor:
             await runner.load(
-                redirect_rules(servers, answering),
+                dns_redirect_nft_script(servers, answering),
                 descriptor,
                 "redirect a container's DNS queries",
                 "the kernel needs nf_tables with NAT",

@@ -59,7 +59,7 @@ def _move_routes(container_netlink: Netlink, steps: Sequence[tuple[Message, Mess
 
 def plan_move_to_temporary_table(bodies: Iterable[bytes], subnet: IPNetwork) -> list[tuple[Message, Message]]:
     """Return netlink message pairs (add, delete) that move the routes overlapping `subnet` to a temporary table."""
-    return [_route_move_messages(body, RT_TABLE_MAIN, TABLE) for body in bodies if _overlaps(body, subnet)]
+    return [_route_move_messages(body, RT_TABLE_MAIN, TABLE) for body in bodies if _route_overlaps_subnet(body, subnet)]
 
 
 def plan_route_restore(bodies: Iterable[bytes]) -> list[tuple[Message, Message]]:
@@ -71,7 +71,7 @@ def plan_route_restore(bodies: Iterable[bytes]) -> list[tuple[Message, Message]]
     ]
 
 
-def _overlaps(body: bytes, subnet: IPNetwork) -> bool:
+def _route_overlaps_subnet(body: bytes, subnet: IPNetwork) -> bool:
     route = read_route(body)
     return (
         route is not None

@@ -23,7 +23,7 @@ from weave.net.containers.gratuitous import queue_gratuitous_arp_ndp
 from weave.net.containers.shaping import BandwidthLimit, limit_bandwidth
 from weave.net.host import sysctl
 from weave.net.model import Attachment, AttachRequest, ContainerLinkState, Route, in_order
-from weave.net.mtu import adjusted_mtu
+from weave.net.mtu import new_container_mtu
 from weave.net.plan import MULTICAST, MissingIpConfig, plan_missing_ip_config
 from weave.netlink import messages
 from weave.netlink.codec import Message
@@ -81,10 +81,10 @@ def attach(veth_pair: VethPairSpec, host_netlink: Netlink, deferred: ExitStack) 
         present = _find_existing_container_veth(veth_pair, host_netlink, inside)
         if present is not None:
             current = _read_addresses(inside, present.index), _read_routes(inside, present.index)
-            return _add_missing_config(veth_pair, inside, present, deferred, *current)
+            return _add_missing_ip_config(veth_pair, inside, present, deferred, *current)
         _create_veth_pair(veth_pair, host_netlink)
         try:
-            return _add_missing_config(veth_pair, inside, _find_container_veth(veth_pair, inside), deferred)
+            return _add_missing_ip_config(veth_pair, inside, _find_container_veth(veth_pair, inside), deferred)
         except BaseException:
             remove(veth_pair.host_interface, host_netlink)
             raise
@@ -135,12 +135,19 @@ def remove_addresses(interface: str, addresses: Sequence[IPInterface]) -> None:
                 raise NetlinkFailure(subject, error.code, error.reason)
 
 
-def inspect(host_interface: str, interface: str, bridge: int, host_netlink: Netlink) -> ContainerLinkState | None:
+def read_container_link_state(
+    host_interface: str, interface: str, bridge: int, host_netlink: Netlink
+) -> ContainerLinkState | None:
     """Read the state of a container's interface in the thread's namespace; return None if it does not exist."""
     host_end = find_link(host_netlink, host_interface)
     with Netlink() as inside:
         link = find_link(inside, interface)
-        if host_end is None or link is None or link.peer_index != host_end.index or host_end.peer_index != link.index:
+        if (
+            host_end is None
+            or link is None
+            or link.veth_peer_index != host_end.index
+            or host_end.veth_peer_index != link.index
+        ):
             return None
         return ContainerLinkState(
             link.mac,
@@ -165,11 +172,11 @@ def adjust_mtu(host_interface: str, interface: str, old_mtu: int, new_mtu: int, 
         link = (
             None
             if host_end is None
-            else _query_link(inside, messages.get_link_by_index(host_end.peer_index), interface)
+            else _query_link(inside, messages.get_link_by_index(host_end.veth_peer_index), interface)
         )
-        if host_end is None or link is None or link.peer_index != host_end.index:
+        if host_end is None or link is None or link.veth_peer_index != host_end.index:
             return None
-        mtu = adjusted_mtu(link.mtu, old_mtu, new_mtu)
+        mtu = new_container_mtu(link.mtu, old_mtu, new_mtu)
         if mtu is None:
             return link.mtu
         no_link_local = [messages.disable_ipv6_link_local(host_end.index)] if _supports_ipv6(mtu) else []
@@ -218,7 +225,7 @@ def _find_existing_container_veth(
     if naming.parse_veth_owner(host_end.name, host_end.alias) not in (None, (request.container, request.interface)):
         raise EnvironmentFailure(f"cannot {veth_pair}: {host_end.name} belongs to {host_end.alias}; detach it first")
     link = find_link(container_netlink, request.interface)
-    if link is not None and link.peer_index == host_end.index and host_end.peer_index == link.index:
+    if link is not None and link.veth_peer_index == host_end.index and host_end.veth_peer_index == link.index:
         if not _is_host_veth_configured(veth_pair, host_end):
             host_netlink.run(
                 [
@@ -269,7 +276,7 @@ def _is_host_veth_configured(veth_pair: VethPairSpec, host_end: NetworkDevice) -
         and host_end.master == veth_pair.bridge_index
         and host_end.alias == alias
         and host_end.ipv6_addr_gen_mode in (None, IN6_ADDR_GEN_MODE_NONE)
-        and veth_pair.bridge_port_options.items() <= host_end.port_options.items()
+        and veth_pair.bridge_port_options.items() <= host_end.bridge_port_options.items()
     )
 
 
@@ -304,7 +311,7 @@ def _supports_ipv6(mtu: int) -> bool:
     return mtu >= limits.MIN_MTU_V6 and sysctl.kernel_supports_ipv6()
 
 
-def _add_missing_config(
+def _add_missing_ip_config(
     veth_pair: VethPairSpec,
     container_netlink: Netlink,
     link: NetworkDevice,
@@ -324,7 +331,7 @@ def _add_missing_config(
     queue_gratuitous_arp_ndp(
         link.name, [gratuitous_arp_ndp_frame(mac, address.packed) for address in missing.addresses], deferred
     )
-    return link.peer_index, Attachment(
+    return link.veth_peer_index, Attachment(
         container=veth_pair.request.container,
         interface=veth_pair.request.interface,
         mac=veth_pair.mac,
@@ -358,7 +365,7 @@ def _configure_container_end(
     left_out: list[Route] = []
     steps: list[tuple[str, Message]] = [
         ("bring up lo", messages.set_link_up(LOOPBACK)),
-        (f"bring up {link.name}", messages.set_container_link_up(link.index)),
+        (f"bring up {link.name}", messages.set_link_up_promote_secondaries(link.index)),
     ]
     steps += [
         ("set the neighbour timers", _neighbour_timers_message(link.index, version))
@@ -424,7 +431,7 @@ def _query_link(connection: Netlink, request: Message, subject: str) -> NetworkD
 def _read_addresses(connection: Netlink, index: int) -> list[IPInterface]:
     """Return the addresses of a device, without link-local ones."""
     assigned = map(read_address, connection.dump(messages.dump_addresses(index), "list addresses"))
-    return [address.interface for address in assigned if address is not None and not address.interface.ip.is_link_local]
+    return [address.cidr for address in assigned if address is not None and not address.cidr.ip.is_link_local]
 
 
 def _read_routes(connection: Netlink, index: int) -> list[Route]:

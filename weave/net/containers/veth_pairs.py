@@ -66,8 +66,8 @@ class VethPairManager:
         grants: Mapping[Key, AssignedAddresses],
         repairs: DriftRepairLog,
     ) -> None:
-        self.created_count = 0
-        self.removed_count = 0
+        self.created_veth_count = 0
+        self.removed_veth_count = 0
         self._anti_spoofing = guard
         self._repair_log = repairs
         self._config = config
@@ -106,12 +106,12 @@ class VethPairManager:
             attachment = inspection.read_attachment(self._netlink, end)
             if attachment is not None:
                 known[key] = VethRecord.from_attachment(
-                    end.link.index, self._apply_assigned_addresses(attachment, adopting=adopting)
+                    end.link.index, self._with_pre_restart_addresses(attachment, adopting=adopting)
                 )
         self.registry.replace(known)
         return [known[key].attachment for key in sorted(known)]
 
-    def _apply_assigned_addresses(self, attachment: Attachment, *, adopting: bool) -> Attachment:
+    def _with_pre_restart_addresses(self, attachment: Attachment, *, adopting: bool) -> Attachment:
         unknown = AssignedAddresses(attachment.mac, attachment.addresses if adopting else ())
         grant = self._pre_restart_addresses.pop((attachment.container, attachment.interface), unknown)
         return replace(attachment, mac=grant.mac, addresses=grant.addresses)
@@ -146,7 +146,7 @@ class VethPairManager:
             )
         return len(broken)
 
-    def is_port_broken(self, index: int, bridge: int) -> bool:
+    def port_needs_repair(self, index: int, bridge: int) -> bool:
         """Return whether a device is a container's bridge port that needs repair."""
         try:
             link = inspection.link_by_index(self._netlink, index)
@@ -176,7 +176,7 @@ class VethPairManager:
             host_mac = self.host_end_name_and_mac(request.container, request.interface)[1]
             veth_pair = VethPairSpec(request, bridge, mac, host_mac, mtu, descriptor, self._config.guard_sources)
             addresses = frozenset(Packed(address.packed) for address in request.addresses)
-            with self._anti_spoofing.allow_with_rollback(
+            with self._anti_spoofing.allow_source_ips_with_rollback(
                 GuardedPort(veth_pair.host_interface, Mac(mac_bytes(mac)), addresses)
             ):
                 async with self._pooled_netlink() as socket:
@@ -188,7 +188,7 @@ class VethPairManager:
         joined = _merge_veth_record(index, attachment, before)
         self.registry.put((request.container, request.interface), joined)
         self._pre_restart_addresses.pop((request.container, request.interface), None)
-        self.created_count += 1
+        self.created_veth_count += 1
         self.allow_sibling_interface_ips([joined.attachment])
         return joined.attachment
 
@@ -235,7 +235,7 @@ class VethPairManager:
         self.registry.drop((container, interface))
         self._pre_restart_addresses.pop((container, interface), None)
         self._anti_spoofing.revoke_source_ips(name)
-        self.removed_count += existed
+        self.removed_veth_count += existed
         return existed
 
     async def reassign_to_container(self, container: str, interface: str, new_container: str) -> None:
@@ -282,7 +282,7 @@ class VethPairManager:
                 VethRecord.from_attachment(known.host_ifindex, replace(known.attachment, addresses=kept)),
             )
 
-    def has_oversized_mtu(self) -> bool:
+    def has_veth_above_overlay_mtu(self) -> bool:
         """Return whether any container interface has an MTU above the current overlay MTU."""
         return any(known.attachment.mtu > self._mtu for known in self.registry.records_by_key.values())
 
@@ -322,12 +322,16 @@ class VethPairManager:
                 replace(known, attachment=replace(known.attachment, mtu=mtu)),
             )
 
-    async def inspect(self, container: str, interface: str, netns: Path, bridge: int) -> ContainerLinkState | None:
+    async def read_container_link_state(
+        self, container: str, interface: str, netns: Path, bridge: int
+    ) -> ContainerLinkState | None:
         """Read the state of a container's interface from the kernel; return None if the interface does not exist."""
         name = naming.host_veth_name(container, interface)
         with namespace(netns) as descriptor:
             async with self._pooled_netlink() as socket:
-                return await run_in_netns_async(descriptor, lambda _: veth.inspect(name, interface, bridge, socket))
+                return await run_in_netns_async(
+                    descriptor, lambda _: veth.read_container_link_state(name, interface, bridge, socket)
+                )
 
     async def shape_traffic(
         self, container: str, interface: str, netns: Path, limits: tuple[BandwidthLimit, BandwidthLimit]
@@ -399,7 +403,7 @@ def _describe_port_fault(port: NetworkDevice, bridge: int) -> str:
         return "was not on the bridge"
     if not port.is_up:
         return "was down"
-    return "was isolated" if port.port_options.get(IFLA_BRPORT_ISOLATED) == b"\1" else ""
+    return "was isolated" if port.bridge_port_options.get(IFLA_BRPORT_ISOLATED) == b"\1" else ""
 
 
 def _merge_veth_record(index: int, attachment: Attachment, old_record: VethRecord | None) -> VethRecord:

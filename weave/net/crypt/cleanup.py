@@ -12,7 +12,7 @@ from weave.net.firewall.tables import nftables_for_netns
 from weave.net.host.namespace import run_in_netns
 from weave.net.ipsec.kernel import Ipsec
 from weave.net.model import DatapathConfig
-from weave.net.wireguard.device import WireGuard
+from weave.net.wireguard.device import WireGuardDeviceManager
 from weave.netlink.connection import Netlink
 from weave.nft.hooks import LINKS
 from weave.nft.managed import ManagedTable
@@ -35,9 +35,9 @@ async def wipe_links(config: DatapathConfig, *, netns: int | None = None) -> Non
     with (
         run_in_netns(netns, Netlink) as netlink,
         suppress(EnvironmentFailure),
-        closing(WireGuard(config, 0, netlink, netns)) as wireguard,
+        closing(WireGuardDeviceManager(config, 0, netlink, netns)) as wireguard,
     ):
-        wireguard.wipe()
+        wireguard.delete_device()
     with suppress(EnvironmentFailure), closing(Ipsec(netns)) as ipsec:  # a kernel without IPsec has nothing to remove
         ipsec.wipe()
     await encrypted_vxlan_filter_table(tuple, netns).apply()

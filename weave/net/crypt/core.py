@@ -1,7 +1,7 @@
 """The state machine of the encrypted links to all peers: takes events and the time, returns effects. No I/O.
 
 The I/O layer must apply all effects in order before it passes in the next event. For example, a security association
-(SA) must be in the kernel before a message allows the peer to use that SA. On `ReconcileKernel`, the I/O
+(SA) must be in the kernel before a message allows the peer to use that SA. On `ReconcileKernelTunnels`, the I/O
 layer makes the kernel match `desired_wireguard`, `outbound_spis` and `protected`.
 """
 
@@ -14,7 +14,14 @@ from weave.addresses import IPAddress
 from weave.names import PeerName
 from weave.net.crypt import keys, limits, probe_messages
 from weave.net.crypt.candidates import KernelTunnel
-from weave.net.crypt.effects import Effect, LinkStatusChanged, ReconcileKernel, SecureLink, SendProbe, TunnelQuality
+from weave.net.crypt.effects import (
+    Effect,
+    LinkStatusChanged,
+    ReconcileKernelTunnels,
+    SecureLink,
+    SendProbe,
+    TunnelQuality,
+)
 from weave.net.crypt.key_messages import UnderlayAddressPair
 from weave.net.crypt.peer import LocalTunnelConfig, PeerTunnels, TunnelPeer
 from weave.net.ipsec.plan import AssociationId
@@ -65,7 +72,7 @@ class EncryptedTunnelCore:
 
     # -- queries --------------------------------------------------------------------------------------------------
 
-    def links(self) -> Mapping[PeerName, SecureLink]:
+    def link_status_by_peer(self) -> Mapping[PeerName, SecureLink]:
         """Return the cached status of each peer's encrypted tunnels."""
         return self._link_status_by_peer
 
@@ -101,7 +108,7 @@ class EncryptedTunnelCore:
             for association in peer.key_exchange.installed_ipsec_sas()
         }
 
-    def tunnel_qualities(
+    def tunnel_quality_by_peer(
         self, traffic: Mapping[bytes | AssociationId, tuple[int, int]]
     ) -> dict[PeerName, TunnelQuality]:
         """Return the measurements, such as RTT and packet loss, of each tunnel in use.
@@ -147,9 +154,9 @@ class EncryptedTunnelCore:
             else self._adopted_tunnels_expire_at,
         )
 
-    def set_segment_mtu(self, segment_mtu: int) -> None:
+    def set_overlay_mtu(self, segment_mtu: int) -> None:
         """Set the overlay MTU, which determines the size of the full-size tunnel probes."""
-        self._local_config = replace(self._local_config, segment_mtu=segment_mtu)
+        self._local_config = replace(self._local_config, overlay_mtu=segment_mtu)
         for peer in self._peers.values():
             peer.set_local_config(self._local_config)
 
@@ -276,7 +283,7 @@ class EncryptedTunnelCore:
         """Record that a probe could not be sent."""
         known = self._peers.get(probe.peer)
         if known is not None and probe.tunnel in known.monitors:
-            known.monitors[probe.tunnel].record_send_error(probe.token, error)
+            known.monitors[probe.tunnel].record_send_error(probe.nonce, error)
 
     def tick(self, now: float) -> list[Effect]:
         """Run the timers that are due."""
@@ -312,16 +319,16 @@ class EncryptedTunnelCore:
                 changed = True
                 continue
             link = self._link_status_by_peer[name] = peer.link_status(now)
-            changed = changed or before is None or _significant_link_fields(before) != _significant_link_fields(link)
+            changed = changed or before is None or _link_status_without_rtt(before) != _link_status_without_rtt(link)
             self._peers_by_epoch |= {epoch.id: name for epoch in peer.key_exchange.epochs()}
-            effects += self._release_replaced_tunnels(peer, link)
+            effects += self._release_superseded_tunnels(peer, link)
         if len(self._peers_by_epoch) > MAX_EPOCHS_PER_PEER * (1 + len(self._peers)):
             self._peers_by_epoch = {
                 epoch.id: name for name, peer in self._peers.items() for epoch in peer.key_exchange.epochs()
             }
         return [*effects, LinkStatusChanged()] if changed else effects
 
-    def _release_replaced_tunnels(self, peer: PeerTunnels, link: SecureLink) -> list[Effect]:
+    def _release_superseded_tunnels(self, peer: PeerTunnels, link: SecureLink) -> list[Effect]:
         """Remove the previous router process's tunnels to a peer, once a new tunnel to that peer works."""
         current = peer.key_exchange.current_epoch
         if current is None or not (self._adopted_wireguard_keys or self._adopted_outbound_spis):
@@ -343,12 +350,12 @@ class EncryptedTunnelCore:
             pair: spi for pair, spi in self._adopted_outbound_spis.items() if pair not in pairs
         }
         return (
-            [ReconcileKernel()]
+            [ReconcileKernelTunnels()]
             if len(self._adopted_wireguard_keys) + len(self._adopted_outbound_spis) != before
             else []
         )
 
 
-def _significant_link_fields(link: SecureLink) -> tuple[object, ...]:
+def _link_status_without_rtt(link: SecureLink) -> tuple[object, ...]:
     """Return the link status fields whose change triggers `LinkStatusChanged`. The RTT is not among these fields."""
     return link.mode, link.vtep, link.reasons

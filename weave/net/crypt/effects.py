@@ -32,7 +32,7 @@ class UninstallIpsecSa:
 
 
 @dataclass(frozen=True, slots=True)
-class ReconcileKernel:
+class ReconcileKernelTunnels:
     """A request to apply the desired nftables table, IPsec policies and WireGuard peers to the kernel.
 
     The I/O layer must apply these changes before it handles the next request.
@@ -45,7 +45,7 @@ class SendProbe:
 
     peer: PeerName
     tunnel: KernelTunnel
-    token: bytes
+    nonce: bytes
     address: IPAddress
     port: int
     datagram: bytes
@@ -57,7 +57,7 @@ class LinkStatusChanged:
     """The state of an encrypted link has changed."""
 
 
-Effect = SendKeyMessage | InstallIpsecSa | UninstallIpsecSa | ReconcileKernel | SendProbe | LinkStatusChanged
+Effect = SendKeyMessage | InstallIpsecSa | UninstallIpsecSa | ReconcileKernelTunnels | SendProbe | LinkStatusChanged
 
 
 @dataclass(frozen=True, slots=True)

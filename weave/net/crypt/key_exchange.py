@@ -66,7 +66,7 @@ class KeyExchange:
         self._random_bytes = entropy
         self._is_initiator = identity.name < peer
         ends = (identity.name, peer) if self._is_initiator else (peer, identity.name)
-        self._prologue = wire.prologue(*ends)
+        self._noise_prologue = wire.noise_prologue(*ends)
         self._underlay_ips: UnderlayAddressPair | None = None
         self._previous_epoch: KeyEpoch | None = None
         self._previous_epoch_expires_at = inf
@@ -76,7 +76,7 @@ class KeyExchange:
         self._confirm_sends_left = 0
         self._next_confirm_at = inf
         self._rekey_at = inf
-        self._next_attempt_at = now
+        self._next_exchange_attempt_at = now
         self._backoff_s = limits.OFFER_RETRY_S
         self._sent_offer_sequence = (identity.incarnation, 0)
         """The incarnation and number of the latest offer sent.
@@ -85,7 +85,7 @@ class KeyExchange:
         """
         self._received_offer_sequence = (0, 0)
         """Incarnation and number of the latest offer received."""
-        self._last_attempt_at = -inf
+        self._last_exchange_attempt_at = -inf
         self._effects: list[Effect] = []
 
     # -- requests ------------------------------------------------------------------------------------------------
@@ -104,13 +104,13 @@ class KeyExchange:
         self._previous_epoch = None
         self._pending_exchange = None
         if pair is not None:
-            self._retry_soon(now)
+            self._schedule_early_retry(now)
         return self._run_due_timers(now)
 
     def rekey(self, now: float) -> list[Effect]:
         """Rekey now, because the current keys have expired or are missing from the kernel."""
         self._rekey_at = min(self._rekey_at, now)
-        self._retry_soon(now)
+        self._schedule_early_retry(now)
         return self._run_due_timers(now)
 
     def set_identity(self, identity: LocalIdentity) -> None:
@@ -121,7 +121,7 @@ class KeyExchange:
     def retry_now(self, now: float) -> list[Effect]:
         """Retry the key exchange now, because the peer is reachable again."""
         if self._needs_rekey(now):
-            self._retry_soon(now)
+            self._schedule_early_retry(now)
         return self._run_due_timers(now)
 
     def close(self) -> list[Effect]:
@@ -149,7 +149,7 @@ class KeyExchange:
 
     def deadline(self) -> float:
         """Return the time at which `tick` must run next."""
-        attempt = max(self._next_attempt_at, self._rekey_at if self._has_current_keys() else 0.0)
+        attempt = max(self._next_exchange_attempt_at, self._rekey_at if self._has_all_needed_keys() else 0.0)
         return min(attempt, self._previous_epoch_expires_at, self._next_confirm_at)
 
     def tick(self, now: float) -> list[Effect]:
@@ -211,7 +211,10 @@ class KeyExchange:
         self._pending_offer = None  # the handshake state is useless after an invalid message
         remote = wire.unpack_parameters(offer.noise_state.read_message(message.body))
         epoch = self._derive_epoch(
-            offer.noise_state, offer.parameters, remote, self._identity.password_keys[offer.noise_state.psk_index]
+            offer.noise_state,
+            offer.parameters,
+            remote,
+            self._identity.password_keys[offer.noise_state.active_psk_index],
         )
         if epoch.inbound_sa is not None:
             self._effects.append(key_effects.AddIpsecSa(epoch.inbound_sa))
@@ -229,7 +232,7 @@ class KeyExchange:
         self._sent_offer_sequence = max(
             self._sent_offer_sequence, wire.unpack_min_offer_sequence(offer.noise_state.read_message(message.body))
         )
-        self._retry_soon(now)
+        self._schedule_early_retry(now)
 
     def _on_confirm(self, message: wire.KeyMessage, now: float) -> None:
         pending = self._pending_exchange
@@ -259,9 +262,9 @@ class KeyExchange:
         self._previous_epoch_expires_at = now + limits.GRACE_S
 
     def _on_rekey_request(self, now: float) -> None:
-        if now - self._last_attempt_at >= limits.MIN_POKE_S:
+        if now - self._last_exchange_attempt_at >= limits.MIN_POKE_S:
             self._rekey_at = now
-            self._retry_soon(now)
+            self._schedule_early_retry(now)
 
     # -- work ---------------------------------------------------------------------------------------------------
 
@@ -273,7 +276,7 @@ class KeyExchange:
             self._previous_epoch_expires_at = inf
         if self._next_confirm_at <= now:
             self._retransmit_confirm(now)
-        if self._needs_rekey(now) and self._next_attempt_at <= now:
+        if self._needs_rekey(now) and self._next_exchange_attempt_at <= now:
             self._start_exchange(now)
         effects = self._effects
         self._effects = []
@@ -289,7 +292,7 @@ class KeyExchange:
         self._confirm_sends_left -= 1
         self._next_confirm_at = now + limits.CONFIRM_RETRY_S
 
-    def _has_current_keys(self) -> bool:
+    def _has_all_needed_keys(self) -> bool:
         """Return whether the current keys suffice until the next scheduled rekey.
 
         They suffice if IPsec is set up, was refused, or is not wanted. Without current keys, the result is False.
@@ -303,16 +306,16 @@ class KeyExchange:
         )
 
     def _needs_rekey(self, now: float) -> bool:
-        return not self._has_current_keys() or self._rekey_at <= now
+        return not self._has_all_needed_keys() or self._rekey_at <= now
 
-    def _retry_soon(self, now: float) -> None:
-        self._next_attempt_at = max(now, self._last_attempt_at + limits.MIN_POKE_S)
+    def _schedule_early_retry(self, now: float) -> None:
+        self._next_exchange_attempt_at = max(now, self._last_exchange_attempt_at + limits.MIN_POKE_S)
         self._backoff_s = limits.OFFER_RETRY_S
 
     def _start_exchange(self, now: float) -> None:
         """Start a key exchange. The initiator sends a key offer; the responder asks the initiator to send one."""
-        self._last_attempt_at = now
-        self._next_attempt_at = now + self._backoff_s * self._rng.uniform(1.0, 1.25)
+        self._last_exchange_attempt_at = now
+        self._next_exchange_attempt_at = now + self._backoff_s * self._rng.uniform(1.0, 1.25)
         self._backoff_s = min(2 * self._backoff_s, limits.MAX_OFFER_RETRY_S)
         if not self._is_initiator:
             self._effects.append(
@@ -336,7 +339,7 @@ class KeyExchange:
         return HandshakeState(
             wire.PROTOCOL,
             initiator=self._is_initiator,
-            prologue=self._prologue,
+            prologue=self._noise_prologue,
             static=self._identity.static_key_pair,
             ephemeral=self._random_bytes(keys.KEY_BYTES),
             psks=psks,

@@ -80,7 +80,7 @@ class KeyMessage:
     body: bytes
 
 
-def prologue(initiator: PeerName, responder: PeerName) -> bytes:
+def noise_prologue(initiator: PeerName, responder: PeerName) -> bytes:
     """Return the Noise prologue, which must be identical on both peers."""
     return _CONTEXT + f"{initiator} {responder}".encode()
 

@@ -22,7 +22,7 @@ from weave.net.crypt.candidates import (
 from weave.net.crypt.effects import (
     Effect,
     InstallIpsecSa,
-    ReconcileKernel,
+    ReconcileKernelTunnels,
     SecureLink,
     SendKeyMessage,
     SendProbe,
@@ -65,7 +65,7 @@ class LocalTunnelConfig:
     identity: LocalIdentity
     capabilities: KernelCapabilities
     tunnel_support: TunnelSupport
-    segment_mtu: int
+    overlay_mtu: int
     """The MTU of the container network."""
     tunnel_mtu: int
     """The MTU of the WireGuard device."""
@@ -202,7 +202,11 @@ class PeerTunnels:
             if has_moved or desired.reachable:
                 monitor.retry_now(now)
             monitor.set_peer_unreachable(now, suspended=not desired.reachable)
-        return [*self._translate_key_effects(self.key_exchange.retry_now(now), now), *self.tick(now), ReconcileKernel()]
+        return [
+            *self._translate_key_effects(self.key_exchange.retry_now(now), now),
+            *self.tick(now),
+            ReconcileKernelTunnels(),
+        ]
 
     def handle_message(self, payload: bytes, now: float) -> list[Effect]:
         """Advance the key exchange with a message from the peer."""
@@ -214,17 +218,17 @@ class PeerTunnels:
         monitor = self.monitors.get(tunnel)
         if probe.kind == ANSWER:
             if monitor is not None:
-                monitor.record_reply(probe.token, now, peer_verified=probe.is_tunnel_verified)
+                monitor.record_reply(probe.nonce, now, peer_verified=probe.sender_probes_passed)
             return self.tick(now)
-        answer = TunnelProbe(ANSWER, tunnel, self._is_verified(tunnel, now), epoch.id, probe.token)
+        answer = TunnelProbe(ANSWER, tunnel, self._reports_tunnel_as_working(tunnel, now), epoch.id, probe.nonce)
         datagram = probe_messages.encode(answer, keys.probe_key(epoch.send_key))
         if monitor is not None:
-            monitor.record_peer_probe(now, peer_verified=probe.is_tunnel_verified)
+            monitor.record_peer_probe(now, peer_verified=probe.sender_probes_passed)
         return [
             SendProbe(
                 self.peer_config.peer,
                 tunnel,
-                probe.token,
+                probe.nonce,
                 self.vtep_address(tunnel),
                 self.peer_config.claim.probe_port,
                 datagram,
@@ -254,9 +258,9 @@ class PeerTunnels:
             del self.monitors[tunnel]
         effects: list[Effect] = []
         for tunnel, monitor in sorted(self.monitors.items()):
-            before = monitor.verification_state
+            before = monitor.probe_state
             effects += [self._build_probe(tunnel, request, now) for request in monitor.tick(now)]
-            if tunnel is KernelTunnel.IPSEC and monitor.verification_state == FAILED != before:
+            if tunnel is KernelTunnel.IPSEC and monitor.probe_state == FAILED != before:
                 effects += self._translate_key_effects(
                     self.key_exchange.rekey(now), now
                 )  # the other end may have lost the keys
@@ -269,7 +273,7 @@ class PeerTunnels:
     def close(self) -> list[Effect]:
         """Return the effects that remove the peer's keys and tunnels from the kernel."""
         self.esp_ips_and_outbound_spi = None
-        return [*self._translate_key_effects(self.key_exchange.close(), 0.0), ReconcileKernel()]
+        return [*self._translate_key_effects(self.key_exchange.close(), 0.0), ReconcileKernelTunnels()]
 
     # -- work -----------------------------------------------------------------------------------------------------
 
@@ -278,23 +282,25 @@ class PeerTunnels:
         monitor = self.monitors.get(tunnel)
         if monitor is not None and monitor.is_usable(now):
             return True
-        return self._is_adopted(tunnel, now)
+        return self._is_in_adoption_grace_period(tunnel, now)
 
-    def _is_verified(self, tunnel: KernelTunnel, now: float) -> bool:
+    def _reports_tunnel_as_working(self, tunnel: KernelTunnel, now: float) -> bool:
         """Return whether this host reports the tunnel as verified in the probes that it sends to the peer.
 
         A tunnel counts as verified if it passed its probes. A tunnel that the previous router process left also counts
         for a limited time, unless it fails.
         """
         monitor = self.monitors.get(tunnel)
-        return (monitor is not None and monitor.verification_state == VERIFIED) or self._is_adopted(tunnel, now)
+        return (monitor is not None and monitor.probe_state == VERIFIED) or self._is_in_adoption_grace_period(
+            tunnel, now
+        )
 
-    def _is_adopted(self, tunnel: KernelTunnel, now: float) -> bool:
+    def _is_in_adoption_grace_period(self, tunnel: KernelTunnel, now: float) -> bool:
         monitor = self.monitors.get(tunnel)
         return (
             tunnel in self._adopted_tunnels
             and now < self._adopted_tunnels_expire_at
-            and (monitor is None or monitor.verification_state != FAILED)
+            and (monitor is None or monitor.probe_state != FAILED)
         )
 
     def _reconcile_esp(self, local: Sequence[KernelTunnel], now: float) -> list[Effect]:
@@ -302,7 +308,7 @@ class PeerTunnels:
         wireguard = self.monitors.get(KernelTunnel.WIREGUARD)
         if KernelTunnel.IPSEC not in local:
             return self._set_esp_address_pair(None, now)
-        if KernelTunnel.WIREGUARD not in local or (wireguard is not None and wireguard.verification_state == FAILED):
+        if KernelTunnel.WIREGUARD not in local or (wireguard is not None and wireguard.probe_state == FAILED):
             self._remove_esp_fallback_at = inf
             return self._set_esp_address_pair(self.peer_config.underlay_address_pair, now)
         if self._needs_esp and wireguard is not None and wireguard.is_usable(now):
@@ -318,7 +324,7 @@ class PeerTunnels:
         effects = self._translate_key_effects(self.key_exchange.set_underlay_ips(pair, now), now)
         if self.esp_ips_and_outbound_spi is not None and self.esp_ips_and_outbound_spi[0] != pair:
             self._stop_esp()
-            effects.append(ReconcileKernel())
+            effects.append(ReconcileKernelTunnels())
         return effects
 
     def _start_monitor(self, tunnel: KernelTunnel, now: float) -> None:
@@ -343,22 +349,22 @@ class PeerTunnels:
                 case key_effects.ActivateOutboundSa(pair, spi):
                     self.esp_ips_and_outbound_spi = pair, spi
                     self._start_monitor(KernelTunnel.IPSEC, now)
-                    actions.append(ReconcileKernel())
+                    actions.append(ReconcileKernelTunnels())
                 case key_effects.ActivateKeyEpoch(epoch):
                     if epoch.outbound_sa is None:
                         self._stop_esp()
-                    actions.append(ReconcileKernel())
+                    actions.append(ReconcileKernelTunnels())
         return actions
 
     def _build_probe(self, tunnel: KernelTunnel, request: ProbeToSend, now: float) -> SendProbe:
         epoch = self.key_exchange.current_epoch
         assert epoch is not None, "tunnels are monitored only once keys are agreed"
-        probe = TunnelProbe(REQUEST, tunnel, self._is_verified(tunnel, now), epoch.id, request.token)
+        probe = TunnelProbe(REQUEST, tunnel, self._reports_tunnel_as_working(tunnel, now), epoch.id, request.nonce)
         size = self._large_probe_bytes(tunnel) if request.is_large else 0
         return SendProbe(
             self.peer_config.peer,
             tunnel,
-            request.token,
+            request.nonce,
             self.vtep_address(tunnel),
             self.peer_config.claim.probe_port,
             probe_messages.encode(probe, keys.probe_key(epoch.send_key), size),
@@ -368,7 +374,7 @@ class PeerTunnels:
     def _large_probe_bytes(self, tunnel: KernelTunnel) -> int:
         """Return the probe size that matches the largest VXLAN-encapsulated container packet."""
         version = self.vtep_address(tunnel).version
-        packet = self._local_config.segment_mtu + limits.VXLAN_OVERHEAD[version]
+        packet = self._local_config.overlay_mtu + limits.VXLAN_OVERHEAD[version]
         if tunnel is KernelTunnel.WIREGUARD:
             packet = min(packet, self._local_config.tunnel_mtu)
         return packet - probe_messages.UDP_OVERHEAD[version]

@@ -32,15 +32,15 @@ class TunnelProbe:
 
     kind: int
     tunnel_type: int
-    is_tunnel_verified: bool
+    sender_probes_passed: bool
     epoch_id: bytes
-    token: bytes
+    nonce: bytes
 
 
 def encode(probe: TunnelProbe, key: bytes, size: int = 0) -> bytes:
     """Encode and authenticate a tunnel probe, and pad the datagram to `size` bytes."""
     header = _HEADER.pack(
-        probe.kind, probe.tunnel_type, VERIFIED if probe.is_tunnel_verified else 0, probe.epoch_id, probe.token
+        probe.kind, probe.tunnel_type, VERIFIED if probe.sender_probes_passed else 0, probe.epoch_id, probe.nonce
     )
     return (header + _hmac(key, header)).ljust(size, b"\0")
 

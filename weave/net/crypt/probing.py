@@ -40,7 +40,7 @@ LARGE_DROPPED = "large packets vanish on the way: reduce --mtu, or fix the MTU o
 class ProbeToSend:
     """A probe to send."""
 
-    token: bytes
+    nonce: bytes
     is_large: bool
 
 
@@ -75,14 +75,14 @@ class TunnelMonitor:
 
     def __init__(self, now: float, entropy: Callable[[int], bytes], slot_s: float = limits.PROBE_SLOT_S) -> None:
         """Start monitoring an unverified tunnel. Periodic probes are aligned to multiples of `slot_s`."""
-        self.verification_state = PROVING
+        self.probe_state = PROVING
         self.unusable_reason = "no probe has been answered yet"
         """Why the tunnel is not used, as shown to the operator."""
         self.rtt_s: float | None = None
         self.loss_rate = 0.0
         """The probe loss rate, as an exponentially weighted moving average."""
         self._random_bytes = entropy
-        self._probe_alignment_s = slot_s
+        self._probe_timer_granularity_s = slot_s
         self._probes_in_flight: dict[bytes, tuple[float, bool]] = {}
         self._overdue_probes: dict[bytes, tuple[float, bool]] = {}
         """Lost probes whose answers may still arrive."""
@@ -95,27 +95,31 @@ class TunnelMonitor:
         """For each of the latest small probes, whether it was lost."""
         self._is_lossy = False
         """Whether the tunnel failed because of high packet loss."""
-        self._probe_count = 0
+        self._probe_round_count = 0
         self._next_probe_at = now
-        self._verifying_since = now
+        self._initial_probing_since = now
         self._retry_at = -inf
         """When to try a failed tunnel again."""
         self._backoff_s = limits.FIRST_RETRY_S
-        self._failed_at = -inf
-        self._verified_at = inf
-        self._verified_by_peer_at = -inf
+        self._tunnel_failed_at = -inf
+        self._local_probes_passed_at = inf
+        self._peer_probes_passed_at = -inf
         self._send_error = ""
         self._is_peer_unreachable = False
         self.probe_interval_factor = 1.0
         """The probe interval as a multiple of the default interval."""
-        self._resume_grace_until = -inf
+        self._peer_restart_grace_until = -inf
         """The end of the grace period for unanswered probes after the peer's router comes back up."""
 
     def is_usable(self, now: float) -> bool:
         """Return whether both peers have verified the tunnel with probes."""
-        if self.verification_state != VERIFIED or self._verified_by_peer_at == -inf:
+        if self.probe_state != VERIFIED or self._peer_probes_passed_at == -inf:
             return False
-        return self._is_peer_unreachable or now < self._resume_grace_until or now < self._peer_verification_expires_at()
+        return (
+            self._is_peer_unreachable
+            or now < self._peer_restart_grace_until
+            or now < self._peer_probe_pass_expires_at()
+        )
 
     @property
     def consecutive_losses(self) -> int:
@@ -126,11 +130,11 @@ class TunnelMonitor:
         """Return the time at which `tick` must run next."""
         if self._is_peer_unreachable:
             return inf
-        if self.verification_state == FAILED:
+        if self.probe_state == FAILED:
             return self._retry_at
         lost = min((sent_at for sent_at, _ in self._probes_in_flight.values()), default=inf) + self._timeout.timeout_s
-        ends = self._verification_deadline() if self.verification_state == PROVING else inf
-        fades = self._peer_verification_expires_at()
+        ends = self._initial_probing_deadline() if self.probe_state == PROVING else inf
+        fades = self._peer_probe_pass_expires_at()
         return min(self._next_probe_at, lost, ends, fades if fades > self._next_probe_at else inf)
 
     def tick(self, now: float) -> list[ProbeToSend]:
@@ -138,16 +142,16 @@ class TunnelMonitor:
         if self._is_peer_unreachable:
             return []
         self._extend_timeouts_after_stall(now - self.deadline())
-        if self.verification_state == FAILED:
+        if self.probe_state == FAILED:
             if now < self._retry_at:
                 return []
-            self._start_verifying(now)
+            self._start_initial_probing(now)
         self._count_lost_probes(now)
-        if self.verification_state == PROVING and self._verification_deadline() <= now:
-            self._fail(self._unverified_reason(), now)
-        if self.verification_state == FAILED or now < self._next_probe_at:
+        if self.probe_state == PROVING and self._initial_probing_deadline() <= now:
+            self._mark_tunnel_failed(self._probe_failure_reason(), now)
+        if self.probe_state == FAILED or now < self._next_probe_at:
             return []
-        return self._request_probes(now)
+        return self._start_probe_round(now)
 
     def record_reply(self, token: bytes, now: float, *, peer_verified: bool) -> None:
         """Record a probe reply; ignore a reply whose token matches no sent probe."""
@@ -158,35 +162,35 @@ class TunnelMonitor:
         sent_at, large = sent
         self.rtt_s = now - sent_at
         self._timeout.add_sample(self.rtt_s)
-        if self.verification_state == FAILED and not self._is_lossy:
-            self._start_verifying(now)
+        if self.probe_state == FAILED and not self._is_lossy:
+            self._start_initial_probing(now)
         self.loss_rate -= self.loss_rate * limits.LOSS_WEIGHT
         self._send_error = ""
         self._lost_small_probes = 0
-        if large or now < self._resume_grace_until:
+        if large or now < self._peer_restart_grace_until:
             self._lost_large_probes = 0
-        self._resume_grace_until = -inf
-        self._record_peer_verification(now, peer_verified=peer_verified)
+        self._peer_restart_grace_until = -inf
+        self._record_peer_probe_result(now, peer_verified=peer_verified)
         self._answered_probe_sizes.add(large)
         if not large:
             if is_overdue and True in self._probe_loss_history:
                 self._probe_loss_history.remove(True)
             self._probe_loss_history.append(False)
-        if self.verification_state == PROVING and len(self._answered_probe_sizes) == 2 and self._has_acceptable_loss():
-            self.verification_state = VERIFIED
+        if self.probe_state == PROVING and len(self._answered_probe_sizes) == 2 and self._has_acceptable_loss():
+            self.probe_state = VERIFIED
             self.unusable_reason = ""
             self._is_lossy = False
-            self._verified_at = self._next_probe_at = now  # notify the peer immediately
+            self._local_probes_passed_at = self._next_probe_at = now  # notify the peer immediately
 
     def record_peer_probe(self, now: float, *, peer_verified: bool) -> None:
         """Record a probe from the peer, which shows that the tunnel works in the inbound direction."""
-        self._record_peer_verification(now, peer_verified=peer_verified)
+        self._record_peer_probe_result(now, peer_verified=peer_verified)
         if (
-            self.verification_state == FAILED
+            self.probe_state == FAILED
             and not self._is_lossy
-            and now - self._failed_at >= limits.PROBE_INTERVAL_S
+            and now - self._tunnel_failed_at >= limits.PROBE_INTERVAL_S
         ):
-            self._start_verifying(now)
+            self._start_initial_probing(now)
 
     def record_send_error(self, token: bytes, error: str) -> None:
         """Record why a probe could not be sent. The probe counts as lost after the normal timeout."""
@@ -204,15 +208,15 @@ class TunnelMonitor:
         self._lost_small_probes = 0
         self._lost_large_probes = 0
         self._next_probe_at = now
-        self._resume_grace_until = -inf if suspended else now + limits.ADOPTED_S
-        if self.verification_state == PROVING:
-            self._verifying_since = now
-        if self._verified_by_peer_at != -inf:
-            self._verified_by_peer_at = now
+        self._peer_restart_grace_until = -inf if suspended else now + limits.ADOPTED_S
+        if self.probe_state == PROVING:
+            self._initial_probing_since = now
+        if self._peer_probes_passed_at != -inf:
+            self._peer_probes_passed_at = now
 
     def probe_soon(self, now: float) -> None:
         """Send the next probe immediately, because the path may have failed."""
-        if self.verification_state == VERIFIED:
+        if self.probe_state == VERIFIED:
             self._next_probe_at = now
 
     @property
@@ -226,8 +230,8 @@ class TunnelMonitor:
 
     def retry_now(self, now: float) -> None:
         """Start probing a failed tunnel again now, without waiting for the backoff."""
-        if self.verification_state == FAILED:
-            self._start_verifying(now)
+        if self.probe_state == FAILED:
+            self._start_initial_probing(now)
 
     # -- work -----------------------------------------------------------------------------------------------------
 
@@ -238,41 +242,39 @@ class TunnelMonitor:
         self._probes_in_flight = {
             token: (sent_at + late_s, large) for token, (sent_at, large) in self._probes_in_flight.items()
         }
-        self._verifying_since += late_s
-        self._resume_grace_until += late_s
-        self._verified_by_peer_at += late_s
+        self._initial_probing_since += late_s
+        self._peer_restart_grace_until += late_s
+        self._peer_probes_passed_at += late_s
 
-    def _peer_verification_expires_at(self) -> float:
+    def _peer_probe_pass_expires_at(self) -> float:
         """Return the expiry time of the peer's latest report that it has verified this tunnel."""
-        return self._verified_by_peer_at + limits.PEER_FRESH_S * max(
+        return self._peer_probes_passed_at + limits.PEER_FRESH_S * max(
             self.probe_interval_factor, self._timeout.timeout_factor
         )
 
-    def _verification_deadline(self) -> float:
+    def _initial_probing_deadline(self) -> float:
         """Return the time at which the verification of a new tunnel times out."""
         longer_s = limits.PROBES_STEADY * limits.PROVE_INTERVAL_S if self._is_lossy else 0.0
-        return self._verifying_since + (limits.PROVE_S + longer_s) * self._timeout.timeout_factor
+        return self._initial_probing_since + (limits.PROVE_S + longer_s) * self._timeout.timeout_factor
 
-    def _request_probes(self, now: float) -> list[ProbeToSend]:
-        self._probe_count += 1
+    def _start_probe_round(self, now: float) -> list[ProbeToSend]:
+        self._probe_round_count += 1
         sizes = [False]
-        if self.verification_state == PROVING or self._lost_large_probes or self._probe_count % limits.LARGE_EVERY == 0:
+        if self.probe_state == PROVING or self._lost_large_probes or self._probe_round_count % limits.LARGE_EVERY == 0:
             sizes.append(True)
-        is_stale = now - self._verified_by_peer_at > limits.PEER_FRESH_S * self.probe_interval_factor
-        is_fast = (
-            self.verification_state == PROVING or self._lost_small_probes > 0 or self._lost_large_probes > 0 or is_stale
-        )
+        is_stale = now - self._peer_probes_passed_at > limits.PEER_FRESH_S * self.probe_interval_factor
+        is_fast = self.probe_state == PROVING or self._lost_small_probes > 0 or self._lost_large_probes > 0 or is_stale
         self._next_probe_at = now + self._fast_probe_interval_s() if is_fast else self._next_periodic_probe_at(now)
         requests = [ProbeToSend(self._random_bytes(TOKEN_BYTES), large) for large in sizes]
-        self._probes_in_flight |= {request.token: (now, request.is_large) for request in requests}
+        self._probes_in_flight |= {request.nonce: (now, request.is_large) for request in requests}
         return requests
 
     def _next_periodic_probe_at(self, now: float) -> float:
         """Return the time of the next periodic probe through a tunnel that is in use."""
         return (
             (now + limits.PROBE_INTERVAL_S * self.probe_interval_factor)
-            // self._probe_alignment_s
-            * self._probe_alignment_s
+            // self._probe_timer_granularity_s
+            * self._probe_timer_granularity_s
         )
 
     def _fast_probe_interval_s(self) -> float:
@@ -281,7 +283,7 @@ class TunnelMonitor:
         During verification, the interval doubles with each lost probe. The interval also grows with the number of peers
         and with the peer's RTT, so that probes do not overload hosts that start at the same time.
         """
-        backs_off = self.verification_state == PROVING and not self._is_lossy
+        backs_off = self.probe_state == PROVING and not self._is_lossy
         doublings = min(self._lost_small_probes, limits.MAX_DOUBLINGS) if backs_off else 0
         return (
             limits.PROVE_INTERVAL_S
@@ -308,14 +310,14 @@ class TunnelMonitor:
             self.loss_rate += (1.0 - self.loss_rate) * limits.LOSS_WEIGHT
         if lost:
             self._next_probe_at = min(self._next_probe_at, now + self._fast_probe_interval_s())
-        if self.verification_state != VERIFIED or now < self._resume_grace_until:
+        if self.probe_state != VERIFIED or now < self._peer_restart_grace_until:
             return
         if self._lost_small_probes >= limits.LOST_PROBES:
-            self._fail(self._send_error or NO_LONGER_ANSWERED, now)
+            self._mark_tunnel_failed(self._send_error or NO_LONGER_ANSWERED, now)
         elif self._lost_large_probes >= limits.LOST_PROBES:
-            self._fail(LARGE_DROPPED, now)
+            self._mark_tunnel_failed(LARGE_DROPPED, now)
         elif sum(self._probe_loss_history) >= limits.MANY_LOST:
-            self._fail(
+            self._mark_tunnel_failed(
                 f"{sum(self._probe_loss_history)} of the latest {len(self._probe_loss_history)} probes were lost", now
             )
 
@@ -325,7 +327,7 @@ class TunnelMonitor:
             len(self._probe_loss_history) >= limits.PROBES_STEADY and sum(self._probe_loss_history) <= limits.FEW_LOST
         )
 
-    def _unverified_reason(self) -> str:
+    def _probe_failure_reason(self) -> str:
         if self._send_error:
             return self._send_error
         if self._is_lossy and False in self._probe_loss_history:
@@ -338,28 +340,28 @@ class TunnelMonitor:
             else LARGE_DROPPED
         )
 
-    def _fail(self, reason: str, now: float) -> None:
-        if now - self._verified_at >= limits.STEADY_S:
+    def _mark_tunnel_failed(self, reason: str, now: float) -> None:
+        if now - self._local_probes_passed_at >= limits.STEADY_S:
             self._backoff_s = limits.FIRST_RETRY_S
-        if self.verification_state == VERIFIED:
+        if self.probe_state == VERIFIED:
             self._is_lossy = sum(self._probe_loss_history) >= limits.MANY_LOST
-        self.verification_state = FAILED
+        self.probe_state = FAILED
         self.unusable_reason = reason
-        self._verified_at = inf
+        self._local_probes_passed_at = inf
         self._probes_in_flight.clear()
-        self._failed_at = now
+        self._tunnel_failed_at = now
         self._retry_at = now + self._backoff_s
-        self._verified_by_peer_at = -inf
+        self._peer_probes_passed_at = -inf
         self._backoff_s = min(2 * self._backoff_s, limits.MAX_RETRY_S)
 
-    def _start_verifying(self, now: float) -> None:
-        self.verification_state = PROVING
+    def _start_initial_probing(self, now: float) -> None:
+        self.probe_state = PROVING
         self._answered_probe_sizes.clear()
         self._probe_loss_history.clear()
         self._lost_small_probes = 0
         self._lost_large_probes = 0
         self._send_error = ""
-        self._next_probe_at = self._verifying_since = now
+        self._next_probe_at = self._initial_probing_since = now
 
-    def _record_peer_verification(self, now: float, *, peer_verified: bool) -> None:
-        self._verified_by_peer_at = now if peer_verified else -inf
+    def _record_peer_probe_result(self, now: float, *, peer_verified: bool) -> None:
+        self._peer_probes_passed_at = now if peer_verified else -inf

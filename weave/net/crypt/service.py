@@ -29,7 +29,7 @@ from weave.net.crypt.effects import (
     Effect,
     InstallIpsecSa,
     LinkStatusChanged,
-    ReconcileKernel,
+    ReconcileKernelTunnels,
     SecureLink,
     SendKeyMessage,
     SendProbe,
@@ -46,7 +46,7 @@ from weave.net.host.namespace import run_in_netns
 from weave.net.ipsec.kernel import Ipsec, dispatch_xfrm_events, open_xfrm_monitor
 from weave.net.ipsec.plan import AssociationId, desired_policies
 from weave.net.model import DatapathConfig
-from weave.net.wireguard.device import WireGuard
+from weave.net.wireguard.device import WireGuardDeviceManager
 from weave.netlink.connection import Netlink, NetlinkFailure
 from weave.netlink.xfrm import REQID, SaAcquire, SaExpired
 from weave.nft.hooks import LINKS
@@ -101,7 +101,9 @@ class SecureLinks:
         """The peer addresses for plain VXLAN and for VXLAN in ESP; None leaves the existing nftables table as is."""
         tunnel_mtu = config.underlay_mtu - limits.WIREGUARD_OVERHEAD
         self._wireguard = (
-            None if config.ability.wireguard else WireGuard(config.datapath, tunnel_mtu, netlink, namespace)
+            None
+            if config.ability.wireguard
+            else WireGuardDeviceManager(config.datapath, tunnel_mtu, netlink, namespace)
         )
         has_esp = not (config.ability.esp4 and config.ability.esp6)
         self._ipsec = Ipsec(namespace) if has_esp else None
@@ -150,7 +152,7 @@ class SecureLinks:
 
     def links(self) -> Mapping[PeerName, SecureLink]:
         """Return the state of the encrypted tunnels to each peer."""
-        return self._core.links()
+        return self._core.link_status_by_peer()
 
     def tunnel_qualities(self) -> dict[PeerName, TunnelQuality]:
         """Return each active tunnel's RTT and packet loss from probes, and its byte counters from the kernel."""
@@ -171,7 +173,7 @@ class SecureLinks:
                 for state in ([] if self._ipsec is None else self._ipsec.associations())
                 if state.reqid == REQID
             }
-        return self._core.tunnel_qualities(traffic)
+        return self._core.tunnel_quality_by_peer(traffic)
 
     def adopted_vteps(self) -> frozenset[IPAddress]:
         """Return the VTEPs of all IPsec peers, and of the WireGuard peers that the previous router process left."""
@@ -216,7 +218,7 @@ class SecureLinks:
 
     def set_segment_mtu(self, segment_mtu: int) -> None:
         """Set the overlay MTU, which determines the size of the full-size tunnel probes."""
-        self._core.set_segment_mtu(segment_mtu)
+        self._core.set_overlay_mtu(segment_mtu)
 
     def handle_message(self, peer: PeerName, payload: bytes) -> None:
         """Pass a key exchange message from the mesh to the tunnel state machine."""
@@ -255,9 +257,9 @@ class SecureLinks:
 
     async def _watch_xfrm_events(self, monitor: socket.socket) -> None:
         with closing(monitor):
-            await dispatch_xfrm_events(monitor, self._on_kernel_event)
+            await dispatch_xfrm_events(monitor, self._on_xfrm_event)
 
-    def _on_kernel_event(self, event: SaExpired | SaAcquire) -> None:
+    def _on_xfrm_event(self, event: SaExpired | SaAcquire) -> None:
         now = trio.current_time()
         match event:
             case SaExpired(_, destination, spi, _):
@@ -269,7 +271,7 @@ class SecureLinks:
         """Periodically check the kernel's tunnel configuration, and restore any missing parts."""
         while True:
             await sleep_aligned_to_second(limits.CHECK_INTERVAL_S)
-            self._reconcile_kernel()
+            self._reconcile_kernel_tunnels()
             if self._ipsec is not None:
                 try:
                     missing = self._ipsec.remove_orphans(self._core.ipsec_sa_ids(), self._core.adopted_ipsec_pairs())
@@ -303,14 +305,14 @@ class SecureLinks:
                     self._ipsec.remove_association((association.destination, association.spi))
                 except EnvironmentFailure as exc:
                     log.warning("cannot remove an IPsec SA; retrying", extra=fields(reason=exc))
-            case ReconcileKernel():
-                self._reconcile_kernel()
+            case ReconcileKernelTunnels():
+                self._reconcile_kernel_tunnels()
             case SendProbe():
                 self._send_probe(effect)
             case LinkStatusChanged():
                 self.on_changed()
 
-    def _reconcile_kernel(self) -> None:
+    def _reconcile_kernel_tunnels(self) -> None:
         """Reconcile the XFRM policies immediately, and schedule the slower WireGuard update."""
         self._update_vxlan_filter()
         self._wireguard_reconciler.trigger()

@@ -14,7 +14,7 @@ from weave.net import naming
 from weave.net.direct.limits import ELIGIBLE_AFTER_S
 from weave.net.direct.table import local_container_element, remote_container_element, remote_container_element_text
 from weave.net.model import Endpoint, Mac, Packed
-from weave.netlink.nftables import Element
+from weave.netlink.nftables import NftSetElement
 
 
 @dataclass(frozen=True)
@@ -23,7 +23,7 @@ class RemoteEndpoint:
 
     endpoint: Endpoint
     first_seen_at: float
-    eligible_addresses: tuple[Packed, ...]
+    direct_routable_ips: tuple[Packed, ...]
     """The addresses that may get packets directly."""
 
     @cached_property
@@ -32,7 +32,7 @@ class RemoteEndpoint:
         assert self.endpoint.peer is not None
         return [
             remote_container_element_text(Mac(mac_bytes(self.endpoint.mac)), address, self.endpoint.peer)
-            for address in self.eligible_addresses
+            for address in self.direct_routable_ips
         ]
 
 
@@ -40,8 +40,8 @@ class RemoteEndpoint:
 class NftMapUpdate:
     """An update of the nftables maps: the elements to delete first, and the elements to add afterwards."""
 
-    removed: Sequence[Element] = ()
-    added: Sequence[Element] = ()
+    removed: Sequence[NftSetElement] = ()
+    added: Sequence[NftSetElement] = ()
 
 
 class DirectContainerMaps:
@@ -51,7 +51,7 @@ class DirectContainerMaps:
         """Start with no containers. Only containers with IPs in `networks` use direct links."""
         self.local_macs_by_ip: Mapping[Packed, Mac] = {}
         """The local containers that are in the table."""
-        self._eligible_subnets = networks
+        self._container_networks = networks
         self._endpoints: Sequence[Endpoint] = ()
         self._endpoints_by_id: dict[int, RemoteEndpoint] = {}
         """By the identity of the endpoint, which is the same object until it is announced again."""
@@ -65,7 +65,7 @@ class DirectContainerMaps:
             previous = self._endpoints_by_id
             self._endpoints_by_id = {
                 id(endpoint): previous.get(id(endpoint))
-                or RemoteEndpoint(endpoint, now, self._eligible_addresses(endpoint))
+                or RemoteEndpoint(endpoint, now, self._direct_routable_ips(endpoint))
                 for endpoint in endpoints
             }
 
@@ -83,12 +83,12 @@ class DirectContainerMaps:
             for key, remote in self._endpoints_by_id.items()
             if remote.endpoint.peer in usable
             and remote.first_seen_at + ELIGIBLE_AFTER_S <= now
-            and not _has_local_address(local, remote.eligible_addresses)
+            and not _has_local_address(local, remote.direct_routable_ips)
         }
         stale = sorted(self._programmed_endpoints.keys() - eligible.keys())
         new = sorted(eligible.keys() - self._programmed_endpoints.keys())
-        removed = [element for key in stale for element in _map_elements(self._programmed_endpoints[key])]
-        added = [element for key in new for element in _map_elements(eligible[key])]
+        removed = [element for key in stale for element in _remote_endpoint_elements(self._programmed_endpoints[key])]
+        added = [element for key in new for element in _remote_endpoint_elements(eligible[key])]
         if local != self.local_macs_by_ip:
             removed += [
                 local_container_element(ip, mac) for ip, mac in self.local_macs_by_ip.items() if local.get(ip) != mac
@@ -103,7 +103,7 @@ class DirectContainerMaps:
             _sort_by_set_name(added),
         )
 
-    def next_endpoint_eligible_at(self, now: float) -> float:
+    def next_endpoint_routable_at(self, now: float) -> float:
         """Return the next time at which a new remote interface becomes eligible for direct links."""
         return min(
             (
@@ -114,7 +114,7 @@ class DirectContainerMaps:
             default=inf,
         )
 
-    def _eligible_addresses(self, endpoint: Endpoint) -> tuple[Packed, ...]:
+    def _direct_routable_ips(self, endpoint: Endpoint) -> tuple[Packed, ...]:
         """Return the IPs of an endpoint that are eligible for direct links. A host's bridge IPs are never eligible."""
         if endpoint.peer is None or endpoint.mac == naming.bridge_mac(endpoint.peer):
             return ()
@@ -122,22 +122,22 @@ class DirectContainerMaps:
             dict.fromkeys(
                 Packed(address.packed)
                 for address in endpoint.addresses
-                if any(address.ip in network for network in self._eligible_subnets)
+                if any(address.ip in network for network in self._container_networks)
             )
         )
 
 
-def _map_elements(remote: RemoteEndpoint) -> list[Element]:
+def _remote_endpoint_elements(remote: RemoteEndpoint) -> list[NftSetElement]:
     peer = remote.endpoint.peer
     assert peer is not None
     mac = Mac(mac_bytes(remote.endpoint.mac))
-    return [remote_container_element(mac, address, peer) for address in remote.eligible_addresses]
+    return [remote_container_element(mac, address, peer) for address in remote.direct_routable_ips]
 
 
 def _has_local_address(local: Container[Packed], addresses: Sequence[Packed]) -> bool:
     return any(address in local for address in addresses)
 
 
-def _sort_by_set_name(items: Collection[Element]) -> list[Element]:
+def _sort_by_set_name(items: Collection[NftSetElement]) -> list[NftSetElement]:
     """Sort nftables set elements, so that the elements of one set are adjacent."""
     return sorted(items, key=lambda element: (element.set_name, element.key))

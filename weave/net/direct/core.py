@@ -22,7 +22,7 @@ class SendDirectProbe:
     """A request to send a probe over the direct path to a peer."""
 
     peer: PeerName
-    token: bytes
+    nonce: bytes
     frame: bytes
 
 
@@ -31,10 +31,10 @@ class DirectProbeCore:
 
     def __init__(self, local_peer: PeerName, network: IPNetwork, entropy: Callable[[int], bytes]) -> None:
         """Start without peers. Probes are sent from the first to the last IP of `network`, the container IP range."""
-        self.mtu = 0
+        self.overlay_mtu = 0
         """MTU of the container network; large probes have this size."""
         self._local_peer = local_peer
-        self._network = network
+        self._container_network = network
         self._random_bytes = entropy
         self._monitors: dict[PeerName, TunnelMonitor] = {}
 
@@ -56,7 +56,7 @@ class DirectProbeCore:
             if monitor.is_usable(now) and not monitor.consecutive_losses
         )
 
-    def unverified_reason(self, peer: PeerName) -> str:
+    def probe_failure_reason(self, peer: PeerName) -> str:
         """Return why probes have not verified the direct (non-VXLAN) path to a peer."""
         monitor = self._monitors.get(peer)
         return (
@@ -81,17 +81,17 @@ class DirectProbeCore:
         monitor = self._monitors.get(name)
         if monitor is None:
             return []
-        if probe.kind == ANSWER:
-            monitor.record_reply(probe.token, now, peer_verified=probe.has_sender_verified_path)
+        if probe.message_type == ANSWER:
+            monitor.record_reply(probe.echo_token, now, peer_verified=probe.has_sender_verified_path)
             return self._due_probes(name, monitor, now)
         monitor.record_peer_probe(now, peer_verified=probe.has_sender_verified_path)
-        answer = self._build_probe(name, monitor, ANSWER, probe.token)
+        answer = self._build_probe(name, monitor, ANSWER, probe.echo_token)
         return [answer, *self._due_probes(name, monitor, now)]
 
     def record_send_error(self, send: SendDirectProbe, error: str) -> None:
         """Record that a probe could not be sent."""
         if send.peer in self._monitors:
-            self._monitors[send.peer].record_send_error(send.token, error)
+            self._monitors[send.peer].record_send_error(send.nonce, error)
 
     def tick(self, now: float) -> list[SendDirectProbe]:
         """Return the probes that are due."""
@@ -108,12 +108,14 @@ class DirectProbeCore:
 
     def _due_probes(self, name: PeerName, monitor: TunnelMonitor, now: float) -> list[SendDirectProbe]:
         return [
-            self._build_probe(name, monitor, REQUEST, request.token, self.mtu if request.is_large else 0)
+            self._build_probe(name, monitor, REQUEST, request.nonce, self.overlay_mtu if request.is_large else 0)
             for request in monitor.tick(now)
         ]
 
     def _build_probe(
         self, name: PeerName, monitor: TunnelMonitor, kind: int, token: bytes, packet: int = 0
     ) -> SendDirectProbe:
-        probe = VxlanProbe(kind, monitor.verification_state == VERIFIED, token)
-        return SendDirectProbe(name, token, encode(probe, name, self._local_peer, self._network, packet=packet))
+        probe = VxlanProbe(kind, monitor.probe_state == VERIFIED, token)
+        return SendDirectProbe(
+            name, token, encode(probe, name, self._local_peer, self._container_network, packet=packet)
+        )

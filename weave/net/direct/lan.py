@@ -31,7 +31,7 @@ def find_lan_route(netlink: Netlink, address: IPAddress) -> LanRoute | str:
     """Return the next hop for a peer, or the reason why the peer is not on the same LAN."""
     try:
         route = read_route(netlink.query(messages.get_route(address), f"find the route to {address}"))
-        if route is None or route.source is None:
+        if route is None or route.preferred_source is None:
             return f"there is no route to {address}"
         if route.gateway is not None:
             return f"{address} is not on the same LAN: the gateway {route.gateway} is in between"
@@ -41,7 +41,7 @@ def find_lan_route(netlink: Netlink, address: IPAddress) -> LanRoute | str:
         return f"the MAC of {address} is not known: {exc}"
     if neighbour is None or not neighbour.mac or neighbour.state & (NUD_FAILED | NUD_INCOMPLETE):
         return f"the MAC of {address} is not known yet"
-    return LanRoute(device.name, device.index, route.source, device.mac, neighbour.mac)
+    return LanRoute(device.name, device.index, route.preferred_source, device.mac, neighbour.mac)
 
 
 def route_device_exists(netlink: Netlink, route: LanRoute) -> bool:

@@ -41,7 +41,9 @@ def encode(probe: VxlanProbe, target: PeerName, source: PeerName, network: IPNet
 
     The source IP is the first address of `network`, and the destination IP is the last address.
     """
-    body = _BODY.pack(probe.kind, VERIFIED if probe.has_sender_verified_path else 0, probe.token, mac_bytes(source))
+    body = _BODY.pack(
+        probe.message_type, VERIFIED if probe.has_sender_verified_path else 0, probe.echo_token, mac_bytes(source)
+    )
     body = body.ljust(packet - _IP_BYTES[network.version] - _UDP.size, b"\0")
     size = _UDP.size + len(body)
     udp = _UDP.pack(DISCARD, DISCARD, size, 0) + body

@@ -20,8 +20,8 @@ from weave.names import PeerName
 from weave.net.direct.limits import LEASE_S
 from weave.net.direct.probe import ETH_P, ETHERTYPE
 from weave.net.model import DIRECT_DEVICE, Mac, Packed
-from weave.netlink.nftables import NFPROTO_NETDEV, Element
-from weave.nft.hooks import DIRECT, quote_interface
+from weave.netlink.nftables import NFPROTO_NETDEV, NftSetElement
+from weave.nft.hooks import DIRECT, quote_ifname
 from weave.nft.table import IP, Chain, NftSet, SetUpdateMethod, Table, base_chain, commented_rule
 
 PORT = DIRECT_DEVICE
@@ -52,9 +52,9 @@ class DirectRuleInputs:
     bridge_mac: str
     vxlan_devices: tuple[tuple[str, int], ...]
     """Name and index of each VXLAN device. A new device with the same name needs new rules."""
-    injection_ifindex: int
+    injection_veth_ifindex: int
     """Index of the device `INJECTOR`."""
-    networks: tuple[IPNetwork, ...]
+    container_networks: tuple[IPNetwork, ...]
     """The ranges of containers."""
     routes: Mapping[PeerName, LanRoute]
 
@@ -96,7 +96,7 @@ def direct_table(
             [
                 commented_rule(
                     f"ether saddr set {route.local_mac} ether daddr set {route.peer_mac} "
-                    f"fwd to {quote_interface(route.device)}",
+                    f"fwd to {quote_ifname(route.device)}",
                     f"ifindex {route.ifindex}",
                 )
             ],
@@ -113,7 +113,7 @@ def direct_table(
     return Table(DIRECT, sets, chains)
 
 
-def remote_container_element(mac: Mac, address: Packed, peer: PeerName) -> Element:
+def remote_container_element(mac: Mac, address: Packed, peer: PeerName) -> NftSetElement:
     """Return the nftables map element that routes packets for a remote container over the direct link."""
     return _nft_element(f"remote{_ip_version(address)}", mac + b"\0\0" + address, goto=_peer_chain_name(peer))
 
@@ -124,18 +124,18 @@ def remote_container_element_text(mac: Mac, address: Packed, peer: PeerName) -> 
     return _ip_version(address), key, f"{key} : goto {_peer_chain_name(peer)}"
 
 
-def local_container_element(address: Packed, mac: Mac) -> Element:
+def local_container_element(address: Packed, mac: Mac) -> NftSetElement:
     """Return the nftables map element that delivers direct-link packets to a local container."""
     return _nft_element(f"local{_ip_version(address)}", address, value=mac)
 
 
-def lease_elements() -> list[Element]:
+def nft_lease_elements() -> list[NftSetElement]:
     """Return the expiring set elements (the lease) that enable direct links while the router is running."""
     return [_nft_element(LEASE, protocol.to_bytes(2)) for protocol in ETH_P.values()]
 
 
-def _nft_element(name: str, key: bytes, *, goto: str | None = None, value: bytes = b"") -> Element:
-    return Element(NFPROTO_NETDEV, DIRECT.name, name, key, goto, value)
+def _nft_element(name: str, key: bytes, *, goto: str | None = None, value: bytes = b"") -> NftSetElement:
+    return NftSetElement(NFPROTO_NETDEV, DIRECT.name, name, key, goto, value)
 
 
 def _ip_version(address: Packed) -> int:
@@ -150,29 +150,28 @@ def _egress_rules(inputs: DirectRuleInputs) -> Iterator[str]:
     """Yield the egress rules that redirect packets from the VXLAN devices to the LAN."""
     targets = ", ".join(f"{peer} : goto {_peer_chain_name(peer)}" for peer in sorted(inputs.routes))
     indexes = " ".join(
-        str(index) for index in (*(index for _, index in inputs.vxlan_devices), inputs.injection_ifindex)
+        str(index) for index in (*(index for _, index in inputs.vxlan_devices), inputs.injection_veth_ifindex)
     )
     yield commented_rule(
-        f"{_probe_packet_match(inputs.networks[0])} ether daddr vmap {{ {targets} }}", f"probes; ifindex {indexes}"
+        f"{_probe_packet_match(inputs.container_networks[0])} ether daddr vmap {{ {targets} }}",
+        f"probes; ifindex {indexes}",
     )
     yield f"meta protocol != @{LEASE} accept"
     yield f"{_NEIGHBOUR_DISCOVERY} accept"
-    for network in inputs.networks:
+    for network in inputs.container_networks:
         family = IP[network.version]
         yield f"{family} saddr {network} ether daddr . {family} daddr vmap @remote{network.version}"
 
 
 def _ingress_rules(inputs: DirectRuleInputs) -> Iterator[str]:
     """Yield the NIC ingress rules that redirect direct-link packets from peers into the bridge."""
-    peers = ", ".join(
-        sorted({f"{quote_interface(route.device)} . {route.peer_mac}" for route in inputs.routes.values()})
-    )
+    peers = ", ".join(sorted({f"{quote_ifname(route.device)} . {route.peer_mac}" for route in inputs.routes.values()}))
     yield f"iifname . ether saddr != {{ {peers} }} accept"
     yield (
-        f"{_probe_packet_match(inputs.networks[0])} ether type set {ETHERTYPE:#x} ether daddr set {inputs.bridge_mac} "
-        f'fwd to "{INJECTOR}"'
+        f"{_probe_packet_match(inputs.container_networks[0])} ether type set {ETHERTYPE:#x} "
+        f'ether daddr set {inputs.bridge_mac} fwd to "{INJECTOR}"'
     )
-    for network in inputs.networks:
+    for network in inputs.container_networks:
         family = IP[network.version]
         between = f"{family} saddr {network} {family} daddr {network}"
         yield f'{between} ether daddr set {family} daddr map @local{network.version} fwd to "{INJECTOR}"'

@@ -19,7 +19,7 @@ from dataclasses import dataclass
 from weave.addresses import ip_address, mac_bytes
 from weave.net.model import Attachment, Mac, Packed
 from weave.net.naming import HOST_PREFIX
-from weave.netlink.nftables import NFPROTO_BRIDGE, Element
+from weave.netlink.nftables import NFPROTO_BRIDGE, NftSetElement
 from weave.nft.hooks import PORTS, TUNNELS
 from weave.nft.table import Chain, NftSet, SetUpdateMethod, Table, base_chain, commented_rule
 
@@ -101,7 +101,7 @@ def guarded_port_of(attachment: Attachment) -> GuardedPort:
     )
 
 
-def anti_spoofing_elements(port: GuardedPort) -> list[Element]:
+def anti_spoofing_elements(port: GuardedPort) -> list[NftSetElement]:
     """Return the nftables set elements that allow a port's source MAC and addresses, in a stable order."""
     name = port.name.encode().ljust(_NAME_BYTES, b"\0")
     packed = sorted(port.addresses, key=lambda address: (len(address), address))
@@ -114,8 +114,8 @@ def anti_spoofing_elements(port: GuardedPort) -> list[Element]:
     return allowed + [_nft_element(kind, name + address) for kind in (SOURCES6, TARGETS6) for address in six]
 
 
-def _nft_element(name: str, key: bytes) -> Element:
-    return Element(NFPROTO_BRIDGE, PORTS.name, name, key)
+def _nft_element(name: str, key: bytes) -> NftSetElement:
+    return NftSetElement(NFPROTO_BRIDGE, PORTS.name, name, key)
 
 
 def can_match_nd_target(version: str) -> bool:
@@ -155,7 +155,7 @@ def anti_spoofing_table(ports: Iterable[GuardedPort], *, match_nd_target: bool =
     )
 
 
-def _element_to_text(element: Element) -> tuple[str, str]:
+def _element_to_text(element: NftSetElement) -> tuple[str, str]:
     port = element.key[:_NAME_BYTES].rstrip(b"\0").decode()
     rest = element.key[_NAME_BYTES:]
     if element.set_name not in (MACS, SENDERS4):

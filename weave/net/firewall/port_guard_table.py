@@ -61,7 +61,7 @@ class AntiSpoofingTable:
         self._set_port(port.name, port)
 
     @contextmanager
-    def allow_with_rollback(self, port: GuardedPort) -> Iterator[None]:
+    def allow_source_ips_with_rollback(self, port: GuardedPort) -> Iterator[None]:
         """Allow a port's source addresses. If the `with` block fails, roll back the entries of a new port or MAC."""
         before = self._ports.get(port.name)
         try:

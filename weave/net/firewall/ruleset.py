@@ -221,7 +221,7 @@ def is_stale_masquerade(subnets: Iterable[IPNetwork], former: Iterable[IPNetwork
     return crosses_former and not entry.is_tcp_with_reply
 
 
-def masqueraded_subnets(comments: Iterable[str]) -> frozenset[IPNetwork]:
+def parse_masqueraded_subnets(comments: Iterable[str]) -> frozenset[IPNetwork]:
     """Return the subnets that a table masquerades, from the comments of its rules."""
     subnets = set()
     for first, *rest in (comment.split(" ") for comment in comments):

@@ -11,8 +11,8 @@ from weave.net.firewall.ruleset import (
     LOCAL,
     VTEPS,
     is_stale_masquerade,
-    masqueraded_subnets,
     nat_table,
+    parse_masqueraded_subnets,
     vxlan_filter_table,
 )
 from weave.net.host.namespace import run_in_netns
@@ -59,7 +59,7 @@ class WeaveFirewallTables:
         """Read the allowed VTEPs and the SNAT settings from the existing tables, so a restart interrupts no traffic."""
         kernel = self.table.nft_client
         self.allowed_vteps = self._read_address_set(GUARD, VTEPS)
-        self.subnets_to_masquerade = masqueraded_subnets(rule.comment for rule in kernel.rules(NAT))
+        self.subnets_to_masquerade = parse_masqueraded_subnets(rule.comment for rule in kernel.rules(NAT))
         self._loaded_masqueraded_subnets = self.subnets_to_masquerade
         nat = kernel.table_schema(NAT)
         self.snat_exempt_container_ips = (

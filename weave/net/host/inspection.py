@@ -51,8 +51,8 @@ def read_attachment(netlink: Netlink, host_end: HostVeth) -> Attachment | None:
     if host_end.link.peer_nsid is None:
         return None
     try:
-        device = link_by_index(netlink, host_end.link.peer_index, host_end.link.peer_nsid)
-        assigned = interface_addresses(netlink, host_end.link.peer_index, host_end.link.peer_nsid)
+        device = link_by_index(netlink, host_end.link.veth_peer_index, host_end.link.peer_nsid)
+        assigned = interface_addresses(netlink, host_end.link.veth_peer_index, host_end.link.peer_nsid)
     except NetlinkFailure:
         return None
     return Attachment(
@@ -103,9 +103,7 @@ def list_addresses(netlink: Netlink, index: int = 0, nsid: int | None = None) ->
 
 def interface_addresses(netlink: Netlink, index: int, nsid: int | None = None) -> list[IPInterface]:
     """Return the addresses of one device, without link-local ones."""
-    return [
-        address.interface for address in list_addresses(netlink, index, nsid) if not address.interface.ip.is_link_local
-    ]
+    return [address.cidr for address in list_addresses(netlink, index, nsid) if not address.cidr.ip.is_link_local]
 
 
 def underlay_addresses(
@@ -166,7 +164,7 @@ def overlapping_routes(netlink: Netlink, network: IPNetwork, bridge: str) -> lis
         ForeignRoute(
             destination,
             names.get(device, "another device"),
-            tuple(address.interface.ip for address in assigned if address.ifindex == device),
+            tuple(address.cidr.ip for address in assigned if address.ifindex == device),
         )
         for destination, device in sorted(overlapping, key=str)
         if names.get(device) != bridge
@@ -177,7 +175,7 @@ def host_addresses(netlink: Netlink, own_devices: Collection[str]) -> dict[IPAdd
     """Return the host's addresses with their device names, except the addresses on weave's devices."""
     names = {link.index: link.name for link in list_links(netlink)}
     return {
-        address.interface.ip: names[address.ifindex]
+        address.cidr.ip: names[address.ifindex]
         for address in list_addresses(netlink)
         if address.ifindex in names and names[address.ifindex] not in own_devices
     }
@@ -195,14 +193,14 @@ def addresses_most_stable_first(netlink: Netlink, own_devices: Collection[str]) 
             address.flags & IFA_F_DEPRECATED,
             address.flags & IFA_F_TEMPORARY,
             not address.flags & IFA_F_PERMANENT,
-            address.interface.ip.packed,
+            address.cidr.ip.packed,
         )
 
     devices = host_addresses(netlink, own_devices)
     return {
-        address.interface.ip: devices[address.interface.ip]
+        address.cidr.ip: devices[address.cidr.ip]
         for address in sorted(list_addresses(netlink), key=rank)
-        if address.interface.ip in devices and not address.flags & IFA_F_TENTATIVE
+        if address.cidr.ip in devices and not address.flags & IFA_F_TENTATIVE
     }
 
 

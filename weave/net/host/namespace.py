@@ -25,13 +25,7 @@ import trio
 
 from weave.errors import EnvironmentFailure, LocalError, WeaveError
 from weave.logs import fields
-from weave.system.netns import (
-    CLONE_NEWNET,
-    errno_to_failure,
-    run_on_new_thread,
-    setns_and_run,
-    translate_thread_start_error,
-)
+from weave.system.netns import CLONE_NEWNET, errno_to_failure, raise_on_thread_limit, run_on_new_thread, setns_and_run
 
 log = logging.getLogger("weave.net")
 
@@ -105,7 +99,7 @@ async def run_in_netns_async(descriptor: int | None, job: Callable[[ExitStack], 
             results.append(outcome.capture(setns_and_run, descriptor, partial(job, later)))
             token.run_sync_soon(done.set)
 
-    with translate_thread_start_error():
+    with raise_on_thread_limit():
         _thread.start_new_thread(body, ())  # `Thread.start` would block until the thread runs
     with trio.CancelScope(shield=True):
         await done.wait()

@@ -33,16 +33,16 @@ def underlay_addresses(
         address
         for address in addresses
         if address.scope == RT_SCOPE_UNIVERSE
-        and (address.ifindex in rank or (address.ifindex in others and address.interface.ip in confirmed))
+        and (address.ifindex in rank or (address.ifindex in others and address.cidr.ip in confirmed))
     ]
     usable.sort(
         key=lambda address: (
-            address.interface.ip not in confirmed,
+            address.cidr.ip not in confirmed,
             rank.get(address.ifindex, len(rank)),
-            address.interface.version,
+            address.cidr.version,
         )
     )
-    return tuple(dict.fromkeys(address.interface.ip for address in usable))
+    return tuple(dict.fromkeys(address.cidr.ip for address in usable))
 
 
 def overlay_mtu(
@@ -115,7 +115,7 @@ def _uses_ipv6_underlay(
         return any(address.version == 6 for address in advertised)
     primary = {link.index for link in _primary_uplinks(links, addresses, routes, own_devices)}
     versions = {
-        address.interface.version
+        address.cidr.version
         for address in addresses
         if address.ifindex in primary and address.scope == RT_SCOPE_UNIVERSE
     }

@@ -63,7 +63,7 @@ class NftFilter:
     """A table of nftables."""
 
     table_name: TableName
-    namespace: int | None
+    netns_fd: int | None
     is_iptables_nft: bool
 
     def __str__(self) -> str:
@@ -76,7 +76,7 @@ class NftFilter:
 
     async def read(self) -> FilterTable:
         """Read the table; a missing table counts as empty."""
-        return nftables.read_table(await nft.list_table_json(self.table_name, self.namespace) or {})
+        return nftables.parse_filter_table(await nft.list_table_json(self.table_name, self.netns_fd) or {})
 
     async def apply_edits(self, edits: Sequence[Edit]) -> None:
         """Apply rule edits, with `iptables-restore` for iptables-nft tables and with `nft` for all other tables.
@@ -91,9 +91,9 @@ class NftFilter:
             fills = [edit for edit in edits if isinstance(edit, ReplaceChainRules)]
             edits = [edit for edit in edits if not isinstance(edit, ReplaceChainRules)]
             if fills:
-                await _run_iptables_restore(program, fills, self.namespace)
+                await _run_iptables_restore(program, fills, self.netns_fd)
         error = (
-            await nft.try_json_commands(nftables.edits_to_commands(self.table_name, edits), self.namespace)
+            await nft.try_json_commands(nftables.edits_to_commands(self.table_name, edits), self.netns_fd)
             if edits
             else ""
         )
@@ -105,28 +105,30 @@ class NftFilter:
 class IptablesLegacyFilter:
     """The iptables-legacy filter table of one IP version."""
 
-    version: int
-    namespace: int | None
+    ip_version: int
+    netns_fd: int | None
 
     def __str__(self) -> str:
         return f"{self._program} {iptables.TABLE}"
 
     @property
     def _program(self) -> str:
-        return f"{_PROGRAMS[self.version]}-legacy"
+        return f"{_PROGRAMS[self.ip_version]}-legacy"
 
     @property
     def ip_versions(self) -> Sequence[int]:
         """Return the IP version that this table filters."""
-        return (self.version,)
+        return (self.ip_version,)
 
     async def read(self) -> FilterTable:
         """Read the contents of the table."""
-        return iptables.read_table(await _run([f"{self._program}-save", "-t", iptables.TABLE], "", self.namespace))
+        return iptables.parse_filter_table(
+            await _run([f"{self._program}-save", "-t", iptables.TABLE], "", self.netns_fd)
+        )
 
     async def apply_edits(self, edits: Sequence[Edit]) -> None:
         """Apply rule edits atomically."""
-        await _run_iptables_restore(self._program, edits, self.namespace)
+        await _run_iptables_restore(self._program, edits, self.netns_fd)
 
 
 async def _run_iptables_restore(program: str, edits: Sequence[Edit], namespace: int | None) -> None:

@@ -46,8 +46,8 @@ def desired_xml_files(
     """
     ports = tuple(ports)
     subnets = sorted(exposed, key=lambda subnet: (subnet.version, subnet))
-    inside = [port for port in ports if port.is_inbound_from_containers]
-    outside = [port for port in ports if not port.is_inbound_from_containers]
+    inside = [port for port in ports if port.is_used_by_containers]
+    outside = [port for port in ports if not port.is_used_by_containers]
     files = {
         ZONE: _xml_file(
             "<zone>",

@@ -54,11 +54,11 @@ _FILES_OF_OTHERS = ("direct.xml", "ipsets/*.xml")
 compare."""
 
 
-class Firewalld:
+class FirewalldConfigManager:
     """Owns weave's files in the configuration of the firewalld that manages this network namespace."""
 
     def __init__(self, namespace: int | None, directory: Path = DIRECTORY) -> None:
-        self._namespace = namespace
+        self._netns_fd = namespace
         self._directory = directory
         self._is_config_loaded: bool | None = None
         """Whether firewalld has loaded the current contents of weave's files; None if unknown, as after a start."""
@@ -84,7 +84,7 @@ class Firewalld:
         if changes:
             self._is_config_loaded = False
         if not self._is_config_loaded:
-            await self._reload_if_safe()
+            await self._reload_if_no_runtime_only_rules()
             self._is_config_loaded = True
         return bool(changes)
 
@@ -98,7 +98,7 @@ class Firewalld:
         except OSError as exc:
             raise EnvironmentFailure(f"cannot write {path}: {exc.strerror}; {ADVICE}") from exc
 
-    async def _reload_if_safe(self) -> None:
+    async def _reload_if_no_runtime_only_rules(self) -> None:
         """Reload firewalld, unless other programs would lose runtime rules."""
         try:
             running, permanent = await self._zones_and_policies()
@@ -121,9 +121,9 @@ class Firewalld:
             )
         await self._firewall_cmd("--reload")
         if shutil.which("podman"):
-            await self._reload_podman(weave_networks)
+            await self._reload_podman_networks(weave_networks)
 
-    async def _reload_podman(self, weave_networks: frozenset[str]) -> None:
+    async def _reload_podman_networks(self, weave_networks: frozenset[str]) -> None:
         """Restore Podman's firewall rules, without detaching any container from a weave network."""
         if not weave_networks:
             await self._run_podman("network", "reload", "--all")
@@ -141,7 +141,7 @@ class Firewalld:
 
     async def _zones_and_policies(self) -> tuple[dict[str, frozenset[str]], dict[str, frozenset[str]]]:
         """Return firewalld's runtime configuration and its permanent configuration."""
-        zones, policies, saved_zones, saved_policies = await self._run_queries(
+        zones, policies, saved_zones, saved_policies = await self._run_firewall_cmd_queries(
             [
                 ["--list-all-zones"],
                 ["--list-all-policies"],
@@ -156,7 +156,7 @@ class Firewalld:
 
     async def _direct_rules_and_ipsets(self, *which: str) -> Settings:
         """Return firewalld's direct rules and ipsets."""
-        outputs = await self._run_queries([(*which, *query) for query in _OTHERS.values()])
+        outputs = await self._run_firewall_cmd_queries([(*which, *query) for query in _OTHERS.values()])
         settings = {name: frozenset(output.splitlines()) for name, output in zip(_OTHERS, outputs, strict=True)}
         for name in " ".join(settings["ipsets"]).split():
             try:
@@ -166,7 +166,7 @@ class Firewalld:
             settings[f"ipset {name}"] = frozenset(entries)
         return settings
 
-    async def _run_queries(self, queries: Sequence[Sequence[str]]) -> list[str]:
+    async def _run_firewall_cmd_queries(self, queries: Sequence[Sequence[str]]) -> list[str]:
         """Run the `firewall-cmd` queries concurrently, because the command starts slowly; return each output."""
         outputs: dict[int, str | EnvironmentFailure] = {}
 
@@ -185,7 +185,7 @@ class Firewalld:
         return [str(outputs[number]) for number in range(len(queries))]
 
     async def _firewall_cmd(self, *options: str) -> str:
-        done = await run_program(["firewall-cmd", *options], b"", self._namespace, ADVICE, SLOW_PROGRAM_DEADLINE_S)
+        done = await run_program(["firewall-cmd", *options], b"", self._netns_fd, ADVICE, SLOW_PROGRAM_DEADLINE_S)
         if done.returncode == UNKNOWN_OPTION:
             return ""
         if done.returncode:
@@ -207,7 +207,7 @@ class Firewalld:
         )
 
     async def _run_podman(self, *arguments: str) -> str:
-        done = await run_program(["podman", *arguments], b"", self._namespace, PODMAN_ADVICE, SLOW_PROGRAM_DEADLINE_S)
+        done = await run_program(["podman", *arguments], b"", self._netns_fd, PODMAN_ADVICE, SLOW_PROGRAM_DEADLINE_S)
         if done.returncode:
             raise EnvironmentFailure(
                 f"`podman {' '.join(arguments)}` failed: {first_line(done.stderr)}; {PODMAN_ADVICE}"

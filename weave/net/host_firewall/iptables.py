@@ -34,7 +34,7 @@ iptables before 1.8.8 loses `--dport` as newer versions write it, and `nft` on a
 `multiport`."""
 
 
-def read_table(saved: str) -> FilterTable:
+def parse_filter_table(saved: str) -> FilterTable:
     """Parse the output of `iptables-legacy-save -t filter`."""
     policies = dict(line[1:].split()[:2] for line in saved.splitlines() if line.startswith(":"))
     rules: defaultdict[str, list[str]] = defaultdict(list)

@@ -45,7 +45,7 @@ def _iptables_commands(bridge: str, ranges: Sequence[IPNetwork], ports: Sequence
 
 def _ufw_commands(bridge: str, ranges: Sequence[IPNetwork], ports: Sequence[RequiredInboundPort]) -> Iterator[str]:
     for allowed in ports:
-        where = f"in on {bridge} " if allowed.is_inbound_from_containers else ""
+        where = f"in on {bridge} " if allowed.is_used_by_containers else ""
         port = f"port {allowed.port} " if allowed.port else ""
         yield f"ufw allow {where}to any {port}proto {allowed.protocol}"
     yield f"ufw route allow in on {bridge} out on {bridge}"
@@ -62,13 +62,10 @@ def _firewalld_commands(
     yield from (
         f"firewall-cmd --permanent --zone=containers {_firewalld_add_port_option(port)}"
         for port in ports
-        if port.is_inbound_from_containers
+        if port.is_used_by_containers
     )
     yield from _policy_commands(
-        "mesh",
-        "ANY",
-        "HOST",
-        [_firewalld_add_port_option(port) for port in ports if not port.is_inbound_from_containers],
+        "mesh", "ANY", "HOST", [_firewalld_add_port_option(port) for port in ports if not port.is_used_by_containers]
     )
     for name, source, destination, end in (
         ("containers-out", "containers", "ANY", "source"),

@@ -64,7 +64,7 @@ def is_iptables_nft(table_name: TableName, listing: Json) -> bool:
     )
 
 
-def accepting_base_chains(listing: Json) -> list[tuple[TableName, str]]:
+def accept_policy_base_chains(listing: Json) -> list[tuple[TableName, str]]:
     """Return other programs' base chains with the policy `accept`. Such chains may still end in a drop-all rule."""
     known = tables_that_may_drop(listing)
     return sorted(
@@ -86,10 +86,10 @@ def is_managed_by_firewalld(listing: Json) -> bool:
 
 def has_catch_all_rule(listing: Json) -> bool:
     """Return whether a chain in the listing has an unconditional drop or jump rule."""
-    return any(step.is_catch_all for step in read_table(listing).drops_and_jumps)
+    return any(step.is_catch_all for step in parse_filter_table(listing).drops_and_jumps)
 
 
-def read_table(listing: Json) -> FilterTable:
+def parse_filter_table(listing: Json) -> FilterTable:
     """Parse the output of `nft -j list table`.
 
     Rules are compared by their nftables handles. That is reliable, because the kernel never modifies a rule in place,

@@ -173,13 +173,13 @@ def input_rules(bridge: str, ports: Iterable[RequiredInboundPort]) -> tuple[Host
         *(
             HostRule("accept", in_device=bridge, protocol=port.protocol, port=port.port)
             for port in ports
-            if port.is_inbound_from_containers
+            if port.is_used_by_containers
         ),
         HostRule("return", in_device=bridge),
         *(
             HostRule("accept", protocol=port.protocol, port=port.port)
             for port in ports
-            if not port.is_inbound_from_containers
+            if not port.is_used_by_containers
         ),
     )
 

@@ -21,7 +21,7 @@ from weave.net.host_firewall.filters import (
     NftFilter,
     iptables_legacy_fingerprints,
 )
-from weave.net.host_firewall.firewalld_files import Firewalld
+from weave.net.host_firewall.firewalld_files import FirewalldConfigManager
 from weave.net.host_firewall.rules import (
     HostRule,
     LastWrittenRules,
@@ -57,7 +57,7 @@ class HostFirewall:
         """Chains of other programs whose rules may drop weave's packets."""
         self._config = config
         self._netlink = netlink
-        self._namespace = namespace
+        self._netns_fd = namespace
         self._repair_log = repairs
         self._exposed_subnets: frozenset[IPNetwork] | None = None
         """None until the first `set_exposed_subnets`, so that the rules of the previous router process stay."""
@@ -65,7 +65,7 @@ class HostFirewall:
         """The router's last write to each table."""
         self._errors_by_table: dict[str, str] = {}
         """The failures that have been logged, by table."""
-        self._firewalld = Firewalld(namespace)
+        self._firewalld = FirewalldConfigManager(namespace)
         self._legacy_fingerprints = iptables_legacy_fingerprints(namespace)
         self._lock = trio.Lock()
 
@@ -104,7 +104,7 @@ class HostFirewall:
 
     def has_iptables_legacy_changed(self) -> bool:
         """Return whether an iptables-legacy table has changed since it was last read."""
-        return iptables_legacy_fingerprints(self._namespace) != self._legacy_fingerprints
+        return iptables_legacy_fingerprints(self._netns_fd) != self._legacy_fingerprints
 
     @property
     def has_last_update_failed(self) -> bool:
@@ -113,15 +113,15 @@ class HostFirewall:
 
     async def _apply_rules(self, rules: Rules) -> None:
         async with self._lock:
-            self._legacy_fingerprints = iptables_legacy_fingerprints(self._namespace)
+            self._legacy_fingerprints = iptables_legacy_fingerprints(self._netns_fd)
             filters: list[HostFilterBackend] = [
-                IptablesLegacyFilter(version, self._namespace) for version in self._legacy_fingerprints
+                IptablesLegacyFilter(version, self._netns_fd) for version in self._legacy_fingerprints
             ]
             deciding: set[str] = set()
             with self._catch_and_log_failure("nftables"):
-                listing = await nft.list_chains_json(self._namespace)
+                listing = await nft.list_chains_json(self._netns_fd)
                 filters += [
-                    NftFilter(table_name, self._namespace, nftables.is_iptables_nft(table_name, listing))
+                    NftFilter(table_name, self._netns_fd, nftables.is_iptables_nft(table_name, listing))
                     for table_name in await self._list_tables_that_may_drop(listing, deciding)
                 ]
                 if nftables.is_managed_by_firewalld(listing):
@@ -148,10 +148,10 @@ class HostFirewall:
         these chains for new drop rules.
         """
         tables = set(nftables.tables_that_may_drop(listing))
-        for table_name, chain in nftables.accepting_base_chains(listing):
+        for table_name, chain in nftables.accept_policy_base_chains(listing):
             deciding.add(chain)
             if table_name not in tables and nftables.has_catch_all_rule(
-                await nft.list_chain_json(table_name, chain, self._namespace) or {}
+                await nft.list_chain_json(table_name, chain, self._netns_fd) or {}
             ):
                 tables.add(table_name)
         return sorted(tables)

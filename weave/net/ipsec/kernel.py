@@ -60,7 +60,9 @@ class Ipsec:
 
     def remove_association(self, association_id: AssociationId) -> None:
         """Remove an IPsec SA; ignore a missing SA."""
-        self._remove(xfrm.delete_association(*association_id), f"remove an ESP association to {association_id[0]}")
+        self._remove_if_present(
+            xfrm.delete_association(*association_id), f"remove an ESP association to {association_id[0]}"
+        )
 
     def reconcile_policies(
         self, desired: Mapping[PolicySelector, int], preserved_pairs: Collection["UnderlayAddressPair"]
@@ -74,7 +76,7 @@ class Ipsec:
         if change.policies_to_set:
             self._netlink.run([xfrm.set_policy(key, spi) for key, spi in change.policies_to_set], "set an IPsec policy")
         for key in change.policies_to_remove:
-            self._remove(xfrm.delete_policy(key), "remove an IPsec policy")
+            self._remove_if_present(xfrm.delete_policy(key), "remove an IPsec policy")
         return change
 
     def remove_orphans(
@@ -107,7 +109,7 @@ class Ipsec:
         self.reconcile_policies({}, ())
         self.remove_orphans((), ())
 
-    def _remove(self, message: Message, subject: str) -> None:
+    def _remove_if_present(self, message: Message, subject: str) -> None:
         for failure in self._netlink.run_collecting_errors([message]):
             if failure.code not in _NOT_FOUND:
                 raise NetlinkFailure(subject, failure.code, failure.reason)
@@ -126,9 +128,9 @@ async def dispatch_xfrm_events(monitor: socket.socket, handle: Callable[[SaExpir
         await trio.lowlevel.wait_readable(monitor)
         try:
             for reply in split_datagram(monitor.recv(RECEIVE_BYTES)):
-                if reply.kind == xfrm.XFRM_MSG_EXPIRE:
+                if reply.message_type == xfrm.XFRM_MSG_EXPIRE:
                     handle(xfrm.read_sa_expiry(reply.body))
-                elif reply.kind == xfrm.XFRM_MSG_ACQUIRE:
+                elif reply.message_type == xfrm.XFRM_MSG_ACQUIRE:
                     handle(xfrm.read_acquire(reply.body))
         except OSError as exc:
             log.warning("some IPsec notifications were lost", extra=fields(reason=exc.strerror))

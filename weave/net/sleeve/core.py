@@ -15,15 +15,15 @@ from typing import assert_never
 
 from weave.errors import RemoteError
 from weave.net.sleeve import limits
-from weave.net.sleeve.effects import Effect, PathEvent, RetransmitBatches, SendDatagram, SendQueuedBatches
-from weave.net.sleeve.idle import IdleLinks
+from weave.net.sleeve.effects import Effect, ReportPathChange, RetransmitBatches, SendDatagram, SendQueuedBatches
+from weave.net.sleeve.idle import IdleLinkManager
 from weave.net.sleeve.model import PeerConfig, PeerStatus
 from weave.net.sleeve.path_quality import FAR
-from weave.net.sleeve.peer import Peer, ReceiveState
+from weave.net.sleeve.peer import Peer, SessionReceiveState
 from weave.net.sleeve.protocol import handshake
-from weave.net.sleeve.protocol.handshake import Initiation
+from weave.net.sleeve.protocol.handshake import PendingInitiation
 from weave.net.sleeve.protocol.handshake_limiter import HandshakeLimiter, HandshakeVerdict, decrypt_cookie
-from weave.net.sleeve.protocol.keys import derive_auth_tag_key, matching_key_index
+from weave.net.sleeve.protocol.keys import derive_auth_tag_key, find_auth_tag_key_index
 from weave.net.sleeve.protocol.session import SleeveSession
 from weave.net.sleeve.protocol.wire import (
     COOKIE_HEAD,
@@ -58,25 +58,25 @@ class SleeveCore:
     def __init__(
         self, static: KeyPair, psks: Sequence[bytes], random_bytes: Callable[[int], bytes], max_payload: int
     ) -> None:
-        self.effects: list[Effect] = []
+        self.pending_effects: list[Effect] = []
         self.drop_counts: Counter[str] = Counter()
-        self.receive_states: dict[int, ReceiveState] = {}
+        self.receive_states: dict[int, SessionReceiveState] = {}
         """The receive state of each session, by local session index."""
-        self.sessions_awaiting_batches: dict[int, ReceiveState] = {}
+        self.sessions_with_missing_data: dict[int, SessionReceiveState] = {}
         """The sessions that wait for fragments or for a missing frame batch. `Receiver` also adds sessions."""
         self.peers: dict[str, Peer] = {}
         self.relay_router = SleeveRelayRouter(Key(static.public), self.peers, self.drop_counts)
         """The relaying state, both for local traffic and for traffic forwarded for other peers."""
-        self.idle_links = IdleLinks(
+        self.idle_links = IdleLinkManager(
             Key(static.public), self.peers, self.relay_router, self.drop_counts, self.send, self.schedule_timer
         )
-        self._timers: list[tuple[float, str]] = []
+        self._peer_timer_heap: list[tuple[float, str]] = []
         self._peers_by_key: dict[Key, Peer] = {}
         self._peers_by_initiation_index: dict[int, Peer] = {}
         self._static_key_pair = static
         self._path_quality_prober = PathQualityProber(Key(static.public), self.relay_router, self.send)
         self._random_bytes = random_bytes
-        self._max_payload = max_payload
+        self._max_udp_payload_bytes = max_payload
         self._handshake_limiter = HandshakeLimiter(random_bytes)
         self._psks: tuple[bytes, ...] = ()
         self._handshake_auth_keys: tuple[bytes, ...] = ()
@@ -100,7 +100,7 @@ class SleeveCore:
                 self._remove_peer(name)
                 peer = None
             if peer is None:
-                peer = self.peers[name] = self._peers_by_key[config.key] = Peer(config, self._max_payload)
+                peer = self.peers[name] = self._peers_by_key[config.key] = Peer(config, self._max_udp_payload_bytes)
                 self.relay_router.add(peer)
                 peer.next_handshake_at = now
             elif peer.config != config:
@@ -110,7 +110,7 @@ class SleeveCore:
                     peer.handshake_attempts = 0
                     peer.next_handshake_at = now
             self.schedule_timer(peer, now)
-        self.idle_links.wake_links_without_relay(now)
+        self.idle_links.wake_links_with_lost_relay(now)
 
     def peer_statuses(self) -> list[PeerStatus]:
         """Return the state of every path, sorted by peer."""
@@ -136,7 +136,7 @@ class SleeveCore:
             self.drop_counts[str(exc)] += 1  # safe as a metric label: a remote host cannot vary these texts
 
     def on_batch_authenticated(
-        self, receive_state: ReceiveState, counter: int, previous_highest: int, address: Address, now: float
+        self, receive_state: SessionReceiveState, counter: int, previous_highest: int, address: Address, now: float
     ) -> None:
         """Record the arrival of an authenticated frame batch with the sequence number `counter`.
 
@@ -157,19 +157,19 @@ class SleeveCore:
         self.idle_links.wake(peer, now)
         receive_state.recovery.record_arrival(counter, previous_highest, now)
         if counter > previous_highest + 1:
-            self.sessions_awaiting_batches[receive_state.session.local_index] = receive_state
+            self.sessions_with_missing_data[receive_state.session.local_index] = receive_state
         self._on_authenticated_datagram(receive_state, address, now, is_newest=counter > previous_highest)
 
     # -- time ---------------------------------------------------------------------------------------------------
 
     def tick(self, now: float) -> None:
         """Run the timers that are due."""
-        while self._timers and self._timers[0][0] <= now:
-            due, name = heappop(self._timers)
+        while self._peer_timer_heap and self._peer_timer_heap[0][0] <= now:
+            due, name = heappop(self._peer_timer_heap)
             peer = self.peers.get(name)
-            if peer is None or due != peer.timer_scheduled_at:
+            if peer is None or due != peer.timer_fires_at:
                 continue
-            peer.timer_scheduled_at = FAR
+            peer.timer_fires_at = FAR
             self._run_peer_timers(peer, now)
             self.schedule_timer(peer, now)
         self.send_nacks(now)
@@ -192,28 +192,28 @@ class SleeveCore:
             self._send_control(self.peers[peer.relay_name], PeerAddressRequest(peer.config.key))
         if peer.next_probe_at(now) <= now:
             self._send_probe(peer, now)
-            self.idle_links.request_idle(peer, now)
+            self.idle_links.send_idle_request_if_unused(peer, now)
         if peer.is_established:
             self._probe_path_mtu(peer, now)
-        elif not peer.is_queueing_frames:
+        elif not peer.is_queueing_until_handshake:
             self.idle_links.drop_queue(peer)
-        if peer.config.rendezvous and not peer.is_direct:
-            self.idle_links.wake_links_without_relay(now)
+        if peer.config.rendezvous and not peer.is_directly_reachable:
+            self.idle_links.wake_links_with_lost_relay(now)
 
     def schedule_timer(self, peer: Peer, now: float) -> None:
         """Schedule a peer's next timer. Call this after any change that may bring the peer's deadline forward."""
         due = peer.next_timer_at(now)
-        if due < peer.timer_scheduled_at:
-            peer.timer_scheduled_at = due
-            heappush(self._timers, (due, peer.config.name))
+        if due < peer.timer_fires_at:
+            peer.timer_fires_at = due
+            heappush(self._peer_timer_heap, (due, peer.config.name))
 
     def send_nacks(self, now: float) -> None:
         """Send the retransmission requests that are due. This is cheap enough to run after every burst."""
-        for number, receive_state in list(self.sessions_awaiting_batches.items()):
+        for number, receive_state in list(self.sessions_with_missing_data.items()):
             if (
                 receive_state.recovery.has_no_missing_batches and not receive_state.reorder_buffer.waiting_batches
             ) or number not in self.receive_states:
-                del self.sessions_awaiting_batches[number]
+                del self.sessions_with_missing_data[number]
                 continue
             batches = receive_state.recovery.due_nacks(now, receive_state.peer.probe_stats.rtt_s or 0.0)
             if batches:
@@ -221,14 +221,14 @@ class SleeveCore:
 
     def next_tick_at(self) -> float:
         """Return the time at which `tick` must run next."""
-        due = self._timers[0][0] if self._timers else FAR
-        if not self.sessions_awaiting_batches:
+        due = self._peer_timer_heap[0][0] if self._peer_timer_heap else FAR
+        if not self.sessions_with_missing_data:
             return due
         return min(
             due,
             *(
-                min(receive_state.recovery.deadline(), receive_state.reorder_buffer.deadline)
-                for receive_state in self.sessions_awaiting_batches.values()
+                min(receive_state.recovery.next_nack_due_at(), receive_state.reorder_buffer.flush_deadline)
+                for receive_state in self.sessions_with_missing_data.values()
             ),
         )
 
@@ -238,7 +238,7 @@ class SleeveCore:
         peer.schedule_handshake_retry(now, self._random_bytes(1)[0] / 255)
         cookie = peer.cookie if now < peer.cookie_expires_at else None
         try:
-            initiation = handshake.initiate(
+            initiation = handshake.initiate_handshake(
                 self._static_key_pair,
                 peer.config.key,
                 self._psks[0],
@@ -261,7 +261,7 @@ class SleeveCore:
 
     def _handle_initiation(self, data: bytes, address: Address, now: float) -> None:
         sender, signed, first, second = handshake.split_initiation(data)
-        number = matching_key_index(self._handshake_auth_keys, signed, first)
+        number = find_auth_tag_key_index(self._handshake_auth_keys, signed, first)
         if number is None:
             raise SleeveError(DropReason.INITIATION_MAC)
         match self._handshake_limiter.evaluate_initiation(signed + first, first, second, address, now):
@@ -272,7 +272,7 @@ class SleeveCore:
                     reply = self._handshake_limiter.cookie_reply(
                         self._handshake_auth_keys[number], first, sender, address, now
                     )
-                    self.effects.append(SendDatagram(reply, address))
+                    self.pending_effects.append(SendDatagram(reply, address))
             case HandshakeVerdict.SERVE:
                 self._accept_initiation(data, self._psks[number], address, now)
             case other:
@@ -295,7 +295,7 @@ class SleeveCore:
         peer = self._peers_by_initiation_index.get(local)
         if peer is None:
             raise SleeveError(DropReason.RESPONSE_UNSOLICITED)
-        if matching_key_index(self._handshake_auth_keys, data[:-TAG_BYTES], data[-TAG_BYTES:]) is None:
+        if find_auth_tag_key_index(self._handshake_auth_keys, data[:-TAG_BYTES], data[-TAG_BYTES:]) is None:
             raise SleeveError(DropReason.RESPONSE_MAC)
         initiation = peer.pending_initiations[local]
         self._forget_initiations(peer)
@@ -311,7 +311,7 @@ class SleeveCore:
         peer = self._peers_by_initiation_index.get(local)
         if peer is None:
             raise SleeveError(DropReason.COOKIE_UNSOLICITED)
-        initiation: Initiation = peer.pending_initiations[local]
+        initiation: PendingInitiation = peer.pending_initiations[local]
         cookie = decrypt_cookie(data, initiation.auth_tag_key, initiation.auth_tag)
         if cookie is None:
             raise SleeveError(DropReason.COOKIE_MAC)
@@ -320,8 +320,8 @@ class SleeveCore:
         peer.next_handshake_at = min(peer.next_handshake_at, now + limits.HANDSHAKE_RETRY_S)
         self.schedule_timer(peer, now)
 
-    def _establish_session(self, peer: Peer, receive_state: ReceiveState, address: Address, now: float) -> None:
-        is_new = not (peer.is_established or peer.is_idle or peer.is_queueing_frames)
+    def _establish_session(self, peer: Peer, receive_state: SessionReceiveState, address: Address, now: float) -> None:
+        is_new = not (peer.is_established or peer.is_idle or peer.is_queueing_until_handshake)
         yields = self._current_session_wins_tiebreak(receive_state, peer.current_session)
         self._drop_session(
             peer.make_session_receive_only(receive_state) if yields else peer.set_current_session(receive_state)
@@ -330,12 +330,14 @@ class SleeveCore:
         self.relay_router.record_peer_address(address, peer)
         peer.retry_direct_path_at = now + limits.DIRECT_RETRY_S
         if is_new or has_moved:
-            self.effects.append(PathEvent(peer.config.name, "established" if is_new else "moved", address))
+            self.pending_effects.append(
+                ReportPathChange(peer.config.name, "established" if is_new else "moved", address)
+            )
         if batches := self.idle_links.dequeue(peer):
-            self.effects.append(SendQueuedBatches(peer, batches))
+            self.pending_effects.append(SendQueuedBatches(peer, batches))
         self.schedule_timer(peer, now)
 
-    def _current_session_wins_tiebreak(self, new: ReceiveState, current: ReceiveState | None) -> bool:
+    def _current_session_wins_tiebreak(self, new: SessionReceiveState, current: SessionReceiveState | None) -> bool:
         """Break the tie between simultaneous handshakes; return True if the current session stays in use.
 
         Two handshakes are simultaneous if the new handshake began before the current session was created. If they are
@@ -353,7 +355,7 @@ class SleeveCore:
             self._drop_session(receive_state)
             if peer.current_session is receive_state:
                 peer.current_session = None
-                self.effects.append(PathEvent(peer.config.name, "expired", peer.address))
+                self.pending_effects.append(ReportPathChange(peer.config.name, "expired", peer.address))
             elif peer.previous_session is receive_state:
                 peer.previous_session = None
             else:
@@ -378,7 +380,7 @@ class SleeveCore:
         self.schedule_timer(receive_state.peer, now)
 
     def _handle_quality_probe(
-        self, receive_state: ReceiveState, message: Probe | ProbeReply, size: int, address: Address, now: float
+        self, receive_state: SessionReceiveState, message: Probe | ProbeReply, size: int, address: Address, now: float
     ) -> None:
         """Answer a path-quality probe or an idle request, or record its reply. The active path does not change."""
         peer = receive_state.peer
@@ -389,7 +391,7 @@ class SleeveCore:
             )  # frames in flight are still accepted
             peer.current_session = None
             self._forget_initiations(peer)
-            self._path_quality_prober.forget(peer)
+            self._path_quality_prober.stop_fast_probes(peer)
         if isinstance(message, ProbeReply):
             self._path_quality_prober.record_reply(peer, message, now)
         elif receive_state not in peer.pending_sessions:
@@ -397,21 +399,23 @@ class SleeveCore:
             self.send(peer, receive_state.session.encrypt_control(encode_control(echo)), address)
 
     def _handle_control_message(
-        self, receive_state: ReceiveState, message: Control, size: int, address: Address, now: float
+        self, receive_state: SessionReceiveState, message: Control, size: int, address: Address, now: float
     ) -> None:
         peer = receive_state.peer
         match message:
             case Probe():
                 peer.supports_quality_probes = message.supports_quality_probes
-                receive_state.reassembly.peer_sent_batch_count = max(
-                    receive_state.reassembly.peer_sent_batch_count, message.batches_sent
+                receive_state.reassembly.peer_reported_batch_count = max(
+                    receive_state.reassembly.peer_reported_batch_count, message.batches_sent
                 )
                 seen_at = None if relay_name_of(address) is not None else address
                 self._send_control(peer, ProbeReply(size, message.sequence, seen_at), receive_state)
             case ProbeReply():
                 self._handle_probe_reply(peer, message, now)
             case Nack(batches):
-                self.effects.append(RetransmitBatches(peer, receive_state.session.remote_index, batches, address))
+                self.pending_effects.append(
+                    RetransmitBatches(peer, receive_state.session.remote_index, batches, address)
+                )
             case PeerAddressRequest(key):
                 self._start_hole_punching(peer, key, receive_state)
             case PeerAddressHint(key, location):
@@ -424,10 +428,15 @@ class SleeveCore:
         peer.probe_stats.record_reply(echo.sequence, now)
         peer.mtu_search.record_success(echo.probe_size)
 
-    def _start_hole_punching(self, requester: Peer, key: Key, receive_state: ReceiveState) -> None:
+    def _start_hole_punching(self, requester: Peer, key: Key, receive_state: SessionReceiveState) -> None:
         """Start NAT hole punching between two peers: send each peer the other peer's address."""
         target = self._peers_by_key.get(key)
-        if target is None or target is requester or not target.is_direct or not requester.is_direct:
+        if (
+            target is None
+            or target is requester
+            or not target.is_directly_reachable
+            or not requester.is_directly_reachable
+        ):
             return
         assert target.address is not None, "an established peer has an address"
         assert requester.address is not None, "an established peer has an address"
@@ -479,12 +488,12 @@ class SleeveCore:
         """Send a datagram to a peer, directly or through a relay."""
         sending = self.relay_router.build_send_effect(peer, datagram, address)
         if sending is not None:
-            self.effects.append(sending)
+            self.pending_effects.append(sending)
 
     # -- helpers -------------------------------------------------------------------------------------------------
 
     def _on_authenticated_datagram(
-        self, receive_state: ReceiveState, address: Address, now: float, *, is_newest: bool
+        self, receive_state: SessionReceiveState, address: Address, now: float, *, is_newest: bool
     ) -> None:
         peer = receive_state.peer
         if receive_state in peer.pending_sessions:
@@ -497,10 +506,10 @@ class SleeveCore:
         may_roam = receive_state is peer.current_session or (peer.relay_name is None and relay_name_of(address) is None)
         if peer.record_datagram_received(address, now, is_newest=is_newest and may_roam):
             self.relay_router.record_peer_address(address, peer)
-            self.effects.append(PathEvent(peer.config.name, "moved", address))
+            self.pending_effects.append(ReportPathChange(peer.config.name, "moved", address))
 
     def _send_control(
-        self, peer: Peer, message: Control, receive_state: ReceiveState | None = None, *, size: int = 0
+        self, peer: Peer, message: Control, receive_state: SessionReceiveState | None = None, *, size: int = 0
     ) -> None:
         through = receive_state or peer.current_session
         if through is None or peer.address is None:
@@ -514,11 +523,11 @@ class SleeveCore:
             if number and number not in self.receive_states and number not in self._peers_by_initiation_index:
                 return number
 
-    def _add_session(self, peer: Peer, session: SleeveSession) -> ReceiveState:
-        receive_state = self.receive_states[session.local_index] = ReceiveState(peer, session)
+    def _add_session(self, peer: Peer, session: SleeveSession) -> SessionReceiveState:
+        receive_state = self.receive_states[session.local_index] = SessionReceiveState(peer, session)
         return receive_state
 
-    def _drop_session(self, receive_state: ReceiveState | None) -> None:
+    def _drop_session(self, receive_state: SessionReceiveState | None) -> None:
         if receive_state is not None:
             self.receive_states.pop(receive_state.session.local_index, None)
 
@@ -533,7 +542,7 @@ class SleeveCore:
             del self._peers_by_key[peer.config.key]
             self.relay_router.remove(peer)
         self._forget_initiations(peer)
-        self._path_quality_prober.forget(peer)
+        self._path_quality_prober.stop_fast_probes(peer)
         self.idle_links.drop_queue(peer)
         for receive_state in peer.receive_states():
             self._drop_session(receive_state)

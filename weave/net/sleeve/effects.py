@@ -33,7 +33,7 @@ class SendQueuedBatches:
 
 
 @dataclass(frozen=True, slots=True)
-class PathEvent:
+class ReportPathChange:
     """Log an event, and report it to the router."""
 
     peer: str
@@ -41,4 +41,4 @@ class PathEvent:
     address: Address | None
 
 
-Effect = SendDatagram | RetransmitBatches | SendQueuedBatches | PathEvent
+Effect = SendDatagram | RetransmitBatches | SendQueuedBatches | ReportPathChange

@@ -16,7 +16,7 @@ from collections import Counter
 from collections.abc import Callable, Mapping
 
 from weave.net.sleeve import limits
-from weave.net.sleeve.peer import Peer, ReceiveState
+from weave.net.sleeve.peer import Peer, SessionReceiveState
 from weave.net.sleeve.protocol.wire import Address, Key, Probe, encode_control, relay_name_of, relay_pseudo_address
 from weave.net.sleeve.relaying import SleeveRelayRouter
 
@@ -24,7 +24,7 @@ QUEUE_FULL = "frames dropped: the queue of a waking link is full"
 WAKE_FAILED = "frames dropped: an idle link did not wake"
 
 
-class IdleLinks:
+class IdleLinkManager:
     """Decides when on-demand links are idle, and queues the frames for links that are waking."""
 
     def __init__(
@@ -36,33 +36,33 @@ class IdleLinks:
         send: Callable[[Peer, bytes, Address], None],
         schedule: Callable[[Peer, float], None],
     ) -> None:
-        self._own_key = own_key
+        self._own_public_key = own_key
         self._peers = peers
         self._relay_router = relaying
         self._drop_counts = refused
-        self._send = send
+        self._send_datagram = send
         self._schedule_timer = schedule
         self._queued_batches_by_peer: dict[Peer, list[bytes]] = {}
         self._queued_bytes = 0
 
     # -- becoming idle --------------------------------------------------------------------------------------------
 
-    def request_idle(self, peer: Peer, now: float) -> None:
+    def send_idle_request_if_unused(self, peer: Peer, now: float) -> None:
         """Ask a peer to let the link become idle, if the link is unused. Successive requests rotate the relays."""
-        if self._own_key > peer.config.key or not self._is_link_unused(peer, now):
+        if self._own_public_key > peer.config.key or not self._is_link_unused(peer, now):
             return
         assert peer.current_session is not None, "an unused link is established"
-        if relays := self._relay_router.rendezvous_relays():
+        if relays := self._relay_router.reachable_rendezvous_relays():
             request = peer.current_session.session.encrypt_control(
                 encode_control(Probe(0, 0, 0, is_quality_probe=True, has_idle_flag=True))
             )
-            self._send(peer, request, relay_pseudo_address(relays[peer.last_probe_sequence % len(relays)]))
+            self._send_datagram(peer, request, relay_pseudo_address(relays[peer.last_probe_sequence % len(relays)]))
 
-    def handle_idle_request(self, receive_state: ReceiveState, address: Address, now: float) -> bool:
+    def handle_idle_request(self, receive_state: SessionReceiveState, address: Address, now: float) -> bool:
         """Handle an idle request or its confirmation from `address`; return whether the link is now idle."""
         peer = receive_state.peer
         relay = relay_name_of(address)
-        if relay is None or relay not in self._relay_router.rendezvous_relays():
+        if relay is None or relay not in self._relay_router.reachable_rendezvous_relays():
             return False
         if not peer.is_idle and not (receive_state is peer.current_session and self._is_link_unused(peer, now)):
             return False
@@ -78,7 +78,7 @@ class IdleLinks:
             and peer.probe_stats.rtt_s is not None
             and not peer.probe_stats.consecutive_losses
             and peer.probe_stats.loss_ratio <= limits.LOSS_WATCHED
-            and not self._relay_router.is_relay(peer)
+            and not self._relay_router.is_in_use_as_relay(peer)
         )
 
     # -- waking ---------------------------------------------------------------------------------------------------
@@ -92,17 +92,17 @@ class IdleLinks:
             peer.next_handshake_at = now
             self._schedule_timer(peer, now)
 
-    def wake_links_without_relay(self, now: float) -> None:
+    def wake_links_with_lost_relay(self, now: float) -> None:
         """Wake the idle links whose rendezvous relay is lost."""
-        relays = self._relay_router.rendezvous_relays()
+        relays = self._relay_router.reachable_rendezvous_relays()
         for peer in self._peers.values():
             if peer.idle_rendezvous_relay not in relays:
                 self.wake(peer, now)
 
-    def enqueue(self, peer: Peer, batch: memoryview | bytes, now: float) -> bool:
+    def wake_and_enqueue(self, peer: Peer, batch: memoryview | bytes, now: float) -> bool:
         """Wake an idle link, and queue a frame batch until the handshake ends; return False if the link is down."""
         self.wake(peer, now)
-        if not peer.is_queueing_frames:
+        if not peer.is_queueing_until_handshake:
             return False
         peer.last_frame_at = now
         queue = self._queued_batches_by_peer.setdefault(peer, [])

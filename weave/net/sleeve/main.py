@@ -42,7 +42,7 @@ def main() -> int:
             max_payload=args.most,
             listen=parse_address(args.listen) if args.listen else None,
         )
-        raise_priority(os.getpid())
+        raise_cpu_priority(os.getpid())
         gc.collect()
         gc.freeze()
         process.run()
@@ -52,7 +52,7 @@ def main() -> int:
     return 0
 
 
-def raise_priority(pid: int) -> None:
+def raise_cpu_priority(pid: int) -> None:
     """Raise the CPU scheduling priority of a process, and of its autogroup if the kernel has autogroups."""
     with suppress(OSError):
         os.setpriority(os.PRIO_PROCESS, pid, PRIORITY)

@@ -51,7 +51,7 @@ class _ProbePair:
         self.rtts_by_path: list[float | None] = [None, None]
 
 
-def _one_path_loss_filter(path: PathKind) -> Callable[[tuple[float | None, float | None]], bool]:
+def _lost_only_on_path_predicate(path: PathKind) -> Callable[[tuple[float | None, float | None]], bool]:
     """Return a predicate on two simultaneous probes, one per path: true if only the probe on `path` was lost."""
     return lambda pair: pair[path] is None and pair[1 - path] is not None
 
@@ -66,10 +66,10 @@ class DirectOrRelaySelector:
         "_last_probe_at",
         "_last_probe_sequence",
         "_pending_pairs",
-        "_relays_tried",
-        "_required_sample_count",
+        "_relay_round_robin_index",
         "_returned_to_direct_at",
         "_rtt_samples",
+        "_samples_needed_for_failback",
         "is_relayed",
         "relay_name",
     )
@@ -83,11 +83,11 @@ class DirectOrRelaySelector:
         self._pending_pairs: dict[int, _ProbePair] = {}
         self._last_probe_sequence = 0
         self._last_probe_at = NEVER
-        self._relays_tried = 0
+        self._relay_round_robin_index = 0
         """The number of relays tried so far, for choosing the next one round-robin."""
         self._is_failing_over_to_relay = False
         """Whether traffic is switching to the relay because the direct path is degraded."""
-        self._required_sample_count = limits.FOUND_TRIALS
+        self._samples_needed_for_failback = limits.FOUND_TRIALS
         self._holddown_s = 0.0
         self._holddown_until = NEVER
         self._returned_to_direct_at = NEVER
@@ -106,7 +106,7 @@ class DirectOrRelaySelector:
                 was_left_soon = now - self._returned_to_direct_at < limits.STEADY_S
                 longer_s = 2 * self._holddown_s if was_left_soon else 0.0
                 self._holddown_s = max(limits.HOLDDOWN_S, min(longer_s, limits.HOLDDOWN_MAX_S))
-            self._required_sample_count = (
+            self._samples_needed_for_failback = (
                 limits.RETURN_TRIALS if self._is_failing_over_to_relay else limits.FOUND_TRIALS
             )
             self._holddown_until = now + (self._holddown_s if self._is_failing_over_to_relay else 0.0)
@@ -125,8 +125,8 @@ class DirectOrRelaySelector:
             self.relay_name = relays[0]
             self._clear_samples()
         elif self._is_relay_unusable():
-            self._relays_tried += 1
-            self.relay_name = relays[self._relays_tried % len(relays)]
+            self._relay_round_robin_index += 1
+            self.relay_name = relays[self._relay_round_robin_index % len(relays)]
             self._clear_samples()
             self._last_probe_at = now + limits.RELAY_RETRY_S
 
@@ -157,14 +157,14 @@ class DirectOrRelaySelector:
     # -- queries --------------------------------------------------------------------------------------------------
 
     @property
-    def lacks_samples(self) -> bool:
+    def is_relayed_with_few_samples(self) -> bool:
         """Return whether the peer is relayed and there are too few probe results to compare the two paths."""
         return self.is_relayed and len(self._rtt_samples) < limits.TRIALS_ENOUGH
 
     def needs_fast_probes(self, now: float, *, is_suspect: bool) -> bool:
         """Return whether to probe at the fast interval, because a path switch may be imminent."""
         if self.is_relayed:
-            return self._is_direct_recovering() and (
+            return self._is_direct_path_improving() and (
                 now >= self._holddown_until or self._count_losses(PathKind.RELAYED) > limits.RETURN_LOST
             )
         return (
@@ -180,7 +180,9 @@ class DirectOrRelaySelector:
     def should_switch_path(self, now: float) -> bool:
         """Return whether to switch from the direct path to the relayed path, or back."""
         if self.is_relayed:
-            return self._is_lossier(PathKind.RELAYED) or (now >= self._holddown_until and self._has_direct_recovered())
+            return self._is_lossier_than_other_path(PathKind.RELAYED) or (
+                now >= self._holddown_until and self._has_direct_path_recovered()
+            )
         is_bad = self._should_switch_to_relay()
         self._is_failing_over_to_relay = self._is_failing_over_to_relay or is_bad
         return is_bad
@@ -195,7 +197,7 @@ class DirectOrRelaySelector:
 
     def _should_switch_to_relay(self) -> bool:
         """Return whether the direct path is significantly and persistently worse than the relayed path."""
-        if self._is_lossier(PathKind.DIRECT):
+        if self._is_lossier_than_other_path(PathKind.DIRECT):
             return True
         return (
             len(self._rtt_samples) == limits.TRIALS_KEPT
@@ -204,7 +206,7 @@ class DirectOrRelaySelector:
             <= self._count_losses_only_on_path(PathKind.DIRECT) + limits.RETURN_LOST
         )
 
-    def _is_lossier(self, path: PathKind) -> bool:
+    def _is_lossier_than_other_path(self, path: PathKind) -> bool:
         """Return whether a path has significantly and persistently higher loss than the other path."""
         lost = self._count_losses_only_on_path(path)
         other = self._count_losses_only_on_path(PathKind(1 - path))
@@ -213,14 +215,14 @@ class DirectOrRelaySelector:
             and self._count_lossy_windows(path) >= limits.LEAVE_SPANS
         )
 
-    def _has_direct_recovered(self) -> bool:
+    def _has_direct_path_recovered(self) -> bool:
         """Return whether the direct path is about as good as the relayed path."""
-        if len(self._rtt_samples) < self._required_sample_count:
+        if len(self._rtt_samples) < self._samples_needed_for_failback:
             return False
-        latest = list(self._rtt_samples)[-self._required_sample_count :]
-        direct, through = (sum(map(_one_path_loss_filter(path), latest)) for path in PathKind)
-        spare = limits.RETURN_LOST if self._required_sample_count == limits.RETURN_TRIALS else 0
-        return direct <= through + spare and self._is_direct_rtt_acceptable(self._required_sample_count)
+        latest = list(self._rtt_samples)[-self._samples_needed_for_failback :]
+        direct, through = (sum(map(_lost_only_on_path_predicate(path), latest)) for path in PathKind)
+        spare = limits.RETURN_LOST if self._samples_needed_for_failback == limits.RETURN_TRIALS else 0
+        return direct <= through + spare and self._is_direct_rtt_acceptable(self._samples_needed_for_failback)
 
     def _is_relay_unusable(self) -> bool:
         """Return whether to try another relay."""
@@ -232,12 +234,12 @@ class DirectOrRelaySelector:
         return count == limits.TRIALS_KEPT and bool(is_degraded) and through > limits.RETURN_LOST
 
     def _count_lossy_windows(self, path: PathKind) -> int:
-        latest = list(map(_one_path_loss_filter(path), reversed(self._rtt_samples)))
+        latest = list(map(_lost_only_on_path_predicate(path), reversed(self._rtt_samples)))
         return sum(any(latest[at : at + limits.TRIALS_SPAN]) for at in range(0, len(latest), limits.TRIALS_SPAN))
 
-    def _is_direct_recovering(self) -> bool:
+    def _is_direct_path_improving(self) -> bool:
         """Return whether the direct path is improving, so that more probes could justify a failback."""
-        enough = limits.TRIALS_FEW if self._required_sample_count == limits.RETURN_TRIALS else 1
+        enough = limits.TRIALS_FEW if self._samples_needed_for_failback == limits.RETURN_TRIALS else 1
         few = list(self._rtt_samples)[-enough:]
         return (
             len(few) == enough
@@ -268,7 +270,7 @@ class DirectOrRelaySelector:
         return sum(pair[path] is None for pair in self._rtt_samples)
 
     def _count_losses_only_on_path(self, path: PathKind) -> int:
-        return sum(map(_one_path_loss_filter(path), self._rtt_samples))
+        return sum(map(_lost_only_on_path_predicate(path), self._rtt_samples))
 
     def _min_rtt_s(self, path: PathKind, count: int) -> float | None:
         """Return a path's lowest RTT in its last `count` probes; None if all those probes were lost."""

@@ -17,7 +17,7 @@ from weave.net.sleeve import limits
 from weave.net.sleeve.model import PeerConfig, PeerStatus
 from weave.net.sleeve.path_quality import FAR, NEVER, DirectOrRelaySelector, PathKind
 from weave.net.sleeve.probe_stats import PathMtuSearch, ProbeStats
-from weave.net.sleeve.protocol.handshake import Initiation
+from weave.net.sleeve.protocol.handshake import PendingInitiation
 from weave.net.sleeve.protocol.reassembly import BatchReassembler
 from weave.net.sleeve.protocol.recovery import LossRecovery
 from weave.net.sleeve.protocol.session import SleeveSession
@@ -30,12 +30,12 @@ class ReorderBuffer:
     Without this buffer, the containers' TCP connections would treat the late frames as lost and halve their rate.
     """
 
-    __slots__ = ("_queued_bytes", "deadline", "last_skipped_counter", "waiting_batches")
+    __slots__ = ("_queued_bytes", "flush_deadline", "gaps_skipped_up_to_counter", "waiting_batches")
 
     def __init__(self) -> None:
-        self.deadline = float("inf")
+        self.flush_deadline = float("inf")
         """The deadline at which all buffered frame batches are delivered, even with gaps."""
-        self.last_skipped_counter = -1
+        self.gaps_skipped_up_to_counter = -1
         """Missing frame batches up to this counter are no longer waited for."""
         self.waiting_batches: dict[int, bytes] = {}
         """The waiting frame batches, by counter."""
@@ -44,32 +44,32 @@ class ReorderBuffer:
     def add(self, counter: int, plaintext: bytes, now: float, rtt_s: float) -> None:
         """Buffer an out-of-order frame batch."""
         if not self.waiting_batches:
-            self.deadline = now + min(limits.HOLD_MAX_S, limits.HOLD_S + 1.5 * rtt_s)
+            self.flush_deadline = now + min(limits.HOLD_MAX_S, limits.HOLD_S + 1.5 * rtt_s)
         self.waiting_batches[counter] = plaintext
         self._queued_bytes += len(plaintext)
         if self._queued_bytes > limits.HOLD_BYTES:
-            self.deadline = now
+            self.flush_deadline = now
 
     def pop_deliverable_batches(self, oldest_missing: int | None, now: float) -> list[bytes]:
         """Return the frame batches that can now be delivered in sequence order."""
-        is_over = now >= self.deadline
+        is_over = now >= self.flush_deadline
         ready = [
             counter
             for counter in sorted(self.waiting_batches)
             if is_over or oldest_missing is None or counter < oldest_missing
         ]
         if is_over and ready:
-            self.last_skipped_counter = ready[-1]
+            self.gaps_skipped_up_to_counter = ready[-1]
         released = [self.waiting_batches.pop(counter) for counter in ready]
         self._queued_bytes -= sum(map(len, released))
         if not self.waiting_batches:
-            self.deadline = float("inf")
+            self.flush_deadline = float("inf")
         elif released:
-            self.deadline = max(self.deadline, now + limits.HOLD_S)
+            self.flush_deadline = max(self.flush_deadline, now + limits.HOLD_S)
         return released
 
 
-class ReceiveState:
+class SessionReceiveState:
     """The receive state of one session."""
 
     __slots__ = ("peer", "reassembly", "recovery", "reorder_buffer", "session")
@@ -86,7 +86,7 @@ class Peer:
     """One peer and the path to it."""
 
     __slots__ = (
-        "_max_payload",
+        "_max_udp_payload_bytes",
         "address",
         "address_hints",
         "address_requested_at",
@@ -114,7 +114,7 @@ class Peer:
         "retry_direct_path_at",
         "sent_bytes",
         "supports_quality_probes",
-        "timer_scheduled_at",
+        "timer_fires_at",
         "unanswered_since",
     )
 
@@ -125,11 +125,11 @@ class Peer:
         self.address: Address | None = None
         """The source of the newest authenticated datagram; None before the first."""
         self.address_hints: tuple[Address, ...] = ()
-        self.current_session: ReceiveState | None = None
-        self.previous_session: ReceiveState | None = None
-        self.pending_sessions: list[ReceiveState] = []
+        self.current_session: SessionReceiveState | None = None
+        self.previous_session: SessionReceiveState | None = None
+        self.pending_sessions: list[SessionReceiveState] = []
         """Sessions that the peer initiated and has not yet confirmed by sending a datagram."""
-        self.pending_initiations: dict[int, Initiation] = {}
+        self.pending_initiations: dict[int, PendingInitiation] = {}
         self.handshake_attempts = 0
         self.next_handshake_at = NEVER
         self.address_requested_at = NEVER
@@ -144,10 +144,10 @@ class Peer:
         """The send time of the first frame since the last datagram from the peer."""
         self.last_probe_at = NEVER
         self.last_probe_sequence = 0
-        self.timer_scheduled_at = FAR
+        self.timer_fires_at = FAR
         """When the core handles this peer's timers next."""
         self.probe_stats = ProbeStats()
-        self._max_payload = max_payload
+        self._max_udp_payload_bytes = max_payload
         self.mtu_search = PathMtuSearch(max_payload)
         self.path_selector = DirectOrRelaySelector()
         self.supports_quality_probes = False
@@ -172,12 +172,12 @@ class Peer:
         return bool(self.idle_rendezvous_relay)
 
     @property
-    def is_queueing_frames(self) -> bool:
+    def is_queueing_until_handshake(self) -> bool:
         """Return whether frames wait for a handshake, because the link is waking and has not failed yet."""
         return self.is_waking_from_idle and self.handshake_attempts <= limits.WAKE_ATTEMPTS
 
     @property
-    def is_direct(self) -> bool:
+    def is_directly_reachable(self) -> bool:
         """Return whether the peer has a session and answers probes on the direct path, without a relay."""
         return (
             self.is_established and self.relay_name is None and self.probe_stats.consecutive_losses < limits.PROBES_LOST
@@ -188,7 +188,7 @@ class Peer:
         """Return this peer's relay; None if this peer is directly reachable or unreachable."""
         return None if self.address is None else relay_name_of(self.address)
 
-    def receive_states(self) -> list[ReceiveState]:
+    def receive_states(self) -> list[SessionReceiveState]:
         """Return the receive state of the current, previous and pending sessions."""
         return [
             receive_state
@@ -220,7 +220,7 @@ class Peer:
         self.handshake_attempts += 1
         self.next_handshake_at = now + wait * (1.0 + limits.HANDSHAKE_JITTER * jitter)
 
-    def add_initiation(self, initiation: Initiation) -> list[int]:
+    def add_initiation(self, initiation: PendingInitiation) -> list[int]:
         """Store a pending handshake initiation; return the indexes of evicted initiations."""
         dropped = list(self.pending_initiations)[: max(0, len(self.pending_initiations) + 1 - limits.MAX_INITIATIONS)]
         for number in dropped:
@@ -228,12 +228,12 @@ class Peer:
         self.pending_initiations[initiation.local_index] = initiation
         return dropped
 
-    def add_pending_session(self, receive_state: ReceiveState) -> ReceiveState | None:
+    def add_pending_session(self, receive_state: SessionReceiveState) -> SessionReceiveState | None:
         """Store a pending session that the peer initiated; return the evicted session, if any."""
         self.pending_sessions.append(receive_state)
         return self.pending_sessions.pop(0) if len(self.pending_sessions) > limits.MAX_INITIATIONS else None
 
-    def confirm_pending_session(self, receive_state: ReceiveState) -> list[ReceiveState]:
+    def confirm_pending_session(self, receive_state: SessionReceiveState) -> list[SessionReceiveState]:
         """Record that the peer has used a pending session; remove and return the older pending sessions.
 
         Newer pending sessions are kept, because the peer may have initiated them while its datagram for this session
@@ -244,7 +244,7 @@ class Peer:
         del self.pending_sessions[: at + 1]
         return dropped
 
-    def set_current_session(self, receive_state: ReceiveState) -> ReceiveState | None:
+    def set_current_session(self, receive_state: SessionReceiveState) -> SessionReceiveState | None:
         """Encrypt with this session from now on; the replaced session becomes receive-only.
 
         Only one receive-only session is kept. Return the evicted one, if any.
@@ -261,7 +261,7 @@ class Peer:
         self.probe_stats.pending_probe_sent_at.clear()
         return dropped
 
-    def make_session_receive_only(self, receive_state: ReceiveState | None) -> ReceiveState | None:
+    def make_session_receive_only(self, receive_state: SessionReceiveState | None) -> SessionReceiveState | None:
         """Make a session receive-only; return the previous receive-only session, which the caller must close."""
         dropped = self.previous_session
         self.previous_session = receive_state
@@ -277,7 +277,9 @@ class Peer:
         self.address = address
         if before != self.relay_name:
             # the relay header takes some room in each datagram
-            self.mtu_search = PathMtuSearch(self._max_payload, RELAY_BYTES if self.relay_name is not None else 0)
+            self.mtu_search = PathMtuSearch(
+                self._max_udp_payload_bytes, RELAY_BYTES if self.relay_name is not None else 0
+            )
             self.path_selector.set_relay(self.relay_name, now)
             self.next_quality_probe_at = now
         return True
@@ -288,7 +290,7 @@ class Peer:
         if self.unanswered_since is not None:
             return False
         self.unanswered_since = now
-        return now + limits.UNANSWERED_AFTER_S < self.timer_scheduled_at
+        return now + limits.UNANSWERED_AFTER_S < self.timer_fires_at
 
     def has_recent_traffic(self, now: float) -> bool:
         """Return whether frames were exchanged recently."""
@@ -309,7 +311,7 @@ class Peer:
         """Return the time at which this peer's next timer is due."""
         if self.is_idle:
             return min((receive_state.session.expires_at for receive_state in self.receive_states()), default=FAR)
-        due = min(self.next_probe_at(now), self.mtu_search.deadline() if self.is_established else FAR)
+        due = min(self.next_probe_at(now), self.mtu_search.next_probe_at() if self.is_established else FAR)
         if self.is_established:
             due = min(due, self.next_quality_probe_at)
         if self.relay_name is not None and not self.supports_quality_probes:
@@ -321,7 +323,7 @@ class Peer:
 
     def status(self) -> PeerStatus:
         """Return the state of the path to this peer, for the sleeve's status report to the router."""
-        is_idle = self.is_idle or self.is_queueing_frames
+        is_idle = self.is_idle or self.is_queueing_until_handshake
         is_up = is_idle or (self.is_established and self.probe_stats.consecutive_losses < limits.PROBES_LOST)
         direct, through = (
             self.path_selector.quality_of(path) if self.relay_name is not None else None for path in PathKind

@@ -70,50 +70,50 @@ class PathMtuSearch:
     """
 
     __slots__ = (
-        "_candidate_sizes",
-        "_initial_size",
-        "_probe_sizes",
-        "_retry_at",
+        "_all_probe_sizes",
+        "_initial_datagram_size",
+        "_next_probe_at",
+        "_pending_probe_sizes",
         "consecutive_losses",
         "datagram_size",
-        "max_payload",
+        "max_datagram_size",
     )
 
     def __init__(self, max_payload: int, overhead: int = 0) -> None:
-        self._probe_sizes = tuple(size - overhead for size in limits.SIZES)
-        self._initial_size = limits.FIRST_SIZE - overhead
-        self.max_payload = max_payload - overhead
+        self._all_probe_sizes = tuple(size - overhead for size in limits.SIZES)
+        self._initial_datagram_size = limits.FIRST_SIZE - overhead
+        self.max_datagram_size = max_payload - overhead
         """The largest size that the local interface can send."""
-        self.datagram_size = min(self._initial_size, self.max_payload)
+        self.datagram_size = min(self._initial_datagram_size, self.max_datagram_size)
         self.consecutive_losses = 0
-        self._candidate_sizes: list[int] = []
-        self._retry_at = 0.0
+        self._pending_probe_sizes: list[int] = []
+        self._next_probe_at = 0.0
 
     def sizes_to_probe(self, now: float) -> list[int]:
         """Return the datagram sizes to probe now. Each size is probed twice, then retried after `SIZE_RETRY_S`."""
-        if now < self._retry_at:
+        if now < self._next_probe_at:
             return []
-        if not self._candidate_sizes:
-            larger = [size for size in self._probe_sizes if self.datagram_size < size <= self.max_payload]
-            self._candidate_sizes = larger * 2
+        if not self._pending_probe_sizes:
+            larger = [size for size in self._all_probe_sizes if self.datagram_size < size <= self.max_datagram_size]
+            self._pending_probe_sizes = larger * 2
             if not larger:
-                self._retry_at = now + limits.SIZE_RETRY_S
+                self._next_probe_at = now + limits.SIZE_RETRY_S
                 return []
-        half = len(self._candidate_sizes) // 2 or 1
-        tried = self._candidate_sizes[:half]
-        self._candidate_sizes = self._candidate_sizes[half:]
-        self._retry_at = now + (limits.SIZE_REPEAT_S if self._candidate_sizes else limits.SIZE_RETRY_S)
+        half = len(self._pending_probe_sizes) // 2 or 1
+        tried = self._pending_probe_sizes[:half]
+        self._pending_probe_sizes = self._pending_probe_sizes[half:]
+        self._next_probe_at = now + (limits.SIZE_REPEAT_S if self._pending_probe_sizes else limits.SIZE_RETRY_S)
         return tried
 
-    def deadline(self) -> float:
+    def next_probe_at(self) -> float:
         """Return the time of the next path MTU probe."""
-        return self._retry_at
+        return self._next_probe_at
 
     def record_success(self, size: int) -> bool:
         """Record a successful path MTU probe of this size; return whether the datagram size was raised."""
         if size >= self.datagram_size:
             self.consecutive_losses = 0
-        if self.datagram_size < size <= self.max_payload:
+        if self.datagram_size < size <= self.max_datagram_size:
             self.datagram_size = size
             return True
         return False
@@ -127,11 +127,15 @@ class PathMtuSearch:
 
     def fall_back_to_smaller_size(self, now: float) -> bool:
         """Fall back to the next smaller safe datagram size; return False if there is no smaller size."""
-        floor = self._initial_size if self.datagram_size > self._initial_size else self._probe_sizes[0]
+        floor = (
+            self._initial_datagram_size
+            if self.datagram_size > self._initial_datagram_size
+            else self._all_probe_sizes[0]
+        )
         if floor >= self.datagram_size:
             return False
         self.datagram_size = floor
         self.consecutive_losses = 0
-        self._candidate_sizes = []
-        self._retry_at = now
+        self._pending_probe_sizes = []
+        self._next_probe_at = now
         return True

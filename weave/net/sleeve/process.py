@@ -30,7 +30,7 @@ from weave.net.sleeve.control.messages import (
     build_peer_list_messages,
 )
 from weave.net.sleeve.core import SleeveCore
-from weave.net.sleeve.effects import PathEvent, RetransmitBatches, SendDatagram, SendQueuedBatches
+from weave.net.sleeve.effects import ReportPathChange, RetransmitBatches, SendDatagram, SendQueuedBatches
 from weave.net.sleeve.io import tap
 from weave.net.sleeve.io.fast_path import FastPath
 from weave.net.sleeve.io.receiver import Receiver
@@ -50,10 +50,10 @@ class SleeveProcess:
     """The sleeve's event loop: owns the file descriptors and passes their events to `SleeveCore`."""
 
     def __init__(self, *, socket: Path, device: str, listen: IPAddress | None, port: int, max_payload: int) -> None:
-        self._max_payload = max_payload
+        self._max_udp_payload_bytes = max_payload
         self._control_socket = ControlSocket(socket, self._initial_sync_messages)
         self._sockets = UdpSockets(listen, port)
-        self._tap, self._accepts_large_udp = tap.attach(device)
+        self._tap, self._accepts_large_udp = tap.attach_tap(device)
         self._epoll = select.epoll()
         self._core: SleeveCore | None = None
         self._static_private_key = b""
@@ -65,7 +65,7 @@ class SleeveProcess:
         self._peers: list[PeerConfig] = []
         """The parts received so far of a peer list that is sent in several messages."""
         self._peer_by_mac: dict[bytes, str] = {}
-        self._has_path_changes = False
+        self._has_unreported_path_change = False
         """Whether a path changed since the last status report."""
         self._status_sent_at = 0.0
         self._next_control_poll_at = 0.0
@@ -85,7 +85,7 @@ class SleeveProcess:
         now = time.monotonic()
         if self._fast_path is None or now < self._fast_path.paused_until:
             return self._epoll.poll(max(0.0, deadline - now))
-        has_others = self._fast_path.forward_until(deadline)
+        has_others = self._fast_path.forward_frames_until(deadline)
         return [ready for ready in self._epoll.poll(0) if not self._is_data_descriptor(ready[0])] if has_others else []
 
     def _is_data_descriptor(self, descriptor: int) -> bool:
@@ -119,9 +119,9 @@ class SleeveProcess:
                 # Let the process that the frames woke up run before the timers.
                 os.sched_yield()
             self._run_timers(self._core, now)
-            if self._core.effects:
+            if self._core.pending_effects:
                 self._apply_effects(self._core, self._sender, now)
-        if has_control or self._has_path_changes:
+        if has_control or self._has_unreported_path_change:
             self._serve_control_socket(dict(ready), now)
 
     # -- frames -------------------------------------------------------------------------------------------------
@@ -137,13 +137,13 @@ class SleeveProcess:
     def _release_reordered_batches(self, core: SleeveCore, now: float) -> None:
         """Deliver the frame batches whose reorder timeout has expired."""
         receiver = next(iter(self._receivers.values()))
-        for receive_state in core.sessions_awaiting_batches.values():
+        for receive_state in core.sessions_with_missing_data.values():
             if receive_state.reorder_buffer.waiting_batches:
-                receiver.deliver_reordered(receive_state, now)
+                receiver.deliver_in_order_batches(receive_state, now)
 
     def _apply_effects(self, core: SleeveCore, sender: Sender, now: float) -> None:
-        effects = core.effects
-        core.effects = []
+        effects = core.pending_effects
+        core.pending_effects = []
         for effect in effects:
             match effect:
                 case SendDatagram(datagram, address):
@@ -152,9 +152,9 @@ class SleeveProcess:
                     sender.retransmit_batches(effect)
                 case SendQueuedBatches():
                     sender.send_queued_batches(effect, now)
-                case PathEvent(peer, event, address):
+                case ReportPathChange(peer, event, address):
                     log.info("path to a peer changed", extra=fields(peer=peer, event=event, address=address))
-                    self._has_path_changes = True
+                    self._has_unreported_path_change = True
 
     # -- routers ------------------------------------------------------------------------------------------------
 
@@ -220,12 +220,17 @@ class SleeveProcess:
             for descriptor in (self._tap, *self._udp_descriptors()):
                 self._epoll.register(descriptor, select.EPOLLIN)
         self._static_private_key = static
-        core = self._core = SleeveCore(KeyPair.from_private(static), psks, os.urandom, self._max_payload)
+        core = self._core = SleeveCore(KeyPair.from_private(static), psks, os.urandom, self._max_udp_payload_bytes)
         sender = self._sender = Sender(core, self._sockets, self._tap)
         sender.peer_by_mac = self._peer_by_mac
         self._receivers = {
             descriptor: Receiver(
-                core, self._sockets, descriptor, self._tap, self._max_payload, supports_udp_gso=self._accepts_large_udp
+                core,
+                self._sockets,
+                descriptor,
+                self._tap,
+                self._max_udp_payload_bytes,
+                supports_udp_gso=self._accepts_large_udp,
             )
             for descriptor in self._udp_descriptors()
         }
@@ -238,7 +243,7 @@ class SleeveProcess:
             self._receivers,
             tap=self._tap,
             poll=self._epoll.fileno(),
-            max_payload=self._max_payload,
+            max_payload=self._max_udp_payload_bytes,
             supports_udp_gso=self._accepts_large_udp,
         )
 
@@ -255,17 +260,17 @@ class SleeveProcess:
         """Send the status to every router, once a second and after each change."""
         if not self._control_socket.clients or self._core is None:
             return
-        if not self._has_path_changes and now - self._status_sent_at < limits.STATUS_INTERVAL_S:
+        if not self._has_unreported_path_change and now - self._status_sent_at < limits.STATUS_INTERVAL_S:
             return
-        self._has_path_changes = False
+        self._has_unreported_path_change = False
         self._status_sent_at = now
         status = SleeveStatus(
-            tuple(self._core.peer_statuses()), self._counters(), has_fast_path=self._fast_path is not None
+            tuple(self._core.peer_statuses()), self._sum_status_counters(), has_fast_path=self._fast_path is not None
         )
         if not self._control_socket.send_to_all(status):
             self._disconnected_at = now
 
-    def _counters(self) -> dict[str, int]:
+    def _sum_status_counters(self) -> dict[str, int]:
         assert self._core is not None, "status is reported only with a core"
         assert self._sender is not None, "the sender is created together with the core"
         total = self._core.drop_counts + self._sender.counters

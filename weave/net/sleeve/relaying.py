@@ -61,18 +61,18 @@ class SleeveRelayRouter:
         name = relay_name_of(address)
         if name is None:
             return SendDatagram(datagram, address)
-        route = self.route_via(name, peer)
+        route = self.relay_header_and_address(name, peer)
         return None if route is None else SendDatagram(route[0] + datagram, route[1])
 
-    def route_via(self, name: str, peer: Peer) -> tuple[bytes, Address] | None:
+    def relay_header_and_address(self, name: str, peer: Peer) -> tuple[bytes, Address] | None:
         """Return the relay header and UDP address for sending to `peer` via relay `name`; None if the relay is down."""
         relay = self._peers.get(name)
-        if relay is None or not relay.is_direct:
+        if relay is None or not relay.is_directly_reachable:
             return None
         assert relay.address is not None, "an established peer has an address"
         return RELAY_HEAD.pack(DatagramType.RELAYED, 1, peer.relay_id, self._own_relay_id), relay.address
 
-    def handle_relayed(self, data: bytes, address: Address) -> tuple[bytes, Address] | SendDatagram | None:
+    def unwrap_or_forward_datagram(self, data: bytes, address: Address) -> tuple[bytes, Address] | SendDatagram | None:
         """Process a received datagram that has a relay header.
 
         If the datagram is for this host, return the inner datagram and the address that stands for the relayed path. If
@@ -108,7 +108,7 @@ class SleeveRelayRouter:
         if to == self._own_relay_id:
             return relay_pseudo_address(sender.config.name)
         target = self._peer_by_relay_id.get(to)
-        if not hops or target is None or not target.is_direct or origin != sender.relay_id:
+        if not hops or target is None or not target.is_directly_reachable or origin != sender.relay_id:
             self._drop_counts["relayed datagrams that lead nowhere"] += count
             return None
         return target.address
@@ -119,7 +119,7 @@ class SleeveRelayRouter:
         A host cannot relay to a peer over an idle link. So for an on-demand peer the rendezvous relays come first, and
         on-demand peers are the last choice of relay.
         """
-        able = [other for other in self._peers.values() if other is not peer and other.is_direct]
+        able = [other for other in self._peers.values() if other is not peer and other.is_directly_reachable]
         able.sort(
             key=lambda other: (
                 other.config.on_demand,
@@ -131,13 +131,15 @@ class SleeveRelayRouter:
         first = [other for other in able if other.config.rendezvous] if peer.config.on_demand else []
         return list(dict.fromkeys(relay.config.name for relay in (*first, *able[: limits.MAX_RELAYS])))
 
-    def rendezvous_relays(self) -> list[str]:
+    def reachable_rendezvous_relays(self) -> list[str]:
         """Return the rendezvous relays that are directly reachable, sorted."""
-        return sorted(name for name, peer in self._peers.items() if peer.config.rendezvous and peer.is_direct)
+        return sorted(
+            name for name, peer in self._peers.items() if peer.config.rendezvous and peer.is_directly_reachable
+        )
 
     def peers_to_ask_for_address(self, peer: Peer) -> list[Peer]:
         """Return the peers to ask for a peer's address. Hosts whose link to that peer may be idle come last."""
-        able = [other for other in self._peers.values() if other is not peer and other.is_direct]
+        able = [other for other in self._peers.values() if other is not peer and other.is_directly_reachable]
         able.sort(
             key=lambda other: (
                 peer.config.on_demand and not other.config.rendezvous,
@@ -169,6 +171,6 @@ class SleeveRelayRouter:
             *map(relay_pseudo_address, self.candidate_relays(peer) if has_failed else ()),
         ]
 
-    def is_relay(self, peer: Peer) -> bool:
+    def is_in_use_as_relay(self, peer: Peer) -> bool:
         """Return whether the given peer is in use as a relay for other peers."""
         return any(other.relay_name == peer.config.name and not other.is_idle for other in self._peers.values())

@@ -26,9 +26,9 @@ class PathQualityProber:
     """Schedule the path-quality probes of all peers."""
 
     def __init__(self, own_key: Key, relaying: SleeveRelayRouter, send: Callable[[Peer, bytes, Address], None]) -> None:
-        self._own_key = own_key
+        self._own_public_key = own_key
         self._relay_router = relaying
-        self._send = send
+        self._send_datagram = send
         self._peers_needing_fast_probes: set[str] = set()
 
     def probe_and_select_path(self, peer: Peer, now: float) -> Sequence[Address]:
@@ -40,7 +40,7 @@ class PathQualityProber:
         comparison.expire_probes(now)
         peer.next_quality_probe_at = FAR
         if not self._should_compare_paths(peer, now):
-            self.forget(peer)
+            self.stop_fast_probes(peer)
             return ()
         interval_s = self._probe_interval_s(peer, now)
         if comparison.next_probe_at(interval_s) <= now:
@@ -58,7 +58,7 @@ class PathQualityProber:
         """Record the reply to a path-quality probe."""
         peer.path_selector.record_reply(echo.sequence >> 1, PathKind(echo.sequence & 1), now)
 
-    def forget(self, peer: Peer) -> None:
+    def stop_fast_probes(self, peer: Peer) -> None:
         """Stop sending path-quality probes to this peer at the fast interval."""
         self._peers_needing_fast_probes.discard(peer.config.name)
 
@@ -75,7 +75,7 @@ class PathQualityProber:
         if (
             not self._is_path_selection_leader(peer)
             or not peer.has_recent_traffic(now)
-            or self._relay_router.is_relay(peer)
+            or self._relay_router.is_in_use_as_relay(peer)
         ):
             return False
         peer.path_selector.choose_relay(self._relay_router.candidate_relays(peer), now)
@@ -83,7 +83,7 @@ class PathQualityProber:
 
     def _probe_interval_s(self, peer: Peer, now: float) -> float:
         name = peer.config.name
-        urgent = peer.path_selector.lacks_samples or (
+        urgent = peer.path_selector.is_relayed_with_few_samples or (
             self._is_path_selection_leader(peer)
             and peer.path_selector.needs_fast_probes(now, is_suspect=peer.probe_stats.loss_ratio > LOSSY / 2)
         )
@@ -108,10 +108,10 @@ class PathQualityProber:
                 encode_control(Probe(0, number << 1 | path, session.batches_sent, is_quality_probe=True))
             )
             for location in addresses:
-                self._send(peer, trial, location)
+                self._send_datagram(peer, trial, location)
 
     def _is_path_selection_leader(self, peer: Peer) -> bool:
-        return self._own_key < peer.config.key
+        return self._own_public_key < peer.config.key
 
 
 def direct_addresses(peer: Peer) -> list[Address]:

@@ -24,9 +24,9 @@ class SendVxlanProbe:
     """An effect that asks the I/O layer to send a probe datagram to a peer's VXLAN port."""
 
     peer: PeerName
-    token: bytes
+    echo_token: bytes
     datagram: bytes
-    address: IPAddress
+    vtep_address: IPAddress
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,17 +48,17 @@ VxlanWay = VxlanPath  # the name in earlier releases
 class _VxlanPathState:
     def __init__(self, path: VxlanPath, monitor: TunnelMonitor, grace_period_start: float) -> None:
         self.path = path
-        self.monitor = monitor
+        self.tunnel_monitor = monitor
         self.grace_period_start = grace_period_start
         """The start of the grace period in which unproven VXLAN is used; infinity once that period is over."""
 
     @property
     def grace_period_end(self) -> float:
         """Return the end of the grace period in which VXLAN is used although no probe has succeeded yet."""
-        return self.grace_period_start + VXLAN_GRACE_S * self.monitor.timeout_factor
+        return self.grace_period_start + VXLAN_GRACE_S * self.tunnel_monitor.timeout_factor
 
     def deadline(self) -> float:
-        return min(self.monitor.deadline(), self.grace_period_end)
+        return min(self.tunnel_monitor.deadline(), self.grace_period_end)
 
 
 class VxlanProbeCore:
@@ -75,7 +75,7 @@ class VxlanProbeCore:
         self._vni = vni
         self._random_bytes = entropy
         self._path_states: dict[PeerName, _VxlanPathState] = {}
-        self._deadlines: dict[PeerName, float] = {}
+        self._next_tick_at_by_peer: dict[PeerName, float] = {}
         """The deadline of each peer, cached because the earliest deadline is needed after every frame."""
 
     def mark_broken(self, peers: Collection[PeerName]) -> None:
@@ -85,7 +85,7 @@ class VxlanProbeCore:
     def set_paths(self, paths: Mapping[PeerName, VxlanPath], now: float) -> list[SendVxlanProbe]:
         """Set the peers whose VXLAN paths are probed, and discard the probe state of all other peers."""
         for name in self._path_states.keys() - paths.keys():
-            del self._path_states[name], self._deadlines[name]
+            del self._path_states[name], self._next_tick_at_by_peer[name]
             self.broken_path_reasons.pop(name, None)
         pace = max(1.0, len(paths) / VXLAN_PEERS_AT_FULL_PACE)
         for name, path in paths.items():
@@ -96,14 +96,14 @@ class VxlanProbeCore:
                 )
             elif path.reachable and not peer.path.reachable:
                 peer.grace_period_start = now
-                peer.monitor.retry_now(now)
+                peer.tunnel_monitor.retry_now(now)
             elif peer.path.connected and not path.connected:
-                peer.monitor.probe_soon(now)
+                peer.tunnel_monitor.probe_soon(now)
             peer.path = path
-            peer.monitor.probe_interval_factor = pace
-            peer.monitor.record_peak_rtt(path.slow_s)
-            peer.monitor.set_peer_unreachable(now, suspended=not path.reachable)
-            self._deadlines[name] = peer.deadline()
+            peer.tunnel_monitor.probe_interval_factor = pace
+            peer.tunnel_monitor.record_peak_rtt(path.slow_s)
+            peer.tunnel_monitor.set_peer_unreachable(now, suspended=not path.reachable)
+            self._next_tick_at_by_peer[name] = peer.deadline()
         return self.tick(now)
 
     def handle_frame(self, frame: bytes, now: float) -> list[SendVxlanProbe]:
@@ -120,53 +120,55 @@ class VxlanProbeCore:
         if peer is None:
             self.invalid_frame_count += 1
             return []
-        if probe.kind == ANSWER:
-            peer.monitor.record_reply(probe.token, now, peer_verified=probe.has_sender_verified_path)
-            return self._update_path(name, peer, now)
-        peer.monitor.record_peer_probe(now, peer_verified=probe.has_sender_verified_path)
+        if probe.message_type == ANSWER:
+            peer.tunnel_monitor.record_reply(probe.echo_token, now, peer_verified=probe.has_sender_verified_path)
+            return self._tick_path(name, peer, now)
+        peer.tunnel_monitor.record_peer_probe(now, peer_verified=probe.has_sender_verified_path)
         answer = self._build_probe(
-            name, peer, VxlanProbe(ANSWER, peer.monitor.verification_state == VERIFIED, probe.token)
+            name, peer, VxlanProbe(ANSWER, peer.tunnel_monitor.probe_state == VERIFIED, probe.echo_token)
         )
-        return [answer, *self._update_path(name, peer, now)]
+        return [answer, *self._tick_path(name, peer, now)]
 
     def record_send_error(self, probe: SendVxlanProbe, error: str) -> None:
         """Record that a probe could not be sent."""
         if probe.peer in self._path_states:
-            self._path_states[probe.peer].monitor.record_send_error(probe.token, error)
+            self._path_states[probe.peer].tunnel_monitor.record_send_error(probe.echo_token, error)
 
     def tick(self, now: float) -> list[SendVxlanProbe]:
         """Return the probes that are due."""
-        overdue = sorted(name for name, at in self._deadlines.items() if at <= now)
-        late_s = now - min((self._deadlines[name] for name in overdue), default=now)
+        overdue = sorted(name for name, at in self._next_tick_at_by_peer.items() if at <= now)
+        late_s = now - min((self._next_tick_at_by_peer[name] for name in overdue), default=now)
         if late_s > STALLED_S:
             for name, peer in self._path_states.items():
                 peer.grace_period_start += late_s  # this router was delayed, not the peer
-                self._deadlines[name] = peer.deadline()
+                self._next_tick_at_by_peer[name] = peer.deadline()
         due = [(name, self._path_states[name]) for name in overdue]
-        return [emit for name, peer in due for emit in self._update_path(name, peer, now)]
+        return [emit for name, peer in due for emit in self._tick_path(name, peer, now)]
 
     def next_tick_at(self) -> float:
         """Return the time at which `tick` must run next."""
-        return min(self._deadlines.values(), default=inf)
+        return min(self._next_tick_at_by_peer.values(), default=inf)
 
-    def _update_path(self, name: PeerName, peer: _VxlanPathState, now: float) -> list[SendVxlanProbe]:
-        requests = peer.monitor.tick(now)
-        if peer.monitor.is_usable(now):
+    def _tick_path(self, name: PeerName, peer: _VxlanPathState, now: float) -> list[SendVxlanProbe]:
+        requests = peer.tunnel_monitor.tick(now)
+        if peer.tunnel_monitor.is_usable(now):
             self.broken_path_reasons.pop(name, None)
             if peer.grace_period_end <= now:
                 peer.grace_period_start = inf
         elif peer.path.reachable:
-            if peer.monitor.verification_state == FAILED or peer.grace_period_end <= now:
-                self.broken_path_reasons[name] = peer.monitor.unusable_reason or "the peer's probes do not arrive"
+            if peer.tunnel_monitor.probe_state == FAILED or peer.grace_period_end <= now:
+                self.broken_path_reasons[name] = (
+                    peer.tunnel_monitor.unusable_reason or "the peer's probes do not arrive"
+                )
                 peer.grace_period_start = inf
             elif peer.grace_period_start == inf and name not in self.broken_path_reasons:
                 peer.grace_period_start = now  # the peer's router may have restarted, and must prove the path again
-        self._deadlines[name] = peer.deadline()
+        self._next_tick_at_by_peer[name] = peer.deadline()
         return [
             self._build_probe(
                 name,
                 peer,
-                VxlanProbe(REQUEST, peer.monitor.verification_state == VERIFIED, request.token),
+                VxlanProbe(REQUEST, peer.tunnel_monitor.probe_state == VERIFIED, request.nonce),
                 self.mtu if request.is_large else 0,
             )
             for request in requests
@@ -174,5 +176,8 @@ class VxlanProbeCore:
 
     def _build_probe(self, name: PeerName, peer: _VxlanPathState, probe: VxlanProbe, packet: int = 0) -> SendVxlanProbe:
         return SendVxlanProbe(
-            name, probe.token, encode(probe, name, self._local_peer, vni=self._vni, packet=packet), peer.path.address
+            name,
+            probe.echo_token,
+            encode(probe, name, self._local_peer, vni=self._vni, packet=packet),
+            peer.path.address,
         )

@@ -33,9 +33,9 @@ _VXLAN_BYTES = 8
 class VxlanProbe:
     """A VXLAN reachability probe or a probe reply."""
 
-    kind: int
+    message_type: int
     has_sender_verified_path: bool
-    token: bytes
+    echo_token: bytes
 
 
 def encode(probe: VxlanProbe, target: PeerName, source: PeerName, *, vni: int, packet: int = 0) -> bytes:
@@ -46,9 +46,9 @@ def encode(probe: VxlanProbe, target: PeerName, source: PeerName, *, vni: int, p
         mac_bytes(target),
         mac_bytes(source),
         ETHERTYPE,
-        probe.kind,
+        probe.message_type,
         VERIFIED if probe.has_sender_verified_path else 0,
-        probe.token,
+        probe.echo_token,
     )
     return data.ljust(_VXLAN_BYTES + _ETHERNET_BYTES + packet, b"\0")
 

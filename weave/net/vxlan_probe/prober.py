@@ -71,7 +71,7 @@ class VxlanProber:
         The firewall must already accept VXLAN packets on these paths.
         """
         self._core.mtu = mtu
-        self._send_and_notify(self._core.set_paths(paths, trio.current_time()))
+        self._send_and_report_path_changes(self._core.set_paths(paths, trio.current_time()))
 
     # The names in earlier releases.
     doubt = mark_broken
@@ -85,12 +85,12 @@ class VxlanProber:
         """Probe the VXLAN paths to the peers, and answer the peers' probes, until cancelled."""
         task_status.started()
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._receive)
+            nursery.start_soon(self._receive_probes)
             while True:
                 await self._timer.wait()
-                self._send_and_notify(self._core.tick(trio.current_time()))
+                self._send_and_report_path_changes(self._core.tick(trio.current_time()))
 
-    async def _receive(self) -> None:
+    async def _receive_probes(self) -> None:
         while True:
             await trio.lowlevel.wait_readable(self._receive_socket)
             for _ in range(BURST):
@@ -101,22 +101,24 @@ class VxlanProber:
                 except OSError:
                     continue  # an error of a device that went down
                 if source[0] == self._config.bridge and source[2] == socket.PACKET_HOST:
-                    self._send_and_notify(self._core.handle_frame(frame, trio.current_time()))
+                    self._send_and_report_path_changes(self._core.handle_frame(frame, trio.current_time()))
 
-    def _send_and_notify(self, probes: Sequence[SendVxlanProbe]) -> None:
-        self._send(probes)
+    def _send_and_report_path_changes(self, probes: Sequence[SendVxlanProbe]) -> None:
+        self._send_probes(probes)
         if self._core.broken_path_reasons.keys() != self._reported_broken_peers:
             self._reported_broken_peers = frozenset(self._core.broken_path_reasons)
             self.on_changed()
 
-    def _send(self, probes: Sequence[SendVxlanProbe]) -> None:
+    def _send_probes(self, probes: Sequence[SendVxlanProbe]) -> None:
         for emit in probes:
             try:
-                self._send_sockets[emit.address.version].sendto(emit.datagram, (str(emit.address), self._config.port))
+                self._send_sockets[emit.vtep_address.version].sendto(
+                    emit.datagram, (str(emit.vtep_address), self._config.port)
+                )
             except KeyError:
-                self._core.record_send_error(emit, f"this host has no IPv{emit.address.version}")
+                self._core.record_send_error(emit, f"this host has no IPv{emit.vtep_address.version}")
             except OSError as exc:
-                self._core.record_send_error(emit, f"cannot send VXLAN to {emit.address}: {exc.strerror}")
+                self._core.record_send_error(emit, f"cannot send VXLAN to {emit.vtep_address}: {exc.strerror}")
         self._timer.reschedule()
 
 

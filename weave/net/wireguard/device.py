@@ -43,15 +43,15 @@ def create_device_message(name: str) -> Message:
     return Message(nl.RTM_NEWLINK, nl.NLM_F_CREATE | nl.NLM_F_EXCL, body + info)
 
 
-class WireGuard:
+class WireGuardDeviceManager:
     """Own the WireGuard device of one network namespace."""
 
     def __init__(self, config: DatapathConfig, mtu: int, netlink: Netlink, namespace: int | None) -> None:
-        self._address = IPv6Interface((inner_address(config.peer), INNER_NETWORK.prefixlen))
+        self._inner_address = IPv6Interface((inner_address(config.peer), INNER_NETWORK.prefixlen))
         self._mtu = mtu
         self._netlink = netlink
         self._generic_netlink = run_in_netns(namespace, lambda: Netlink(nl.NETLINK_GENERIC))
-        self._cached_family_id = 0
+        self._cached_genl_family_id = 0
 
     @property
     def exists(self) -> bool:
@@ -71,24 +71,24 @@ class WireGuard:
         change = plan_device(desired, actual, time.time())
         subject = f"configure {NAME}"
         if change.removed_peer_keys:
-            self._generic_netlink.run(remove_peers(self._family_id(), NAME, change.removed_peer_keys), subject)
+            self._generic_netlink.run(remove_peers(self._genl_family_id(), NAME, change.removed_peer_keys), subject)
         if change.private_key_and_port is not None:
-            self._generic_netlink.run([set_device(self._family_id(), NAME, *change.private_key_and_port)], subject)
+            self._generic_netlink.run([set_device(self._genl_family_id(), NAME, *change.private_key_and_port)], subject)
         if change.peers_to_set:
-            self._generic_netlink.run(set_peers(self._family_id(), NAME, change.peers_to_set), subject)
+            self._generic_netlink.run(set_peers(self._genl_family_id(), NAME, change.peers_to_set), subject)
         return change
 
     def read_state(self) -> WireGuardDevice | None:
         """Return the device's state; None if it does not exist."""
         try:
-            bodies = self._generic_netlink.dump(get_device(self._family_id(), NAME), f"read {NAME}")
+            bodies = self._generic_netlink.dump(get_device(self._genl_family_id(), NAME), f"read {NAME}")
         except NetlinkFailure as exc:
             if exc.code in (errno.ENODEV, errno.ENOENT):
                 return None
             raise
         return merge_devices(map(read_device, bodies))
 
-    def wipe(self) -> None:
+    def delete_device(self) -> None:
         """Remove the device with all keys and sessions."""
         link = devices.find_device(self._netlink, NAME)
         if link is not None and link.kind == KIND:
@@ -119,13 +119,13 @@ class WireGuard:
             steps.append(messages.set_mtu(link.index, self._mtu))
         if not link.is_up:
             steps.append(messages.set_link_up(link.index))
-        if self._address.ip not in self.addresses(link.index):
-            steps.append(messages.add_address(link.index, self._address))
+        if self._inner_address.ip not in self.addresses(link.index):
+            steps.append(messages.add_address(link.index, self._inner_address))
         return steps
 
-    def _family_id(self) -> int:
-        if not self._cached_family_id:
-            self._cached_family_id = read_family_id(
+    def _genl_family_id(self) -> int:
+        if not self._cached_genl_family_id:
+            self._cached_genl_family_id = read_family_id(
                 self._generic_netlink.query(get_family(FAMILY), "find WireGuard in this kernel")
             )
-        return self._cached_family_id
+        return self._cached_genl_family_id

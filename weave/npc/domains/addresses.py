@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from weave.addresses import IPAddress
-from weave.npc.domains.message import ResolvedName
+from weave.npc.domains.message import DnsResolution
 from weave.npc.policy.domains import is_glob, matches_domain, matching_patterns
 from weave.npc.policy.model import ClusterSnapshot, DomainPeer, ExternalPeer
 
@@ -36,17 +36,17 @@ Origin = str | Patterns
 class LearnedAddress(NamedTuple):
     """One record of the cache."""
 
-    name_or_patterns: Origin
+    queried_name_or_patterns: Origin
     address: IPAddress
     expires_at: float
 
 
-class LearnResult(NamedTuple):
+class LearnedAddressChanges(NamedTuple):
     """The effects of one DNS reply."""
 
     new_or_renewed_records: list[LearnedAddress]
     """The records that are new, or that expire later than before."""
-    newly_allowed: list[tuple[str, IPAddress]]
+    new_pattern_ip_pairs: list[tuple[str, IPAddress]]
     """Each pattern with an address that is new for it."""
 
 
@@ -67,64 +67,64 @@ class LearnedAddressCache:
     """The IPs learned from DNS replies, and the domain names and wildcards in the policies that match them."""
 
     min_lifetime_s: float = 0.0
-    ips_over_limit_count: int = 0
+    ips_rejected_by_limit_count: int = 0
     """The number of addresses that were not learned, because their name has too many."""
-    _expires_at: dict[tuple[Origin, IPAddress], float] = field(default_factory=dict)
-    _domain_pattern_groups: frozenset[Patterns] = frozenset()
-    _patterns_always_listed_with: dict[str, frozenset[str]] = field(default_factory=dict)
+    _expiry_by_record: dict[tuple[Origin, IPAddress], float] = field(default_factory=dict)
+    _policy_peer_patterns: frozenset[Patterns] = frozenset()
+    _co_occurring_patterns: dict[str, frozenset[str]] = field(default_factory=dict)
     """For each pattern, the patterns that all of its peers list."""
-    _globs: tuple[str, ...] = ()
+    _glob_patterns: tuple[str, ...] = ()
     """The patterns with a wildcard inside the name, which are compared with every reply."""
     _addresses_by_pattern: dict[str, set[IPAddress]] = field(default_factory=dict)
-    _frozen_ips_by_pattern: dict[str, frozenset[IPAddress]] = field(default_factory=dict)
-    _changed_patterns: set[str] = field(default_factory=set)
+    _ips_by_pattern_snapshot: dict[str, frozenset[IPAddress]] = field(default_factory=dict)
+    _patterns_with_changed_ips: set[str] = field(default_factory=set)
 
     def __len__(self) -> int:
-        return len(self._expires_at)
+        return len(self._expiry_by_record)
 
     def records(self) -> Iterator[LearnedAddress]:
         """Yield all records, including those that no pattern matches at the moment."""
-        return (LearnedAddress(*key, expires_at) for key, expires_at in self._expires_at.items())
+        return (LearnedAddress(*key, expires_at) for key, expires_at in self._expiry_by_record.items())
 
-    def set_domain_pattern_groups(self, peers: frozenset[Patterns]) -> None:
+    def set_policy_peer_patterns(self, peers: frozenset[Patterns]) -> None:
         """Set the patterns of the policies. A new pattern gets the addresses of all cached names that it matches."""
-        if peers == self._domain_pattern_groups:
+        if peers == self._policy_peer_patterns:
             return
-        self._domain_pattern_groups = peers
-        self._patterns_always_listed_with = {}
+        self._policy_peer_patterns = peers
+        self._co_occurring_patterns = {}
         for patterns in sorted(peers):
             listed = frozenset(patterns)
             for pattern in patterns:
-                self._patterns_always_listed_with[pattern] = (
-                    self._patterns_always_listed_with.get(pattern, listed) & listed
-                )
-        self._globs = tuple(filter(is_glob, self._patterns_always_listed_with))
-        self._reindex()
+                self._co_occurring_patterns[pattern] = self._co_occurring_patterns.get(pattern, listed) & listed
+        self._glob_patterns = tuple(filter(is_glob, self._co_occurring_patterns))
+        self._rebuild_addresses_by_pattern()
 
-    def learn(self, resolution: ResolvedName, now: float) -> LearnResult:
+    def learn(self, resolution: DnsResolution, now: float) -> LearnedAddressChanges:
         """Cache the addresses in a DNS reply, if a pattern matches the queried name."""
         expires_at = now + self._lifetime_s(resolution.ttl_s)
         matching = self._matching_patterns(resolution.name)
-        learned = LearnResult([], [])
+        learned = LearnedAddressChanges([], [])
         for address in resolution.addresses:
             patterns = [pattern for pattern in matching if self._is_within_ip_limit(pattern, address)]
-            self.ips_over_limit_count += len(matching) - len(patterns)
-            for origin in self._names_or_patterns_for(resolution.name, address, patterns):
-                if self._expires_at.get((origin, address), now) < expires_at:
-                    self._expires_at[origin, address] = expires_at
+            self.ips_rejected_by_limit_count += len(matching) - len(patterns)
+            for origin in self._record_keys_for(resolution.name, address, patterns):
+                if self._expiry_by_record.get((origin, address), now) < expires_at:
+                    self._expiry_by_record[origin, address] = expires_at
                     learned.new_or_renewed_records.append(LearnedAddress(origin, address, expires_at))
             for pattern in patterns:
                 if address not in self._addresses_by_pattern[pattern]:
                     self._addresses_by_pattern[pattern].add(address)
-                    self._changed_patterns.add(pattern)
-                    learned.newly_allowed.append((pattern, address))
+                    self._patterns_with_changed_ips.add(pattern)
+                    learned.new_pattern_ip_pairs.append((pattern, address))
         return learned
 
     def restore(self, records: Iterable[LearnedAddress]) -> None:
         """Add the records of the previous controller process."""
         for origin, address, expires_at in records:
-            self._expires_at[origin, address] = max(expires_at, self._expires_at.get((origin, address), expires_at))
-        self._reindex()
+            self._expiry_by_record[origin, address] = max(
+                expires_at, self._expiry_by_record.get((origin, address), expires_at)
+            )
+        self._rebuild_addresses_by_pattern()
 
     def import_nft_set_addresses(self, sets: Mapping[Patterns, Set[IPAddress]], now: float) -> None:
         """Add the addresses in the kernel's sets that no record accounts for, so that their connections stay open.
@@ -148,19 +148,19 @@ class LearnedAddressCache:
 
     def has_expired_records(self, now: float) -> bool:
         """Return whether the TTL of any learned address has expired."""
-        return any(expires_at <= now for expires_at in self._expires_at.values())
+        return any(expires_at <= now for expires_at in self._expiry_by_record.values())
 
     def expire(self, in_use: Collection[IPAddress], now: float) -> bool:
         """Forget the learned IPs that have expired and are not in `in_use`; return whether any were forgotten."""
-        count = len(self._expires_at)
-        for origin, address in [key for key, expires_at in self._expires_at.items() if expires_at <= now]:
+        count = len(self._expiry_by_record)
+        for origin, address in [key for key, expires_at in self._expiry_by_record.items() if expires_at <= now]:
             if address in in_use:
-                self._expires_at[origin, address] = now + RECHECK_S
+                self._expiry_by_record[origin, address] = now + RECHECK_S
             else:
-                del self._expires_at[origin, address]
-        if len(self._expires_at) == count:
+                del self._expiry_by_record[origin, address]
+        if len(self._expiry_by_record) == count:
             return False
-        self._reindex()
+        self._rebuild_addresses_by_pattern()
         return True
 
     @property
@@ -169,13 +169,14 @@ class LearnedAddressCache:
 
         While the IPs of a name do not change, each call returns the same `frozenset` object for that name.
         """
-        if self._changed_patterns:
-            known = self._frozen_ips_by_pattern | {
-                name: frozenset(self._addresses_by_pattern.get(name, ())) for name in sorted(self._changed_patterns)
+        if self._patterns_with_changed_ips:
+            known = self._ips_by_pattern_snapshot | {
+                name: frozenset(self._addresses_by_pattern.get(name, ()))
+                for name in sorted(self._patterns_with_changed_ips)
             }
-            self._frozen_ips_by_pattern = {name: addresses for name, addresses in known.items() if addresses}
-            self._changed_patterns.clear()
-        return self._frozen_ips_by_pattern
+            self._ips_by_pattern_snapshot = {name: addresses for name, addresses in known.items() if addresses}
+            self._patterns_with_changed_ips.clear()
+        return self._ips_by_pattern_snapshot
 
     def _lifetime_s(self, ttl_s: float) -> float:
         return max(min(ttl_s, MAX_TTL_S) + GRACE_S, self.min_lifetime_s)
@@ -185,9 +186,9 @@ class LearnedAddressCache:
             len(self._addresses_by_pattern[pattern]) < MAX_ADDRESSES or address in self._addresses_by_pattern[pattern]
         )
 
-    def _names_or_patterns_for(self, name: str, address: IPAddress, patterns: Collection[str]) -> list[Origin]:
+    def _record_keys_for(self, name: str, address: IPAddress, patterns: Collection[str]) -> list[Origin]:
         """Return the origins under which to store an address of `name` that `patterns` allow."""
-        if patterns and (len(self._expires_at) < MAX_NAMED_RECORDS or (name, address) in self._expires_at):
+        if patterns and (len(self._expiry_by_record) < MAX_NAMED_RECORDS or (name, address) in self._expiry_by_record):
             return [name]
         return [(pattern,) for pattern in patterns]
 
@@ -201,21 +202,23 @@ class LearnedAddressCache:
             return [
                 pattern
                 for pattern in origin
-                if self._patterns_always_listed_with.get(pattern, frozenset()).issuperset(origin)
+                if self._co_occurring_patterns.get(pattern, frozenset()).issuperset(origin)
             ]
-        patterns = [pattern for pattern in matching_patterns(origin) if pattern in self._patterns_always_listed_with]
-        return patterns + [glob for glob in self._globs if matches_domain(glob, origin)]
+        patterns = [pattern for pattern in matching_patterns(origin) if pattern in self._co_occurring_patterns]
+        return patterns + [glob for glob in self._glob_patterns if matches_domain(glob, origin)]
 
-    def _reindex(self) -> None:
+    def _rebuild_addresses_by_pattern(self) -> None:
         """Derive the addresses of each pattern from the records."""
         before = self._addresses_by_pattern
-        self._addresses_by_pattern = {pattern: set() for pattern in self._patterns_always_listed_with}
-        matching = {origin: self._matching_patterns(origin) for origin in {origin for origin, _ in self._expires_at}}
-        for origin, address in self._expires_at:
+        self._addresses_by_pattern = {pattern: set() for pattern in self._co_occurring_patterns}
+        matching = {
+            origin: self._matching_patterns(origin) for origin in {origin for origin, _ in self._expiry_by_record}
+        }
+        for origin, address in self._expiry_by_record:
             for pattern in matching[origin]:
                 if self._is_within_ip_limit(pattern, address):
                     self._addresses_by_pattern[pattern].add(address)
-        self._changed_patterns.update(
+        self._patterns_with_changed_ips.update(
             name
             for name in {*before, *self._addresses_by_pattern}
             if before.get(name) != self._addresses_by_pattern.get(name)

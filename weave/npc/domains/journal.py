@@ -43,7 +43,7 @@ class LearnedAddressJournal:
         self._cache = cache
         self._checksum_seed = crc32(BOOT_ID.read_bytes() if boot_id is None else boot_id)
         self._line_count = 0
-        self.error = ""
+        self.write_error = ""
         """The reason why the file is out of date; empty if it is current."""
 
     def load(self) -> None:
@@ -69,7 +69,7 @@ class LearnedAddressJournal:
     def append(self, records: Iterable[LearnedAddress]) -> None:
         """Store new or renewed records. After an error, nothing is stored until `rewrite` succeeds."""
         lines = list(map(self._encode, records))
-        if not lines or self.error:
+        if not lines or self.write_error:
             return
         if not self._line_count or self._line_count > 2 * len(self._cache) + SPARE_LINES:
             self.rewrite()
@@ -92,19 +92,19 @@ class LearnedAddressJournal:
             self._record_write_error(exc)
             return
         self._line_count = len(self._cache)
-        self.error = ""
+        self.write_error = ""
 
     def _record_write_error(self, exc: OSError) -> None:
         error = f"cannot write {self._journal_path}: {exc.strerror}"
-        if error != self.error:
+        if error != self.write_error:
             log.warning(
                 "cannot store the learned IPs of domain names; a restart would lose their TTLs",
                 extra=fields(reason=error),
             )
-        self.error = error
+        self.write_error = error
 
     def _encode(self, record: LearnedAddress) -> str:
-        body = json.dumps([record.name_or_patterns, str(record.address), record.expires_at])
+        body = json.dumps([record.queried_name_or_patterns, str(record.address), record.expires_at])
         return f"{crc32(body.encode(), self._checksum_seed):08x} {body}\n"
 
     def _decode(self, line: bytes) -> LearnedAddress | None:

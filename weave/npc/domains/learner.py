@@ -31,7 +31,7 @@ from weave.npc.domains.journal import LearnedAddressJournal, uptime
 from weave.npc.domains.message import parse_dns_reply
 from weave.npc.domains.packets import UDP, ParsedPacket, parse_packet, prepare_for_reinjection
 from weave.npc.domains.streams import TcpReassembler
-from weave.npc.kernel.enforcer import Enforcer
+from weave.npc.kernel.enforcer import RulesetEnforcer
 from weave.npc.kernel.reports import RECEIVE_BYTES, open_nflog_socket, parse_nflog_packets
 from weave.npc.policy.model import ClusterSnapshot
 from weave.npc.ruleset.model import PolicyRuleset
@@ -117,21 +117,21 @@ def conntrack_destinations() -> frozenset[IPAddress]:
 class DomainLearner:
     """Intercepts DNS replies, learns the addresses in them, and then forwards the replies."""
 
-    enforcer: Enforcer
+    enforcer: RulesetEnforcer
     on_addresses_changed: Callable[[], None]
     """Called when the addresses for the next ruleset have changed."""
     wait_for_http_proxy_update: Callable[[Sequence[tuple[str, IPAddress]]], Awaitable[None]]
     """Waits until the HTTP proxy is also ready for the new addresses."""
     address_cache: LearnedAddressCache
     journal: LearnedAddressJournal
-    error: str = ""
+    learning_error: str = ""
     """The reason why learning fails; empty while it works."""
     socket_overflow_count: int = 0
     """The number of receive buffer overflows."""
-    _start_requested: trio.Event = field(default_factory=trio.Event)
+    _dns_diversion_enabled_event: trio.Event = field(default_factory=trio.Event)
     _tcp_reassembler: TcpReassembler = field(default_factory=TcpReassembler)
-    _has_new_addresses: bool = False
-    _delayed_reply_count: int = 0
+    _has_unreported_addresses: bool = False
+    _pending_dns_reply_count: int = 0
     _last_seen_policies: tuple[object, object] = (None, None)
 
     def set_policies(self, cluster: ClusterSnapshot) -> None:
@@ -141,12 +141,12 @@ class DomainLearner:
             or self._last_seen_policies[1] is not cluster.cluster_policies
         ):
             self._last_seen_policies = (cluster.policies, cluster.cluster_policies)
-            self.address_cache.set_domain_pattern_groups(collect_domain_patterns(cluster))
+            self.address_cache.set_policy_peer_patterns(collect_domain_patterns(cluster))
 
     def start_if_dns_diverted(self, rules: PolicyRuleset) -> None:
         """Start reading DNS replies if the ruleset diverts them."""
         if rules.diverts_dns_replies:
-            self._start_requested.set()
+            self._dns_diversion_enabled_event.set()
 
     async def restore_learned_addresses(self, rules: PolicyRuleset) -> None:
         """Restore the addresses that the previous controller process learned, before `rules` replace its ruleset.
@@ -173,14 +173,14 @@ class DomainLearner:
 
     async def run(self) -> None:
         """Start learning addresses from DNS replies once there are domain name rules; never returns."""
-        await self._start_requested.wait()
+        await self._dns_diversion_enabled_event.wait()
         while True:
             try:
                 await self._process_dns_replies()
             except* EnvironmentFailure as group:
-                self.error = "; ".join(map(str, group.exceptions))
+                self.learning_error = "; ".join(map(str, group.exceptions))
                 log.error(  # noqa: TRY400 - one line
-                    "cannot learn the addresses of domain names; retrying", extra=fields(reason=self.error)
+                    "cannot learn the addresses of domain names; retrying", extra=fields(reason=self.learning_error)
                 )
             finally:
                 self.enforcer.is_reading_dns_replies = False
@@ -191,7 +191,7 @@ class DomainLearner:
         with open_nflog_socket(NAME_REPLIES, COPIED_BYTES, is_unbatched=True) as replies, DnsReplySender(bridge) as out:
             set_buffer_size(replies, socket.SO_RCVBUF, BUFFER_BYTES)
             self.enforcer.is_reading_dns_replies = True
-            self.error = ""
+            self.learning_error = ""
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._renew_dns_diversion)
                 nursery.start_soon(self._run_address_expiry_loop)
@@ -205,8 +205,8 @@ class DomainLearner:
         while True:
             if self.enforcer.loaded_ruleset is not None and self.enforcer.loaded_ruleset.diverts_dns_replies:
                 self.enforcer.netlink.renew_dns_diversion()
-            if self._has_new_addresses:
-                self._has_new_addresses = False
+            if self._has_unreported_addresses:
+                self._has_unreported_addresses = False
                 self.on_addresses_changed()
             await trio.sleep(RENEW_INTERVAL_S)
 
@@ -217,7 +217,7 @@ class DomainLearner:
             if await self._expire_learned_addresses():
                 self.on_addresses_changed()
                 self.journal.rewrite()
-            elif self.journal.error:
+            elif self.journal.write_error:
                 self.journal.rewrite()
 
     async def _expire_learned_addresses(self) -> bool:
@@ -247,12 +247,12 @@ class DomainLearner:
         for resolution in filter(None, map(parse_dns_reply, messages)):
             learned = self.address_cache.learn(resolution, uptime())
             self.journal.append(learned.new_or_renewed_records)
-            fresh += learned.newly_allowed
-        self._has_new_addresses = self._has_new_addresses or bool(fresh)
-        if (not fresh and not self._delayed_reply_count) or self._delayed_reply_count >= MAX_WAITING:
+            fresh += learned.new_pattern_ip_pairs
+        self._has_unreported_addresses = self._has_unreported_addresses or bool(fresh)
+        if (not fresh and not self._pending_dns_reply_count) or self._pending_dns_reply_count >= MAX_WAITING:
             sender.send(packet)
             return
-        self._delayed_reply_count += 1
+        self._pending_dns_reply_count += 1
         nursery.start_soon(self._allow_addresses_and_forward, fresh, packet, sender)
 
     async def _allow_addresses_and_forward(
@@ -270,5 +270,5 @@ class DomainLearner:
             )
             self.on_addresses_changed()
         finally:
-            self._delayed_reply_count -= 1
+            self._pending_dns_reply_count -= 1
         sender.send(packet)

@@ -27,7 +27,7 @@ _LONGEST_LABEL = 63
 _MAX_JUMPS = 32
 
 
-class ResolvedName(NamedTuple):
+class DnsResolution(NamedTuple):
     """The addresses of one name in a reply."""
 
     name: str
@@ -43,7 +43,7 @@ class _DnsAnswerRecords(NamedTuple):
     ttls_s: list[int]
 
 
-def parse_dns_reply(message: bytes) -> ResolvedName | None:
+def parse_dns_reply(message: bytes) -> DnsResolution | None:
     """Return the queried name with its addresses, including those of its aliases."""
     try:
         _, flags, qdcount, answers, _, _ = _HEADER.unpack_from(message)
@@ -54,7 +54,7 @@ def parse_dns_reply(message: bytes) -> ResolvedName | None:
     except (IndexError, ValueError, struct_error):
         return None
     addresses = _follow_cname_chain(parsed, name)
-    return ResolvedName(name, tuple(addresses), min(parsed.ttls_s)) if addresses else None
+    return DnsResolution(name, tuple(addresses), min(parsed.ttls_s)) if addresses else None
 
 
 def _read_answers(message: bytes, offset: int, count: int) -> _DnsAnswerRecords:

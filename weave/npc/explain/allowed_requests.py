@@ -40,7 +40,7 @@ class HttpAccessChange:
     """The only requests allowed after the change, if the port was fully open or closed before."""
 
 
-def allowed_requests(cluster: ClusterSnapshot, family: int) -> list[AllowedHttpRequests]:
+def list_allowed_http_requests(cluster: ClusterSnapshot, family: int) -> list[AllowedHttpRequests]:
     """Return the requests that are allowed on ports with HTTP rules."""
     mentions = collect_references([cluster])
     matrix = ReachabilityMatrix(
@@ -48,11 +48,11 @@ def allowed_requests(cluster: ClusterSnapshot, family: int) -> list[AllowedHttpR
     )
     return [
         AllowedHttpRequests(matrix.groups[row], matrix.groups[column], port, requests)
-        for (row, column, port), requests in sorted(_allowed_requests_by_port(matrix).items())
+        for (row, column, port), requests in sorted(_allowed_http_requests_by_port(matrix).items())
     ]
 
 
-def diff_allowed_requests(before: ClusterSnapshot, after: ClusterSnapshot, family: int) -> list[HttpAccessChange]:
+def diff_allowed_http_requests(before: ClusterSnapshot, after: ClusterSnapshot, family: int) -> list[HttpAccessChange]:
     """Return how the allowed HTTP requests would change if the policies in `after` replaced those in `before`."""
     after = replace_policies(before, after)
     mentions = collect_references([before, after])
@@ -60,8 +60,8 @@ def diff_allowed_requests(before: ClusterSnapshot, after: ClusterSnapshot, famil
     ports = port_equivalence_classes(before, mentions)
     old = ReachabilityMatrix(PolicyIndex(before), endpoints, ports)
     new = ReachabilityMatrix(PolicyIndex(after), endpoints, ports)
-    was = _allowed_requests_by_port(old)
-    becomes = _allowed_requests_by_port(new)
+    was = _allowed_http_requests_by_port(old)
+    becomes = _allowed_http_requests_by_port(new)
     changes = []
     for place in sorted(was.keys() | becomes.keys()):
         row, column, port = place
@@ -79,7 +79,7 @@ def diff_allowed_requests(before: ClusterSnapshot, after: ClusterSnapshot, famil
     return changes
 
 
-def _allowed_requests_by_port(matrix: ReachabilityMatrix) -> Mapping[_Place, tuple[str, ...]]:
+def _allowed_http_requests_by_port(matrix: ReachabilityMatrix) -> Mapping[_Place, tuple[str, ...]]:
     """Return the allowed HTTP requests by source group, destination group and port, for ports with HTTP rules."""
     requests: dict[_Place, set[ContentPattern]] = {}
     for index, group in enumerate(matrix.groups):
@@ -110,7 +110,7 @@ def _is_tcp_port_allowed(matrix: ReachabilityMatrix, indexes: _Place) -> bool:
 # Output
 
 
-def format_allowed_requests(
+def format_allowed_http_requests(
     allowed: Iterable[AllowedHttpRequests], selected: tuple[Protocol | None, int] | None = None
 ) -> str:
     """Format the allowed HTTP requests as text: for all ports, or only for the port `selected`.
@@ -141,7 +141,7 @@ def http_access_changes_text(changes: Sequence[HttpAccessChange]) -> str:
     )
 
 
-def allowed_requests_json(allowed: Iterable[AllowedHttpRequests]) -> list[object]:
+def allowed_http_requests_json(allowed: Iterable[AllowedHttpRequests]) -> list[object]:
     """Return the allowed requests as JSON: `[{"from", "to", "port", "requests"}]`."""
     return [
         {"from": str(entry.source), "to": str(entry.destination), "port": entry.port, "requests": list(entry.requests)}

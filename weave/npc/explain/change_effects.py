@@ -3,7 +3,7 @@
 from collections.abc import Collection, Iterator, Sequence
 
 from weave.api.flows import FlowReport, matches_client_or_server
-from weave.npc.explain.allowed_requests import diff_allowed_requests
+from weave.npc.explain.allowed_requests import diff_allowed_http_requests
 from weave.npc.explain.reachability import diff_reachability, format_ports, pod_ip_families
 from weave.npc.explain.recorded import Owners, resolve_flows
 from weave.npc.policy.evaluator import evaluate
@@ -29,13 +29,13 @@ def newly_allowed_traffic(before: ClusterSnapshot, after: ClusterSnapshot) -> li
                 str(change.destination),
                 f"tcp/{change.port} HTTP: {', or '.join(change.newly_allowed)}",
             )
-            for change in diff_allowed_requests(before, after, family)
+            for change in diff_allowed_http_requests(before, after, family)
             if change.newly_allowed
         ]
     return [{"from": source, "to": destination, "opens": what} for source, destination, what in dict.fromkeys(opened)]
 
 
-def format_newly_allowed(opened: Sequence[dict[str, str]], *, is_applied: bool = False) -> str:
+def format_newly_allowed_traffic(opened: Sequence[dict[str, str]], *, is_applied: bool = False) -> str:
     """Format the ports and HTTP requests that a policy change newly allows (see `newly_allowed_traffic`) as text."""
     more = [f"  and {len(opened) - MAX_LINES} more; `weave policy diff` lists all"] if len(opened) > MAX_LINES else []
     title = "newly allowed by the change:" if is_applied else "would newly allow, whether recorded or not:"
@@ -48,7 +48,7 @@ def format_newly_allowed(opened: Sequence[dict[str, str]], *, is_applied: bool =
     )
 
 
-def find_deny_option_violation(
+def find_connection_not_denied(
     after: ClusterSnapshot,
     change: ClusterSnapshot,
     endpoints: Collection[ConnectionEndpoint],

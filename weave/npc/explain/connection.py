@@ -97,7 +97,7 @@ def connection_verdict_text(policies: PolicyIndex, connection: PodConnection) ->
         ]
         lines += [f"  {text}" for text in _decision_lines(policies, decision)]
         lines += [
-            f"  it opens other requests: {text}" for text in _allowed_request_lines(policies, connection, decision)
+            f"  it opens other requests: {text}" for text in _allowed_http_request_lines(policies, connection, decision)
         ]
     if connection.destination.domain_name and not verdict.is_allowed:
         lines += ["", "Rules by address are not considered for a name. To include them, trace to an address."]
@@ -118,7 +118,7 @@ def _describe_other_cluster(policies: PolicyIndex, endpoint: ConnectionEndpoint)
     )
 
 
-def _allowed_request_lines(
+def _allowed_http_request_lines(
     policies: PolicyIndex, connection: PodConnection, denied: DirectionDecision
 ) -> Iterator[str]:
     """If the queried HTTP request is denied, yield the request patterns that are allowed on the same connection."""
@@ -177,12 +177,12 @@ def _format_port(connection: PodConnection) -> str:
 
 def _decision_lines(policies: PolicyIndex, decision: DirectionDecision) -> Iterator[str]:
     for finding in decision.stage_results:
-        yield from _stage_result_lines(policies, decision.direction, finding)
+        yield from _explain_evaluation_stage(policies, decision.direction, finding)
     for name, problem in _policy_errors(policies, decision):
         yield f"! {name}: {problem}"
 
 
-def _stage_result_lines(policies: PolicyIndex, direction: Direction, finding: StageResult) -> Iterator[str]:
+def _explain_evaluation_stage(policies: PolicyIndex, direction: Direction, finding: StageResult) -> Iterator[str]:
     match finding:
         case StageResult(stage=EvaluationStage.EXEMPT, verdict=StageVerdict.ACCEPT, reason=reason):
             yield f"{reason}"

@@ -46,12 +46,12 @@ class CurrentPolicyChecker:
             self._is_connection_allowed(own, Direction.EGRESS, group.representative, protocol, DNS_PORT)
             for family in FAMILIES
             for own in self._policy_selected_endpoints(subject, Direction.EGRESS, family)
-            for group in self._groups_by_family[family]
+            for group in self._endpoint_groups_by_family[family]
             for protocol in (Protocol.UDP, Protocol.TCP)
         )
 
     @cached_property
-    def _groups_by_family(self) -> Mapping[int, list[EndpointGroup]]:
+    def _endpoint_groups_by_family(self) -> Mapping[int, list[EndpointGroup]]:
         cluster = self._policies.snapshot
         return {
             family: [
@@ -63,17 +63,17 @@ class CurrentPolicyChecker:
         }
 
     @cached_property
-    def _representative_endpoints(self) -> Mapping[tuple[str, int], ConnectionEndpoint]:
+    def _representative_by_member(self) -> Mapping[tuple[str, int], ConnectionEndpoint]:
         return {
             (member, family): group.representative
             for family in FAMILIES
-            for group in self._groups_by_family[family]
+            for group in self._endpoint_groups_by_family[family]
             for member in group.member_names
         }
 
     def _endpoints_of(self, workload: Workload, family: int) -> Collection[ConnectionEndpoint]:
         if (workload, family) not in self._endpoints_by_workload:
-            candidates = (self._representative_endpoints.get((str(key), family)) for key in workload.pods)
+            candidates = (self._representative_by_member.get((str(key), family)) for key in workload.pods)
             self._endpoints_by_workload[workload, family] = {
                 id(endpoint): endpoint for endpoint in candidates if endpoint is not None
             }.values()

@@ -92,7 +92,7 @@ def find_endpoint_or_service(
         raise error(f"there is no pod {query}, but there are {', '.join(alike)}; specify one of these pods")
     if slash:
         raise UnknownEndpointError(f"there is no pod {query}; `weave policy table` lists the pods")
-    return _external_endpoint(policies, query, namespace)
+    return _resolve_ip_or_domain(policies, query, namespace)
 
 
 def _find_service(policies: PolicyIndex, query: str) -> PolicyService | None:
@@ -108,7 +108,7 @@ def _find_service(policies: PolicyIndex, query: str) -> PolicyService | None:
     return next((service for service in policies.snapshot.services.values() if address in service.addresses), None)
 
 
-def _external_endpoint(policies: PolicyIndex, query: str, namespace: str) -> ConnectionEndpoint:
+def _resolve_ip_or_domain(policies: PolicyIndex, query: str, namespace: str) -> ConnectionEndpoint:
     try:
         return policies.endpoint_at(parse_address(query))
     except LocalError as exc:

@@ -71,10 +71,10 @@ class _EndpointResolver:
         """Return the current equivalent of a recorded endpoint; None if it was deleted without a replacement."""
         key = endpoint["Address"], endpoint["ContainerID"]
         if key not in self._cache:
-            self._cache[key] = self._resolve_if_same_ip_owner(endpoint) or self._find_replacement_pod(endpoint)
+            self._cache[key] = self._resolve_if_ip_not_reassigned(endpoint) or self._find_replacement_pod(endpoint)
         return self._cache[key]
 
-    def _resolve_if_same_ip_owner(self, endpoint: FlowEndpointReport) -> ConnectionEndpoint | None:
+    def _resolve_if_ip_not_reassigned(self, endpoint: FlowEndpointReport) -> ConnectionEndpoint | None:
         address = parse_address(endpoint["Address"])
         is_present = endpoint["ContainerID"] in ("", HOST, self._container_ids_by_ip.get(address))
         return self._policies.endpoint_at(address) if is_present else None
@@ -93,7 +93,7 @@ class _EndpointResolver:
             for endpoint in (flow["From"], flow["To"])
         }
         for endpoint in recorded.values():
-            present = self._resolve_if_same_ip_owner(endpoint) if endpoint["ContainerID"] else None
+            present = self._resolve_if_ip_not_reassigned(endpoint) if endpoint["ContainerID"] else None
             if present is not None and present.pod is not None:
                 named.append((endpoint["Name"], present.pod))
         named.sort(key=lambda entry: entry[0], reverse=True)  # the first of a workload's pods stands for it

@@ -83,7 +83,7 @@ def replay_flows(
         return _to_replayed_flow(flow, decision.direction.value, deciding(finding.stage, finding.policy_names))
 
     for recorded_connection in recorded.connections:
-        if changed.isdisjoint(_pod_direction_pairs(recorded_connection.connection)):
+        if changed.isdisjoint(_connection_pods_with_direction(recorded_connection.connection)):
             continue
         was_allowed = recorded_connection.flow["Verdict"] != DENIED
         denial = _find_denying_decision(new, recorded_connection.connection)
@@ -127,7 +127,7 @@ def _pods_with_changed_policies(old: PolicyIndex, new: PolicyIndex) -> Set[_Gove
     }
 
 
-def _pod_direction_pairs(connection: PodConnection) -> Iterator[_Governed]:
+def _connection_pods_with_direction(connection: PodConnection) -> Iterator[_Governed]:
     for pod, direction in ((connection.source.pod, Direction.EGRESS), (connection.destination.pod, Direction.INGRESS)):
         if pod is not None:
             yield NamespacedName(pod.namespace, pod.name), direction

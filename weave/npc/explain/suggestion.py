@@ -63,7 +63,7 @@ class SuggestedPolicy:
     workload: Workload
     ingress: tuple[SuggestedRule, ...]
     egress: tuple[SuggestedRule, ...]
-    has_dns_rule: bool = True
+    includes_dns_egress_rule: bool = True
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,7 +85,7 @@ class _PeerTraffic:
     connection_count: int = 0
     seconds_since_last_connection: float = float("inf")
 
-    def add(self, other: "_PeerTraffic") -> None:
+    def merge(self, other: "_PeerTraffic") -> None:
         """Merge the recorded traffic in `other` into this object."""
         self.ports |= other.ports
         self.peer_names |= other.peer_names
@@ -208,7 +208,7 @@ def _aggregate_by_peer(
             restricted.append(flow)
             continue
         name = flow["To"]["Name"] if direction is Direction.EGRESS else flow["From"]["Name"]
-        peers.setdefault(peer, _PeerTraffic()).add(
+        peers.setdefault(peer, _PeerTraffic()).merge(
             _PeerTraffic({(protocol, port)}, {name}, flow["Connections"], flow["SecondsAgo"])
         )
     return peers
@@ -266,7 +266,7 @@ def _suggest_rules(peers: Mapping[_Peer, _PeerTraffic], domains: Mapping[IPAddre
         if not isinstance(peer, Workload):
             together, total = addresses.setdefault(_sorted_ports(peer_traffic), (set(), _PeerTraffic()))
             together.add(peer)
-            total.add(peer_traffic)
+            total.merge(peer_traffic)
             total.peer_names = total.peer_names - {str(peer)} | ({domains[peer]} if peer in domains else set())
     for ports in sorted(addresses, key=lambda ports: [(protocol.value, port) for protocol, port in ports]):
         together, total = addresses[ports]

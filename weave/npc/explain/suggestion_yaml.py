@@ -65,7 +65,7 @@ def _rules_with_comments(policy: SuggestedPolicy, direction: Direction) -> Itera
         )
         ports = [{"port": port, "protocol": protocol.value} for protocol, port in rule.ports]
         yield _rule_comment(rule, PEERS[direction]), {PEERS[direction]: peers, "ports": ports}
-    if direction is Direction.EGRESS and policy.has_dns_rule:
+    if direction is Direction.EGRESS and policy.includes_dns_egress_rule:
         yield "name servers", DNS_RULE
 
 

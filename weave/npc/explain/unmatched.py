@@ -70,7 +70,7 @@ def find_unmatched_selectors(
             yield from _unmatched_peers(name, direction, peers, pods, "")
 
 
-def find_unmatchable_rule_peers(cluster: ClusterSnapshot) -> Iterator[tuple[str, str]]:
+def unmatchable_peer_warnings(cluster: ClusterSnapshot) -> Iterator[tuple[str, str]]:
     """Yield a policy name and a warning for each node, service, CIDR or cluster peer that cannot match as written."""
     policies = PolicyIndex(cluster)
     named: list[tuple[object, NetworkPolicy | ClusterPolicy]] = [

@@ -68,13 +68,13 @@ def compile_haproxy_maps(plan: HttpRuleset, generation: int, former_servers: Seq
         *((f"{address}:{port}", requests) for (address, port), requests in plan.ingress_rules.items()),
         *((f"{address}>{port}", requests) for (address, port), requests in plan.egress_rules.items()),
     ):
-        identity = (server.policy_names, tuple(server.requests_by_peer_group.items()))
+        identity = (server.policy_names, tuple(server.allowed_requests_by_peer_group.items()))
         if identity not in numbers:
             numbers[identity] = f"{len(numbers)}g{generation}"
-            rules += _compile_server_regexes(numbers[identity], server, generation)
+            rules += _http_rules_to_map_regexes(numbers[identity], server, generation)
         has_headers = any(
             isinstance(pattern, RequestPattern) and pattern.headers
-            for opened in server.requests_by_peer_group.values()
+            for opened in server.allowed_requests_by_peer_group.values()
             for _, pattern in opened or ()
         )
         servers.append(
@@ -92,10 +92,10 @@ def compile_haproxy_maps(plan: HttpRuleset, generation: int, former_servers: Seq
     return HaproxyMaps(tuple(servers), clients, outside, tuple((rule, "allowed") for rule in rules))
 
 
-def _compile_server_regexes(number: str, server: PortHttpRules, generation: int) -> Iterator[str]:
+def _http_rules_to_map_regexes(number: str, server: PortHttpRules, generation: int) -> Iterator[str]:
     """Merge one server's HTTP rules into a few regular expressions, because haproxy evaluates them sequentially."""
     clients: dict[ContentPattern | None, list[int]] = {}
-    for client, opened in server.requests_by_peer_group.items():
+    for client, opened in server.allowed_requests_by_peer_group.items():
         for pattern in {None: None} if opened is None else dict.fromkeys(pattern for _, pattern in opened):
             clients.setdefault(pattern, []).append(client)
     rules = sorted(
@@ -163,10 +163,10 @@ def _rules_to_regex(rules: Sequence[Rule]) -> str:
     beginnings: dict[str, list[str]] = {}
     for first, same in groupby(rules, itemgetter(0)):
         beginnings.setdefault(_rules_to_regex([rule[1:] for rule in same]), []).append(first)
-    return _join_alternatives([_join_alternatives(firsts) + rest for rest, firsts in beginnings.items()])
+    return _regex_alternation([_regex_alternation(firsts) + rest for rest, firsts in beginnings.items()])
 
 
-def _join_alternatives(branches: Sequence[str]) -> str:
+def _regex_alternation(branches: Sequence[str]) -> str:
     return branches[0] if len(branches) == 1 else f"(?:{'|'.join(branches)})"
 
 

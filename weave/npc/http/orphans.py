@@ -49,7 +49,7 @@ def find_orphaned_connections(sockets: Sequence[TcpSocket], host_ips: Mapping[st
     return [
         client
         for client in sockets
-        if client.mark in (HTTP1_MARK, HTTP2_MARK) and not client.queued_bytes
+        if client.mark in (HTTP1_MARK, HTTP2_MARK) and not client.recv_and_send_queue_bytes
         if not any(
             _is_server_reachable(upstreams.get((source_ip, client.local_ip, client.local_port), []))
             for source_ip in (client.remote_ip, snat_ips.get(client.local_ip, b""))
@@ -95,9 +95,9 @@ async def reset_orphaned_connections(
             host_ips = get_host_ips()
             orphans = [] if host_ips is None else find_orphaned_connections(sockets, host_ips)
             for orphan in orphans:
-                is_stuck = orphan.mark == HTTP2_MARK and orphan.socket_id in previous
+                is_stuck = orphan.mark == HTTP2_MARK and orphan.inet_diag_sockid in previous
                 _reset_if_idle(netlink, orphan, 0.0 if is_stuck else trio.current_time() - polled_at + MIN_IDLE_S)
-            previous = {orphan.socket_id for orphan in orphans}
+            previous = {orphan.inet_diag_sockid for orphan in orphans}
             with trio.move_on_after(POLL_INTERVAL_S + len(sockets) * POLL_INTERVAL_PER_SOCKET_S):
                 await _reset_refused_connections(netlink, refused_clients)
 
@@ -135,7 +135,7 @@ def _list_sockets(netlink: Netlink) -> list[TcpSocket]:
 def _reset_if_idle(netlink: Netlink, orphan: TcpSocket, min_idle_s: float) -> None:
     subject = "reset a connection of the HTTP proxy"
     try:
-        if sock_diag.read_idle_s(netlink.query(sock_diag.get_tcp_info(orphan), subject)) >= min_idle_s:
+        if sock_diag.read_socket_idle_time_s(netlink.query(sock_diag.get_tcp_info(orphan), subject)) >= min_idle_s:
             netlink.run([sock_diag.reset_socket(orphan)], subject)
     except NetlinkFailure as exc:
         if exc.code == errno.EOPNOTSUPP:

@@ -25,7 +25,7 @@ from weave.addresses import IPAddress, ip_network
 from weave.errors import EnvironmentFailure
 from weave.logs import fields
 from weave.nft.hooks import HTTP_PROXY
-from weave.npc.endpoints import RouterEndpoint
+from weave.npc.endpoints import NetworkEndpoint
 from weave.npc.http.config import CHROOT, CONFIGURATION, CONTROL, HOST_IPS, MAX_CONNECTIONS, render_configuration
 from weave.npc.http.control import HaproxyRuntimeClient
 from weave.npc.http.denial_log import DeniedRequest, UpstreamConnectFailure, read_log
@@ -65,8 +65,8 @@ MACS = "macs"
 """The file that stores the MACs of the proxy and the bridge for the next controller process."""
 
 
-def compute_static_routes(
-    endpoints: Sequence[RouterEndpoint], joined: Sequence[RemoteClusterEndpoint]
+def static_routes_and_neighbours(
+    endpoints: Sequence[NetworkEndpoint], joined: Sequence[RemoteClusterEndpoint]
 ) -> frozenset[str]:
     """Return the static routes and neighbour entries through which the HTTP proxy reaches all endpoints.
 
@@ -84,7 +84,7 @@ def compute_static_routes(
     )
 
 
-def map_container_ips_to_host_ips(endpoints: Sequence[RouterEndpoint]) -> dict[str, str]:
+def map_container_ips_to_host_ips(endpoints: Sequence[NetworkEndpoint]) -> dict[str, str]:
     """Map each local container IP to this host's IP in the same subnet."""
     subnets = {
         subnet: str(address)
@@ -103,7 +103,7 @@ def map_container_ips_to_host_ips(endpoints: Sequence[RouterEndpoint]) -> dict[s
 
 
 def map_servers_to_bridge_ports(
-    plan: HttpRuleset, endpoints: Sequence[RouterEndpoint], links: Sequence[Mapping[str, Any]]
+    plan: HttpRuleset, endpoints: Sequence[NetworkEndpoint], links: Sequence[Mapping[str, Any]]
 ) -> dict[str, str]:
     """Map each local `IP . TCP port` with ingress HTTP rules to the name of its container's bridge port.
 
@@ -125,7 +125,7 @@ def _links_to_ifindexes(links: Sequence[Mapping[str, Any]]) -> dict[str, int]:
     return {link["ifname"]: link["ifindex"] for link in links}
 
 
-def _list_local_ips(endpoints: Sequence[RouterEndpoint]) -> list[IPAddress]:
+def _list_local_ips(endpoints: Sequence[NetworkEndpoint]) -> list[IPAddress]:
     return [
         address
         for endpoint in endpoints
@@ -142,17 +142,17 @@ class HttpProxy:
     bridge: str
     on_state_changed: Callable[[], None]
     on_denial: Callable[[DeniedRequest], None]
-    mode: str = "own"
+    deployment_mode: str = "own"
     """`own`: the proxy is a child process. `apart`: the proxy runs in a `sidecar` container. `off`: no proxy runs."""
     _runtime_client: HaproxyRuntimeClient = field(init=False)
     error: str = ""
     """The reason why ports with HTTP rules are blocked; empty if the proxy works or is not needed."""
-    limitation_warnings: list[str] = field(default_factory=list)
+    degraded_feature_warnings: list[str] = field(default_factory=list)
     """How the running proxy changes allowed traffic, because haproxy is old or the kernel lacks a feature."""
     _http_ruleset: HttpRuleset = field(default_factory=HttpRuleset)
     _has_no_http_rules: bool = False
     """Whether this host has no HTTP rules. False until the controller has compiled its first ruleset."""
-    _is_stopped_as_unused: bool = False
+    _was_stopped_as_idle: bool = False
     """Whether the controller has stopped the proxy because the proxy was unused."""
     _start_requested: trio.Event = field(default_factory=trio.Event)
     _first_start_finished: trio.Event = field(default_factory=trio.Event)
@@ -168,15 +168,15 @@ class HttpProxy:
     """The proxy, if this controller started it."""
     _bridge_port_ifindexes: Mapping[str, int] = field(default_factory=dict)
     _map_generation: int = 0
-    _loaded_rules: tuple[HttpRuleset | None, HaproxyMaps] | None = None
+    _loaded_ruleset_and_maps: tuple[HttpRuleset | None, HaproxyMaps] | None = None
     """The plan and maps that the proxy has loaded. The plan is None for an adopted proxy."""
-    _routes: frozenset[str] = frozenset()
+    _routes_and_neighbours: frozenset[str] = frozenset()
     """The routes and neighbours in the namespace of the proxy, as `ip` writes them."""
     _host_ip_by_container_ip: Mapping[str, str] | None = None
     """The contents of the map `HOST_IPS`; None if unknown."""
     _previously_proxied_servers: dict[str, None] = field(default_factory=dict)
     """The servers that have had HTTP rules since the proxy started, the most recent last."""
-    _task_scope: trio.CancelScope = field(default_factory=trio.CancelScope)
+    _background_tasks_scope: trio.CancelScope = field(default_factory=trio.CancelScope)
     _last_start_succeeded: bool = False
     """The last proxy process became ready before it exited."""
     _kill_reason: str = ""
@@ -191,7 +191,7 @@ class HttpProxy:
         while True:
             await self._start_requested.wait()
             try:
-                await self._run_until_unused()
+                await self._run_until_idle_stop()
                 continue
             except (EnvironmentFailure, OSError) as exc:
                 if self.error != str(exc):
@@ -206,7 +206,7 @@ class HttpProxy:
             await trio.sleep(backoff_s * random.uniform(0.5, 1))  # noqa: S311 - jitter
 
     async def load_rules(
-        self, plan: HttpRuleset, endpoints: Sequence[RouterEndpoint], joined: Sequence[RemoteClusterEndpoint] = ()
+        self, plan: HttpRuleset, endpoints: Sequence[NetworkEndpoint], joined: Sequence[RemoteClusterEndpoint] = ()
     ) -> ProxyRedirects | None:
         """Load the HTTP rules into haproxy; return the connections to redirect, or None if haproxy is down.
 
@@ -227,14 +227,14 @@ class HttpProxy:
             if sources != self._host_ip_by_container_ip:
                 await self._runtime_client.replace_map(HOST_IPS, tuple(sources.items()))
                 self._host_ip_by_container_ip = sources
-            await self._set_routes(compute_static_routes(endpoints, joined))
+            await self._set_routes_and_neighbours(static_routes_and_neighbours(endpoints, joined))
             links = await self._list_non_proxy_bridge_ports()
             self._bridge_port_ifindexes = _links_to_ifindexes(links)
         except (EnvironmentFailure, OSError) as exc:  # the plan may be half loaded; a new proxy loads all of it
             log.error("restarting the HTTP proxy", extra=fields(reason=exc))  # noqa: TRY400
             self._is_ready = False
             self._kill_reason = str(exc)
-            self._task_scope.cancel()
+            self._background_tasks_scope.cancel()
             return None
         servers = {
             f"{address} . {port}": requests.unfiltered_client_ranges
@@ -276,28 +276,28 @@ class HttpProxy:
 
     # The process
 
-    async def _run_until_unused(self) -> None:
+    async def _run_until_idle_stop(self) -> None:
         """Run the proxy until it is unused; raise `EnvironmentFailure` if it exits earlier."""
         self._last_start_succeeded = False
-        self._is_stopped_as_unused = False
+        self._was_stopped_as_idle = False
         if not self._pid:
             await self._start()
         async with trio.open_nursery() as nursery:
-            self._task_scope = nursery.cancel_scope
+            self._background_tasks_scope = nursery.cancel_scope
             self._kill_reason = ""
             send_refused, receive_refused = trio.open_memory_channel[UpstreamConnectFailure](MAX_CONNECTIONS)
             for task in (
                 partial(self._reset_orphaned_connections, receive_refused),
                 partial(read_log, self.directory / DENIAL_LOG, self.on_denial, send_refused),
                 self._watch_bridge_ports,
-                self._stop_when_unused,
+                self._stop_when_idle,
             ):
                 nursery.start_soon(self._run_background_task, task)
             await wait_for_exit(self._pid)
             nursery.cancel_scope.cancel()
         # A controller shutdown cancels the task before this line, so the proxy keeps running.
         await self._kill()
-        if not self._is_stopped_as_unused:
+        if not self._was_stopped_as_idle:
             raise EnvironmentFailure(
                 self._kill_reason or f"the HTTP proxy exited: {self._read_last_log_line()}; restarting it"
             )
@@ -321,7 +321,7 @@ class HttpProxy:
         except (EnvironmentFailure, OSError, ValueError):  # normally no proxy is running
             await self._kill()
             return
-        self._loaded_rules = (None, maps)
+        self._loaded_ruleset_and_maps = (None, maps)
         self._map_generation = latest_map_generation(maps)
         self._is_ready = self._last_start_succeeded = True
         self._start_requested.set()
@@ -331,7 +331,7 @@ class HttpProxy:
     async def _kill(self) -> None:
         """Kill the proxy if it is running."""
         self._is_ready = False
-        self.limitation_warnings = []
+        self.degraded_feature_warnings = []
         if self._pid:
             with suppress(ProcessLookupError, PermissionError):  # a new proxy also ends the old one, by its port
                 os.killpg(self._pid, signal.SIGKILL)
@@ -343,7 +343,7 @@ class HttpProxy:
         self._child_process = None
 
     async def _start(self) -> None:
-        if self.mode == "off":
+        if self.deployment_mode == "off":
             raise EnvironmentFailure(
                 "the HTTP proxy is disabled (--http-proxy=off), so ports with HTTP rules stay "
                 "closed; in the Helm chart, set httpRules.enabled=true"
@@ -353,10 +353,10 @@ class HttpProxy:
         await require_redirect_support(self.bridge)
         self._proxy_mac = f"02:{os.urandom(5).hex(':')}"
         self._bridge_mac = bridge["address"]
-        self._write_files()
+        self._write_config_and_maps()
         (self.directory / MACS).write_text(f"{self._proxy_mac} {self._bridge_mac}")
         arguments = self.bridge, self._proxy_mac, int(bridge["mtu"]), self._bridge_mac, self.directory
-        if self.mode == "apart":
+        if self.deployment_mode == "apart":
             self._pid = await request_proxy_start(*arguments)
             return
         self._child_process = await start_proxy(*arguments)
@@ -368,14 +368,14 @@ class HttpProxy:
             await task()
         except (EnvironmentFailure, OSError) as exc:
             self._kill_reason = str(exc)
-            self._task_scope.cancel()
+            self._background_tasks_scope.cancel()
 
     def _read_last_log_line(self) -> str:
         output = (self.directory / "haproxy.log").read_bytes()[-LOG_BYTES:].splitlines()
         errors = (line for line in output if not line.startswith((b"[NOTICE]", b"[WARNING]")))
         return first_line(next(errors, b"")) or "killed by a signal"
 
-    def _write_files(self) -> None:
+    def _write_config_and_maps(self) -> None:
         """Write haproxy's configuration and initial maps.
 
         The controller lacks CAP_CHOWN, so haproxy's directory is world-writable until haproxy has started. That is
@@ -398,8 +398,8 @@ class HttpProxy:
         for path in (files / CONTROL, self.directory / DENIAL_LOG):
             path.unlink(missing_ok=True)
         os.mkfifo(self.directory / DENIAL_LOG, 0o600)
-        self._loaded_rules = (self._http_ruleset, maps)
-        self._routes = frozenset()
+        self._loaded_ruleset_and_maps = (self._http_ruleset, maps)
+        self._routes_and_neighbours = frozenset()
         self._host_ip_by_container_ip = {}
 
     def _render_configuration(self) -> str:
@@ -417,7 +417,7 @@ class HttpProxy:
         except (EnvironmentFailure, OSError) as exc:  # a restart would close all connections, and repair nothing
             limitation = "clients do not notice when a server closes an idle connection"
             log.warning(limitation, extra=fields(reason=exc))
-            self.limitation_warnings.append(f"{limitation}: {exc}")
+            self.degraded_feature_warnings.append(f"{limitation}: {exc}")
 
     def _read_watchdog_pid(self) -> int:
         return int((self.directory / WATCHDOG_PID).read_text())
@@ -427,7 +427,7 @@ class HttpProxy:
         with trio.move_on_after(START_DEADLINE_S):
             while True:
                 try:
-                    self.limitation_warnings = describe_haproxy_known_bugs(
+                    self.degraded_feature_warnings = describe_haproxy_known_bugs(
                         await self._runtime_client.send("show version")
                     )
                     break
@@ -461,7 +461,7 @@ class HttpProxy:
             ):
                 self.on_state_changed()
 
-    async def _stop_when_unused(self) -> None:
+    async def _stop_when_idle(self) -> None:
         """Stop the proxy once the last HTTP rule is gone, and the last connection through the proxy has closed."""
         while True:
             await trio.sleep(POLL_INTERVAL_S)
@@ -470,10 +470,10 @@ class HttpProxy:
                 break
         log.info("stopping the HTTP proxy, because this host has no HTTP rules")
         self._is_ready = False
-        self._is_stopped_as_unused = True
+        self._was_stopped_as_idle = True
         self._start_requested = trio.Event()
         self._first_start_finished = trio.Event()
-        self._task_scope.cancel()
+        self._background_tasks_scope.cancel()
         self.on_state_changed()
 
     async def _list_non_proxy_bridge_ports(self) -> list[Mapping[str, Any]]:
@@ -486,8 +486,8 @@ class HttpProxy:
     # The proxy's maps and routes
 
     async def _update_maps(self) -> None:
-        assert self._loaded_rules is not None
-        plan, maps = self._loaded_rules
+        assert self._loaded_ruleset_and_maps is not None
+        plan, maps = self._loaded_ruleset_and_maps
         if plan != self._http_ruleset:
             self._map_generation += 1
             self._previously_proxied_servers |= dict.fromkeys(name for name, _ in maps.servers)
@@ -499,18 +499,21 @@ class HttpProxy:
             latest = self._http_ruleset
             for name, rows in plan_map_updates(maps, desired):
                 await self._runtime_client.replace_map(name, rows)
-            self._loaded_rules = latest, desired
+            self._loaded_ruleset_and_maps = latest, desired
 
-    async def _set_routes(self, desired: frozenset[str]) -> None:
+    async def _set_routes_and_neighbours(self, desired: frozenset[str]) -> None:
         """Set routes and neighbours in the namespace of the proxy."""
-        if desired == self._routes:
+        if desired == self._routes_and_neighbours:
             return
-        removed = {entry.partition(" lladdr ")[0] for entry in self._routes - desired} - {
+        removed = {entry.partition(" lladdr ")[0] for entry in self._routes_and_neighbours - desired} - {
             entry.partition(" lladdr ")[0] for entry in desired
         }
         lines = [
             *(f"{entry.replace(' ', ' delete ', 1)} dev eth0\n" for entry in sorted(removed)),
-            *(f"{entry.replace(' ', ' replace ', 1)} dev eth0\n" for entry in sorted(desired - self._routes)),
+            *(
+                f"{entry.replace(' ', ' replace ', 1)} dev eth0\n"
+                for entry in sorted(desired - self._routes_and_neighbours)
+            ),
         ]
         response = await run_program(
             ["nsenter", f"--net=/proc/{self._read_watchdog_pid()}/ns/net", "ip", "-batch", "-"],
@@ -520,4 +523,4 @@ class HttpProxy:
         )
         if response.returncode:
             raise EnvironmentFailure(f"cannot set routes of the HTTP proxy: {first_line(response.stderr)}")
-        self._routes = desired
+        self._routes_and_neighbours = desired

@@ -39,7 +39,7 @@ KEPT_PORTS = 64
 
 
 @dataclass(frozen=True, slots=True)
-class EnforcerOptions:
+class RulesetEnforcerOptions:
     """The ruleset's fixed settings: the bridge name, the prefix of its port names, and whether multicast is allowed."""
 
     bridge: str = "weave"
@@ -53,17 +53,17 @@ class RulesetUpdateCounters:
     """Counters of kernel updates."""
 
     full_loads: int = 0
-    structural_changes: int = 0
-    element_changes: int = 0
+    chain_or_set_updates: int = 0
+    element_only_updates: int = 0
     drift_repairs: int = 0
     failed_updates: int = 0
 
 
 @dataclass(slots=True)
-class Enforcer:
+class RulesetEnforcer:
     """Manages the tables `weave-npc` of this network namespace."""
 
-    options: EnforcerOptions
+    options: RulesetEnforcerOptions
     netlink: PolicyNetlink
     update_counters: RulesetUpdateCounters = field(default_factory=RulesetUpdateCounters)
     loaded_ruleset: PolicyRuleset | None = None
@@ -72,14 +72,14 @@ class Enforcer:
     """This process is reading the DNS replies that the rules divert to it."""
     drift_reconciler: Reconciler = field(init=False)
     """Reloads the tables after another process has changed them."""
-    _has_external_change: bool = False
+    _has_external_nft_change: bool = False
     _lock: trio.Lock = field(default_factory=trio.Lock)
     _desired_ruleset: PolicyRuleset | None = None
     _table_fingerprints: States | None = None
-    _own_netlink_ports: list[int] = field(default_factory=list)
+    _own_netlink_port_ids: list[int] = field(default_factory=list)
 
     def __post_init__(self) -> None:
-        self._own_netlink_ports.append(self.netlink.port_id)
+        self._own_netlink_port_ids.append(self.netlink.port_id)
         self.drift_reconciler = Reconciler(
             "policy-tables",
             self._repair_drift,
@@ -128,16 +128,16 @@ class Enforcer:
     async def _watch(self) -> None:
         with NftChangeWatcher() as watch:
             while True:
-                await watch.wait_for_external_change(self._own_netlink_ports)
-                self._has_external_change = True
+                await watch.wait_for_external_change(self._own_netlink_port_ids)
+                self._has_external_nft_change = True
                 self.drift_reconciler.trigger()
                 await trio.sleep(MIN_RESTORE_INTERVAL_S)
 
     async def _repair_drift(self) -> None:
         async with self._lock:
             enable_bridge_netfilter()
-            is_modified = self._has_external_change
-            self._has_external_change = False
+            is_modified = self._has_external_nft_change
+            self._has_external_nft_change = False
             if self._desired_ruleset is None or (not is_modified and self.are_tables_intact()):
                 return
             log.warning("another process changed the policy tables in nftables; reloading them")
@@ -189,12 +189,12 @@ class Enforcer:
         if change.is_empty and not steering:
             return True
         try:
-            if change.is_structural or steering:
+            if change.adds_or_removes_chains_or_sets or steering:
                 await self._load_nft_script(render_change(change) + steering)
-                self.update_counters.structural_changes += 1
+                self.update_counters.chain_or_set_updates += 1
             else:
                 self.netlink.update_set_elements(change)
-                self.update_counters.element_changes += 1
+                self.update_counters.element_only_updates += 1
         except EnvironmentFailure as exc:
             log.warning(
                 "the kernel rejected an incremental update; reloading the policy tables", extra=fields(reason=exc)
@@ -207,8 +207,8 @@ class Enforcer:
 
     def _record_nft_pid(self, pid: int) -> None:
         """Record the PID of an `nft` child process. The PID is also the netlink port ID in nftables notifications."""
-        self._own_netlink_ports.append(pid)
-        del self._own_netlink_ports[1:-KEPT_PORTS]
+        self._own_netlink_port_ids.append(pid)
+        del self._own_netlink_port_ids[1:-KEPT_PORTS]
 
 
 def _render_proxy_redirects(

@@ -55,7 +55,7 @@ class PolicyNetlink:
         there = [_dns_diversion_element(protocol) for protocol in (IPPROTO_TCP, IPPROTO_UDP)]
         for removed in (there, []):  # older kernels refuse to remove expired elements
             try:
-                self._netlink.transact(_replace_diversion_elements(removed, there), "divert DNS replies to weave-npc")
+                self._netlink.transact(_encode_dns_diversion_update(removed, there), "divert DNS replies to weave-npc")
             except NetlinkFailure as exc:
                 if exc.code != errno.ENOENT:
                     raise
@@ -134,9 +134,9 @@ def encode_transaction(change: RulesetChange) -> list[Message]:
     )
 
 
-def _encode_elements(elements: Sequence[SetElement]) -> list[nftables.Element]:
+def _encode_elements(elements: Sequence[SetElement]) -> list[nftables.NftSetElement]:
     return [
-        nftables.Element(
+        nftables.NftSetElement(
             FAMILIES[element.table.family],
             element.table.name,
             element.set_name,
@@ -181,7 +181,7 @@ def _dns_diversion_element(protocol: int) -> bytes:
     )
 
 
-def _replace_diversion_elements(removed: Sequence[bytes], added: Sequence[bytes]) -> list[Message]:
+def _encode_dns_diversion_update(removed: Sequence[bytes], added: Sequence[bytes]) -> list[Message]:
     """Return the transaction that deletes and adds elements of `delaying`, the set that enables DNS interception."""
     head = _encode_set_header(POLICY, DELAYING)
     first, last = nftables.element_transaction([], [])

@@ -90,7 +90,7 @@ def _configure_nflog(nflog_socket: socket.socket, group: int, part: bytes, numbe
         codes = [
             read_error(notice)[0]
             for notice in split_datagram(nflog_socket.recv(RECEIVE_BYTES))
-            if notice.kind == NLMSG_ERROR
+            if notice.message_type == NLMSG_ERROR
         ]
     except OSError as exc:
         raise EnvironmentFailure(f"cannot subscribe to NFLOG: {exc.strerror or exc}") from exc
@@ -123,7 +123,7 @@ def parse_denied_packets(data: bytes) -> list[DeniedPacket]:
 def parse_nflog_packets(data: bytes) -> Iterator[tuple[bytes, bytes]]:
     """Yield the logged packets in one datagram, each with the prefix of its rule."""
     for notice in split_datagram(data):
-        if notice.kind == ULOG_PACKET:
+        if notice.message_type == ULOG_PACKET:
             parts = read_attributes(notice.body, GENERIC.size)
             yield parts.get(PREFIX, b""), parts.get(PAYLOAD, b"")
 

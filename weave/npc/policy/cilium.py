@@ -81,7 +81,7 @@ def remove_translated_policies(cluster: ClusterSnapshot, origins: Collection[str
 
 
 @dataclass(slots=True)
-class _PolicyParser:
+class _CiliumPolicyParser:
     """The parser state for one policy."""
 
     namespace: str | None
@@ -110,24 +110,25 @@ class _PolicyParser:
             else (f"{CILIUM_KIND}/{self.namespace}/{self.name}")
         )
         ingress, egress = (
-            tuple(self._fill_rule_namespaces(rule) for rule in rules.get(direction, ())) for direction in DIRECTIONS
+            tuple(self._rule_with_default_namespaces(rule) for rule in rules.get(direction, ()))
+            for direction in DIRECTIONS
         )
         return ClusterPolicy(
             f"{title}{suffix}", tier, priority, self.namespace_selector, self.pod_selector, ingress, egress
         )
 
-    def _fill_rule_namespaces(self, rule: TierRule) -> TierRule:
+    def _rule_with_default_namespaces(self, rule: TierRule) -> TierRule:
         return replace(
             rule,
             peers=tuple(
                 PodPeer(self.default_namespace_selector, peer.pod_selector)
                 if isinstance(peer, PodPeer) and peer.namespace_selector is None
                 else peer
-                for peer in map(self._apply_default_namespaces, rule.peers)
+                for peer in map(self._scope_multi_cluster_peer, rule.peers)
             ),
         )
 
-    def _apply_default_namespaces(self, peer: Peer) -> Peer:
+    def _scope_multi_cluster_peer(self, peer: Peer) -> Peer:
         if isinstance(peer, MultiClusterPeer) and peer.pod_peer.namespace_selector is None:
             return replace(peer, pod_peer=PodPeer(self.default_namespace_selector, peer.pod_peer.pod_selector))
         return peer
@@ -135,7 +136,7 @@ class _PolicyParser:
     def restrict_to_policy_namespace(self, rules: Sequence[PolicyRule]) -> tuple[PolicyRule, ...]:
         """Return the rules, limiting each `MultiClusterPeer` without a namespace selector to the policy's namespace."""
         return tuple(
-            replace(rule, peers=rule.peers and tuple(map(self._apply_default_namespaces, rule.peers))) for rule in rules
+            replace(rule, peers=rule.peers and tuple(map(self._scope_multi_cluster_peer, rule.peers))) for rule in rules
         )
 
     def to_accept_rules(self, direction: str, rules: Sequence[PolicyRule], reason: str) -> Sequence[TierRule]:
@@ -158,7 +159,7 @@ def parse_cilium_policy(
 
     This function never raises; errors are listed in the result's `problems`.
     """
-    policy = _PolicyParser(namespace, name, field_path)
+    policy = _CiliumPolicyParser(namespace, name, field_path)
     all_pods = "pods" if namespace is None else "pods in its namespace"
     nothing: Mapping[str, tuple[PolicyRule, ...]] = dict.fromkeys(DIRECTIONS, ())
     both = dict.fromkeys(DIRECTIONS, True)
@@ -231,7 +232,7 @@ def parse_cilium_policy(
     return _translate_policy(policy, opened, denied, isolated)
 
 
-def _parse_policy_endpoint_selector(policy: _PolicyParser, section: Fields) -> None:
+def _parse_policy_endpoint_selector(policy: _CiliumPolicyParser, section: Fields) -> None:
     """Parse the `endpointSelector` of a Cilium policy into `policy`; raise `ManifestError` if it is invalid."""
     policy.namespace_selector = policy.default_namespace_selector
     field_path = f"{policy.field_path}.endpointSelector"
@@ -249,7 +250,7 @@ def _parse_policy_endpoint_selector(policy: _PolicyParser, section: Fields) -> N
     )
 
 
-def _default_deny_directions(policy: _PolicyParser, section: Fields) -> Mapping[str, bool]:
+def _default_deny_directions(policy: _CiliumPolicyParser, section: Fields) -> Mapping[str, bool]:
     """Return the directions in which the policy denies by default."""
     defaults = {direction: bool(section.get(direction) or section.get(f"{direction}Deny")) for direction in DIRECTIONS}
     field_path = f"{policy.field_path}.enableDefaultDeny"
@@ -265,7 +266,7 @@ def _default_deny_directions(policy: _PolicyParser, section: Fields) -> Mapping[
 
 
 def _translate_policy(
-    policy: _PolicyParser,
+    policy: _CiliumPolicyParser,
     opened: Mapping[str, Sequence[PolicyRule]],
     denied: Mapping[str, Sequence[TierRule]],
     isolated: Mapping[str, bool],

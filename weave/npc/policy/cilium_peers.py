@@ -212,7 +212,9 @@ def parse_endpoint_selector(
     if labels is not None and not isinstance(labels, Mapping):
         raise ManifestError(f"{field_path}.matchLabels should be an object")
     for key, label in (labels or {}).items():
-        entry_path, name = _classify_label_key(key, field_path, pods, namespaces, allows_clusters=allows_clusters)
+        entry_path, name = _selector_and_key_for_label(
+            key, field_path, pods, namespaces, allows_clusters=allows_clusters
+        )
         known = entry_path.setdefault("matchLabels", {})
         assert isinstance(known, dict)
         if name in known:
@@ -222,7 +224,7 @@ def parse_endpoint_selector(
         expression = expect_object(entry, f"{field_path}.matchExpressions[{index}]")
         if (expression in _ALWAYS and not allows_clusters) or (is_subject and _negates_reserved_label(expression)):
             continue
-        entry_path, name = _classify_label_key(
+        entry_path, name = _selector_and_key_for_label(
             expression.get("key"), field_path, pods, namespaces, allows_clusters=allows_clusters
         )
         expressions = entry_path.setdefault("matchExpressions", [])
@@ -260,7 +262,7 @@ def _negates_reserved_label(expression: Fields) -> bool:
     )
 
 
-def _classify_label_key(
+def _selector_and_key_for_label(
     key: object, field_path: str, pods: dict[str, object], namespaces: dict[str, object], *, allows_clusters: bool
 ) -> tuple[dict[str, object], str]:
     """Return the selector (`pods` or `namespaces`) that a label key belongs in, and the key without prefixes."""

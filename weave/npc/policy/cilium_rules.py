@@ -53,7 +53,7 @@ def parse_rules(section: Fields, field: str, field_path: str, problems: list[str
         return None
     return tuple(
         replace(rule, field_path=rule_path)
-        for rule_path, entry in _enumerate_field_paths(listed, field_path)
+        for rule_path, entry in _entries_with_field_paths(listed, field_path)
         for rule in _parse_allow_rule(entry, rule_path, field, problems)
     )
 
@@ -66,7 +66,7 @@ def parse_deny_rules(section: Fields, direction: str, field_path: str, problems:
         problems.append(f"{exc}; the policy denies everything there.")
         return (_make_deny_rule((InvalidRuleEntry(str(exc)),), None),)
     denials: list[TierRule] = []
-    for rule_path, entry in _enumerate_field_paths(listed, field_path):
+    for rule_path, entry in _entries_with_field_paths(listed, field_path):
         try:
             rules = _parse_deny_rule(entry, rule_path, direction, problems)
         except ManifestError as exc:
@@ -76,7 +76,7 @@ def parse_deny_rules(section: Fields, direction: str, field_path: str, problems:
     return tuple(denials)
 
 
-def _enumerate_field_paths(listed: Sequence[object], field_path: str) -> Iterator[tuple[str, object]]:
+def _entries_with_field_paths(listed: Sequence[object], field_path: str) -> Iterator[tuple[str, object]]:
     return ((f"{field_path}[{index}]", entry) for index, entry in enumerate(listed))
 
 
@@ -129,7 +129,7 @@ def _to_deny_rule_peer(peer: Peer) -> Peer:
     if isinstance(peer, MultiClusterPeer):
         return replace(peer, is_in_deny_rule=True)
     if isinstance(peer, ExternalPeer):
-        return replace(_widen_to_host_ips(peer) or peer, matches_other_clusters=True)
+        return replace(_cidr_peer_including_host_ips(peer) or peer, matches_other_clusters=True)
     return peer
 
 
@@ -138,10 +138,10 @@ def _parse_denied_ports(section: Fields, field_path: str, problems: list[str]) -
     listed, icmps = (expect_list(section.get(name), f"{field_path}.{name}") for name in _PORT_FIELDS)
     ports: list[Port] = [
         port
-        for rule_path, entry in _enumerate_field_paths(listed, f"{field_path}.toPorts")
+        for rule_path, entry in _entries_with_field_paths(listed, f"{field_path}.toPorts")
         for port in parse_l4_ports(expect_object(entry, rule_path, ("ports",)), rule_path)
     ]
-    for rule_path, entry in _enumerate_field_paths(icmps, f"{field_path}.icmps"):
+    for rule_path, entry in _entries_with_field_paths(icmps, f"{field_path}.icmps"):
         types, always_allowed = parse_icmp_rule(entry, rule_path)
         ports += types
         problems += (
@@ -152,7 +152,7 @@ def _parse_denied_ports(section: Fields, field_path: str, problems: list[str]) -
     return tuple(ports) if listed or icmps else None
 
 
-def _widen_to_host_ips(peer: Peer) -> ExternalPeer | None:
+def _cidr_peer_including_host_ips(peer: Peer) -> ExternalPeer | None:
     """Return a copy of a CIDR peer that is widened to match host IPs; None if the peer is a /0 block or not a CIDR."""
     if (
         isinstance(peer, ExternalPeer)
@@ -173,7 +173,7 @@ def parse_requires_as_deny_rules(
     field = f"{DIRECTIONS[direction]}Requires"
     listed = section.get(direction)
     rules: list[TierRule] = []
-    for rule_path, entry in _enumerate_field_paths(listed if isinstance(listed, list | tuple) else (), field_path):
+    for rule_path, entry in _entries_with_field_paths(listed if isinstance(listed, list | tuple) else (), field_path):
         entry_path = f"{rule_path}.{field}"
         try:
             for count, value in enumerate(
@@ -229,7 +229,7 @@ def _parse_allow_rule(value: object, field_path: str, direction: str, problems: 
         return []
     plain: list[Port] = []
     rules = []
-    for rule_path, entry in _enumerate_field_paths(listed, f"{field_path}.toPorts"):
+    for rule_path, entry in _entries_with_field_paths(listed, f"{field_path}.toPorts"):
         try:
             ports, requests = parse_ports(entry, rule_path, is_egress=direction == "egress")
         except ManifestError as exc:
@@ -240,7 +240,7 @@ def _parse_allow_rule(value: object, field_path: str, direction: str, problems: 
         else:
             rules.append(PolicyRule(peers, ports, requests))
             problems += (f"{rule_path}.rules.http: {warning}." for warning in lint_request_patterns(requests))
-    for rule_path, entry in _enumerate_field_paths(icmps, f"{field_path}.icmps"):
+    for rule_path, entry in _entries_with_field_paths(icmps, f"{field_path}.icmps"):
         try:
             plain += parse_icmp_rule(entry, rule_path)[0]
         except ManifestError as exc:
@@ -256,7 +256,7 @@ def _node_local_dns_rules(peers: Sequence[Peer] | None, ports: Sequence[Port]) -
 
     Return no rule unless `ports` includes port 53 and `peers` has a CIDR other than /0.
     """
-    blocks = tuple(filter(None, map(_widen_to_host_ips, peers or ())))
+    blocks = tuple(filter(None, map(_cidr_peer_including_host_ips, peers or ())))
     dns = tuple(
         PortRange(protocol, DNS_PORT, DNS_PORT)
         for protocol in (Protocol.TCP, Protocol.UDP)

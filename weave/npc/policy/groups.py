@@ -187,7 +187,7 @@ def group_endpoints(cluster: ClusterSnapshot, mentions: PolicyReferences, family
     ]
 
 
-def group_learned_addresses(cluster: ClusterSnapshot, mentions: PolicyReferences, family: int) -> list[EndpointGroup]:
+def group_learned_domain_ips(cluster: ClusterSnapshot, mentions: PolicyReferences, family: int) -> list[EndpointGroup]:
     """Return the IPs learned for the policies' domain names, in groups that all policies treat alike."""
     blocks = _CidrIndex(mentions.cidrs, family)
     names: dict[IPAddress, list[str]] = {}
@@ -293,9 +293,9 @@ class _CidrIndex:
 
     def __init__(self, blocks: Iterable[IPNetwork], family: int) -> None:
         own = {EVERYWHERE[family], *(block for block in blocks if block.version == family)}
-        self.blocks = sorted(own, key=lambda block: (int(block.network_address), block.prefixlen))
+        self.cidr_blocks = sorted(own, key=lambda block: (int(block.network_address), block.prefixlen))
         self.family = family
-        self._masks_and_networks = [(int(block.netmask), int(block.network_address)) for block in self.blocks]
+        self._masks_and_networks = [(int(block.netmask), int(block.network_address)) for block in self.cidr_blocks]
 
     def blocks_containing(self, address: IPAddress) -> tuple[int, ...]:
         """Return the indexes of the blocks that contain an address."""
@@ -305,10 +305,10 @@ class _CidrIndex:
         )
 
     def endpoint_groups(self) -> Iterator[EndpointGroup]:
-        """Yield an endpoint group for each CIDR block in `blocks`, unless more specific blocks cover it completely."""
-        for index, block in enumerate(self.blocks):
+        """Yield an endpoint group for each of `cidr_blocks`, unless more specific blocks cover it completely."""
+        for index, block in enumerate(self.cidr_blocks):
             free = int(block.network_address)
-            for inner in self.blocks[index + 1 :]:
+            for inner in self.cidr_blocks[index + 1 :]:
                 if int(inner.network_address) > free:
                     break
                 free = max(free, int(inner.broadcast_address) + 1)

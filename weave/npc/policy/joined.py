@@ -110,14 +110,14 @@ def _match_remote_endpoint_labels(peer: MultiClusterPeer, endpoint: RemoteCluste
         return None
     results = {
         None if labels is None else matches_requirement(requirement, labels)
-        for requirement, labels in _requirements_with_labels(peer, endpoint)
+        for requirement, labels in _requirement_label_pairs(peer, endpoint)
     }
     if False in results:
         return False
     return None if None in results else True
 
 
-def _requirements_with_labels(
+def _requirement_label_pairs(
     peer: MultiClusterPeer, endpoint: RemoteClusterEndpoint
 ) -> Iterator[tuple[Requirement, Labels | None]]:
     """Yield (requirement, labels to test) for each requirement of the peer's namespace and pod selectors.

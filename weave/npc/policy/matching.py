@@ -204,7 +204,7 @@ def matches_peer(
         case PodPeer():
             return endpoint.pod is not None and _matches_pod_peer(policies, peer, endpoint.pod, own_namespace)
         case MultiClusterPeer():
-            return _matches_cluster_peer(policies, peer, endpoint)
+            return _matches_multi_cluster_peer(policies, peer, endpoint)
         case CidrPeer():
             if endpoint.domain_name:
                 return peer.cidr.prefixlen == 0 and not peer.excepts  # matches the name regardless of its addresses
@@ -238,7 +238,7 @@ def matches_peer(
             return False
 
 
-def _matches_cluster_peer(policies: PolicyIndex, peer: MultiClusterPeer, endpoint: ConnectionEndpoint) -> bool:
+def _matches_multi_cluster_peer(policies: PolicyIndex, peer: MultiClusterPeer, endpoint: ConnectionEndpoint) -> bool:
     identity = policies.snapshot.cluster_identity
     if any(
         matches_peer(policies, local_peer, endpoint, own_namespace=None)

@@ -60,7 +60,7 @@ class ReachabilityMatrix:
     port_classes: Sequence[PortEquivalenceClass]
     _peer_match_cache: dict[object, Bits] = field(default_factory=dict, init=False)
     """A cache of the groups that match each peer and selector requirement."""
-    _allowed_peers_cache: dict[object, Bits] = field(default_factory=dict, init=False)
+    _allowed_peer_groups_cache: dict[object, Bits] = field(default_factory=dict, init=False)
 
     @cached_property
     def reachable_groups(self) -> Sequence[Sequence[Bits]]:
@@ -109,17 +109,18 @@ class ReachabilityMatrix:
     def _reachable_groups_on_ports(self, ports: PortEquivalenceClass) -> Sequence[Bits]:
         admitting: dict[Bits, Bits] = {}
         for index in range(len(self.groups)):
-            sources = self._allowed_peers(index, ports, Direction.INGRESS)
+            sources = self._allowed_peer_groups(index, ports, Direction.INGRESS)
             admitting[sources] = admitting.get(sources, 0) | 1 << index
         entered = [0] * len(self.groups)
         for sources, destinations in admitting.items():
             for index in bit_indexes(sources):
                 entered[index] |= destinations
         return [
-            self._allowed_peers(index, ports, Direction.EGRESS) & entered[index] for index in range(len(self.groups))
+            self._allowed_peer_groups(index, ports, Direction.EGRESS) & entered[index]
+            for index in range(len(self.groups))
         ]
 
-    def _allowed_peers(self, index: int, ports: PortEquivalenceClass, direction: Direction) -> Bits:
+    def _allowed_peer_groups(self, index: int, ports: PortEquivalenceClass, direction: Direction) -> Bits:
         """Return the peer groups that an endpoint group's policies allow in one direction."""
         pod = self.groups[index].representative.pod
         if pod is None or pod.host_network:
@@ -131,14 +132,16 @@ class ReachabilityMatrix:
         names = frozenset(pod.ports) if direction is Direction.INGRESS else None
         node = pod.node if self._has_local_node_peer else None
         key = (ports, direction, names, node, *(id(rule) for rule in (*admin, *own, *base)))
-        if key not in self._allowed_peers_cache:
+        if key not in self._allowed_peer_groups_cache:
             admin_rules, base_rules = (
                 [rule for policy in tier for rule in tier_rules_of(policy, direction)] for tier in (admin, base)
             )
-            self._allowed_peers_cache[key] = self._evaluate(index, ports, direction, admin_rules, own, base_rules)
-        return self._allowed_peers_cache[key]
+            self._allowed_peer_groups_cache[key] = self._evaluate_all_tiers(
+                index, ports, direction, admin_rules, own, base_rules
+            )
+        return self._allowed_peer_groups_cache[key]
 
-    def _evaluate(
+    def _evaluate_all_tiers(
         self,
         index: int,
         ports: PortEquivalenceClass,

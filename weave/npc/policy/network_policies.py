@@ -119,12 +119,16 @@ def _parse_rule(value: object, field_path: str, peers: str, problems: list[str])
         problems.append(f"{exc}; this rule opens nothing.")
         return PolicyRule((InvalidRuleEntry(str(exc)),), None)
     return PolicyRule(
-        peers=_parse_list(listed_peers, f"{field_path}.{peers}", _parse_peer, "this peer matches nothing", problems),
-        ports=_parse_list(listed_ports, f"{field_path}.ports", _parse_port, "this port matches nothing", problems),
+        peers=_parse_list_leniently(
+            listed_peers, f"{field_path}.{peers}", _parse_peer, "this peer matches nothing", problems
+        ),
+        ports=_parse_list_leniently(
+            listed_ports, f"{field_path}.ports", _parse_port, "this port matches nothing", problems
+        ),
     )
 
 
-def _parse_list(
+def _parse_list_leniently(
     listed: Sequence[object], field_path: str, parse: Callable[[object, str], T], effect: str, problems: list[str]
 ) -> tuple[T | InvalidRuleEntry, ...] | None:
     """Parse a list, tolerating invalid items. An empty list matches everything and is returned as None."""

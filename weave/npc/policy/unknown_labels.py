@@ -107,11 +107,11 @@ def _unknown_label_deny_policies(cluster: ClusterSnapshot) -> Iterator[ClusterPo
 
 
 def _make_deny_rules(rules: _Rules) -> tuple[TierRule, ...]:
-    if any(_depends_on_labels(peer) for rule in rules or () for peer in rule.peers or ()):
+    if any(_peer_selects_by_labels(peer) for rule in rules or () for peer in rule.peers or ()):
         return (TierRule("", TierAction.DENY, (_UNKNOWN,), None),)
     return ()
 
 
-def _depends_on_labels(peer: Peer) -> bool:
+def _peer_selects_by_labels(peer: Peer) -> bool:
     pods = peer.pod_peer if isinstance(peer, MultiClusterPeer) else peer
     return isinstance(pods, PodPeer | ServicePeer) and pods != _ALL_PODS

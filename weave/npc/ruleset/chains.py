@@ -102,7 +102,7 @@ def compile_policy(
     writer = _ChainWriter(direction, family, identity)
     for rule in (policy.egress if direction is Direction.EGRESS else policy.ingress) or ():
         is_proxied = rule.allowed_requests is not None and direction is Direction.EGRESS
-        for more in writer.proxied_egress_matches(rule.peers) if is_proxied else [MATCH_ALL]:
+        for more in writer.nft_matches_for_proxied_egress(rule.peers) if is_proxied else [MATCH_ALL]:
             writer.write_rules(
                 rule.peers, rule.ports, policy.namespace, Accept(), f"{policy.namespace}/{policy.name}", more
             )
@@ -174,7 +174,7 @@ class _ChainWriter:
         self._deny_chains[tag] = (PolicyChain(self._family, rules), reason)
         return Goto(deny_chain_name(tag))
 
-    def proxied_egress_matches(self, peers: Sequence[Peer] | None) -> Iterator[tuple[Match, ...]]:
+    def nft_matches_for_proxied_egress(self, peers: Sequence[Peer] | None) -> Iterator[tuple[Match, ...]]:
         """Yield the nftables matches for the egress connections that are redirected to the HTTP proxy."""
         yield (HttpProxyMarkMatch(),)
         if peers is None or not all(isinstance(peer, ExternalPeer) for peer in peers):
@@ -194,12 +194,12 @@ class _ChainWriter:
         ends = (
             [MATCH_ALL]
             if peers is None or everywhere in peers
-            else [match for peer in peers for match in self._peer_matches(peer, namespace)]
+            else [match for peer in peers for match in self._nft_matches_for_peer(peer, namespace)]
         )
-        targets = [MATCH_ALL] if ports is None else list(self._port_matches(ports))
+        targets = [MATCH_ALL] if ports is None else list(self._nft_matches_for_ports(ports))
         self._rules += [NftRule(end + target + extra_matches, verdict, comment) for end in ends for target in targets]
 
-    def _peer_matches(self, peer: Peer, namespace: str | None) -> Iterator[tuple[Match, ...]]:
+    def _nft_matches_for_peer(self, peer: Peer, namespace: str | None) -> Iterator[tuple[Match, ...]]:
         """Yield the nftables matches for a rule's peer; nothing if no address of the chain's IP family can match."""
         if isinstance(peer, ExternalPeer):
             nodes = NODE_OBJECTS if peer.matches_router_reported_ips else ALL_NODES
@@ -209,10 +209,10 @@ class _ChainWriter:
             ]
             if not peer.matches_other_clusters:
                 inside += [NotInSet(peer_side(self._direction), name) for name in self._other_cluster_set_names()]
-            yield from ((*matches, *inside) for matches in self._peer_matches(peer.cidr_or_domain, None))
+            yield from ((*matches, *inside) for matches in self._nft_matches_for_peer(peer.cidr_or_domain, None))
             return
         if isinstance(peer, MultiClusterPeer):
-            yield from self._cluster_peer_matches(peer)
+            yield from self._nft_matches_for_multi_cluster_peer(peer)
             return
         if isinstance(peer, HostPeer):
             side = peer_side(self._direction)
@@ -244,10 +244,10 @@ class _ChainWriter:
             return
         yield (AddressInSetMatch(peer_side(self._direction), name),)
 
-    def _cluster_peer_matches(self, peer: MultiClusterPeer) -> Iterator[tuple[Match, ...]]:
+    def _nft_matches_for_multi_cluster_peer(self, peer: MultiClusterPeer) -> Iterator[tuple[Match, ...]]:
         """Yield the nftables matches for the selected pods of the local cluster, and then of other clusters."""
         for local in to_local_cluster_peers(peer, self._cluster_identity):
-            yield from self._peer_matches(local, None)
+            yield from self._nft_matches_for_peer(local, None)
         side = peer_side(self._direction)
         for ranges in (
             self._other_cluster_set_names() if may_select_other_clusters(peer, self._cluster_identity) else ()
@@ -269,7 +269,7 @@ class _ChainWriter:
         """Return the names of the nftables sets that contain the IP ranges of other clusters; possibly none."""
         return [name for block in self._cluster_identity.other_cluster_ranges for name in self._cidr_set_names(block)]
 
-    def _port_matches(self, ports: Sequence[Port | InvalidRuleEntry]) -> Iterator[tuple[Match, ...]]:
+    def _nft_matches_for_ports(self, ports: Sequence[Port | InvalidRuleEntry]) -> Iterator[tuple[Match, ...]]:
         for protocol in Protocol:
             ranges = [
                 (0, MAX_PORT) if isinstance(port, AnyPort) else (port.first, port.last)
@@ -279,7 +279,7 @@ class _ChainWriter:
             if any(isinstance(port, AnyPort) and port.protocol is protocol for port in ports):
                 yield (PortRangeMatch(protocol, None),)
             elif ranges:
-                yield (self._port_ranges_match(protocol, _merge_port_ranges(ranges)),)
+                yield (self._nft_match_for_port_ranges(protocol, _merge_port_ranges(ranges)),)
         first, last = ICMP_TYPES[self._family]
         yield from (
             (IcmpTypeMatch(port.number),)
@@ -295,7 +295,7 @@ class _ChainWriter:
                 )
                 yield (NamedPortMatch(protocol, name),)
 
-    def _port_ranges_match(self, protocol: Protocol, ranges: tuple[tuple[int, int], ...]) -> Match:
+    def _nft_match_for_port_ranges(self, protocol: Protocol, ranges: tuple[tuple[int, int], ...]) -> Match:
         if len(ranges) == 1:
             return PortRangeMatch(protocol, ranges[0])
         texts = [format_nft_range(str(first), str(last)) for first, last in ranges]

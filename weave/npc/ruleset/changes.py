@@ -18,7 +18,7 @@ from weave.npc.ruleset.model import (
     PolicyRuleset,
     PolicySet,
     SetType,
-    admitted_ips_set_name,
+    bridge_allowlist_set_name,
     dispatch_map_name,
     domain_rule_pods_set_name,
     hairpin_set_name,
@@ -52,14 +52,14 @@ class RulesetChange:
     removed_sets: tuple[str, ...]
 
     @property
-    def is_structural(self) -> bool:
+    def adds_or_removes_chains_or_sets(self) -> bool:
         """Return whether anything other than set elements changes."""
         return bool(self.added_sets or self.added_chains or self.removed_chains or self.removed_sets)
 
     @property
     def is_empty(self) -> bool:
         """Return whether the two rulesets are identical."""
-        return not (self.is_structural or self.removed_elements or self.added_elements)
+        return not (self.adds_or_removes_chains_or_sets or self.removed_elements or self.added_elements)
 
 
 def diff_rulesets(old: PolicyRuleset, new: PolicyRuleset) -> RulesetChange:
@@ -89,10 +89,10 @@ def diff_rulesets(old: PolicyRuleset, new: PolicyRuleset) -> RulesetChange:
         )
         _diff_set(
             ADMISSION,
-            admitted_ips_set_name(family),
+            bridge_allowlist_set_name(family),
             ADDRESS[family],
-            old.admitted_addresses.get(family, frozenset()),
-            new.admitted_addresses.get(family, frozenset()),
+            old.bridge_allowlist_ips.get(family, frozenset()),
+            new.bridge_allowlist_ips.get(family, frozenset()),
             removed,
             added,
         )

@@ -119,7 +119,7 @@ class _LocalPod:
 
     pod: Pod | None
     addresses: tuple[IPAddress, ...]
-    nft_addresses: tuple[tuple[int, str], ...]
+    family_and_address_texts: tuple[tuple[int, str], ...]
     """The family and the nft syntax of each address."""
     dispatch_map_entries: tuple[tuple[str, str, _Identity, _PolicyProfile], ...]
     """For each address and each direction that has policies: the address, the name of the map, and the profile."""
@@ -131,12 +131,12 @@ class _ChainsAndSets:
 
     profiles: Mapping[_Identity, _PolicyProfile] = field(default_factory=dict)
     """The compiled profiles. They are kept alive so that their identities stay unique."""
-    chain_names: dict[_Identity, str] = field(default_factory=dict)
+    pod_chain_names: dict[_Identity, str] = field(default_factory=dict)
     chains: dict[str, PolicyChain] = field(default_factory=dict)
     denial_reasons: dict[str, DenialReason] = field(default_factory=dict)
     constant_sets: dict[str, PolicySet] = field(default_factory=dict)
     dynamic_sets: dict[str, tuple[SetType, int, SetContents]] = field(default_factory=dict)
-    compiled_chains: dict[object, tuple[object, CompiledChain]] = field(default_factory=dict)
+    compiled_chain_cache: dict[object, tuple[object, CompiledChain]] = field(default_factory=dict)
     """The compiled chains of policies and tiers, each with its source object."""
     profiles_with_domain_rules: frozenset[_Identity] = frozenset()
     """The profiles that have domain name rules."""
@@ -181,7 +181,7 @@ class RulesetCompiler:
             _, family, _ = identity
             if identity in self._chains_and_sets.profiles_with_domain_rules:
                 resolving[family].add(address)
-            dispatch[name][address] = self._chains_and_sets.chain_names[identity]
+            dispatch[name][address] = self._chains_and_sets.pod_chain_names[identity]
             policed[family].add(address)
         self._sets = self._populate_sets()
         return PolicyRuleset(
@@ -189,7 +189,7 @@ class RulesetCompiler:
             self._chains_and_sets.chains,
             dispatch,
             {family: frozenset(addresses) for family, addresses in policed.items()},
-            _admitted_ips_by_family(self._cached_local_pods.values(), local.non_pod_addresses),
+            _bridge_allowlist_by_family(self._cached_local_pods.values(), local.non_pod_addresses),
             self._chains_and_sets.denial_reasons,
             {family: frozenset(addresses) for family, addresses in resolving.items()},
             self._chains_and_sets.set_names_by_domain,
@@ -281,7 +281,7 @@ class RulesetCompiler:
         for identity, profile in profiles.items():
             direction, family, _ = identity
             shared = {policy for policy in map(id, profile.network_policies) if users[direction, family, policy] > 1}
-            made.chain_names[identity] = self._compile_profile(made, profile, direction, family, shared)
+            made.pod_chain_names[identity] = self._compile_profile(made, profile, direction, family, shared)
         _add_dns_interception(made)
         return made
 
@@ -324,7 +324,7 @@ class RulesetCompiler:
         self, structure: _ChainsAndSets, policy: NetworkPolicy, direction: Direction, family: int
     ) -> CompiledChain:
         at = (direction, family, id(policy))
-        known = structure.compiled_chains.get(at) or self._chains_and_sets.compiled_chains.get(at)
+        known = structure.compiled_chain_cache.get(at) or self._chains_and_sets.compiled_chain_cache.get(at)
         compiled = known[1] if known else compile_policy(policy, direction, family, self._cluster_identity)
         return _add_chain(structure, at, policy, compiled)
 
@@ -332,7 +332,7 @@ class RulesetCompiler:
         self, structure: _ChainsAndSets, policies: Sequence[ClusterPolicy], direction: Direction, family: int
     ) -> str:
         at = (direction, family, *map(id, policies))
-        known = structure.compiled_chains.get(at) or self._chains_and_sets.compiled_chains.get(at)
+        known = structure.compiled_chain_cache.get(at) or self._chains_and_sets.compiled_chain_cache.get(at)
         compiled = known[1] if known else compile_tier(policies, direction, family, self._cluster_identity)
         tier = _add_chain(structure, at, policies, compiled)
         structure.chains[tier.name] = tier.chain
@@ -341,8 +341,8 @@ class RulesetCompiler:
 
 def _add_chain(structure: _ChainsAndSets, cache_key: object, origin: object, compiled: CompiledChain) -> CompiledChain:
     """Add a compiled chain to the ruleset, with its sets and deny chains."""
-    if cache_key not in structure.compiled_chains:
-        structure.compiled_chains[cache_key] = (origin, compiled)
+    if cache_key not in structure.compiled_chain_cache:
+        structure.compiled_chain_cache[cache_key] = (origin, compiled)
         structure.dynamic_sets |= compiled.dynamic_sets
         structure.constant_sets |= compiled.constant_sets
         for tag, (chain, reason) in compiled.deny_chains.items():
@@ -402,9 +402,9 @@ def _build_local_pod(
     )
 
 
-def _admitted_ips_by_family(pods: Iterable[_LocalPod], others: Iterable[IPAddress]) -> dict[int, frozenset[str]]:
+def _bridge_allowlist_by_family(pods: Iterable[_LocalPod], others: Iterable[IPAddress]) -> dict[int, frozenset[str]]:
     texts = [
         *((address.version, format_address(address)) for address in others),
-        *(entry for pod in pods for entry in pod.nft_addresses),
+        *(entry for pod in pods for entry in pod.family_and_address_texts),
     ]
     return {family: frozenset(text for version, text in texts if version == family) for family in FAMILIES}

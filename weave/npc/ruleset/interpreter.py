@@ -52,7 +52,7 @@ class SimulatedVerdict:
     """The result of simulating the ingress or the egress nftables rules for a packet."""
 
     is_allowed: bool
-    profile_chain: str | None = None
+    pod_chain_name: str | None = None
     """The chain for the address; None if no policy applies to it."""
     deciding_rule_comment: str = ""
     """The comment of the deciding rule; empty if there is none."""
@@ -68,7 +68,7 @@ def simulate_packet(rules: PolicyRuleset, packet: NewConnectionPacket, direction
         return SimulatedVerdict(is_allowed=True)
     decided = _run_chain(rules, rules.chains[profile], packet, ())
     if decided is None:
-        return SimulatedVerdict(is_allowed=True, profile_chain=profile)
+        return SimulatedVerdict(is_allowed=True, pod_chain_name=profile)
     rule, tags = decided
     return SimulatedVerdict(not isinstance(rule.verdict, CountAndDrop), profile, rule.comment, tags)
 
@@ -82,7 +82,7 @@ def _run_chain(
     """Run a packet through a chain; return the deciding rule and the tags logged so far, or None without a verdict."""
     assert chain.family == packet.source.version
     for rule in chain.rules:
-        if not all(_matches(rules, match, packet) for match in rule.matches):
+        if not all(_packet_matches(rules, match, packet) for match in rule.matches):
             continue
         match rule.verdict:
             case Accept() | CountAndDrop():
@@ -100,7 +100,7 @@ def _run_chain(
     return None
 
 
-def _matches(rules: PolicyRuleset, match: Match, packet: NewConnectionPacket) -> bool:
+def _packet_matches(rules: PolicyRuleset, match: Match, packet: NewConnectionPacket) -> bool:
     match match:
         case AddressInSetMatch(end, name):
             return _set_contains(
@@ -109,7 +109,7 @@ def _matches(rules: PolicyRuleset, match: Match, packet: NewConnectionPacket) ->
         case HttpProxyMarkMatch() | NotMasqueradedMatch():
             return True
         case NotInSet(end, name):
-            return not _matches(rules, AddressInSetMatch(end, name), packet)
+            return not _packet_matches(rules, AddressInSetMatch(end, name), packet)
         case PortRangeMatch(protocol, ports):
             return packet.protocol is protocol and (ports is None or ports[0] <= packet.port <= ports[1])
         case PortSetMatch(protocol, name):

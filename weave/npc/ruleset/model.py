@@ -220,13 +220,13 @@ class ProxyRedirects:
     """For each client and server port (`address . port`), the server ranges that it reaches through the proxy."""
     gateway_mac: str = ""
     """The MAC of the bridge, to which containers send packets for external destinations."""
-    local_addresses: tuple[str, ...] = ()
+    local_container_ips: tuple[str, ...] = ()
     """The addresses of the local containers."""
     host_ip_by_container_ip: Mapping[str, str] = field(default_factory=dict)
     """For each local container address, the host's address in the same subnet: the source of masqueraded clients."""
     tls_ports: tuple[int, ...] = ()
     """The server ports on which a rule allows TLS by server name."""
-    server_bridge_ports: Mapping[str, str] = field(default_factory=dict)
+    bridge_port_by_server: Mapping[str, str] = field(default_factory=dict)
     """The bridge port of each local server (`address . port`), where it is known."""
 
     @property
@@ -246,7 +246,7 @@ class PolicyRuleset:
     """For each map, the profile of each address."""
     policy_selected_addresses: Mapping[int, frozenset[str]] = field(default_factory=dict)
     """For each family, the addresses to which a policy applies in any direction."""
-    admitted_addresses: Mapping[int, frozenset[str]] = field(default_factory=dict)
+    bridge_allowlist_ips: Mapping[int, frozenset[str]] = field(default_factory=dict)
     """For each family, the addresses of this host that are admitted."""
     denial_reasons: Mapping[str, DenialReason] = field(default_factory=dict)
     """The reasons for denials, by tag."""
@@ -295,7 +295,7 @@ def dns_server_set_name(family: int) -> str:
     return f"nameservers{family}"
 
 
-def admitted_ips_set_name(family: int) -> str:
+def bridge_allowlist_set_name(family: int) -> str:
     """Return the name of the nftables set of local IPs that may send and receive on the containers' bridge ports."""
     return f"admitted{family}"
 

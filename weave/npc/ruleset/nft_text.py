@@ -56,7 +56,7 @@ from weave.npc.ruleset.model import (
     PortSetMatch,
     Return,
     RuleAction,
-    admitted_ips_set_name,
+    bridge_allowlist_set_name,
     dispatch_map_name,
     dns_server_set_name,
     domain_rule_pods_set_name,
@@ -241,7 +241,7 @@ def _multicast_rule_lines(chain: str, bridge: str, *, multicast: bool) -> Iterat
 
 
 def _bridge_port_filter_lines(ruleset: PolicyRuleset, port_prefix: str, *, multicast: bool) -> Iterator[str]:
-    """Yield the rules that limit container ports to ARP and to the IP traffic of the addresses in `admitted_addresses`.
+    """Yield the rules that limit container ports to ARP and to the IP traffic of `bridge_allowlist_ips`.
 
     All other protocols are dropped, because policies cannot filter them.
     """
@@ -249,9 +249,9 @@ def _bridge_port_filter_lines(ruleset: PolicyRuleset, port_prefix: str, *, multi
     port = f'{_quote(port_prefix)[:-1]}*"'
     yield f"add counter {at} strays"
     for family in FAMILIES:
-        yield f"add set {at} {admitted_ips_set_name(family)} {{ type {ADDRESS[family].value}; }}"
+        yield f"add set {at} {bridge_allowlist_set_name(family)} {{ type {ADDRESS[family].value}; }}"
         yield from _render_elements(
-            "add", ADMISSION, admitted_ips_set_name(family), ruleset.admitted_addresses.get(family, frozenset())
+            "add", ADMISSION, bridge_allowlist_set_name(family), ruleset.bridge_allowlist_ips.get(family, frozenset())
         )
     for name, device, end in (("sending", "iifname", "saddr"), ("receiving", "oifname", "daddr")):
         yield f"add chain {at} {name}-port"
@@ -259,7 +259,7 @@ def _bridge_port_filter_lines(ruleset: PolicyRuleset, port_prefix: str, *, multi
         yield f"{rule} ether type arp accept"
         for family in FAMILIES:
             protocol = _PROTOCOL[family]
-            yield f"{rule} ether type {protocol} {protocol} {end} @{admitted_ips_set_name(family)} accept"
+            yield f"{rule} ether type {protocol} {protocol} {end} @{bridge_allowlist_set_name(family)} accept"
         yield f"{rule} ether type ip6 icmpv6 type {_NEIGHBOURS} accept"
         if multicast:
             source = "ip6 saddr fe80::/10 " if end == "saddr" else ""

@@ -15,7 +15,7 @@ from weave.npc.policy.groups import (
     EndpointGroupKind,
     collect_references,
     group_endpoints,
-    group_learned_addresses,
+    group_learned_domain_ips,
     group_node_addresses,
 )
 from weave.npc.policy.matching import PolicyIndex, has_http_rules, ports_with_http_rules, rules_of
@@ -47,7 +47,7 @@ class PortHttpRules:
 
     policy_names: str
     """The names of the policies with HTTP rules, for display."""
-    requests_by_peer_group: Mapping[int, Opened | None]
+    allowed_requests_by_peer_group: Mapping[int, Opened | None]
     """The allowed requests for each peer group that has any access; None allows everything."""
     unfiltered_client_ranges: tuple[str, ...] = ()
     """For ingress, the client ranges that may send any request."""
@@ -92,14 +92,14 @@ class HttpRuleset:
 def strip_http_rules(cluster: ClusterSnapshot) -> ClusterSnapshot:
     """Return the cluster without the policy rules that filter HTTP, so a host without the proxy denies that traffic."""
     changed = {
-        key: replace(policy, ingress=_drop_http_rules(policy.ingress), egress=_drop_http_rules(policy.egress))
+        key: replace(policy, ingress=_without_http_rules(policy.ingress), egress=_without_http_rules(policy.egress))
         for key, policy in cluster.policies.items()
         if has_http_rules(policy)
     }
     return replace(cluster, policies={**cluster.policies, **changed}) if changed else cluster
 
 
-def _drop_http_rules(rules: tuple[PolicyRule, ...] | None) -> tuple[PolicyRule, ...] | None:
+def _without_http_rules(rules: tuple[PolicyRule, ...] | None) -> tuple[PolicyRule, ...] | None:
     return None if rules is None else tuple(rule for rule in rules if rule.allowed_requests is None)
 
 
@@ -180,7 +180,7 @@ class _HttpRuleCompiler:
         self._family = family
         self._direction = direction
         if direction is Direction.EGRESS:
-            self._endpoint_groups += group_learned_addresses(filtering.snapshot, mentions, family)
+            self._endpoint_groups += group_learned_domain_ips(filtering.snapshot, mentions, family)
         self._endpoint_groups += group_node_addresses(filtering.snapshot, mentions, family)
         self._external, pods = (
             {
@@ -263,7 +263,7 @@ def _merge_peer_groups(ports: _Ports, peers: _Peers, family: int) -> tuple[_Port
     numbers: dict[object, int] = {}
     merged = {
         group: numbers.setdefault(
-            tuple(requests.requests_by_peer_group.get(group, ()) for requests in distinct),
+            tuple(requests.allowed_requests_by_peer_group.get(group, ()) for requests in distinct),
             len(numbers) * max(FAMILIES) + family,
         )
         for group in dict.fromkeys(peers.values())
@@ -271,8 +271,10 @@ def _merge_peer_groups(ports: _Ports, peers: _Peers, family: int) -> tuple[_Port
     changed = {
         id(requests): replace(
             requests,
-            requests_by_peer_group={
-                merged[group]: opened for group, opened in requests.requests_by_peer_group.items() if group in merged
+            allowed_requests_by_peer_group={
+                merged[group]: opened
+                for group, opened in requests.allowed_requests_by_peer_group.items()
+                if group in merged
             },
         )
         for requests in distinct

@@ -97,7 +97,7 @@ def proxy_redirect_commands(
         yield from (f"delete table {table}" for table in (STEERING, UNSTEERED, OWN))
         return
     if old is not None and old.proxy_mac == new.proxy_mac:
-        yield from _deletion_lines(_rules_by_chain(old), _static_sets_and_maps(old))
+        yield from _delete_chains_and_sets_commands(_rules_by_chain(old), _static_sets_and_maps(old))
     elif old is None and table_schema is not None and new.proxy_mac in str(table_schema):
         yield from _clear_except_connection_sets(table_schema)
     else:
@@ -119,7 +119,7 @@ def proxy_redirect_commands(
     yield from proxy_mark_table_commands(new)
 
 
-def _deletion_lines(chains: Mapping[str, object], collections: Mapping[str, object]) -> Iterator[str]:
+def _delete_chains_and_sets_commands(chains: Mapping[str, object], collections: Mapping[str, object]) -> Iterator[str]:
     """Yield the commands that delete chains, sets and maps that may refer to each other."""
     yield from (f"flush chain {STEERING} {name}" for name in chains)
     yield from (f"delete set {STEERING} {name}" for name in collections)  # also deletes maps
@@ -135,7 +135,7 @@ def _clear_except_connection_sets(table_schema: Mapping[str, object]) -> Iterato
         kind: {entry[kind]["name"]: entry for entry in listed if kind in entry and entry[kind]["name"] not in kept}
         for kind in ("chain", "map", "set")
     }
-    return _deletion_lines(by_kind["chain"], by_kind["map"] | by_kind["set"])
+    return _delete_chains_and_sets_commands(by_kind["chain"], by_kind["map"] | by_kind["set"])
 
 
 def _set_names_by_ip_ranges(collections: Mapping[str, tuple[str, ...]]) -> dict[tuple[str, ...], str]:
@@ -173,7 +173,7 @@ def _static_sets_and_maps(new: ProxyRedirects) -> dict[str, tuple[str, list[str]
         address = ADDRESS[family].value
         collections[f"local{family}"] = (
             address,
-            [address for address in new.local_addresses if family_of(address) == family],
+            [address for address in new.local_container_ips if family_of(address) == family],
         )
         collections[f"host_ips{family}"] = (
             f"{address} : {address}",
@@ -187,7 +187,7 @@ def _static_sets_and_maps(new: ProxyRedirects) -> dict[str, tuple[str, list[str]
             f"{ADDRESS_PORT[family].value} : iface_index",
             [
                 f'{server} : "{port}"'
-                for server, port in sorted(new.server_bridge_ports.items())
+                for server, port in sorted(new.bridge_port_by_server.items())
                 if family_of(server) == family
             ],
         )
@@ -222,7 +222,7 @@ def _format_rules_per_family(*rules: str) -> list[str]:
 
 def _rules_by_chain(new: ProxyRedirects) -> dict[str, list[str]]:
     """Return the nftables rules that redirect connections to the HTTP proxy, keyed by chain name."""
-    chains = {**_redirect_chains(new), **_syn_probe_chains(), **_proxy_port_chains(new)}
+    chains = {**_redirect_chains(new), **_syn_probe_chains(), **_proxy_bridge_port_chains(new)}
     for free, name in _set_names_by_ip_ranges(new.bypass_ranges_by_server).items():
         chains[f"to-{name}"] = [
             *(f"{PROTOCOL[family_of(first)]} saddr @direct-{name} return" for first in free[:1]),
@@ -234,11 +234,11 @@ def _rules_by_chain(new: ProxyRedirects) -> dict[str, list[str]]:
             f"ether daddr {new.gateway_mac} goto out",
             "goto steer",
         ]
-    rules = {"entering": _to_container_rules(), "leaving": _from_container_rules(new)}
+    rules = {"entering": _rules_for_frames_to_containers(), "leaving": _rules_for_frames_from_containers(new)}
     return chains | {name: rules[kind] for kind, name, _ in _bridge_port_base_chains(new)}
 
 
-def _to_container_rules() -> list[str]:
+def _rules_for_frames_to_containers() -> list[str]:
     """Return the rules for frames that leave the bridge for a container or a tunnel."""
     return [
         "meta l4proto != tcp accept",
@@ -251,7 +251,7 @@ def _to_container_rules() -> list[str]:
     ]
 
 
-def _from_container_rules(new: ProxyRedirects) -> list[str]:
+def _rules_for_frames_from_containers(new: ProxyRedirects) -> list[str]:
     """Return the rules for frames that enter the bridge from a container."""
     return [
         f"ether saddr {new.proxy_mac} counter drop",  # a container that spoofs the proxy's MAC
@@ -303,7 +303,7 @@ def _syn_probe_chains() -> dict[str, list[str]]:
     }
 
 
-def _proxy_port_chains(new: ProxyRedirects) -> dict[str, list[str]]:
+def _proxy_bridge_port_chains(new: ProxyRedirects) -> dict[str, list[str]]:
     """Return the chains that forward frames from and to the HTTP proxy's bridge port."""
     return {
         "calling": [

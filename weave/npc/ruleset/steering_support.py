@@ -77,7 +77,7 @@ def proxy_mark_table_commands(new: ProxyRedirects) -> Iterator[str]:
             OWN,
             f"itself{family}",
             PAIR[family].value,
-            (f"{address} . {address}" for address in new.local_addresses if family_of(address) == family),
+            (f"{address} . {address}" for address in new.local_container_ips if family_of(address) == family),
         )
         yield from create_set_or_map_commands(
             OWN,

@@ -62,7 +62,7 @@ class DirectorySource:
 
     directory: Path
     _files: dict[Path, _ParsedFile] = field(default_factory=dict)
-    _reported_objects: dict[ObjectKey, ParsedManifest] = field(default_factory=dict)
+    _last_delivered_objects: dict[ObjectKey, ParsedManifest] = field(default_factory=dict)
     _health: SourceHealth | None = None
     _is_synced: bool = False
 
@@ -114,10 +114,10 @@ class DirectorySource:
         changes: list[SourceChange] = [
             ObjectChanged(identity, file_object.raw_manifest, file_object.value)
             for identity, file_object in objects.items()
-            if self._reported_objects.get(identity) != file_object
+            if self._last_delivered_objects.get(identity) != file_object
         ]
-        changes += [ObjectRemoved(identity) for identity in self._reported_objects if identity not in objects]
-        self._reported_objects = dict(objects)
+        changes += [ObjectRemoved(identity) for identity in self._last_delivered_objects if identity not in objects]
+        self._last_delivered_objects = dict(objects)
         if not self._is_synced:
             self._is_synced = True
             changes.append(SourceSynced())

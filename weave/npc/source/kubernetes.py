@@ -68,7 +68,7 @@ class WatchHealthTracker:
     errors: dict[str, str] = field(default_factory=dict)
     missing_kind_messages: dict[str, str] = field(default_factory=dict)
     """A status message for each kind that is not installed."""
-    skipped_kinds: set[ApiResource] = field(default_factory=set)
+    forbidden_or_missing_kinds: set[ApiResource] = field(default_factory=set)
     """The kinds that are forbidden or not installed."""
 
     def to_source_changes(self, kind: ApiResource, changes: Sequence[reflector.Change]) -> list[SourceChange]:
@@ -87,24 +87,24 @@ class WatchHealthTracker:
                 self.unsynced_kinds.discard(kind.plural)
                 return [SourceSynced()] if was_missing and not self.unsynced_kinds else []
             case reflector.WatchHealth():
-                _set_or_clear_message(
+                _set_or_clear_kind_message(
                     self.errors, kind, f"{kind.plural}: {change.message}", applies=not change.is_healthy
                 )
-                _set_or_clear_message(
+                _set_or_clear_kind_message(
                     self.missing_kind_messages,
                     kind,
                     change.message,
                     applies=change.is_kind_absent and kind not in OPTIONAL,
                 )
                 if change.is_forbidden or change.is_kind_absent:
-                    self.skipped_kinds.add(kind)
+                    self.forbidden_or_missing_kinds.add(kind)
                 elif change.is_healthy:
-                    self.skipped_kinds.discard(kind)
+                    self.forbidden_or_missing_kinds.discard(kind)
                 if change.is_forbidden and kind in OPTIONAL:
-                    return self._skip_kind(kind)
+                    return self._skip_forbidden_kind(kind)
                 return [self._source_health()]
 
-    def _skip_kind(self, kind: ApiResource) -> list[SourceChange]:
+    def _skip_forbidden_kind(self, kind: ApiResource) -> list[SourceChange]:
         """Skip a resource kind that weave-npc cannot list, because an outdated RBAC role lacks the permission."""
         self.errors.pop(kind.plural, None)
         self.missing_kind_messages[kind.plural] = (
@@ -118,11 +118,13 @@ class WatchHealthTracker:
             *self.missing_kind_messages.values(),
         ]
         return SourceHealth(
-            not self.errors, "; ".join(messages), can_list_services=self.skipped_kinds.isdisjoint(SERVICE_KINDS)
+            not self.errors,
+            "; ".join(messages),
+            can_list_services=self.forbidden_or_missing_kinds.isdisjoint(SERVICE_KINDS),
         )
 
 
-def _set_or_clear_message(notes: dict[str, str], kind: ApiResource, message: str, *, applies: bool) -> None:
+def _set_or_clear_kind_message(notes: dict[str, str], kind: ApiResource, message: str, *, applies: bool) -> None:
     notes.pop(kind.plural, None)
     if applies:
         notes[kind.plural] = message

@@ -12,7 +12,7 @@ import pytest
 
 from weave.cli.containers import resolve, runtime_files
 from weave.cli.containers.resolve import (
-    is_netns_without_dns_name,
+    is_netns_name_invalid_for_dns,
     list_container_and_netns_names,
     resolve_container_or_raw_id,
     resolve_running_container,
@@ -59,7 +59,7 @@ def test_name_that_is_no_host_name_is_not_registered(machine: Path) -> None:
     assert resolve_running_container("odd_name").fqdn == "odd_name", "the name service takes it"
     assert resolve_running_container("odd.name").fqdn is None
     assert [
-        is_netns_without_dns_name(resolve_running_container(word))
+        is_netns_name_invalid_for_dns(resolve_running_container(word))
         for word in ("blue", "odd_name", "odd.name", f"pid:{ME}")
     ] == [False, False, True, False]
 

@@ -6,11 +6,11 @@ from tests.unit.features.diagnosis.builders import check_report
 from tests.unit.features.diagnosis.test_conclusion import DROP, SHUT, path
 from weave.api import codes
 from weave.cli.diagnosis.check_page import render_page
-from weave.cli.tables import Screen
+from weave.cli.tables import Terminal
 from weave.features.diagnosis.conclusion import build_check_result
 from weave.features.diagnosis.results import check_result_to_json
 
-SCREEN = Screen(80, False)
+SCREEN = Terminal(80, False)
 
 
 def test_a_finding_has_a_verdict_with_its_code_and_shows_its_command_once() -> None:

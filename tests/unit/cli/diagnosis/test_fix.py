@@ -5,14 +5,14 @@ from pathlib import Path
 from click.testing import CliRunner
 
 from tests.unit.features.diagnosis.builders import check_report, finding
-from weave.cli.diagnosis.check import run_confirmed_fixes
+from weave.cli.diagnosis.check import prompt_and_run_fixes
 
 
 def asked(answers: str, *commands: str, safe: bool = True) -> tuple[int, str]:
     """Return how many commands succeeded, and what the operator saw."""
     found = [finding("broken", "container", "h1", "ethwe is down", "", command, safe=safe) for command in commands]
     with CliRunner().isolation(input=answers) as streams:
-        count = run_confirmed_fixes(check_report(found, hosts=["h1"], unresponsive=(), summary=""))
+        count = prompt_and_run_fixes(check_report(found, hosts=["h1"], unresponsive=(), summary=""))
         return count, streams[0].getvalue().decode()
 
 

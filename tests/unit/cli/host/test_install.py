@@ -16,7 +16,7 @@ from weave.cli.app import weave
 from weave.cli.host.install import _connect_router_to_peers
 from weave.errors import LocalError
 from weave.install import files, joining
-from weave.install.layout import Package
+from weave.install.layout import PackageLayout
 from weave.install.membership import find_membership
 from weave.mesh.gossip.rows import identity_row
 from weave.mesh.invitations import JoinSettings
@@ -134,7 +134,7 @@ def test_install_and_undo_print_the_next_steps(tmp_path: Path) -> None:
 def test_uninstall_says_that_the_debian_package_stays(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     join(tmp_path, "")
     assert "apt purge" not in join(tmp_path, "", "--undo").stdout
-    package = Package(Path("/usr/lib/weave/bin"), Path("/usr/share"))
+    package = PackageLayout(Path("/usr/lib/weave/bin"), Path("/usr/share"))
     monkeypatch.setattr("weave.install.files.installed_package", lambda: package)
     assert "`apt purge weave` removes the package" in join(tmp_path, "", "--undo").stdout
 

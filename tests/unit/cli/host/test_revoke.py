@@ -31,7 +31,7 @@ def test_revoke_fails_if_a_host_does_not_confirm(router: FakeControl, run: Run) 
 
 
 def test_password_prints_one_line(router: FakeControl, run: Run) -> None:
-    assert run("password").stdout == f"{router.revocation_controller.passwords[0]}\n"
+    assert run("password").stdout == f"{router.revocation_controller.accepted_passwords[0]}\n"
 
 
 def test_invitations_are_listed_and_revoked(router: FakeControl, run: Run) -> None:
@@ -54,7 +54,9 @@ def test_rmpeer_is_suggested_only_for_revoked_hosts(run: Run, monkeypatch: pytes
 async def test_unreachable_clusters_are_listed_but_not_the_hosts_of_a_cluster_that_has_left() -> None:
     revocations = FakeRevocations(offline=("down", "departed"))
     call = SimpleNamespace(
-        list_argument={"peer": ["h2"], "keep": []}.get, text_argument=lambda _name: None, flag=lambda _name: True
+        list_argument={"peer": ["h2"], "keep": []}.get,
+        text_argument=lambda _name: None,
+        bool_argument=lambda _name: True,
     )
     rows = [{"Name": "east", "State": "unreachable"}, {"Name": "north", "State": "left"}]
     clusters = SimpleNamespace(departed_hosts=lambda: {"departed"}, reports=lambda: rows)

@@ -18,7 +18,7 @@ from tests.unit.npc.test_explain import B
 from weave.api.control import SecondaryInterfaceAttachment
 from weave.api.errors import NotFound
 from weave.cli.app import weave
-from weave.cli.policy.commands import _resolve_connections
+from weave.cli.policy.commands import _resolve_connection_arguments
 from weave.cli.policy.manifests import load_snapshot_from_files
 from weave.errors import LocalError
 from weave.npc.explain.connection import connection_verdict_text
@@ -241,7 +241,7 @@ spec:
 
 def test_a_directory_without_pods_is_evaluated_with_the_routers_joined_clusters(tmp_path, router):
     router.local_cluster = lambda: {"name": "west", "ranges": ["10.32.0.0/12"], "network_ranges": ["10.32.0.0/11"]}
-    router.joined_endpoints = lambda: [
+    router.joined_cluster_endpoints = lambda: [
         {"cluster": "east", "addresses": [address], "labels": {"app": app}, "host": False, "kubernetes_labels": {}}
         for address, app in (("10.48.0.1", "web"), ("10.48.0.2", "job"))
     ]
@@ -277,10 +277,10 @@ def test_trace_resolves_the_names_of_other_clusters_and_names_the_cluster_that_d
         )
     )
     with click.Context(weave):
-        [connection] = _resolve_connections(policies, "web.east", "b", None, "default", may_query_router=True)
+        [connection] = _resolve_connection_arguments(policies, "web.east", "b", None, "default", may_query_router=True)
     assert connection_verdict_text(policies, connection).startswith(
         "10.48.0.1 → default/b (10.0.0.2), tcp/80: allowed by this cluster\n\n"
         "egress of 10.48.0.1: decided by the cluster east\n"
     )
     with click.Context(weave), pytest.raises(LocalError, match="No reachable host of the cluster east has registered"):
-        _resolve_connections(policies, "b", "job.east", None, "default", may_query_router=True)
+        _resolve_connection_arguments(policies, "b", "job.east", None, "default", may_query_router=True)

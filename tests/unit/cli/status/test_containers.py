@@ -3,7 +3,7 @@
 from tests.unit.api.fake import report
 from weave.api.networks import NetworkReport
 from weave.cli.status.containers import render_containers
-from weave.cli.tables import Screen
+from weave.cli.tables import Terminal
 
 
 def test_the_table_shows_names_and_networks() -> None:
@@ -25,7 +25,7 @@ def test_the_table_shows_names_and_networks() -> None:
         {"container": container, "interface": "eth0", "mac": "", "addresses": [address], "runtime_network": network}
         for container, address, network in (("c1", "10.40.1.2/24", "docker:7"), ("c2", "10.32.0.2/12", "podman/m"))
     ]
-    assert [line.split() for line in render_containers(rows, state, networks, Screen())[1:]] == [
+    assert [line.split() for line in render_containers(rows, state, networks, Terminal())[1:]] == [
         ["c1", "db", "shop_back", "eth0", "10.40.1.2/24"],
         ["c2", "m", "eth0", "10.32.0.2/12"],
     ]

@@ -7,7 +7,7 @@ import pytest
 from tests.unit.api.fake import FLOWS, FakeControl
 from tests.unit.cli.conftest import Run
 from tests.unit.page.networks import healthy
-from weave.cli.tables import Screen
+from weave.cli.tables import Terminal
 
 
 def test_flows_are_shown_as_a_table(router: FakeControl, run: Run) -> None:
@@ -56,7 +56,7 @@ def test_only_a_terminal_groups_flows_by_workload(
     monkeypatch.setattr(router.flows, "report", net.flows.report)
     for_scripts = run("flows").stdout
     assert len(for_scripts.splitlines()) == 81
-    monkeypatch.setattr("weave.cli.status.flows.detect_terminal", Screen)
+    monkeypatch.setattr("weave.cli.status.flows.detect_terminal", Terminal)
     lines = [" ".join(line.split()) for line in run("flows").stdout.splitlines()]
     assert "web (9) api (8) 8080/tcp 144 8.1 MB 1 s allowed" in lines
     assert lines[-1] == "Grouped by workload. To list all 80 flows, add --containers."

@@ -6,9 +6,9 @@ from tests.unit.api.fake import report
 from weave.api.report import Report
 from weave.api.text.status import render_status_page
 from weave.cli.status.pages import PAGES, render_page
-from weave.cli.tables import Cell, Screen
+from weave.cli.tables import Cell, Terminal
 
-PLAIN = Screen(80)
+PLAIN = Terminal(80)
 
 
 def mesh() -> Report:
@@ -99,8 +99,8 @@ def test_every_page_fits_80_columns(part: str | None) -> None:
 
 def test_colours_are_used_only_when_enabled() -> None:
     rows = [(Cell("down", "bad"), "x")]
-    assert Screen(80, is_coloured=True).render_table(("A", "B"), rows)[1] == "\x1b[31mdown\x1b[0m  x"
-    assert Screen(80).render_table(("A", "B"), rows)[1] == "down  x"
+    assert Terminal(80, supports_colour=True).render_table(("A", "B"), rows)[1] == "\x1b[31mdown\x1b[0m  x"
+    assert Terminal(80).render_table(("A", "B"), rows)[1] == "down  x"
 
 
 def test_a_column_without_values_is_left_out() -> None:

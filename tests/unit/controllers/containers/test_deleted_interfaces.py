@@ -53,9 +53,9 @@ def test_only_an_interface_in_the_same_network_replaces_the_lost_interface(lost:
 
 
 def test_a_disconnected_container_is_forgotten(lost: DeletedInterfaceTracker) -> None:
-    lost.stop_reporting(network="docker:2")
+    lost.forget_interfaces_of(network="docker:2")
     assert texts(lost)
-    lost.stop_reporting(network="docker:1")
+    lost.forget_interfaces_of(network="docker:1")
     assert not texts(lost)
 
 

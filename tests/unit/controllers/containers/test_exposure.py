@@ -85,11 +85,11 @@ async def test_a_subnet_is_masqueraded_until_the_last_that_wants_it_is_hidden(au
         before = await made.state()
         await expose(made, "10.32.0.50/24", "10.32.0.60/24", fqdn="h1.weave.local")
         await expose(made)
-        await made.exposure.hide(parse_address_requests(["10.32.0.50/24"]))
+        await made.exposure.unexpose(parse_address_requests(["10.32.0.50/24"]))
         assert made.kernel.masqueraded == {OWN.network}
-        await made.exposure.hide(parse_address_requests(["10.32.0.60/24"]))
+        await made.exposure.unexpose(parse_address_requests(["10.32.0.60/24"]))
         assert made.kernel.masqueraded == {OWN.network}
-        await made.exposure.hide(())
+        await made.exposure.unexpose(())
         assert await made.state() == before
 
 

@@ -350,13 +350,13 @@ def names(made: FakeHost, container: str) -> list[str]:
 
 async def test_nothing_is_given_away_while_another_machine_has_our_key(autojump_clock: MockClock) -> None:
     async with fake_host() as made:
-        core = SimpleNamespace(has_clone=lambda: True)
+        core = SimpleNamespace(is_local_peer_cloned=lambda: True)
         components = SimpleNamespace(local_peer=ME, mesh=SimpleNamespace(core=core), ipam=made.address_manager.ipam)
         control = RouterControl(components, on_stop=None)
         with pytest.raises(Conflict, match=r"another machine runs with the key .*--force"):
             await control.hand_over_ranges()
         assert made.service.view().owners[0].peer == ME
-        core.has_clone = lambda: False
+        core.is_local_peer_cloned = lambda: False
         await control.hand_over_ranges()
 
 

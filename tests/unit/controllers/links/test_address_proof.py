@@ -56,7 +56,7 @@ def test_a_proof_outlasts_restarts_while_the_peer_is_down(tmp_path, address: str
         restarted.load_stored_addresses(trusted)
         restarted.update([alone], trusted)
     restarted.update([alone, view("b", address)], trusted)
-    assert restarted.addresses == ({"b": ip_address(address)} if is_kept else {})
+    assert restarted.verified_address_by_peer == ({"b": ip_address(address)} if is_kept else {})
 
 
 def test_a_router_without_trusted_subnets_deletes_the_stored_proofs(tmp_path) -> None:

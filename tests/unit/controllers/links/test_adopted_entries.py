@@ -33,20 +33,20 @@ def found() -> AdoptedFdbEntries:
 def test_all_entries_are_kept_while_no_peer_is_known() -> None:
     left = found()
     left.expire_entries([], now=1.0)
-    assert [remote.vtep for remote in left.with_adopted_remotes([])] == [H2, H3]
-    assert [endpoint.mac for endpoint in left.unannounced_endpoints([], matches_none)] == [C2.mac, C3.mac]
-    peers = {remote.peer for remote in left.with_adopted_remotes([])}
-    assert {endpoint.peer for endpoint in left.unannounced_endpoints([], matches_none)} == peers
+    assert [remote.vtep for remote in left.merge_with_announced_hosts([])] == [H2, H3]
+    assert [endpoint.mac for endpoint in left.prune_and_list_endpoints([], matches_none)] == [C2.mac, C3.mac]
+    peers = {remote.peer for remote in left.merge_with_announced_hosts([])}
+    assert {endpoint.peer for endpoint in left.prune_and_list_endpoints([], matches_none)} == peers
 
 
 def test_adopted_entries_of_a_known_peer_are_superseded_after_its_greeting() -> None:
     left, remotes = found(), [Remote(P2, H2)]
     left.expire_entries([LINK2], now=1.0)
     assert left.next_expiry_time() == 1.0 + ANNOUNCE_S
-    assert [remote.vtep for remote in left.with_adopted_remotes(remotes)] == [H2, H3]
-    assert left.unannounced_endpoints(remotes, matches_none)[0] == replace(C2, peer=P2)
+    assert [remote.vtep for remote in left.merge_with_announced_hosts(remotes)] == [H2, H3]
+    assert left.prune_and_list_endpoints(remotes, matches_none)[0] == replace(C2, peer=P2)
     left.expire_entries([LINK2], now=1.0 + ANNOUNCE_S)
-    assert [endpoint.mac for endpoint in left.unannounced_endpoints(remotes, matches_none)] == [C3.mac]
+    assert [endpoint.mac for endpoint in left.prune_and_list_endpoints(remotes, matches_none)] == [C3.mac]
 
 
 def test_peers_that_come_and_go_greet_once() -> None:
@@ -62,9 +62,11 @@ def test_who_announces_a_mac_or_an_address_is_believed() -> None:
     renewed = Endpoint("0a:00:00:00:00:99", (ip_interface("10.32.0.2/12"),), "c", "ethwe", P2)
     for announced in (moved, renewed):
         left = found()
-        gone = {C2.mac, C3.mac} - {endpoint.mac for endpoint in left.unannounced_endpoints([], announcing(announced))}
+        gone = {C2.mac, C3.mac} - {
+            endpoint.mac for endpoint in left.prune_and_list_endpoints([], announcing(announced))
+        }
         assert gone == {C3.mac if announced is moved else C2.mac}
-        assert len(left.unannounced_endpoints([], matches_none)) == 1, "what was announced once came back"
+        assert len(left.prune_and_list_endpoints([], matches_none)) == 1, "what was announced once came back"
 
 
 def test_nothing_is_kept_for_ever_nor_where_plain_traffic_may_not_go() -> None:
@@ -74,7 +76,7 @@ def test_nothing_is_kept_for_ever_nor_where_plain_traffic_may_not_go() -> None:
     left.expire_entries([], now=EXPIRY_S)
     assert not left
     assert left.next_expiry_time() == float("inf")
-    assert (left.with_adopted_remotes([]), left.unannounced_endpoints([], matches_none)) == ([], [])
+    assert (left.merge_with_announced_hosts([]), left.prune_and_list_endpoints([], matches_none)) == ([], [])
 
 
 def test_sleeve_entries_stay_with_their_peer_until_it_publishes() -> None:
@@ -82,12 +84,12 @@ def test_sleeve_entries_stay_with_their_peer_until_it_publishes() -> None:
     link = LinkDecision(P2, "h2", MODE_SLEEVE, H2, "")
     left.expire_entries([link], now=1.0)
     named = [Remote(P2, None)]
-    assert left.with_adopted_remotes(named) == [Remote(P2, None), Remote(P3, None)]
-    assert left.unannounced_endpoints(named, matches_none) == [replace(C2, peer=P2), replace(C3, peer=P3)]
+    assert left.merge_with_announced_hosts(named) == [Remote(P2, None), Remote(P3, None)]
+    assert left.prune_and_list_endpoints(named, matches_none) == [replace(C2, peer=P2), replace(C3, peer=P3)]
     left.expire_entries([link], now=1.0 + ANNOUNCE_S)
-    assert left.unannounced_endpoints(named, matches_none) == [replace(C3, peer=P3)]
+    assert left.prune_and_list_endpoints(named, matches_none) == [replace(C3, peer=P3)]
     left.drop_entries_to([P3])
-    assert left.with_adopted_remotes(named) == named
+    assert left.merge_with_announced_hosts(named) == named
 
 
 def test_only_hosts_with_an_ip_of_the_local_cluster_stay_after_it_has_left() -> None:

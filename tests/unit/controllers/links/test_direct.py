@@ -82,6 +82,6 @@ def test_inherited_endpoints_of_an_unknown_host_are_not_passed_on() -> None:
     known, links = Endpoint("02:00:00:00:01:01", (), "web", "ethwe", NAME), mock.Mock()
     inherited = AdoptedFdbEntries({THERE + 1: [Endpoint("02:00:00:00:01:02", (), "", "", None)]}, 0.0)
     DirectRoutingController([LAN], [RANGE], links).choose_direct_peers(
-        [peer()], [PLAIN], [known, *inherited.unannounced_endpoints([], lambda _: False)], 1
+        [peer()], [PLAIN], [known, *inherited.prune_and_list_endpoints([], lambda _: False)], 1
     )
     assert links.want.call_args.args[1] == [known]

@@ -17,7 +17,7 @@ from weave.controllers.links.link_manager import DRIFT_RESYNC_S, MAX_BACKOFF_S, 
 from weave.controllers.links.linked_peers import MultiClusterMeshView
 from weave.controllers.links.multicast import MulticastController
 from weave.controllers.links.proof_store import VerifiedAddressStore
-from weave.controllers.links.underlay import LinkCapabilities
+from weave.controllers.links.underlay import LocalLinkCapabilities
 from weave.errors import EnvironmentFailure
 from weave.mesh.gossip.entries import ChannelChange
 from weave.mesh.identity import Identity
@@ -71,7 +71,7 @@ class FakeMesh:
     def underlay_addresses(self) -> tuple[str, ...]:
         return self.advertised
 
-    def advertise(self, addresses: Sequence[str]) -> None:
+    def advertise_underlay_addresses(self, addresses: Sequence[str]) -> None:
         self.advertised = tuple(addresses)
 
 
@@ -174,7 +174,7 @@ class Host:
             MultiClusterMeshView(self.mesh),
             self.datapath,
             self.sleeve,
-            LinkCapabilities(supports_sleeve=True),
+            LocalLinkCapabilities(supports_sleeve=True),
             MulticastController(ME, self.mesh, self.datapath),
             self.prober,
         )
@@ -199,7 +199,7 @@ class Host:
 
     @property
     def modes(self) -> list[str]:
-        return [link.mode for link in self.manager.links_for_status()]
+        return [link.mode for link in self.manager.links_with_direct_routing_state()]
 
 
 def h2(**features: object) -> PeerView:

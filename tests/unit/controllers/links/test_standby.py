@@ -26,7 +26,7 @@ def test_helpers_are_asked_once_and_again_after_a_while() -> None:
     standby = StandbyRelaySessions()
     asked = standby.choose_relays({CUT: frozenset()}, OTHERS, 0.0)
     assert standby.choose_relays({CUT: frozenset()}, OTHERS, 1.0) == []
-    assert standby.relays_and_clients(1.0) == set(asked)
+    assert standby.peers_needing_session(1.0) == set(asked)
     assert standby.deadline() == REFRESH_S
     assert standby.choose_relays({CUT: frozenset()}, OTHERS, REFRESH_S) == asked
 
@@ -41,15 +41,15 @@ def test_no_standby_is_requested_while_no_peer_is_partitioned() -> None:
     standby = StandbyRelaySessions()
     standby.choose_relays({CUT: frozenset()}, OTHERS, 0.0)
     assert standby.choose_relays({}, OTHERS, 1.0) == []
-    assert (standby.relays_and_clients(1.0), standby.deadline()) == (frozenset(), inf)
+    assert (standby.peers_needing_session(1.0), standby.deadline()) == (frozenset(), inf)
 
 
 def test_a_client_is_helped_for_a_while() -> None:
     standby = StandbyRelaySessions()
     standby.record_session_request(CUT, 5.0)
-    assert standby.relays_and_clients(6.0) == {CUT}
+    assert standby.peers_needing_session(6.0) == {CUT}
     assert standby.deadline() == 5.0 + REQUEST_TTL_S
-    assert standby.relays_and_clients(5.0 + REQUEST_TTL_S) == frozenset()
+    assert standby.peers_needing_session(5.0 + REQUEST_TTL_S) == frozenset()
 
 
 def status(*, established: bool, helper: str = "") -> PeerStatus:

@@ -7,10 +7,10 @@ import pytest
 from weave.addresses import parse_host_ip
 from weave.api.report import MODE_NONE, MODE_SLEEVE, MODE_VXLAN
 from weave.controllers.links.underlay import (
-    LinkCapabilities,
+    LocalLinkCapabilities,
     PeerUnderlay,
     choose_link_mode,
-    is_behind_nat,
+    has_nat_on_path,
     sleeve_candidate_addresses,
 )
 from weave.mesh.views import ConnectionView
@@ -36,7 +36,7 @@ def peer(**changes):
     return PeerUnderlay(**{**given, **changes})
 
 
-ABLE = LinkCapabilities(supports_sleeve=True)
+ABLE = LocalLinkCapabilities(supports_sleeve=True)
 
 
 def decide(peer_, *, encrypts=True, trusted=(LAN,), own=(HERE,), ability=ABLE):
@@ -90,7 +90,10 @@ def test_plain_traffic_needs_trust_on_both_ends_once_a_password_is_set(case, mod
     ("case", "says"),
     [
         (decide(peer(supports_sleeve=False), trusted=()), "that peer has no TAP devices"),
-        (decide(peer(), trusted=(), ability=LinkCapabilities(supports_sleeve=False)), "this host has no TAP devices"),
+        (
+            decide(peer(), trusted=(), ability=LocalLinkCapabilities(supports_sleeve=False)),
+            "this host has no TAP devices",
+        ),
         (
             decide(peer(control_connection_address=None, advertised_addresses=(), supports_sleeve=False)),
             "no underlay address",
@@ -107,14 +110,14 @@ def test_where_an_end_has_no_sleeve_nothing_is_sent(case, says):
     [
         (decide(peer(allows_vxlan=False)), "VXLAN is switched off on that peer"),
         (
-            decide(peer(), ability=LinkCapabilities(supports_sleeve=True, allows_vxlan=False)),
+            decide(peer(), ability=LocalLinkCapabilities(supports_sleeve=True, allows_vxlan=False)),
             "VXLAN is switched off on this host",
         ),
         (
             decide(
                 peer(has_password=False),
                 encrypts=False,
-                ability=LinkCapabilities(supports_sleeve=True, allows_vxlan=False),
+                ability=LocalLinkCapabilities(supports_sleeve=True, allows_vxlan=False),
             ),
             "off on this host",
         ),
@@ -126,7 +129,7 @@ def test_either_operator_can_insist_on_the_sleeve(case, says):
 
 
 def test_the_address_of_a_live_connection_goes_before_what_is_advertised():
-    assert decide(peer(advertised_addresses=(ip_address("192.0.2.99"),))).address == THERE
+    assert decide(peer(advertised_addresses=(ip_address("192.0.2.99"),))).underlay_address == THERE
 
 
 @pytest.mark.parametrize(
@@ -159,11 +162,11 @@ GATEWAY = ip_address("203.0.113.1")
     ],
 )
 def test_translation_is_noticed_by_both_ends(case, translated):
-    assert is_behind_nat(case, (HERE,)) == translated
+    assert has_nat_on_path(case, (HERE,)) == translated
 
 
 def test_a_host_with_no_known_local_address_reports_no_nat():
-    assert not is_behind_nat(peer(local_reflexive_address=HERE), ())
+    assert not has_nat_on_path(peer(local_reflexive_address=HERE), ())
 
 
 @pytest.mark.parametrize(("outbound", "ports"), [(True, [7000, 6783]), (False, [6783])])

@@ -32,8 +32,8 @@ def test_a_reconnected_peer_is_queried_again_once_its_names_are_synced() -> None
     peers = RecentlyReachablePeers()
     for number, reachable in enumerate(((A, B), (A,), (A, B, C))):
         peers.update(frozenset(reachable), number)
-    assert peers.reconnected_peers(2) == {B}, "a new peer is not queried before its address is known"
-    assert peers.reconnected_peers(2 + RETURNED_S) == frozenset()
+    assert peers.recently_reconnected_peers(2) == {B}, "a new peer is not queried before its address is known"
+    assert peers.recently_reconnected_peers(2 + RETURNED_S) == frozenset()
 
 
 def test_each_host_queries_its_successors() -> None:

@@ -36,7 +36,7 @@ def test_services_are_answered_and_kept():
         store = MemoryStore()
         first = names(store)
         await first.load_stored_services()
-        await first.update(message(WEB, DB, begins=True, ends=True))
+        await first.apply_service_changes(message(WEB, DB, begins=True, ends=True))
         assert knows(first, "web")
         second = names(store)
         await second.load_stored_services()
@@ -49,10 +49,10 @@ def test_services_are_answered_and_kept():
 def test_what_is_not_in_everything_is_forgotten():
     async def play():
         made = names(MemoryStore())
-        await made.update(message(WEB, DB, begins=True, ends=True))
-        await made.update(message(begins=True))
+        await made.apply_service_changes(message(WEB, DB, begins=True, ends=True))
+        await made.apply_service_changes(message(begins=True))
         assert knows(made, "web"), "more may come"
-        await made.update(message(DB, ends=True))
+        await made.apply_service_changes(message(DB, ends=True))
         assert not knows(made, "web")
         assert knows(made, "db")
 
@@ -63,8 +63,8 @@ def test_a_deleted_service_is_also_removed_from_disk():
     async def play():
         store = MemoryStore()
         made = names(store)
-        await made.update(message(WEB))
-        await made.update(json.dumps({"gone": ["shop/web", "shop/never"]}).encode())
+        await made.apply_service_changes(message(WEB))
+        await made.apply_service_changes(json.dumps({"gone": ["shop/web", "shop/never"]}).encode())
         assert not knows(made, "web")
         assert await store.read(TABLE) == {}
 
@@ -75,9 +75,9 @@ def test_what_did_not_change_is_not_written_again():
     async def play():
         store = MemoryStore()
         made = names(store)
-        await made.update(message(WEB))
+        await made.apply_service_changes(message(WEB))
         generation = made._record_store.generation
-        await made.update(message(WEB, begins=True, ends=True))
+        await made.apply_service_changes(message(WEB, begins=True, ends=True))
         assert made._record_store.generation == generation
 
     trio.run(play)
@@ -86,12 +86,12 @@ def test_what_did_not_change_is_not_written_again():
 def test_a_router_without_a_cluster_reports_that_and_stores_nothing():
     async def play():
         store = MemoryStore()
-        await names(store).update(message(WEB))
+        await names(store).apply_service_changes(message(WEB))
         without = names(store, "")
         await without.load_stored_services()
         assert await store.read(TABLE) == {}
         with pytest.raises(FeatureDisabled):
-            await without.update(message(WEB))
+            await without.apply_service_changes(message(WEB))
 
     trio.run(play)
 
@@ -110,8 +110,8 @@ def test_a_service_that_cannot_have_names_keeps_no_other_from_its_own(bad, caplo
     async def play():
         store = MemoryStore()
         made = names(store)
-        await made.update(message(DB, {**WEB, "name": "odd"}, begins=True, ends=True))
-        await made.update(message({"namespace": "shop", "name": "odd", **bad}, WEB))
+        await made.apply_service_changes(message(DB, {**WEB, "name": "odd"}, begins=True, ends=True))
+        await made.apply_service_changes(message({"namespace": "shop", "name": "odd", **bad}, WEB))
         assert [knows(made, name) for name in ("odd", "web", "db")] == [False, True, True]
         assert sorted(await store.read(TABLE)) == [b"shop/db", b"shop/web"]
 
@@ -122,4 +122,4 @@ def test_a_service_that_cannot_have_names_keeps_no_other_from_its_own(bad, caplo
 @pytest.mark.parametrize("octets", [b"", b"[]", b"{", b'{"changed": [{}]}', b'{"changed": 1}'])
 def test_a_bad_message_is_refused(octets):
     with pytest.raises(LocalError):
-        trio.run(names(MemoryStore()).update, octets)
+        trio.run(names(MemoryStore()).apply_service_changes, octets)

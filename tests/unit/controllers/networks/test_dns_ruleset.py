@@ -33,8 +33,8 @@ def test_rules_are_made_in_one_transaction_as_nft_writes_them() -> None:
     messages = dns_intercept_transaction(4, None, by_iptables=False)
     assert NFT_QUEUE in messages[-2].body
     assert b"NFQUEUE" in dns_intercept_transaction(4, None, by_iptables=True)[-2].body
-    rules = [message for message in messages if message.kind & 0xFF == NFT_MSG_NEWRULE]
-    assert {changed_table_name(KernelReply(rule.kind, 0, 0, rule.body)) for rule in rules} == {"weave_names"}
+    rules = [message for message in messages if message.message_type & 0xFF == NFT_MSG_NEWRULE]
+    assert {changed_table_name(KernelReply(rule.message_type, 0, 0, rule.body)) for rule in rules} == {"weave_names"}
 
 
 def test_packets_are_read_from_what_the_kernel_sends() -> None:

@@ -10,7 +10,7 @@ import trio
 import trio.testing
 
 from weave.controllers.networks.dns_snapshot import restore_snapshot, take_snapshot
-from weave.controllers.networks.dns_standby import MAX_STANDBY_S, serve_while_marker_exists
+from weave.controllers.networks.dns_standby import MAX_STANDBY_S, serve_queue_until_stopped
 from weave.dns.container_view import ContainerDnsView
 from weave.dns.labels import labels_of, labels_to_wire
 from weave.dns.record_store import RecordStore
@@ -56,7 +56,7 @@ def test_the_standby_closes_its_queue_and_removes_its_marker_if_no_router_return
     queue, kernel = socket.socketpair()
 
     async def main() -> float:
-        await serve_while_marker_exists(
+        await serve_queue_until_stopped(
             {"socket_fd": queue.detach(), "marker_fd": file.fileno(), "marker": str(marker), "networks": []},
             ContainerDnsView(build_store()),
         )

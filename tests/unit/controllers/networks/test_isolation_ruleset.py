@@ -28,8 +28,10 @@ def test_tables_depend_on_subnets_and_ports_but_not_on_their_order() -> None:
 
 
 def routed_rules(*subnets: IPNetwork, exposed: str = "") -> str:
-    host = replace(HOST, exposed_subnets=frozenset(map(ip_network, exposed.split())), uplink_bridges=frozenset({"br0"}))
-    return isolation_tables(subnets, {}, host)[-1].structure_text
+    host = replace(
+        HOST, exposed_subnets=frozenset(map(ip_network, exposed.split())), lan_facing_bridges=frozenset({"br0"})
+    )
+    return isolation_tables(subnets, {}, host)[-1].text_without_elements
 
 
 def test_other_bridges_reach_only_exposed_subnets() -> None:
@@ -50,7 +52,7 @@ def test_a_destination_is_isolated_from_a_container_outside_its_network() -> Non
 
 def test_a_closed_range_drops_the_lan_except_in_exposed_subnets() -> None:
     host = HostIsolationConfig(
-        "weave", "02:00:00:00:00:01", frozenset({FRONT}), lan_blocked_ranges=(ip_network("10.32.0.0/12"),)
+        "weave", "02:00:00:00:00:01", frozenset({FRONT}), ranges_blocked_from_lan=(ip_network("10.32.0.0/12"),)
     )
     [table] = isolation_tables([], {}, host)
     [chain] = table.chains

@@ -106,7 +106,7 @@ async def test_networks_are_listed_with_their_hosts(autojump_clock: MockClock) -
     )
     await networks.put("fixed", NetworkEntry("", ()))
     networks.apply_network_gossip([entry(OTHERS[0], "shop", FRONT)])
-    assert networks.reports() == [
+    assert networks.network_reports() == [
         {"Name": "app", "Subnets": [str(BACK)], "Scope": "host", "Hosts": ["h1"]},
         {"Name": "shop", "Subnets": [str(FRONT)], "Scope": "global", "Hosts": [OTHERS[0], "h1"]},
     ]

@@ -42,7 +42,7 @@ DOCUMENTS = (KUBERNETES, HEADLESS, ALIAS, STATEFUL)
 def small_zone() -> ClusterZone:
     zone = ClusterZone("cluster.local.", [ip_network("10.32.0.0/12"), ip_network("fd00:32::/64")])
     for document in DOCUMENTS:
-        zone.put(f"{document['namespace']}/{document['name']}", parse_service(document))
+        zone.set_service_records(f"{document['namespace']}/{document['name']}", parse_service(document))
     return zone
 
 
@@ -113,7 +113,7 @@ def test_other_domains_are_foreign() -> None:
 def test_a_service_that_goes_leaves_nothing() -> None:
     zone = small_zone()
     for document in DOCUMENTS:
-        zone.put(f"{document['namespace']}/{document['name']}", None)
+        zone.set_service_records(f"{document['namespace']}/{document['name']}", None)
     empty = ClusterZone("cluster.local", [])
     assert (zone._rrsets, zone._subtree_record_counts) == (empty._rrsets, empty._subtree_record_counts)
     assert answer(zone, "headless.default.svc") == "NXDOMAIN"
@@ -121,7 +121,7 @@ def test_a_service_that_goes_leaves_nothing() -> None:
 
 def test_a_service_that_changes_has_its_new_records_alone() -> None:
     zone = small_zone()
-    zone.put("default/kubernetes", parse_service({**KUBERNETES, "addresses": ["10.3.0.9"]}))
+    zone.set_service_records("default/kubernetes", parse_service({**KUBERNETES, "addresses": ["10.3.0.9"]}))
     assert answer(zone, "kubernetes.default.svc") == ["A 10.3.0.9"]
     assert answer(zone, "1.0.3.10.in-addr.arpa", "PTR") == "FOREIGN"
 
@@ -138,7 +138,7 @@ def test_a_document_is_a_service_or_refused(document: object) -> None:
         service = parse_service(document)
     except InvalidServiceJson:
         return
-    ClusterZone("cluster.local", []).put("x", service)
+    ClusterZone("cluster.local", []).set_service_records("x", service)
 
 
 @pytest.mark.parametrize(

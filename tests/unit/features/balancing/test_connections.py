@@ -37,33 +37,33 @@ def test_the_state_of_the_backend_decides(
 ) -> None:
     for protocol in ("tcp", "udp"):
         new = connection(protocol, server, has_seen_reply=False)
-        assert (NOW.must_change_backend(new), NOW.needs_tcp_reset(new)) == (unanswered_moves, False)
+        assert (NOW.needs_rebalancing(new), NOW.needs_tcp_reset(new)) == (unanswered_moves, False)
     udp, tcp = connection("udp", server), connection("tcp", server)
-    assert (NOW.must_change_backend(udp), NOW.needs_tcp_reset(udp)) == (udp_moves, False)
-    assert (NOW.must_change_backend(tcp), NOW.needs_tcp_reset(tcp)) == (False, tcp_is_reset)
+    assert (NOW.needs_rebalancing(udp), NOW.needs_tcp_reset(udp)) == (udp_moves, False)
+    assert (NOW.needs_rebalancing(tcp), NOW.needs_tcp_reset(tcp)) == (False, tcp_is_reset)
 
 
 def test_answered_connections_to_unknown_backends_stay_until_all_hosts_have_reported() -> None:
     waiting = replace(NOW, are_all_backends_known=False)
     assert not waiting.needs_tcp_reset(connection("tcp", REMOVED))
-    assert not waiting.must_change_backend(connection("udp", REMOVED))
-    assert waiting.must_change_backend(connection("tcp", REMOVED, has_seen_reply=False))
-    assert waiting.must_change_backend(connection("udp", DRAINING))
+    assert not waiting.needs_rebalancing(connection("udp", REMOVED))
+    assert waiting.needs_rebalancing(connection("tcp", REMOVED, has_seen_reply=False))
+    assert waiting.needs_rebalancing(connection("udp", DRAINING))
 
 
 def test_udp_flows_follow_a_service_that_was_changed_or_removed() -> None:
-    assert replace(NOW, pools={UDP: Pool((BackendAddress(READY, 9090),))}).must_change_backend(connection("udp", READY))
-    assert replace(NOW, pools={}, removed_vips={SHOP}).must_change_backend(connection("udp", READY))
+    assert replace(NOW, pools={UDP: Pool((BackendAddress(READY, 9090),))}).needs_rebalancing(connection("udp", READY))
+    assert replace(NOW, pools={}, removed_vips={SHOP}).needs_rebalancing(connection("udp", READY))
 
 
 def test_connections_that_other_programs_translate_are_ignored() -> None:
-    assert not replace(NOW, pools={}).must_change_backend(connection("udp", REMOVED, has_seen_reply=False))
+    assert not replace(NOW, pools={}).needs_rebalancing(connection("udp", REMOVED, has_seen_reply=False))
 
 
 def test_flows_to_a_port_range_move_only_with_their_backend() -> None:
     ports = Frontend(SHOP, "udp", 50, 9000)
     now = BackendPoolSnapshot({ports: Pool((BackendAddress(READY, 50),))}, [ports], ())
-    assert [now.must_change_backend(connection("udp", server)) for server in (READY, REMOVED)] == [False, True]
+    assert [now.needs_rebalancing(connection("udp", server)) for server in (READY, REMOVED)] == [False, True]
 
 
 def test_untranslated_flows_to_a_frontend_are_stale_except_answered_tcp() -> None:
@@ -80,10 +80,10 @@ def test_a_former_backend_keeps_its_connections_until_its_container_is_removed()
     tracker = BackendTracker()
     tracker.update({TCP: Pool((BackendAddress(REMOVED, 8080),))})
     tracker.update({TCP: POOL})
-    tracker.forget_deleted_containers({REMOVED})
+    tracker.prune_backends_without_container({REMOVED})
     assert tracker.former_backends == {TCP: {BackendAddress(REMOVED, 8080)}}
     assert not tracker.take_snapshot(lambda: {REMOVED}, is_complete=False).needs_tcp_reset(connection("tcp", REMOVED))
-    tracker.forget_deleted_containers(())
+    tracker.prune_backends_without_container(())
     assert (tracker.former_backends, tracker.needs_conntrack_scan) == ({}, True)
     assert tracker.take_snapshot(set, is_complete=False).needs_tcp_reset(connection("tcp", REMOVED))
 

@@ -3,19 +3,19 @@
 from weave.addresses import parse_address, parse_network
 from weave.features.balancing.frontend_table import MAX_TRANSACTION_BYTES, FrontendTable, decode_frontends
 from weave.features.balancing.pools import BackendAddress, Frontend, Pool
-from weave.features.balancing.slots import SlotAssignment, assign_slots
+from weave.features.balancing.slots import HashSlotAssignment, assign_hash_slots
 from weave.nft.hooks import SERVICES
 
 WEBS = tuple(BackendAddress(parse_address("10.32.0.0") + number, 8080) for number in range(1, 101))
 FRONTENDS = [Frontend(parse_address("10.40.0.0") + number, "tcp", 80) for number in range(1000)]
-TWO = assign_slots(Pool(WEBS[:2]))
+TWO = assign_hash_slots(Pool(WEBS[:2]))
 
 
 def test_a_change_sends_the_same_messages_among_10_and_among_1000_services() -> None:
     few, many = (
         [
             *FrontendTable(SERVICES, dict.fromkeys(FRONTENDS[:count], TWO)).apply(
-                {FRONTENDS[0]: assign_slots(Pool(WEBS[:3])), FRONTENDS[1]: TWO}
+                {FRONTENDS[0]: assign_hash_slots(Pool(WEBS[:3])), FRONTENDS[1]: TWO}
             )
         ]
         for count in (10, 1000)
@@ -25,7 +25,7 @@ def test_a_change_sends_the_same_messages_among_10_and_among_1000_services() -> 
 
 
 def test_a_large_pool_is_split_into_transactions_that_fit_the_socket() -> None:
-    transactions = [*FrontendTable(SERVICES).apply({FRONTENDS[0]: assign_slots(Pool(WEBS))})]
+    transactions = [*FrontendTable(SERVICES).apply({FRONTENDS[0]: assign_hash_slots(Pool(WEBS))})]
     assert len(transactions) > 1
     assert all(sum(len(item.body) for item in batch) < 1.5 * MAX_TRANSACTION_BYTES for batch in transactions)
 
@@ -33,7 +33,7 @@ def test_a_large_pool_is_split_into_transactions_that_fit_the_socket() -> None:
 def test_only_port_ranges_and_source_restrictions_change_the_rules() -> None:
     ports = FRONTENDS[0]._replace(last_port=90)
     content = FrontendTable(SERVICES, {ports: TWO, FRONTENDS[1]: TWO})
-    assert not content.needs_rule_reload({ports: SlotAssignment(), FRONTENDS[1]: None, FRONTENDS[2]: TWO})
+    assert not content.needs_rule_reload({ports: HashSlotAssignment(), FRONTENDS[1]: None, FRONTENDS[2]: TWO})
     assert content.needs_rule_reload({ports: None})
     assert content.needs_rule_reload({FRONTENDS[1]: TWO._replace(source_ranges=(parse_network("10.0.0.0/8"),))})
 
@@ -41,4 +41,4 @@ def test_only_port_ranges_and_source_restrictions_change_the_rules() -> None:
 def test_the_table_of_an_older_release_is_decoded() -> None:
     key = FRONTENDS[0].address.packed + bytes((6, 0, 0, 0, 0, 80, 0, 0)) + bytes(4)
     found = decode_frontends({"slots4"}, lambda name: [(key, WEBS[0].packed + bytes(2))] if name == "slots4" else [])
-    assert found == {FRONTENDS[0]: SlotAssignment((WEBS[0].packed,))}
+    assert found == {FRONTENDS[0]: HashSlotAssignment((WEBS[0].packed,))}

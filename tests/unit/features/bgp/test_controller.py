@@ -188,7 +188,7 @@ async def test_all_routes_are_withdrawn_when_the_host_leaves_the_network(
     mock_clock.rate = 1.0
     await speaker.withdraw_all_routes()
     assert speaker.session_reports()[0]["Routes"] == []
-    [withdrawal] = encode_withdrawal(ROUTES.networks, 4)
+    [withdrawal] = encode_withdrawal(ROUTES.prefixes, 4)
     while withdrawal not in received:
         await trio.lowlevel.checkpoint()
 
@@ -202,7 +202,7 @@ async def accept(stream: trio.SocketStream) -> None:
 
 async def test_an_orderly_stop_withdraws_only_what_a_reachable_host_advertises_too(nursery: trio.Nursery) -> None:
     shared, stale, own = (ip_address(f"203.0.113.{number}") for number in (1, 2, 3))
-    speaker = await start(nursery, accept, lambda: prefixes_to_advertise(ROUTES.networks, [], [shared, stale, own]))
+    speaker = await start(nursery, accept, lambda: prefixes_to_advertise(ROUTES.prefixes, [], [shared, stale, own]))
     await until(speaker, "established")
     speaker.component.gossip_handlers[ADVERTISED.channel](
         [
@@ -228,7 +228,7 @@ async def sharing(nursery: trio.Nursery, exchange: ConntrackExchange = no_exchan
 
 async def test_a_restart_withdraws_nothing(nursery: trio.Nursery) -> None:
     speaker = await sharing(nursery)
-    speaker.keep_routes_at_shutdown()
+    speaker.prepare_graceful_restart()
     await speaker.component.on_graceful_shutdown()
     assert speaker.session_reports()[0]["Routes"] == ["203.0.113.1/32"]
 
@@ -243,7 +243,7 @@ async def test_connections_are_handed_over_before_and_after_a_withdrawal(
 
     speaker = await sharing(nursery, exchange)
     mock_clock.rate = 100.0
-    speaker.set_drained(True)
+    speaker.set_host_drained(True)
     await speaker.reconcile_routes_now()
     assert rounds == [
         (True, {ME, REACHABLE}, {REACHABLE}, ["203.0.113.1/32"]),
@@ -255,7 +255,7 @@ async def test_the_route_to_a_draining_backend_stays_until_another_host_advertis
     nursery: trio.Nursery, mock_clock: MockClock
 ) -> None:
     vip = ip_address("203.0.113.1")
-    selected = [prefixes_to_advertise(ROUTES.networks, [], [vip])]
+    selected = [prefixes_to_advertise(ROUTES.prefixes, [], [vip])]
     speaker = await start(nursery, accept, lambda: selected[-1])
     await until(speaker, "established")
     selected.append(AdvertisedPrefixes(frozenset(), draining_addresses=frozenset({vip})))
@@ -272,7 +272,7 @@ async def test_a_drained_host_advertises_nothing(nursery: trio.Nursery, mock_clo
     speaker = await start(nursery, accept)
     await until(speaker, "established")
     for is_drained, routes in ((True, []), (False, ["10.32.0.0/13"])):
-        speaker.set_drained(is_drained)
+        speaker.set_host_drained(is_drained)
         await until_routes(speaker, routes)
         assert (DRAINED in speaker.session_reports()[0]["Omitted"]) == is_drained
 

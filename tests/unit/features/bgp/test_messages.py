@@ -73,7 +73,7 @@ def test_open_without_capabilities_implies_ipv4_unicast() -> None:
 def test_bad_open_is_refused(body: str, notification: tuple[int, int], words: str) -> None:
     with pytest.raises(BgpError, match=words) as caught:
         decode_open(bytes.fromhex(body))
-    assert tuple(body_of(caught.value.notification)) == notification
+    assert tuple(body_of(caught.value.encoded_notification)) == notification
 
 
 def test_encoding_of_an_ipv4_update() -> None:
@@ -162,7 +162,7 @@ def test_messages_are_reassembled_from_arbitrary_chunks() -> None:
 def test_bad_header_ends_the_session(data: bytes, notification: tuple[int, int]) -> None:
     with pytest.raises(BgpError) as caught:
         list(MessageReader().feed(data))
-    assert tuple(body_of(caught.value.notification)) == notification
+    assert tuple(body_of(caught.value.encoded_notification)) == notification
 
 
 def test_notification_is_explained() -> None:

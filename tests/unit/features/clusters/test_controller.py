@@ -21,17 +21,17 @@ from weave.config.settings import parse_settings
 from weave.controllers.component import ComponentRegistry
 from weave.controllers.containers.endpoint_table import EndpointTable
 from weave.controllers.containers.endpoints import encode_endpoint
-from weave.controllers.disk import BackgroundWriter
+from weave.controllers.disk import BackgroundStoreWriter
 from weave.controllers.links.linked_peers import MultiClusterMeshView
 from weave.dns import RecordStore
 from weave.errors import LocalError
 from weave.features.clusters import controller
 from weave.features.clusters.controller import ClusterController, ClusterDependencies
-from weave.features.clusters.exchange import ImportTargets
+from weave.features.clusters.exchange import GossipImportSinks
 from weave.features.clusters.gossip import ClusterRegistration, decode_cluster, derive_cluster_id
-from weave.features.clusters.kernel_routes import ClusterRoutes
+from weave.features.clusters.kernel_routes import InterClusterRouteReconciler
 from weave.features.clusters.known_hosts import JoinedClusterHost
-from weave.features.diagnosis.checker import with_dns_records_for
+from weave.features.diagnosis.checker import status_with_resolved_name
 from weave.features.diagnosis.status import parse_status
 from weave.features.diagnosis.trace.endpoints import find_endpoint_pairs
 from weave.install.joining import _request_settings
@@ -54,7 +54,7 @@ TOKEN = make_token(b"t" * 20)
 ISOLATED = ip_network("10.40.9.0/24")
 
 
-class Routes(ClusterRoutes):
+class Routes(InterClusterRouteReconciler):
     """Records the ranges that the controller routes to."""
 
     ranges: frozenset[str] = frozenset()
@@ -94,17 +94,17 @@ class Host:
                 mesh,
                 self.inter,
                 store,
-                BackgroundWriter(store),
+                BackgroundStoreWriter(store),
                 self.linked,
-                ImportTargets(self.endpoints, self.record_store, lambda _: None, lambda: None),
+                GossipImportSinks(self.endpoints, self.record_store, lambda _: None, lambda: None),
                 self.routes,
                 lambda address: "back" if address in ISOLATED else "",
                 lambda _: self.host_routes,
                 peers_with_live_tunnel=lambda: self.tunnels,
-                pod_labels=pod_labels,
+                find_pod_labels=pod_labels,
             ),
         )
-        mesh.peer_refusal_hook.subscribe(self.clusters.inter_cluster_mesh_component.peer_refusal_reason)
+        mesh.peer_admission_hook.subscribe(self.clusters.inter_cluster_mesh_component.peer_refusal_reason)
 
     def run_container(self, name: str, address: str) -> None:
         interface = ip_interface(f"{address}/13")
@@ -169,7 +169,7 @@ async def test_clusters_share_endpoints_and_names_but_a_router_without_a_name_re
         assert {peer.nickname for peer in old.core.peers()} == {"w1", "w2", "old"}
         assert {peer.nickname for peer in w1.linked.peers()} == {"w1", "w2", "old", "e1"}
         assert {entry.owner for entry in e1.mesh.core.gossip_entries("ipam")} == {e1.me}
-        assert not old.core.rejection_counts
+        assert not old.core.message_rejection_counts
         assert w2.clusters.joined_cluster_endpoints() == [
             {
                 "cluster": "east",
@@ -184,7 +184,10 @@ async def test_clusters_share_endpoints_and_names_but_a_router_without_a_name_re
 
 async def test_the_cluster_peer_is_the_rendezvous_relay_and_sends_no_tcp_keepalives() -> None:
     def keepalive_idle_s(host: Host) -> list[object]:
-        return [link.stream.getsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE) for link in host.inter._links.values()]
+        return [
+            link.stream.getsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE)
+            for link in host.inter._transports_by_connection_id.values()
+        ]
 
     w1 = Host("w1", WEST)
     e1 = Host("e1", EAST, w1)
@@ -212,7 +215,7 @@ async def test_weave_check_resolves_qualified_names_and_reports_an_unreachable_c
         return [
             str(end.address)
             for _, end in find_endpoint_pairs(
-                with_dns_records_for(parse_status(report()), name, components.resolve_name), "c1", name, ()
+                status_with_resolved_name(parse_status(report()), name, components.resolve_name), "c1", name, ()
             )
         ]
 
@@ -238,7 +241,7 @@ async def test_weave_check_resolves_qualified_names_and_reports_an_unreachable_c
                 )
             ] == [("db", e1.me, "e1", False), None]
         await until(lambda: w1.states()["east"] == "unreachable")
-        assert components.findings()[0].cause.startswith("no host of the cluster east is reachable")
+        assert components.check_only_findings()[0].cause.startswith("no host of the cluster east is reachable")
         assert destinations("db.east") == ["10.40.0.7"]
         assert components.explain_unreachable(report()["Endpoints"][0], ip_address("10.40.0.7"))[0].text.startswith(
             "no host of"
@@ -257,7 +260,7 @@ async def test_a_failed_cluster_peer_is_listed_and_is_an_error_only_if_a_cluster
     )
 
     def findings() -> list[str]:
-        return [item.severity for item in e1.clusters.component.findings() if "--cluster-peer" in item.cause]
+        return [item.severity for item in e1.clusters.component.check_only_findings() if "--cluster-peer" in item.cause]
 
     async with started(e1, e2):
         e1.mesh.connect([address_of(e2.mesh)])
@@ -284,7 +287,7 @@ async def test_an_overlapping_cluster_is_refused_and_reports_a_free_range() -> N
     async with started(w1, twin):
         await until(lambda: "overlaps cluster west; use --ipalloc-range 10.40.0.0/13" in twin.warnings())
         assert (w1.states(), twin.states()) == ({"west": "local"}, {"twin": "local"})
-        await until(lambda: w1.mesh.handshake_failures["cluster_conflict"])
+        await until(lambda: w1.mesh.handshake_failure_counts["cluster_conflict"])
         assert w1.warnings() == ""
         assert not w1.mesh.inbound_refusals, "`weave check` would report the refusing cluster as broken"
 
@@ -295,7 +298,7 @@ async def test_a_host_of_another_cluster_is_no_ordinary_peer_and_an_unnamed_host
         e1.mesh.connect([address_of(w1.mesh)])
         await until(lambda: "different clusters" in e1.mesh.core.dial_targets()[0].state_reason)
         e1.inter.connect([address_of(unnamed)])
-        await until(lambda: unnamed.handshake_failures["no_cluster"])
+        await until(lambda: unnamed.handshake_failure_counts["no_cluster"])
         assert connected_to(w1.mesh) == connected_to(unnamed) == set()
 
 
@@ -311,7 +314,7 @@ async def test_leaving_removes_routes_names_and_endpoints_until_a_new_invitation
         w1.run_container("web", "10.32.0.1")
         await until(lambda: all(host.containers() and host.routes.ranges for host in (w1, e1)))
         await until(lambda: w1.states()["east"] == e1.states()["west"] == "connected")  # links are gossiped later
-        assert await (e1.clusters.leave(None) if by_itself else w1.clusters.leave("east")) == []
+        assert await (e1.clusters.remove_cluster(None) if by_itself else w1.clusters.remove_cluster("east")) == []
         await until(lambda: not w1.inter.core.connections() and not w1.routes.ranges and not e1.routes.ranges)
         assert not any(
             (
@@ -336,7 +339,7 @@ async def test_a_cluster_peer_whose_cluster_has_left_must_be_removed(monkeypatch
     e1 = Host("e1", EAST, w1)
     async with started(w1, e1):
         await until(lambda: e1.states().get("west") == "connected")
-        await e1.clusters.leave("west")
+        await e1.clusters.remove_cluster("west")
         await until(lambda: "remove its hosts from --cluster-peer" in e1.warnings())
 
 
@@ -357,9 +360,9 @@ async def test_leaving_needs_a_joined_cluster() -> None:
     w1 = Host("w1", WEST)
     async with started(w1):
         with pytest.raises(NotFound, match="no cluster east has joined"):
-            await w1.clusters.leave("east")
+            await w1.clusters.remove_cluster("east")
         with pytest.raises(Conflict, match="has not joined any other cluster"):
-            await w1.clusters.leave(None)
+            await w1.clusters.remove_cluster(None)
 
 
 async def test_a_range_that_overlaps_a_network_of_the_host_gets_no_route() -> None:
@@ -389,7 +392,7 @@ async def test_the_hosts_of_an_unreachable_cluster_are_known_after_the_mesh_has_
             JoinedClusterHost.decode(w1.clusters.joined_cluster_hosts[e1.me].encode())
             == w1.clusters.joined_cluster_hosts[e1.me]
         )
-        await w1.clusters.leave("east")
+        await w1.clusters.remove_cluster("east")
         assert w1.clusters.joined_cluster_hosts == {}
 
 
@@ -407,14 +410,14 @@ async def test_the_names_of_an_unreachable_cluster_resolve_while_its_tunnel_answ
         assert w1.record_store.addresses("db.east") == [ip_address("10.40.0.1")]
         w1.tunnels.clear()
         w1.clusters.refresh_tunnel_only_peers()
-        assert (w1.record_store.addresses("db.east"), w1.linked.live_peers()) == ([], {w1.me})
+        assert (w1.record_store.addresses("db.east"), w1.linked.reachable_or_tunnel_only_peers()) == ([], {w1.me})
 
 
 async def test_a_renamed_cluster_keeps_its_id_when_it_joins_a_rebuilt_relay() -> None:
     former = decode_cluster(EAST.replace("east", "office"))
     rebuilt, e1 = Host("r2", "hub"), Host("e1", EAST)
     async with started(e1, rebuilt):
-        await e1.clusters._cluster_registry.put(former, ClusterRegistration(is_joined=True))
+        await e1.clusters._cluster_registry.put(former, ClusterRegistration(is_current_member=True))
         await e1.clusters._cluster_registry.put(
             decode_cluster(EAST), ClusterRegistration(True, derive_cluster_id(former), generation=1)
         )
@@ -436,7 +439,7 @@ async def test_a_rebuilt_relay_with_the_name_of_a_removed_relay_connects_once_it
     async with started(e1, rebuilt):
         async with started(relay):
             await until(lambda: e1.states().get("hub") == "connected")
-        await e1.clusters.leave("hub")
+        await e1.clusters.remove_cluster("hub")
         await e1.clusters.readmit_cluster(decode_cluster("hub"))
         e1.inter.connect([address_of(rebuilt.mesh)])
         await until(lambda: e1.states()["hub"] == rebuilt.states().get("east") == "connected")
@@ -446,6 +449,6 @@ async def test_a_rebuilt_relay_with_the_name_of_a_removed_relay_connects_once_it
 async def test_the_segments_of_both_ends_of_a_control_connection_fit_a_small_path_mtu() -> None:
     w1 = Host("w1", WEST)
     async with started(w1, e1 := Host("e1", EAST, w1)):
-        await until(lambda: w1.inter._links and e1.inter._links)
-        links = [*w1.inter._links.values(), *e1.inter._links.values()]
+        await until(lambda: w1.inter._transports_by_connection_id and e1.inter._transports_by_connection_id)
+        links = [*w1.inter._transports_by_connection_id.values(), *e1.inter._transports_by_connection_id.values()]
         assert max(link.stream.getsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG) for link in links) <= 1200

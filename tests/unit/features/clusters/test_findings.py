@@ -9,7 +9,7 @@ from tests.unit.api.fake import report
 from weave.api import codes
 from weave.api.findings import Finding
 from weave.controllers.lww import VersionedValue
-from weave.features.clusters.findings import ClusterHealth, explain_non_default_subnet
+from weave.features.clusters.findings import ClusterHealth, explain_isolated_client_subnet
 from weave.features.clusters.gossip import ClusterRegistration, decode_cluster
 from weave.features.clusters.state import ClusterState
 from weave.features.diagnosis.findings.verdict import merge_findings
@@ -108,7 +108,7 @@ def test_why_an_address_does_not_answer(health: ClusterHealth, address: str, own
 def test_only_the_default_subnet_reaches_other_clusters(source: str, destination: str, is_isolated: bool) -> None:
     client = report()["Endpoints"][0].copy()
     client["Addresses"] = [source]
-    found = explain_non_default_subnet(client, ip_address(destination), [EAST], [ip_network("10.32.0.0/16")])
+    found = explain_isolated_client_subnet(client, ip_address(destination), [EAST], [ip_network("10.32.0.0/16")])
     assert [item.remedy for item in found] == ["attach the client to the default subnet"] * is_isolated
 
 

@@ -8,7 +8,7 @@ import trio
 
 from store import MemoryStore
 from tests.unit.dns.support import ME, OTHER
-from weave.controllers.disk import BackgroundWriter
+from weave.controllers.disk import BackgroundStoreWriter
 from weave.dns import NameEntry, RecordStore
 from weave.features.clusters.local_names import REMEMBER_S, RESYNC_S, TABLE, LocalDnsNameHistory
 
@@ -24,7 +24,7 @@ def with_remote_db(*, has_fallback: bool = True) -> RecordStore:
 
 @asynccontextmanager
 async def router(store: MemoryStore) -> AsyncIterator[RecordStore]:
-    records, persister = with_remote_db(), BackgroundWriter(store)
+    records, persister = with_remote_db(), BackgroundStoreWriter(store)
     component = LocalDnsNameHistory(records, store, persister).component
     await component.restore_state()
     async with trio.open_nursery() as nursery:

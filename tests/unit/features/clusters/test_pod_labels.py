@@ -29,7 +29,9 @@ def endpoint(labels: dict[str, str], number: int = 1) -> Endpoint:
 
 
 async def report(pods: PodNetworkSelectionStore, labels: object, uid: str = "1-1") -> None:
-    await pods.update(json.dumps({"changed": [{"pod": "shop/db-0", "uid": uid, "labels": labels}]}).encode())
+    await pods.apply_agent_update(
+        json.dumps({"changed": [{"pod": "shop/db-0", "uid": uid, "labels": labels}]}).encode()
+    )
 
 
 async def watched(store: MemoryStore) -> PodNetworkSelectionStore:
@@ -69,7 +71,7 @@ async def test_labels_survive_a_router_restart_until_a_full_sync_omits_the_pod()
         await report(pods, labels)
     restarted = await watched(store)
     assert restarted.labels_of(POD).to_dict == DB
-    await restarted.update(b'{"begins": true, "ends": true}')
+    await restarted.apply_agent_update(b'{"begins": true, "ends": true}')
     assert restarted.labels_of(POD) == UNKNOWN_LABELS
 
 

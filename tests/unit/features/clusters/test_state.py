@@ -67,7 +67,7 @@ def test_the_refusal_of_a_second_join_names_the_host_for_the_fix_and_is_not_trun
 
 
 def test_only_hosts_of_other_clusters_that_have_left_are_departed() -> None:
-    assert [state.departed_peers() for state in (west(EAST), west(left=(EAST, WEST)))] == [set(), {H2}]
+    assert [state.peers_of_departed_clusters() for state in (west(EAST), west(left=(EAST, WEST)))] == [set(), {H2}]
 
 
 def test_only_named_peers_of_other_clusters_are_kept_out_of_the_own_mesh() -> None:
@@ -132,7 +132,9 @@ ORIENT, DUAL_EAST = map(decode_cluster, ("orient 10.40.0.0/13", "east 10.40.0.0/
 
 
 def changed(state: ClusterState, cluster: Cluster, peers: dict[PeerName, Cluster]) -> ClusterState:
-    state.registry.set(H3, cluster, VersionedValue(2, ClusterRegistration(is_joined=True, id=EAST_ID, generation=1)))
+    state.registry.set(
+        H3, cluster, VersionedValue(2, ClusterRegistration(is_current_member=True, id=EAST_ID, generation=1))
+    )
     state.update(peers)
     return state
 
@@ -176,16 +178,18 @@ def test_a_cluster_that_has_left_does_not_return_under_a_new_name() -> None:
 @pytest.mark.parametrize(("new", "former"), [(ORIENT, EAST), (DUAL_EAST, EAST), (DUAL_EAST, None)])
 def test_a_router_with_changed_options_keeps_the_id_of_an_earlier_release(new: Cluster, former: Cluster | None) -> None:
     state = ClusterState(new, [ip_network("10.32.0.0/11"), ip_network("fd00::/16")])
-    state.set_stored_local_cluster(former)
+    state.set_last_run_local_cluster(former)
     state.registry.set(H1, EAST, decode_registration(EAST, pack({"j": True, "v": 1})))
     state.update({H2: EAST})
-    assert state.pending_local_registration() == ClusterRegistration(is_joined=True, id=EAST_ID, generation=1)
+    assert state.local_registration_to_publish() == ClusterRegistration(
+        is_current_member=True, id=EAST_ID, generation=1
+    )
     assert (state.check_local_mesh_peer(EAST, EAST_ID), state.registered_clusters(), state.clusters_by_peer) == (
         None,
         [],
         {H2: new},
     )
-    assert changed(state, new, {}).pending_local_registration() is None
+    assert changed(state, new, {}).local_registration_to_publish() is None
 
 
 def test_a_joined_cluster_may_redeem_another_token_with_its_id() -> None:
@@ -198,12 +202,9 @@ def test_a_cluster_without_a_data_path_is_not_listed_as_connected_alone() -> Non
 
 def test_a_new_site_is_offered_a_small_range_outside_the_default_range_while_there_is_one() -> None:
     state = ClusterState(Cluster("hub"), [ip_network("10.32.0.0/11"), ip_network("fd00:32::/48")])
-    assert state.ipalloc_range_for_new_site() == "10.48.0.0/16,fd00:32::/64"
+    assert state.free_ipalloc_range() == "10.48.0.0/16,fd00:32::/64"
     south = decode_cluster("south 10.48.0.0/12")
-    assert (west(south).ipalloc_range_for_new_site(), west(south, EAST).ipalloc_range_for_new_site()) == (
-        "10.40.0.0/16",
-        "",
-    )
+    assert (west(south).free_ipalloc_range(), west(south, EAST).free_ipalloc_range()) == ("10.40.0.0/16", "")
 
 
 @pytest.mark.parametrize("ranges", ["10.48.0.0/13", "10.40.0.0/16"])
@@ -230,9 +231,11 @@ def test_a_reinstalled_site_is_advised_to_remove_its_former_cluster(ranges: str)
 )
 def test_a_change_must_keep_the_clusters_joined(changed: str, network_range: str, reason: str | None) -> None:
     state = west(EAST, left=(NORTH,))
-    refusal = state.reason_to_refuse_options(decode_cluster(changed), list(map(ip_network, network_range.split())))
+    refusal = state.reason_to_refuse_config_change(
+        decode_cluster(changed), list(map(ip_network, network_range.split()))
+    )
     assert refusal is None if reason is None else reason in refusal
 
 
 def test_a_cluster_that_has_left_may_remove_its_name() -> None:
-    assert west(EAST, left=(WEST,)).reason_to_refuse_options(None, ()) is None
+    assert west(EAST, left=(WEST,)).reason_to_refuse_config_change(None, ()) is None

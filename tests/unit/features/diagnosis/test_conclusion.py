@@ -17,8 +17,8 @@ from weave.api.findings import Finding
 from weave.api.text.check import format_probe_results
 from weave.features.diagnosis.conclusion import (
     build_check_result,
-    compare_ping_with_ports,
     downgrade_denials_to_warnings,
+    reassess_ping_findings,
 )
 from weave.features.diagnosis.findings.packets import SIZE
 from weave.features.diagnosis.lan_check import unevaluated_policy_warnings
@@ -26,17 +26,17 @@ from weave.features.diagnosis.results import (
     HTTP_PROXY_PORT,
     CapturePoint,
     CheckResult,
-    Hop,
+    HopPacketCounts,
     OneWayTrace,
-    PathResult,
+    PathCheckResult,
     ProbeResult,
-    Trace,
+    TwoWayTrace,
     check_result_to_json,
 )
 from weave.features.diagnosis.status import Endpoint
 from weave.features.diagnosis.trace.endpoints import TraceEndpoint
-from weave.features.diagnosis.trace.path import Flow
-from weave.features.diagnosis.vip_check import find_first_path_fault
+from weave.features.diagnosis.trace.path import TracedFlow
+from weave.features.diagnosis.vip_check import first_unintended_path_fault
 
 C1 = TraceEndpoint("c1", ip_address("10.32.0.9"), Endpoint("c0ffee", "ethwe", "", (), ME, "h1", True, {}))
 C3 = TraceEndpoint("c3", ip_address("10.40.0.1"), Endpoint("beef", "eth0", "", (), YOU, "h2", False, {}))
@@ -48,7 +48,12 @@ def sent(flow: str, answered: int, *, arrived: int = 3) -> ProbeResult:
     remedy = "" if answered else "look for a firewall"
     verdict = step("packets", "ok" if answered else "broken", f"{flow}: {answered} answered", remedy)
     return ProbeResult(
-        flow, 3, answered, None, [Hop("h1", tunnel, 3, answered), Hop("h2", tunnel, arrived, answered)], verdict
+        flow,
+        3,
+        answered,
+        None,
+        [HopPacketCounts("h1", tunnel, 3, answered), HopPacketCounts("h2", tunnel, arrived, answered)],
+        verdict,
     )
 
 
@@ -59,10 +64,10 @@ def path(
     names: tuple[Finding, ...] = (),
     services: tuple[str, ...] = ("tcp/5432",),
     destination: TraceEndpoint = C3,
-) -> PathResult:
+) -> PathCheckResult:
     """Return the path from c1, with the step `cause` on h2 and the step `at_source` on h1."""
     directions = [OneWayTrace(ME, "h1", [*filter(None, [at_source])]), OneWayTrace(YOU, "h2", [*filter(None, [cause])])]
-    return PathResult(Trace(C1, destination, directions), packets, names, services)
+    return PathCheckResult(TwoWayTrace(C1, destination, directions), packets, names, services)
 
 
 def verdict_of(result: CheckResult) -> tuple[str, str]:
@@ -70,12 +75,12 @@ def verdict_of(result: CheckResult) -> tuple[str, str]:
     return verdict["State"], verdict["Text"]
 
 
-def outcome(checked: PathResult) -> tuple[str, str, list[Any]]:
+def outcome(checked: PathCheckResult) -> tuple[str, str, list[Any]]:
     result = build_check_result([checked])
     return *verdict_of(result), [(finding.severity, finding.subject, finding.evidence) for finding in result.findings]
 
 
-def shown_probes(checked: PathResult) -> list[str]:
+def shown_probes(checked: PathCheckResult) -> list[str]:
     return list(format_probe_results(check_result_to_json(build_check_result([checked]))["Paths"][0]))
 
 
@@ -122,7 +127,7 @@ def test_only_denials_by_policy_can_be_tolerated() -> None:
 
 def test_an_answered_probe_is_not_ok_for_an_external_client_whose_policy_was_not_evaluated() -> None:
     def state(cause: Finding | None) -> str:
-        warnings = unevaluated_policy_warnings(path(cause=cause).trace, Flow("tcp", 5432), "203.0.113.7")
+        warnings = unevaluated_policy_warnings(path(cause=cause).trace, TracedFlow("tcp", 5432), "203.0.113.7")
         return outcome(path(OPEN, names=tuple(warnings)))[0]
 
     unresponsive = (step("router", "doubt", "no response"), step("policy", "broken", "weave-npc is not running"))
@@ -156,7 +161,7 @@ def test_a_loss_behind_an_egress_ip_names_that_address() -> None:
 def test_the_probe_of_a_vip_reports_faults_but_no_denials() -> None:
     unresponsive = path(SHUT, cause=step("router", "doubt", "the router of h2 does not respond"))
     assert [
-        [item.severity for item in find_first_path_fault(build_check_result(paths), "the VIP")]
+        [item.severity for item in first_unintended_path_fault(build_check_result(paths), "the VIP")]
         for paths in ([path(SHUT, cause=DENIAL)], [path(SHUT, cause=DENIAL), path(SHUT, cause=DROP)], [unresponsive])
     ] == [[], ["broken"], ["doubt"]]
 
@@ -232,13 +237,13 @@ LARGE_PASS, LARGE_LOST = (step(SIZE, "ok", "segments pass"), step(SIZE, "broken"
     ],
     ids=["ICMP is limited", "TCP confirms", "ICMP was asked about", "no ping", "no ping, black hole", "untested"],
 )
-def test_the_requested_protocol_outweighs_ping(found: PathResult, expected: list[Any]) -> None:
-    assert outcome(replace(found, dns_and_quality_findings=compare_ping_with_ports(found)))[2] == expected
+def test_the_requested_protocol_outweighs_ping(found: PathCheckResult, expected: list[Any]) -> None:
+    assert outcome(replace(found, dns_and_quality_findings=reassess_ping_findings(found)))[2] == expected
 
 
 def test_probes_that_reach_only_the_http_proxy_prove_nothing() -> None:
     proxied: ProbeResult = replace(
-        OPEN, hops=[Hop("h1", HTTP_PROXY_PORT, 3, 3)], verdict=step("packets", "doubt", "only the proxy")
+        OPEN, hops=[HopPacketCounts("h1", HTTP_PROXY_PORT, 3, 3)], verdict=step("packets", "doubt", "only the proxy")
     )
     for services in (("tcp/5432",), ()):
         assert outcome(path(proxied, sent("icmp", 0), services=services))[:2] == (
@@ -293,21 +298,21 @@ def test_lost_large_pings_are_a_fault_unless_tcp_refutes_them(
         names=(*sizes, LARGE_PINGS),
         destination=C3 if peer else replace(C3, overlay_endpoint=None),
     )
-    report = build_check_result([replace(checked, dns_and_quality_findings=compare_ping_with_ports(checked))])
+    report = build_check_result([replace(checked, dns_and_quality_findings=reassess_ping_findings(checked))])
     assert [(finding.code, finding.severity) for finding in report.findings] == expected
 
 
 def test_a_tripped_connection_limit_is_no_fault_and_hides_none() -> None:
     limited = path(SHUT, cause=codes.CONNECTION_LIMIT.finding(cause="a rule"))
     assert outcome(limited)[:2] == ("doubt", "c1 may reach c3 (10.40.0.1); 1 warning")
-    assert [finding.code for finding in find_first_path_fault(build_check_result([limited]), "the VIP")] == [
+    assert [finding.code for finding in first_unintended_path_fault(build_check_result([limited]), "the VIP")] == [
         "probes-not-allowed"
     ]
     assert build_check_result([limited, path(SHUT, cause=DROP)]).errors
 
 
-def codes_of(*paths: PathResult) -> list[tuple[str, str]]:
-    compared = [replace(checked, dns_and_quality_findings=compare_ping_with_ports(checked)) for checked in paths]
+def codes_of(*paths: PathCheckResult) -> list[tuple[str, str]]:
+    compared = [replace(checked, dns_and_quality_findings=reassess_ping_findings(checked)) for checked in paths]
     return [(finding.code, finding.severity) for finding in build_check_result(compared).findings]
 
 
@@ -320,7 +325,7 @@ def test_no_inferred_step_overrules_answered_probes(subject: str) -> None:
 
 
 def test_a_port_that_answers_needs_no_listener_unless_a_proxy_or_another_backend_answered() -> None:
-    proxied = replace(OPEN, hops=[Hop("h1", HTTP_PROXY_PORT, 3, 3)])
+    proxied = replace(OPEN, hops=[HopPacketCounts("h1", HTTP_PROXY_PORT, 3, 3)])
     assert codes_of(path(OPEN, cause=NO_LISTENER)) == []
     assert codes_of(path(proxied, cause=NO_LISTENER)) == [("listener-missing", "broken")]
     assert codes_of(path(OPEN, cause=NO_LISTENER, destination=replace(C3, overlay_endpoint=None))) == [

@@ -79,7 +79,7 @@ CASES = [
         f"{ENTER} sysctl -w net.ipv6.conf.ethwe.use_tempaddr=0",
     ),
     (
-        inside(stuck_listeners=HUNG),
+        inside(listeners_with_stuck_queue=HUNG),
         "broken",
         "the process that listens on tcp/80 in web is not accepting connections (6 are queued)",
         "",

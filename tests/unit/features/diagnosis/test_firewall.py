@@ -11,7 +11,7 @@ from weave.features.diagnosis.firewall.evaluator import (
     HookPoint,
     TracedPacket,
     find_partial_and_full_drops,
-    find_ping_limit_rule,
+    find_rule_limiting_pings,
 )
 from weave.features.diagnosis.firewall.explanation import build_accept_command, describe_drop, format_rule
 from weave.features.diagnosis.firewall.required_flows import RequiredFlow, firewall_findings
@@ -98,7 +98,7 @@ PASSED = [
 def test_a_rule_that_drops_the_packet_is_found(rule: list[Any]) -> None:
     found = dropped(table(rule))
     assert found is not None
-    assert found.is_certain
+    assert found.is_drop_certain
 
 
 @pytest.mark.parametrize("rule", PASSED, ids=format_rule)
@@ -109,7 +109,7 @@ def test_a_rule_about_other_packets_is_no_alarm(rule: list[Any]) -> None:
 def test_the_policy_drops_what_no_rule_accepts() -> None:
     found = dropped(table([port(53), ACCEPT], policy="drop"))
     assert found is not None
-    assert found.is_certain
+    assert found.is_drop_certain
     assert describe_drop(found, "VXLAN") == "the policy of chain in (inet fw) is drop and no rule accepts VXLAN"
     assert dropped(table([port(6784), ACCEPT], policy="drop")) is None
 
@@ -117,7 +117,7 @@ def test_the_policy_drops_what_no_rule_accepts() -> None:
 def test_an_unknown_match_makes_a_drop_uncertain() -> None:
     found = dropped(table([match({"meta": {"key": "mark"}}, 1), ACCEPT], policy="drop"))
     assert found is not None
-    assert not found.is_certain
+    assert not found.is_drop_certain
 
 
 def test_a_partial_drop_is_distinguished_from_a_drop() -> None:
@@ -131,7 +131,7 @@ def test_a_partial_drop_is_distinguished_from_a_drop() -> None:
         assert dropped(rules) is None
         found = find_partial_and_full_drops(rules, VXLAN, [INPUT])[0]
         assert found is not None
-        assert not found.is_certain
+        assert not found.is_drop_certain
     assert format_rule([port(6784), chance, DROP]) == "udp dport 6784 numgen random mod 100 < 20 drop"
     assert (
         format_rule([{"limit": {"rate": 60, "per": "second", "inv": True}}, DROP]) == "limit rate over 60/second drop"
@@ -249,13 +249,13 @@ def test_extensions_that_an_old_nft_lists_as_null_are_not_evaluated() -> None:
 )
 def test_a_drop_is_certain_only_if_no_earlier_rule_may_let_the_packet_pass(rules: str, is_certain: bool | None) -> None:
     drop = dropped(parse_iptables_save(f"*filter\n:INPUT ACCEPT\n:guard -\n-A INPUT -j guard\n{rules}", 4))
-    assert (drop and drop.is_certain) == is_certain
+    assert (drop and drop.is_drop_certain) == is_certain
 
 
 def test_a_verdict_map_with_an_unknown_key_may_accept_the_packet() -> None:
     drop = dropped(table([{"vmap": {"key": {"meta": {"key": "mark"}}, "data": {"set": [[1, ACCEPT]]}}}], policy="drop"))
     assert drop is not None
-    assert not drop.is_certain
+    assert not drop.is_drop_certain
 
 
 def test_an_untracked_packet_matches_its_state() -> None:
@@ -275,8 +275,8 @@ def test_an_untracked_packet_matches_its_state() -> None:
     ],
 )
 def test_only_a_rule_for_some_pings_distorts_a_measurement(rules: str, is_limited: bool) -> None:
-    ping = replace(VXLAN, protocol="icmp", service_port=0)
+    ping = replace(VXLAN, protocol="icmp", server_port=0)
     assert (
-        bool(find_ping_limit_rule(parse_iptables_save(f"*filter\n:INPUT ACCEPT\n{rules}", 4), ping, [INPUT]))
+        bool(find_rule_limiting_pings(parse_iptables_save(f"*filter\n:INPUT ACCEPT\n{rules}", 4), ping, [INPUT]))
         == is_limited
     )

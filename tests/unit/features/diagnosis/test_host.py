@@ -25,7 +25,7 @@ from weave.features.diagnosis.firewall.required_flows import (
     tunnel_flows,
 )
 from weave.features.diagnosis.firewall.ruleset import FirewallChain, FirewallRuleset
-from weave.features.diagnosis.status import Bridge, Link, parse_status
+from weave.features.diagnosis.status import Bridge, PeerLink, parse_status
 
 
 def conntrack(count: int) -> dict[str, str]:
@@ -42,7 +42,7 @@ FINE = HostFacts(
     ProcessFacts(7, "S", 20, 1024),
     ProcessFacts(8, "S", 9, 1024),
     DiskFacts("/var/lib/weave", 1 << 30, is_read_only=False),
-    routes_by_destination={H2: RouteLookup("eth0", on_link_device="eth0"), C2: RouteLookup("weave")},
+    routes_by_destination={H2: RouteLookup("eth0", connected_subnet_device="eth0"), C2: RouteLookup("weave")},
 )
 
 
@@ -85,7 +85,7 @@ BROKEN = [
         "settings: the conntrack table has 65000 of at most 65536 entries",
     ),
     (
-        replace(FINE, routes_by_destination={H2: RouteLookup("lo", on_link_device="eth0")}),
+        replace(FINE, routes_by_destination={H2: RouteLookup("lo", connected_subnet_device="eth0")}),
         "route: this host routes packets for h2 at 10.0.0.9 via lo",
     ),
     (
@@ -234,7 +234,7 @@ def test_a_route_through_a_vpn_is_an_error_only_if_the_link_fails() -> None:
     def severities(reason: str) -> list[str]:
         seen = report()
         seen["Links"][0]["Reason"] = reason
-        facts = replace(FINE, routes_by_destination={H2: RouteLookup("tun0", on_link_device="eth0")})
+        facts = replace(FINE, routes_by_destination={H2: RouteLookup("tun0", connected_subnet_device="eth0")})
         return [
             finding.severity for finding in host_findings(parse_status(seen), facts, vxlan_port=6784, is_gateway=True)
         ]
@@ -249,7 +249,7 @@ def test_a_table_or_a_disk_that_is_nearly_full_is_only_a_warning() -> None:
 
 @pytest.mark.parametrize(("rtt_ms", "count"), [(1.0, 0), (None, 1)])
 def test_a_stateful_firewall_passes_a_sleeve_that_this_host_has_opened(rtt_ms: float | None, count: int) -> None:
-    link = Link("x", "h2", "sleeve", H2, rtt_ms=rtt_ms)
+    link = PeerLink("x", "h2", "sleeve", H2, rtt_ms=rtt_ms)
     established = {"match": {"op": "in", "left": {"ct": {"key": "state"}}, "right": "established"}}
     chain = FirewallChain("inet", "fw", "x", ([established, {"accept": None}],), "input", policy="drop")
     flows = tunnel_flows(link, H2, RouteLookup("eth0"), 6783, 6784)

@@ -15,27 +15,30 @@ from tests.unit.features.diagnosis.test_firewall import ACCEPT, DROP, match, por
 from tests.unit.features.diagnosis.test_trace_steps import KERNEL, found, network
 from weave.api import codes
 from weave.features.diagnosis.conclusion import build_check_result
-from weave.features.diagnosis.facts import HostNetnsFacts, NetnsPathFacts, RouteLookup
+from weave.features.diagnosis.facts import HostNetnsFacts, NetnsFactsForDestination, RouteLookup
 from weave.features.diagnosis.firewall.ruleset import FirewallChain, FirewallRuleset, parse_iptables_save
-from weave.features.diagnosis.lan_check import find_blocking_steps, infer_client_verdict
-from weave.features.diagnosis.results import PathResult, ProbeResult
+from weave.features.diagnosis.lan_check import find_blocking_steps, infer_verdict_for_lan_client
+from weave.features.diagnosis.results import PathCheckResult, ProbeResult
 from weave.features.diagnosis.status import parse_status
 from weave.features.diagnosis.trace.endpoints import TraceEndpoint, find_endpoints
-from weave.features.diagnosis.trace.path import Flow, PathKernelState, traces_to_run_on_gateway
-from weave.features.diagnosis.vip_check import find_first_path_fault
+from weave.features.diagnosis.trace.path import PathKernelState, TracedFlow, traces_to_run_on_gateway
+from weave.features.diagnosis.vip_check import first_unintended_path_fault
 
 CLIENT, UPLINK = "203.0.113.9", RouteLookup("eth0")
-EGRESS = Flow("tcp", 443, forwarded_container_ip=ip_address("10.40.0.1"))
-VIP = replace(EGRESS, port=8080, is_return_path=True, frontend=(ip_address("192.0.2.50"), 80))
+EGRESS = TracedFlow("tcp", 443, transit_container_ip=ip_address("10.40.0.1"))
+VIP = replace(EGRESS, port=8080, is_return_path=True, lan_ingress_ip_and_port=(ip_address("192.0.2.50"), 80))
 
 
 def chain(hook: str, *rules: list[Any], **more: Any) -> FirewallRuleset:
     return FirewallRuleset({("ip", "fw", "x"): FirewallChain("ip", "fw", "x", rules, hook, **more)})
 
 
-def on_owner(flow: Flow, rules: FirewallRuleset, route: RouteLookup = UPLINK) -> dict[str, tuple[str, str]]:
+def on_owner(flow: TracedFlow, rules: FirewallRuleset, route: RouteLookup = UPLINK) -> dict[str, tuple[str, str]]:
     kernel = PathKernelState(
-        None, None, sender_netns_facts=NetnsPathFacts(route), host_netns_facts=HostNetnsFacts(rules, egress_route=route)
+        None,
+        None,
+        sender_netns_facts=NetnsFactsForDestination(route),
+        host_netns_facts=HostNetnsFacts(rules, route_to_external_ip=route),
     )
     return found(kernel, "host", CLIENT, flow=flow)
 
@@ -71,7 +74,7 @@ def test_the_owner_of_a_vip_needs_a_return_route() -> None:
     ],
 )
 def test_foreign_nat_matters_only_before_the_nat_of_weave(
-    flow: Flow, hook: str, verb: str, priority: int, state: str
+    flow: TracedFlow, hook: str, verb: str, priority: int, state: str
 ) -> None:
     assert on_owner(flow, chain(hook, [{verb: None}], priority=priority, is_nat=True))["firewall"][0] == state
 
@@ -79,10 +82,12 @@ def test_foreign_nat_matters_only_before_the_nat_of_weave(
 @pytest.mark.parametrize(("hook", "state"), [("input", "broken"), ("forward", "ok")])
 def test_packets_to_the_lan_address_of_a_host_pass_its_input_hook(hook: str, state: str) -> None:
     own = replace(
-        KERNEL, next_hop=None, host_netns_facts=HostNetnsFacts(chain(hook, [DROP]), egress_route=RouteLookup("lo"))
+        KERNEL,
+        next_hop=None,
+        host_netns_facts=HostNetnsFacts(chain(hook, [DROP]), route_to_external_ip=RouteLookup("lo")),
     )
     assert found(own, destination="192.0.2.1")["firewall"][0] == state
-    assert on_owner(replace(VIP, forwarded_container_ip=None), chain(hook, [DROP]))["firewall"][0] == state
+    assert on_owner(replace(VIP, transit_container_ip=None), chain(hook, [DROP]))["firewall"][0] == state
 
 
 def test_the_owner_of_an_egress_ip_is_traced_only_for_external_destinations() -> None:
@@ -98,9 +103,9 @@ def test_the_owner_of_an_egress_ip_is_traced_only_for_external_destinations() ->
     )
     assert [
         [
-            (end.display_name, str(flow.forwarded_container_ip))
+            (end.display_name, str(flow.transit_container_ip))
             for end, _, flow in traces_to_run_on_gateway(
-                parse_status(report), *find_endpoints(parse_status(report), "10.32.0.9", to), Flow()
+                parse_status(report), *find_endpoints(parse_status(report), "10.32.0.9", to), TracedFlow()
             )
         ]
         for to in (CLIENT, "c2", "10.0.0.9")
@@ -126,16 +131,16 @@ def test_the_probes_count_for_a_client_unless_a_rule_blocks_only_one_of_them(
     client_blocks, sender_blocks = (
         find_blocking_steps(path(cause=step("firewall", item, "a rule")).trace) for item in (client, sender)
     )
-    assert infer_client_verdict(probes, CLIENT, "192.0.2.3", client_blocks, sender_blocks).severity == state
+    assert infer_verdict_for_lan_client(probes, CLIENT, "192.0.2.3", client_blocks, sender_blocks).severity == state
 
 
 def test_a_vip_behind_an_allowlist_is_untested_rather_than_broken() -> None:
     blocked = path(SHUT, cause=step("firewall", "broken", "a rule drops tcp/80", code="firewall-drops-source"))
-    [item] = find_first_path_fault(build_check_result([blocked]), "the VIP")
+    [item] = first_unintended_path_fault(build_check_result([blocked]), "the VIP")
     assert (item.severity, item.cause.partition(":")[0]) == ("doubt", "the VIP was not tested")
 
 
-def from_client(checked: PathResult) -> PathResult:
+def from_client(checked: PathCheckResult) -> PathCheckResult:
     """Return the path for the external client, with probes from 192.0.2.3."""
     return replace(checked, trace=replace(checked.trace, source=TraceEndpoint(CLIENT, ip_address("192.0.2.3"), None)))
 
@@ -164,7 +169,7 @@ def test_a_mac_filter_excuses_only_probes_that_did_not_pass_the_owner() -> None:
     rule, stopped = codes.FIREWALL_FILTERS_MAC.finding(rule="a rule"), sent("tcp/5432", 0, arrived=0)
     filtered = from_client(path(stopped, cause=rule))
     assert codes_of(filtered) == [("firewall-filters-mac", "doubt")]
-    assert find_first_path_fault(build_check_result([filtered]), "the VIP")[0].code == "probes-not-allowed"
+    assert first_unintended_path_fault(build_check_result([filtered]), "the VIP")[0].code == "probes-not-allowed"
     assert build_check_result([from_client(path(SHUT, cause=rule))]).errors
     assert build_check_result([from_client(path(stopped, cause=rule, at_source=step("route", "broken", "")))]).errors
     assert not find_blocking_steps(filtered.trace)
@@ -174,16 +179,19 @@ def test_a_mac_filter_excuses_only_probes_that_did_not_pass_the_owner() -> None:
     ("host", "state"),
     [
         (HostNetnsFacts(devices_without_carrier=frozenset({"br-1"})), "broken"),
-        (HostNetnsFacts(third_party_veth_bridges=frozenset({"br-1"})), "doubt"),
+        (HostNetnsFacts(third_party_veth_only_bridges=frozenset({"br-1"})), "doubt"),
         (HostNetnsFacts(devices_without_carrier=frozenset({"br-2"})), "ok"),
-        (HostNetnsFacts(vip_on_link_devices=frozenset({"eth0"})), "doubt"),
-        (HostNetnsFacts(vip_on_link_devices=frozenset({"eth0", "br-1"})), "ok"),
+        (HostNetnsFacts(devices_on_vip_subnet=frozenset({"eth0"})), "doubt"),
+        (HostNetnsFacts(devices_on_vip_subnet=frozenset({"eth0", "br-1"})), "ok"),
     ],
 )
 def test_the_return_route_of_the_owner_must_lead_to_the_client(host: HostNetnsFacts, state: str) -> None:
     route = RouteLookup("br-1")
     kernel = PathKernelState(
-        None, None, sender_netns_facts=NetnsPathFacts(route), host_netns_facts=replace(host, egress_route=route)
+        None,
+        None,
+        sender_netns_facts=NetnsFactsForDestination(route),
+        host_netns_facts=replace(host, route_to_external_ip=route),
     )
     assert found(kernel, "host", CLIENT, flow=VIP)["forward"][0] == state
 

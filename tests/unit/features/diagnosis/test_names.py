@@ -14,12 +14,12 @@ from weave.features.diagnosis.findings.names import (
     DnsResponse,
     ResolvConf,
     dns_resolution_findings,
-    escalate_host_dns_outage,
+    escalate_if_dns_down_for_all,
     expand_search_list,
+    fqdn_policy_resolver_findings,
     is_dns_enabled_in_nsswitch,
     parse_resolv_conf,
-    untrusted_resolver_findings,
-    upstream_findings,
+    upstream_dns_findings,
 )
 from weave.features.diagnosis.gather import names
 from weave.features.diagnosis.status import parse_status
@@ -53,8 +53,8 @@ def test_names_are_tried_in_order(name: str, tried: list[str]) -> None:
 
 
 FOUND = DnsResponse(WEAVE_DNS, "db.weave.local.", ("10.40.0.1",))
-SILENT = DnsResponse("192.0.2.53", "db.", failure="nothing within 0.9 s")
-UNKNOWN = DnsResponse("192.0.2.53", "db.", failure="NXDOMAIN")
+SILENT = DnsResponse("192.0.2.53", "db.", lookup_error="nothing within 0.9 s")
+UNKNOWN = DnsResponse("192.0.2.53", "db.", lookup_error="NXDOMAIN")
 FOREIGN = ResolvConf(("192.0.2.53",))
 
 
@@ -77,13 +77,13 @@ FOREIGN = ResolvConf(("192.0.2.53",))
         ),
         (
             ResolvConf((WEAVE_DNS,)),
-            [DnsResponse(WEAVE_DNS, "db.", failure="NXDOMAIN")],
+            [DnsResponse(WEAVE_DNS, "db.", lookup_error="NXDOMAIN")],
             "broken",
             "add its domain to `search`",
         ),
         (
             ResolvConf((WEAVE_DNS,)),
-            [DnsResponse(WEAVE_DNS, "db.", failure="Connection refused")],
+            [DnsResponse(WEAVE_DNS, "db.", lookup_error="Connection refused")],
             "broken",
             "allow udp/53",
         ),
@@ -118,7 +118,7 @@ def test_a_dead_server_after_the_one_that_answers_is_never_queried() -> None:
 
 @pytest.mark.parametrize(("tcp_blocked", "code"), [((), "dns-upstream-failed"), (("192.0.2.53",), "dns-tcp-blocked")])
 def test_a_truncated_answer_needs_tcp(tcp_blocked: tuple[str, ...], code: str) -> None:
-    failed = [DnsResponse(WEAVE_DNS, "big.example.org.", failure="SERVFAIL")]
+    failed = [DnsResponse(WEAVE_DNS, "big.example.org.", lookup_error="SERVFAIL")]
     [step] = dns_resolution_findings(
         "web", "big", CONF, failed, [], [WEAVE_DNS], is_requested=True, upstream=["192.0.2.53"], tcp_blocked=tcp_blocked
     )
@@ -144,7 +144,7 @@ def test_the_search_continues_after_a_servfail(second: str, addresses: tuple[str
             reply.header.rcode = getattr(RCODE, rcode)
             reply.add_answer(*RR.fromZone(f"{reply.q.qname} 1 A 10.48.0.1") if rcode == "NOERROR" else ())
             server.send(reply.pack())
-        assert (result.result().addresses, result.result().failure) == (addresses, failure)
+        assert (result.result().addresses, result.result().lookup_error) == (addresses, failure)
 
 
 def test_a_query_waits_until_weave_dns_gives_up_on_its_upstream_servers() -> None:
@@ -152,7 +152,7 @@ def test_a_query_waits_until_weave_dns_gives_up_on_its_upstream_servers() -> Non
 
 
 def test_names_of_a_host_that_cannot_be_reached_are_left_out() -> None:
-    unknown = DnsResponse(WEAVE_DNS, "db.weave.local.", failure="NXDOMAIN")
+    unknown = DnsResponse(WEAVE_DNS, "db.weave.local.", lookup_error="NXDOMAIN")
     [step] = dns_resolution_findings(
         "web", "db", CONF, [unknown], ["10.40.0.1"], [WEAVE_DNS], is_requested=True, lost="h2"
     )
@@ -178,7 +178,7 @@ def test_a_policy_that_blocks_dns_is_the_cause_only_if_the_queries_fail() -> Non
 
 
 def test_an_external_name_depends_on_the_upstream_server() -> None:
-    failed = DnsResponse(WEAVE_DNS, "www.example.", failure="SERVFAIL")
+    failed = DnsResponse(WEAVE_DNS, "www.example.", lookup_error="SERVFAIL")
     [step] = dns_resolution_findings(
         "web", "www.example", CONF, [failed], (), [WEAVE_DNS], is_requested=True, upstream=["192.0.2.53"]
     )
@@ -196,10 +196,10 @@ def test_an_external_name_depends_on_the_upstream_server() -> None:
     ],
 )
 def test_domain_name_rules_need_a_trusted_nameserver(conf: ResolvConf, is_reported: bool) -> None:
-    assert bool(untrusted_resolver_findings(parse_status(report()), "web", conf)) == is_reported
+    assert bool(fqdn_policy_resolver_findings(parse_status(report()), "web", conf)) == is_reported
 
 
-DENIED = DnsResponse("192.0.2.53", "db.", failure="SERVFAIL", names_without_address=(FOUND.name,))
+DENIED = DnsResponse("192.0.2.53", "db.", lookup_error="SERVFAIL", search_names_without_address=(FOUND.name,))
 
 
 @pytest.mark.parametrize(
@@ -226,9 +226,9 @@ def test_nsswitch_can_end_a_lookup_before_dns(sources: str, is_used: bool) -> No
 
 
 def test_a_refusing_upstream_server_is_reported_unless_another_one_resolves() -> None:
-    refusing = DnsResponse("192.0.2.53", "example.com.", failure="REFUSED")
-    assert [finding.code for finding in upstream_findings("h1", [refusing])] == ["dns-upstream-refuses"]
-    assert not list(upstream_findings("h1", [refusing, FOUND]))
+    refusing = DnsResponse("192.0.2.53", "example.com.", lookup_error="REFUSED")
+    assert [finding.code for finding in upstream_dns_findings("h1", [refusing])] == ["dns-upstream-refuses"]
+    assert not list(upstream_dns_findings("h1", [refusing, FOUND]))
 
 
 @pytest.mark.parametrize(("failing", "working", "severity"), [(2, 0, "broken"), (2, 1, "doubt"), (1, 0, "doubt")])
@@ -236,5 +236,5 @@ def test_weave_dns_is_broken_if_it_responds_to_none_of_several_containers(
     failing: int, working: int, severity: str
 ) -> None:
     timeout = codes.DNS_SERVER_DOWN.finding(severity="doubt", container="c", name="c", server=WEAVE_DNS, failure="")
-    faults = escalate_host_dns_outage([[timeout]] * failing + [[]] * working)
+    faults = escalate_if_dns_down_for_all([[timeout]] * failing + [[]] * working)
     assert [fault.severity for fault in faults] == [severity] * failing

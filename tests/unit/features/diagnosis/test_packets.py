@@ -11,11 +11,15 @@ import pytest
 from weave.api import codes
 from weave.api.check import HopKind
 from weave.features.diagnosis.facts import VipArpReplies
-from weave.features.diagnosis.findings.packets import confirm_vip_fault_by_arp, evaluate_probes, explain_lan_probe_loss
-from weave.features.diagnosis.gather.frames import PacketCounter, ProbeFilter, parse_probe_id
+from weave.features.diagnosis.findings.packets import (
+    confirm_vip_fault_by_arp,
+    explain_lan_probe_loss,
+    verdict_from_probe_outcomes,
+)
+from weave.features.diagnosis.gather.frames import ProbeCaptureFilter, ProbePacketCounter, parse_source_port_or_echo_id
 from weave.features.diagnosis.gather.probes import build_echo_request
 from weave.features.diagnosis.path_check import recently_used_flows
-from weave.features.diagnosis.results import HTTP_PROXY_PORT, CapturePoint, Hop, ProbeResult
+from weave.features.diagnosis.results import HTTP_PROXY_PORT, CapturePoint, HopPacketCounts, ProbeResult
 
 ENDS = ("web", "db")
 TUNNEL = CapturePoint(HopKind.TUNNEL, "vxlan-6784")
@@ -27,10 +31,10 @@ PLACES = [
 ]
 
 
-def hops(there: int, back: int) -> list[Hop]:
+def hops(there: int, back: int) -> list[HopPacketCounts]:
     """Return the counters if probes pass the first `there` interfaces and replies pass the last `back`."""
     return [
-        Hop(host, place, 3 if number < there else 0, 3 if number >= len(PLACES) - back else 0)
+        HopPacketCounts(host, place, 3 if number < there else 0, 3 if number >= len(PLACES) - back else 0)
         for number, (host, place) in enumerate(PLACES)
     ]
 
@@ -50,7 +54,7 @@ LOST = [
 
 @pytest.mark.parametrize(("there", "back", "error"), LOST, ids=[error for *_, error in LOST])
 def test_a_loss_is_located_whatever_its_cause(there: int, back: int, error: str) -> None:
-    verdict = evaluate_probes("tcp/80", ENDS, ["", "", ""], None, hops(there, back), "h2")
+    verdict = verdict_from_probe_outcomes("tcp/80", ENDS, ["", "", ""], None, hops(there, back), "h2")
     assert verdict.severity == "broken"
     assert f"tcp/80: {error} (3 probes, no reply)" in verdict.text
 
@@ -64,12 +68,14 @@ def test_a_loss_is_located_whatever_its_cause(there: int, back: int, error: str)
         (hops(1, 0)[:1], "", "doubt"),
     ],
 )
-def test_a_silent_udp_port_passes_only_if_the_datagrams_arrived(seen: list[Hop], remote_host: str, state: str) -> None:
-    assert evaluate_probes("udp/53", ENDS, ["", "", ""], None, seen, remote_host).severity == state
+def test_a_silent_udp_port_passes_only_if_the_datagrams_arrived(
+    seen: list[HopPacketCounts], remote_host: str, state: str
+) -> None:
+    assert verdict_from_probe_outcomes("udp/53", ENDS, ["", "", ""], None, seen, remote_host).severity == state
 
 
 def test_a_udp_port_fails_if_its_replies_are_lost() -> None:
-    verdict = evaluate_probes("udp/53", ENDS, ["", "", ""], None, hops(4, 2), "h2")
+    verdict = verdict_from_probe_outcomes("udp/53", ENDS, ["", "", ""], None, hops(4, 2), "h2")
     assert (verdict.severity, verdict.cause) == (
         "broken",
         "udp/53: the replies were lost between the hosts h2 and h1 (3 probes, no reply)",
@@ -77,7 +83,10 @@ def test_a_udp_port_fails_if_its_replies_are_lost() -> None:
 
 
 def test_a_service_of_which_some_connections_fail_is_broken() -> None:
-    assert evaluate_probes("tcp/80", ENDS, ["answered", ""] * 4, 0.25, [], "", expects_server=True).severity == "broken"
+    assert (
+        verdict_from_probe_outcomes("tcp/80", ENDS, ["answered", ""] * 4, 0.25, [], "", expects_server=True).severity
+        == "broken"
+    )
 
 
 @pytest.mark.parametrize(
@@ -89,8 +98,10 @@ def test_a_service_of_which_some_connections_fail_is_broken() -> None:
         ("", hops(2, 0)[1:2], "", "192.0.2.50 is not an external IP"),
     ],
 )
-def test_probes_from_the_lan_must_pass_the_owner(outcome: str, seen: list[Hop], owner: str, text: str) -> None:
-    verdict = evaluate_probes("tcp/80", ENDS, [outcome], 1, seen, owner)
+def test_probes_from_the_lan_must_pass_the_owner(
+    outcome: str, seen: list[HopPacketCounts], owner: str, text: str
+) -> None:
+    verdict = verdict_from_probe_outcomes("tcp/80", ENDS, [outcome], 1, seen, owner)
     packets = ProbeResult("tcp/80", 1, len(outcome[:1]), None, seen, verdict)
     found = explain_lan_probe_loss(packets, ip_address("192.0.2.50"), owner, is_overlay=not owner)
     assert (text in found.text and text) if found else not text
@@ -105,12 +116,15 @@ def test_probes_from_the_lan_must_pass_the_owner(outcome: str, seen: list[Hop], 
     ],
 )
 def test_a_loss_is_located_before_or_after_the_egress_ip(there: int, back: int, error: str) -> None:
-    seen: list[Hop] = [hops(1, 0)[0], Hop("h2", CapturePoint(HopKind.EGRESS_IP, "192.0.2.60"), there, back)]
-    assert error in evaluate_probes("tcp/443", ("web", "203.0.113.9"), ["", "", ""], None, seen, "").text
+    seen: list[HopPacketCounts] = [
+        hops(1, 0)[0],
+        HopPacketCounts("h2", CapturePoint(HopKind.EGRESS_IP, "192.0.2.60"), there, back),
+    ]
+    assert error in verdict_from_probe_outcomes("tcp/443", ("web", "203.0.113.9"), ["", "", ""], None, seen, "").text
 
 
-def proxy(host: str) -> Hop:
-    return Hop(host, HTTP_PROXY_PORT, 3, 3)
+def proxy(host: str) -> HopPacketCounts:
+    return HopPacketCounts(host, HTTP_PROXY_PORT, 3, 3)
 
 
 @pytest.mark.parametrize(
@@ -123,15 +137,17 @@ def proxy(host: str) -> Hop:
     ],
 )
 def test_a_reply_from_the_http_proxy_is_no_reply_from_the_server(
-    seen: list[Hop], remote_host: str, state: str, text: str
+    seen: list[HopPacketCounts], remote_host: str, state: str, text: str
 ) -> None:
-    verdict = evaluate_probes("tcp/80", ENDS, ["answered"] * 3, 0.25, seen, remote_host, expects_server=True)
+    verdict = verdict_from_probe_outcomes(
+        "tcp/80", ENDS, ["answered"] * 3, 0.25, seen, remote_host, expects_server=True
+    )
     assert verdict.severity == state
     assert text in verdict.text
 
 
 def test_missing_remote_counters_are_reported() -> None:
-    text = evaluate_probes("icmp", ENDS, ["", ""], None, hops(2, 0)[:2], "h2").text
+    text = verdict_from_probe_outcomes("icmp", ENDS, ["", ""], None, hops(2, 0)[:2], "h2").text
     assert "the packets left h1, and h2 did not report whether they arrived" in text
 
 
@@ -145,27 +161,27 @@ def test_missing_remote_counters_are_reported() -> None:
     ],
 )
 def test_answers_and_errors_count(outcomes: list[str], state: str, error: str) -> None:
-    verdict = evaluate_probes("tcp/80", ENDS, outcomes, 0.25, hops(4, 4), "h2")
+    verdict = verdict_from_probe_outcomes("tcp/80", ENDS, outcomes, 0.25, hops(4, 4), "h2")
     assert verdict.severity == state
     assert error in verdict.text
 
 
 def test_a_packet_that_was_never_captured_was_rejected_by_the_sender() -> None:
-    text = evaluate_probes("tcp/80", ENDS, ["No route to host"], None, hops(0, 0), "h2").text
+    text = verdict_from_probe_outcomes("tcp/80", ENDS, ["No route to host"], None, hops(0, 0), "h2").text
     assert "the kernel refuses to send the packets from web (No route to host)" in text
 
 
 @pytest.mark.parametrize(("there", "name"), [(0, "route"), (2, "packets")])
 def test_a_sender_without_a_route_is_distinguished_from_a_router_without_one(there: int, name: str) -> None:
-    assert evaluate_probes("tcp/80", ENDS, ["no route"], None, hops(there, 0), "h2").subject == name
+    assert verdict_from_probe_outcomes("tcp/80", ENDS, ["no route"], None, hops(there, 0), "h2").subject == name
 
 
 def test_a_refused_connection_proves_reachability_but_fails_a_served_port() -> None:
     refused = ["refused"] * 3
-    assert evaluate_probes("tcp/80", ENDS, refused, 0.25, hops(4, 4), "h2").severity == "ok"
-    listening_flows = evaluate_probes("tcp/80", ENDS, refused, 0.25, hops(4, 4), "h2", expects_server=True)
+    assert verdict_from_probe_outcomes("tcp/80", ENDS, refused, 0.25, hops(4, 4), "h2").severity == "ok"
+    listening_flows = verdict_from_probe_outcomes("tcp/80", ENDS, refused, 0.25, hops(4, 4), "h2", expects_server=True)
     assert (listening_flows.severity, listening_flows.cause) == ("broken", "tcp/80: db refuses the connections")
-    at_home = evaluate_probes("tcp/80", ENDS, refused, 0.25, hops(0, 0), "h2")
+    at_home = verdict_from_probe_outcomes("tcp/80", ENDS, refused, 0.25, hops(0, 0), "h2")
     assert "the packets are rejected before they leave web" in at_home.text
 
 
@@ -180,7 +196,7 @@ def test_a_recently_used_port_that_refuses_connections_is_broken() -> None:
         )
     ]
     [flow] = recently_used_flows(rows)
-    verdict = evaluate_probes(
+    verdict = verdict_from_probe_outcomes(
         flow.display_name, ENDS, ["refused"] * 3, 0.25, hops(4, 4), "h2", expects_server=flow.is_explicit_port
     )
     assert (verdict.severity, verdict.cause) == ("broken", "tcp/5432: db refuses the connections")
@@ -196,21 +212,30 @@ def frame(source: str, destination: str, body: bytes, protocol: int = 6) -> byte
 
 
 def test_a_frame_is_known_by_its_mark() -> None:
-    probe = ProbeFilter("tcp", A, B, (4000,))
+    probe = ProbeCaptureFilter("tcp", A, B, (4000,))
     port, service = (4000).to_bytes(2), (80).to_bytes(2)
-    assert parse_probe_id(frame("10.32.0.1", "10.40.0.1", port + service + bytes(16)), probe) == (4000, False)
-    assert parse_probe_id(frame("10.40.0.1", "10.32.0.1", service + port + bytes(16)), probe) == (4000, True)
-    assert parse_probe_id(frame("10.32.0.1", "10.40.0.1", service + service + bytes(16)), probe) is None
-    assert parse_probe_id(frame("10.32.0.1", "10.40.0.7", port + service + bytes(16)), probe) == (4000, False), "DNAT"
-    assert parse_probe_id(frame("10.32.0.7", "10.40.0.7", port + service + bytes(16)), probe) is None
-    assert parse_probe_id(b"short", probe) is None
+    assert parse_source_port_or_echo_id(frame("10.32.0.1", "10.40.0.1", port + service + bytes(16)), probe) == (
+        4000,
+        False,
+    )
+    assert parse_source_port_or_echo_id(frame("10.40.0.1", "10.32.0.1", service + port + bytes(16)), probe) == (
+        4000,
+        True,
+    )
+    assert parse_source_port_or_echo_id(frame("10.32.0.1", "10.40.0.1", service + service + bytes(16)), probe) is None
+    assert parse_source_port_or_echo_id(frame("10.32.0.1", "10.40.0.7", port + service + bytes(16)), probe) == (
+        4000,
+        False,
+    ), "DNAT"
+    assert parse_source_port_or_echo_id(frame("10.32.0.7", "10.40.0.7", port + service + bytes(16)), probe) is None
+    assert parse_source_port_or_echo_id(b"short", probe) is None
 
 
-def capture(*received: bytes | OSError, point: CapturePoint = TUNNEL) -> PacketCounter:
+def capture(*received: bytes | OSError, point: CapturePoint = TUNNEL) -> ProbePacketCounter:
     """Return a counter of the TCP source ports 4000 to 4002 whose packet socket receives these frames and errors."""
     with patch("socket.socket") as opened:
         opened.return_value.recv.side_effect = received
-        return PacketCounter(ProbeFilter("tcp", A, B, (4000, 4001, 4002)), {point: "lo"})
+        return ProbePacketCounter(ProbeCaptureFilter("tcp", A, B, (4000, 4001, 4002)), {point: "lo"})
 
 
 def segment(source_port: int, destination_port: int, flags: int) -> bytes:
@@ -219,7 +244,7 @@ def segment(source_port: int, destination_port: int, flags: int) -> bytes:
 
 def test_an_interface_that_is_down_keeps_the_counts_of_earlier_frames() -> None:
     counter = capture(segment(4000, 80, SYN), OSError(errno.ENETDOWN, "Network is down"))
-    assert counter.counts_per_hop("h1") == [Hop("h1", TUNNEL, 1, 0)]
+    assert counter.counts_per_hop("h1") == [HopPacketCounts("h1", TUNNEL, 1, 0)]
 
 
 def test_the_lan_counts_only_replies_from_the_probed_address() -> None:
@@ -227,7 +252,7 @@ def test_the_lan_counts_only_replies_from_the_probed_address() -> None:
     from_vip = frame(str(B), str(A), struct.pack("!HH16x", 80, 4000))
     from_local_backend = frame("10.32.0.9", str(A), struct.pack("!HH16x", 8080, 4001))
     assert capture(from_vip, from_local_backend, BlockingIOError(), point=lan).counts_per_hop("h1") == [
-        Hop("h1", lan, 0, 1)
+        HopPacketCounts("h1", lan, 0, 1)
     ]
 
 
@@ -247,13 +272,15 @@ def test_an_echo_carries_its_mark_and_a_right_checksum() -> None:
     request = build_echo_request(7, 56, is_v4=True)
     total = sum(int.from_bytes(request[at : at + 2]) for at in range(0, len(request), 2))
     assert (total & 0xFFFF) + (total >> 16) == 0xFFFF
-    assert parse_probe_id(frame("10.32.0.1", "10.40.0.1", request, 1), ProbeFilter("icmp", A, B, (7,))) == (7, False)
+    assert parse_source_port_or_echo_id(
+        frame("10.32.0.1", "10.40.0.1", request, 1), ProbeCaptureFilter("icmp", A, B, (7,))
+    ) == (7, False)
 
 
 @pytest.mark.parametrize(("stalled", "severity"), [(3, "broken"), (2, "broken"), (1, "doubt")])
 def test_a_syn_ack_alone_is_no_working_connection(stalled: int, severity: str) -> None:
     outcomes = ["stalled"] * stalled + ["answered"] * (3 - stalled)
-    verdict = evaluate_probes("tcp/80", ENDS, outcomes, None, hops(4, 4), "h2")
+    verdict = verdict_from_probe_outcomes("tcp/80", ENDS, outcomes, None, hops(4, 4), "h2")
     assert (verdict.code, verdict.severity) == ("handshake-incomplete", severity)
 
 

@@ -6,7 +6,7 @@ import pytest
 
 from weave.features.diagnosis.facts import ProbeBurstResult
 from weave.features.diagnosis.findings.quality import format_milliseconds, link_quality_findings, path_quality_findings
-from weave.features.diagnosis.gather.bursts import SMALL, _is_flapping
+from weave.features.diagnosis.gather.bursts import SMALL, _has_consecutive_loss
 
 FINE = ProbeBurstResult(60, 60, 5, 5, 24, 24, 0.0002, 1e9)
 DEFECTS = [
@@ -28,7 +28,7 @@ DEFECTS = [
     (replace(FINE, back_to_back_reply_count=6), "doubt", "packets between h1 and h2 are lost in bursts"),
     (replace(FINE, reply_bits_per_s=1e6), "doubt", "the path between h1 and h2 carries only 1.0 Mbit/s"),
     (replace(FINE, min_rtt_s=0.61), "doubt", "the round-trip time between h1 and h2 is high: 610 ms"),
-    (replace(FINE, small_reply_count=20, is_flapping=True), "broken", "is flapping or failing over: 67% of"),
+    (replace(FINE, small_reply_count=20, has_consecutive_loss=True), "broken", "is flapping or failing over: 67% of"),
 ]
 
 
@@ -55,7 +55,7 @@ def test_a_link_has_two_hosts() -> None:
     ],
 )
 def test_losses_in_a_row_are_an_outage(lost: range, is_outage: bool) -> None:
-    assert _is_flapping([number for number in range(SMALL) if number not in lost]) == is_outage
+    assert _has_consecutive_loss([number for number in range(SMALL) if number not in lost]) == is_outage
 
 
 @pytest.mark.parametrize(("seconds", "text"), [(0.00025, "0.25 ms"), (0.0041, "4.1 ms"), (0.61, "610 ms")])

@@ -38,5 +38,6 @@ def test_a_socket_serves_its_address(at: str, is_v6_only: bool, address: str, se
 )
 def test_only_tcp_servers_of_applications_count_as_bound_elsewhere(protocol: str, at: str, is_elsewhere: bool) -> None:
     assert (
-        ListeningSocket(protocol, ip_address(at), 5432).is_tcp_on_other_address(ip_address("10.32.0.1")) == is_elsewhere
+        ListeningSocket(protocol, ip_address(at), 5432).is_tcp_bound_to_other_ip(ip_address("10.32.0.1"))
+        == is_elsewhere
     )

@@ -12,8 +12,8 @@ from weave.api.text.completion import reject_secondary_ips
 from weave.api.virtual_servers import VirtualServer
 from weave.errors import LocalError
 from weave.features.diagnosis.status import parse_status
-from weave.features.diagnosis.trace.endpoints import endpoint_with_display_name, find_endpoint_pairs, find_endpoints
-from weave.features.diagnosis.trace.path import parse_flow, with_service_target_port
+from weave.features.diagnosis.trace.endpoints import find_endpoint_pairs, find_endpoints, named_endpoint_at
+from weave.features.diagnosis.trace.path import flow_with_target_port, parse_flow
 
 
 def record(container: str, *addresses: str, local: bool = False, **labels: str) -> EndpointReport:
@@ -86,15 +86,15 @@ def test_a_service_means_a_container_that_is_up_and_its_port() -> None:
     for arg in ("shop", "shop.weave.local", "10.32.0.77"):
         assert str(find_endpoints(parse_status(reported), "10.32.0.9", arg)[1].address) == "10.40.0.1"
         assert [
-            with_service_target_port(parse_status(reported), arg, parse_flow(port)).display_name
+            flow_with_target_port(parse_status(reported), arg, parse_flow(port)).display_name
             for port in (None, "443", "icmp")
         ] == ["tcp/8080", "tcp/8443", "icmp"]
-        assert with_service_target_port(parse_status(reported), arg, parse_flow(None)).is_explicit_port, (
+        assert flow_with_target_port(parse_status(reported), arg, parse_flow(None)).is_explicit_port, (
             "other ports of the backend must not count"
         )
         with pytest.raises(NotFound, match="the service shop has no port udp/80; it has 443:8443/tcp, 80:8080/tcp"):
-            with_service_target_port(parse_status(reported), arg, parse_flow("udp/80"))
-    assert with_service_target_port(parse_status(reported), "c2", parse_flow("80")).display_name == "tcp/80"
+            flow_with_target_port(parse_status(reported), arg, parse_flow("udp/80"))
+    assert flow_with_target_port(parse_status(reported), "c2", parse_flow("80")).display_name == "tcp/80"
     reported["Services"][0]["Backends"] = []
     with pytest.raises(NotFound, match="shop has no backends"):
         find_endpoints(parse_status(reported), "c1", "shop")
@@ -176,7 +176,7 @@ def test_an_address_in_another_network_is_named() -> None:
 
 SERVERS = [
     VirtualServer("shop", ip_address("10.32.0.77")),
-    VirtualServer("shop", ip_address("192.0.2.50"), is_external=True),
+    VirtualServer("shop", ip_address("192.0.2.50"), is_external_ip=True),
 ]
 
 
@@ -234,8 +234,7 @@ def test_a_backend_is_titled_with_a_name_that_no_other_container_has() -> None:
         for name, number in (("web", 1), ("web", 2), ("canary", 2))
     ]
     assert [
-        endpoint_with_display_name(parse_status(reported), ip_address(f"10.40.0.{number}")).user_argument
-        for number in (1, 2)
+        named_endpoint_at(parse_status(reported), ip_address(f"10.40.0.{number}")).user_argument for number in (1, 2)
     ] == ["web1", "canary"]
 
 
@@ -247,11 +246,11 @@ def test_a_container_is_titled_with_its_own_name_rather_than_an_alias() -> None:
         {**row, "Hostname": f"{name}.weave.local.", "ContainerID": "web", "Address": "10.40.0.1"}
         for name in ("db", "web")
     ]
-    assert endpoint_with_display_name(parse_status(reported), ip_address("10.40.0.1")).user_argument == "web"
+    assert named_endpoint_at(parse_status(reported), ip_address("10.40.0.1")).user_argument == "web"
 
 
 def test_a_port_range_is_reported_as_sampled() -> None:
     [found] = VirtualServer(
         "shop", ip_address("10.32.0.9"), port_ranges=(("tcp", range(8080, 8091)),)
-    ).port_range_probe_warnings()
+    ).untested_port_range_warnings()
     assert (found.severity, found.cause) == ("doubt", "only the first port of tcp/8080-8090 was tested")

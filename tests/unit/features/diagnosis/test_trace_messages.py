@@ -18,7 +18,7 @@ from weave.features.diagnosis.trace.messages import (
     encode_request,
     encode_steps,
 )
-from weave.features.diagnosis.trace.path import ANY_FLOW, Flow
+from weave.features.diagnosis.trace.path import ANY_FLOW, TracedFlow
 from weave.wire import Plain, WireError, expect_map, pack, unpack
 
 STEP: Finding = step("link", "doubt", "vxlan to 10.0.0.9")
@@ -28,19 +28,21 @@ STEP: Finding = step("link", "doubt", "vxlan to 10.0.0.9")
     "flow",
     [
         ANY_FLOW,
-        Flow("icmp", 0, is_explicit_port=True, is_return_path=True),
-        Flow(forwarded_container_ip=ip_address("10.40.0.2"), frontend=(ip_address("192.0.2.50"), 443)),
+        TracedFlow("icmp", 0, is_explicit_port=True, is_return_path=True),
+        TracedFlow(
+            transit_container_ip=ip_address("10.40.0.2"), lan_ingress_ip_and_port=(ip_address("192.0.2.50"), 443)
+        ),
     ],
 )
 @pytest.mark.parametrize("address", ["10.32.0.1", "fd00::1"])
-def test_a_request_round_trips(address: str, flow: Flow) -> None:
+def test_a_request_round_trips(address: str, flow: TracedFlow) -> None:
     request = TraceRequest(ip_address(address), ip_address("10.40.0.1"), flow, ("web", "shop/db"))
     assert decode_request(expect_map(unpack(pack(encode_request(request))), "it")) == request
 
 
 def test_a_request_of_an_older_router_has_only_addresses() -> None:
     found = decode_request({"q": 7, "f": b"\x0a\x20\0\x01", "t": b"\x0a\x28\0\x01"})
-    assert found == TraceRequest(ip_address("10.32.0.1"), ip_address("10.40.0.1"), Flow(port=0))
+    assert found == TraceRequest(ip_address("10.32.0.1"), ip_address("10.40.0.1"), TracedFlow(port=0))
 
 
 @pytest.mark.parametrize("steps", [[], [STEP, STEP]])

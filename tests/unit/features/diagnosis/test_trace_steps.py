@@ -20,14 +20,14 @@ from weave.features.diagnosis.facts import (
     HostNetnsFacts,
     InterfaceState,
     ListeningSocket,
-    NetnsPathFacts,
+    NetnsFactsForDestination,
     PermanentNeighbour,
     RouteLookup,
 )
 from weave.features.diagnosis.firewall.ruleset import FirewallChain, FirewallRuleset
 from weave.features.diagnosis.status import parse_status
 from weave.features.diagnosis.trace.endpoints import find_endpoints
-from weave.features.diagnosis.trace.path import ANY_FLOW, Flow, PathKernelState, TracePath
+from weave.features.diagnosis.trace.path import ANY_FLOW, PathKernelState, TraceContext, TracedFlow
 from weave.features.diagnosis.trace.steps import trace_steps
 from weave.net import ContainerLinkState, NextHop, Route
 
@@ -43,14 +43,14 @@ INSIDE = ContainerLinkState(
     True,
 )
 ENTRIES = NextHop(C2, "vxlan-6784", ip_address("10.0.0.9"))
-NETNS = NetnsPathFacts(RouteLookup("ethwe", table=254))
+NETNS = NetnsFactsForDestination(RouteLookup("ethwe", table=254))
 PORTS = {
     name: BridgePort(name, is_up=True, is_isolated=isolated, is_forwarding=True)
     for name, isolated in (("vethwe12345678", False), ("vxlan-6784", True))
 }
-HOST = HostNetnsFacts(bridge_ports=PORTS, peer_route=RouteLookup("eth0", on_link_device="eth0"))
+HOST = HostNetnsFacts(bridge_ports=PORTS, peer_route=RouteLookup("eth0", connected_subnet_device="eth0"))
 KERNEL = PathKernelState(
-    INSIDE, ENTRIES, sender_netns_facts=NETNS, host_netns_facts=HOST, egress_bridge_port="vxlan-6784"
+    INSIDE, ENTRIES, sender_netns_facts=NETNS, host_netns_facts=HOST, output_bridge_port="vxlan-6784"
 )
 
 
@@ -76,14 +76,14 @@ def found(
     source: str = "10.32.0.9",
     destination: str = "c2",
     reported: Report | None = None,
-    flow: Flow = ANY_FLOW,
+    flow: TracedFlow = ANY_FLOW,
 ) -> dict[str, tuple[str, str]]:
     """Return state and text of each step."""
     reported = reported or network()
     return {
         step.subject: (step.severity, step.text)
         for step in trace_steps(
-            TracePath(
+            TraceContext(
                 parse_status(reported), kernel, *find_endpoints(parse_status(reported), source, destination), flow
             )
         )
@@ -132,7 +132,7 @@ def test_addresses_of_the_other_family_do_not_matter() -> None:
     reported["Bridge"]["Addresses"].append("fd00::1/64")
     assert found(both, reported=reported) == found(KERNEL)
     assert found(
-        PathKernelState(None, ENTRIES, sender_netns_facts=NetnsPathFacts(RouteLookup("weave"))),
+        PathKernelState(None, ENTRIES, sender_netns_facts=NetnsFactsForDestination(RouteLookup("weave"))),
         "host",
         reported=reported,
     )["route"] == ("ok", "10.40.0.1 is on-link in 10.32.0.0/12")
@@ -180,12 +180,12 @@ def test_what_is_wrong_in_a_container(kernel: PathKernelState, state: str, text:
 
 
 def test_a_container_unknown_to_the_policy_controller_is_isolated() -> None:
-    assert found(replace(KERNEL, is_admitted_by_npc=False))["admission"][0] == "broken"
+    assert found(replace(KERNEL, are_ips_admitted_by_npc=False))["admission"][0] == "broken"
     assert "admission" not in found(KERNEL)
 
 
 def routed(device: str = "", **answer: Any) -> PathKernelState:
-    return replace(KERNEL, sender_netns_facts=NetnsPathFacts(RouteLookup(device, **answer)))
+    return replace(KERNEL, sender_netns_facts=NetnsFactsForDestination(RouteLookup(device, **answer)))
 
 
 def gateway(address: str = "10.32.0.1", **changes: Any) -> PathKernelState:
@@ -354,7 +354,10 @@ def test_the_actual_path_of_a_packet_is_read_from_the_kernel(kernel: PathKernelS
 
 def test_a_host_may_send_its_packets_elsewhere() -> None:
     kernel = PathKernelState(
-        None, ENTRIES, sender_netns_facts=NetnsPathFacts(RouteLookup("tun-vpn", table=254)), host_netns_facts=HOST
+        None,
+        ENTRIES,
+        sender_netns_facts=NetnsFactsForDestination(RouteLookup("tun-vpn", table=254)),
+        host_netns_facts=HOST,
     )
     assert "the host routes packets" not in found(kernel, "host")["route"][1]
     assert "via tun-vpn instead of weave" in found(kernel, "host")["route"][1]
@@ -370,7 +373,7 @@ UNDERLAYS = [
 @pytest.mark.parametrize(("answer", "text"), UNDERLAYS, ids=[text for _, text in UNDERLAYS])
 def test_the_route_to_the_other_host_matters(answer: RouteLookup, text: str) -> None:
     state, line = found(
-        replace(KERNEL, host_netns_facts=replace(HOST, peer_route=replace(answer, on_link_device="eth0")))
+        replace(KERNEL, host_netns_facts=replace(HOST, peer_route=replace(answer, connected_subnet_device="eth0")))
     )["underlay"]
     assert state == ("doubt" if answer.device == "tun0" else "broken"), "a VPN may carry a working link"
     assert text in line
@@ -378,7 +381,9 @@ def test_the_route_to_the_other_host_matters(answer: RouteLookup, text: str) -> 
 
 def egress_route(answer: RouteLookup, **settings: str) -> PathKernelState:
     values = {name.replace("_", ".", 1): value for name, value in settings.items()}
-    return replace(gateway(), next_hop=None, host_netns_facts=HostNetnsFacts(sysctls=values, egress_route=answer))
+    return replace(
+        gateway(), next_hop=None, host_netns_facts=HostNetnsFacts(sysctls=values, route_to_external_ip=answer)
+    )
 
 
 EGRESS = [
@@ -444,7 +449,7 @@ def test_a_permanent_neighbour_entry_hides_where_the_other_one_is() -> None:
     reported = network()
     steps_found = list(
         trace_steps(
-            TracePath(
+            TraceContext(
                 parse_status(reported),
                 replace(KERNEL, sender_netns_facts=replace(NETNS, neighbours=(entry,))),
                 *find_endpoints(parse_status(reported), "10.32.0.9", "c2"),
@@ -541,10 +546,10 @@ def test_a_server_must_listen_on_the_chosen_port(sockets: list[tuple[str, int]],
             NETNS, listeners=tuple(ListeningSocket("tcp", ip_address(address), port) for address, port in sockets)
         ),
     )
-    step = found(kernel, flow=Flow(is_explicit_port=True, is_return_path=True))["service"]
+    step = found(kernel, flow=TracedFlow(is_explicit_port=True, is_return_path=True))["service"]
     assert step[0] == state
     assert text in step[1]
-    assert "service" not in found(kernel, flow=Flow(is_return_path=True))
+    assert "service" not in found(kernel, flow=TracedFlow(is_return_path=True))
 
 
 def joined() -> Report:
@@ -593,10 +598,10 @@ def test_probes_do_not_test_a_rule_for_other_users(rules: list[Any], is_reported
     kernel = replace(
         KERNEL, sender_netns_facts=replace(NETNS, firewall_ruleset=FirewallRuleset({("ip", "nat", "out"): chain}))
     )
-    assert ("probe" in found(kernel, flow=Flow(all_probes_succeeded=True))) == is_reported
+    assert ("probe" in found(kernel, flow=TracedFlow(all_probes_succeeded=True))) == is_reported
 
 
 def test_a_default_ttl_of_1_breaks_only_routed_paths() -> None:
-    routed = NetnsPathFacts(RouteLookup("ethwe", ip_address("10.32.0.1")), default_ttl=1)
+    routed = NetnsFactsForDestination(RouteLookup("ethwe", ip_address("10.32.0.1")), default_ttl=1)
     assert "default TTL" in found(replace(KERNEL, sender_netns_facts=routed), destination="203.0.113.9")["route"][1]
     assert found(replace(KERNEL, sender_netns_facts=replace(NETNS, default_ttl=1)))["route"][0] == "ok"

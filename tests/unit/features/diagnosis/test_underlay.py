@@ -3,7 +3,7 @@
 from dataclasses import replace
 from ipaddress import ip_address
 
-from weave.features.diagnosis.facts import ArpReplies, HostSettingsToCompare, TcAndXfrmState
+from weave.features.diagnosis.facts import ArpReplies, ComparedHostSettings, TcAndXfrmState
 from weave.features.diagnosis.findings.underlay import (
     default_route_findings,
     duplicate_address_findings,
@@ -17,8 +17,8 @@ H1, H2, H3 = (ip_address(f"10.0.0.{number}") for number in (1, 2, 3))
 A, B, C = (f"02:00:00:00:00:0{letter}" for letter in "abc")
 
 
-def settings(*macs: str) -> HostSettingsToCompare:
-    return HostSettingsToCompare(6784, "weave.local.", macs)
+def settings(*macs: str) -> ComparedHostSettings:
+    return ComparedHostSettings(6784, "weave.local.", macs)
 
 
 def test_duplicate_macs_are_found_in_the_reported_settings() -> None:
@@ -89,10 +89,10 @@ def test_settings_that_must_be_alike_are_compared() -> None:
             "h1",
             settings(),
             {
-                "h2": HostSettingsToCompare(8472, "weave.local."),
-                "h3": HostSettingsToCompare(6784, "other.local."),
+                "h2": ComparedHostSettings(8472, "weave.local."),
+                "h3": ComparedHostSettings(6784, "other.local."),
                 "h4": None,
-                "h5": HostSettingsToCompare(6784, ""),
+                "h5": ComparedHostSettings(6784, ""),
             },
         )
     )

@@ -17,16 +17,20 @@ from weave.features.diagnosis import results
 from weave.features.diagnosis.conclusion import build_check_result, downgrade_denials_to_warnings
 from weave.features.diagnosis.findings.host import host_findings
 from weave.features.diagnosis.findings.mesh import mesh_findings
-from weave.features.diagnosis.findings.packets import evaluate_probes
+from weave.features.diagnosis.findings.packets import verdict_from_probe_outcomes
 from weave.features.diagnosis.findings.verdict import merge_findings
-from weave.features.diagnosis.lan_check import find_blocking_steps, infer_client_verdict, unevaluated_policy_warnings
+from weave.features.diagnosis.lan_check import (
+    find_blocking_steps,
+    infer_verdict_for_lan_client,
+    unevaluated_policy_warnings,
+)
 from weave.features.diagnosis.results import CheckResult
 from weave.features.diagnosis.status import parse_status
 from weave.features.diagnosis.trace import messages
 from weave.features.diagnosis.trace.endpoints import find_endpoints
-from weave.features.diagnosis.trace.path import ANY_FLOW, TracePath
+from weave.features.diagnosis.trace.path import ANY_FLOW, TraceContext
 from weave.features.diagnosis.trace.steps import trace_steps
-from weave.features.diagnosis.vip_check import find_first_path_fault
+from weave.features.diagnosis.vip_check import first_unintended_path_fault
 from weave.features.vip import reasons
 from weave.features.vip.election import VipClaim, decide_election_action, rank_candidates
 from weave.features.vip.gossip import decode_claim, encode_claim
@@ -57,7 +61,7 @@ def verdicts(findings: list[Finding]) -> list[tuple[str, ...]]:
 
 
 def outcome(report: CheckResult) -> object:
-    return verdict_of(report)[0], verdicts(report.findings), verdicts(find_first_path_fault(report, "the VIP"))
+    return verdict_of(report)[0], verdicts(report.findings), verdicts(first_unintended_path_fault(report, "the VIP"))
 
 
 def problems() -> list[Finding]:
@@ -75,7 +79,7 @@ def paths_with(cause: Finding) -> Iterator[object]:
             outcome(build_check_result([checked])),
             outcome(downgrade_denials_to_warnings(build_check_result([checked]))),
         )
-        yield infer_client_verdict(
+        yield infer_verdict_for_lan_client(
             checked.probe_results[0], "client", "h3", find_blocking_steps(checked.trace), {}
         ).severity
         yield len(unevaluated_policy_warnings(checked.trace, ANY_FLOW, "client"))
@@ -107,7 +111,7 @@ def faults_of_containers() -> Iterator[object]:
     report = test_trace_steps.network()
     for kernel, *_ in (*test_trace_steps.CONTAINERS, *test_trace_steps.ENTRY_FAULTS, *test_trace_steps.FILTERS):
         for step in trace_steps(
-            TracePath(parse_status(report), kernel, *find_endpoints(parse_status(report), "10.32.0.9", "c2"))
+            TraceContext(parse_status(report), kernel, *find_endpoints(parse_status(report), "10.32.0.9", "c2"))
         ):
             yield step.code, step.severity
 
@@ -128,7 +132,7 @@ def lost_probes() -> Iterator[object]:
             messages.decode_hop([hop.host, *messages.encode_hop_counters(hop)])
             for hop in test_packets.hops(there, back)
         ]
-        yield evaluate_probes("tcp/80", ("web", "db"), ["", "", ""], None, hops, "h2").code
+        yield verdict_from_probe_outcomes("tcp/80", ("web", "db"), ["", "", ""], None, hops, "h2").code
 
 
 def vip_elections() -> Iterator[object]:

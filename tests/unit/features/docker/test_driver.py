@@ -18,7 +18,7 @@ from weave.features.docker.driver.creation import NetworkProvisioner
 from weave.features.docker.driver.ipam import UNUSED_S, DockerIpamDriver
 from weave.features.docker.driver.network import DockerDriver
 from weave.features.docker.driver.protocol import build_plugin_app
-from weave.features.docker.engine import ConnectingContainer
+from weave.features.docker.engine import JoiningContainer
 from weave.features.docker.hairpin import HairpinRule
 from weave.features.docker.names import DockerDnsController
 
@@ -41,11 +41,11 @@ class FakeEngine:
         self.locked: set[str] = set()
         self.is_silent = False
 
-    async def find_container_by_endpoint(self, _network: str, _endpoint: str) -> ConnectingContainer:
+    async def find_container_by_endpoint(self, _network: str, _endpoint: str) -> JoiningContainer:
         if self.is_silent:
             await trio.sleep_forever()
         labels = {"app": "shop", "com.docker.compose.service": "web", "odd": "a b"}
-        return ConnectingContainer(
+        return JoiningContainer(
             "c0ffee",
             "web",
             labels,
@@ -86,7 +86,7 @@ async def call(driver: DockerDriver, method: str, **request: object) -> Mapping[
     async def send(message: Mapping[str, object]) -> None:
         response.extend(message.get("body", b""))  # type: ignore[arg-type]
 
-    await build_plugin_app(driver.handlers)({"type": "http", "path": f"/{method}"}, receive, send)  # type: ignore[arg-type]
+    await build_plugin_app(driver.handlers_by_plugin_method)({"type": "http", "path": f"/{method}"}, receive, send)  # type: ignore[arg-type]
     answer = json.loads(response)
     assert isinstance(answer, dict)
     return answer
@@ -217,7 +217,7 @@ async def test_a_refusal_is_a_sentence(
 
 async def test_a_method_that_the_driver_lacks_is_not_found(autojump_clock: MockClock) -> None:
     async with fake_host() as home:
-        plugin = build_plugin_app(made(home, FakeEngine()).handlers)
+        plugin = build_plugin_app(made(home, FakeEngine()).handlers_by_plugin_method)
         statuses = []
 
         async def receive() -> dict[str, object]:

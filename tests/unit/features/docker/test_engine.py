@@ -4,7 +4,7 @@ from pathlib import Path
 
 import trio
 
-from weave.features.docker.engine import DockerEngine
+from weave.features.docker.engine import DockerApiClient
 
 
 class Daemon:
@@ -32,7 +32,7 @@ async def test_paths_have_the_version_of_the_daemon_also_after_its_upgrade(tmp_p
     listener.listen()
     async with trio.open_nursery() as nursery:
         nursery.start_soon(trio.serve_listeners, daemon.serve, [trio.SocketListener(listener)])
-        engine = DockerEngine(tmp_path / "docker.sock")
+        engine = DockerApiClient(tmp_path / "docker.sock")
         assert await engine.call("GET", "networks", "n1") == {"Id": "n1"}
         daemon.version = "1.52"
         assert await engine.call("GET", "networks", "n1") == {"Id": "n1"}

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from weave.features.docker.engine import DockerEngine
+from weave.features.docker.engine import DockerApiClient
 from weave.features.docker.events import ContainerEvent, DockerEventWatcher
 
 EVENTS = "".join(json.dumps({"Action": kind, "Actor": {"ID": "c"}}) + "\n" for kind in ("die", "rename"))
@@ -34,7 +34,7 @@ async def test_the_stream_is_closed_if_a_container_ends_because_docker_stops(tmp
     listener = trio.socket.socket(trio.socket.AF_UNIX)
     await listener.bind(str(tmp_path / "docker.sock"))
     listener.listen()
-    events = DockerEventWatcher(DockerEngine(tmp_path / "docker.sock"))
+    events = DockerEventWatcher(DockerApiClient(tmp_path / "docker.sock"))
     events.on_event.subscribe(receive)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(trio.serve_listeners, serve, [trio.SocketListener(listener)])

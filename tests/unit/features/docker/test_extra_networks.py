@@ -14,7 +14,7 @@ from weave.cni.reading import JsonFields
 from weave.controllers.containers.leases import read_netns_inode
 from weave.features.docker.events import ContainerEvent
 from weave.features.docker.extra_networks import LABEL, TABLE, DockerSecondaryNetworks
-from weave.features.networks.records import SecondaryInterfaceRecord, SecondaryInterfaceTarget
+from weave.features.networks.records import ContainerCniContext, SecondaryInterfaceRecord
 
 CONTAINER = "c0ffee12" * 8
 
@@ -42,7 +42,7 @@ class FakeExtras:
     def records(self) -> Sequence[SecondaryInterfaceRecord]:
         return self.made
 
-    async def add(self, place: SecondaryInterfaceTarget, desired: Sequence[SecondaryInterfaceSpec]) -> None:
+    async def add(self, place: ContainerCniContext, desired: Sequence[SecondaryInterfaceSpec]) -> None:
         self.made += [SecondaryInterfaceRecord(place, extra, read_netns_inode(place.netns), 1) for extra in desired]
 
 
@@ -68,7 +68,7 @@ async def start(directory: Path, label: str | None) -> FakeExtras:
 
 async def test_label_selects_networks_once(directory: Path) -> None:
     made = (await start(directory, "lan@cam0, san")).made
-    assert [(record.target.container, record.request.interface, record.request.network) for record in made] == [
+    assert [(record.cni_context.container, record.spec.interface, record.spec.network) for record in made] == [
         (CONTAINER, "cam0", "lan"),
         (CONTAINER, "net2", "san"),
     ]
@@ -105,7 +105,7 @@ async def test_what_was_attached_by_hand_returns_until_it_is_detached(directory:
     secondary_networks = await started(store, extras)
     for container in (CONTAINER, "blue"):
         await secondary_networks.handle_attach(
-            SecondaryInterfaceRecord(SecondaryInterfaceTarget(container, ""), extra, "", 1)
+            SecondaryInterfaceRecord(ContainerCniContext(container, ""), extra, "", 1)
         )
     extras = FakeExtras()
     secondary_networks = await started(store, extras)

@@ -68,7 +68,7 @@ async def test_a_new_container_gets_the_address_of_the_removed_container_of_its_
     async with running_driver() as (_, engine, driver):
         await driver._ipam_driver.save_addresses_for_restart("web", [[parse_ip_interface("10.32.0.5/24")]])
         await trio.sleep(UNUSED_S)
-        assert not driver._network_controller.previous_addresses.reserved_addresses
+        assert not driver._network_controller.previous_addresses.reserved_ips_by_name
         engine.containers, engine.locked = [listed("web", state="created")], {"web"}
         assert (await join(driver))[0] == "10.32.0.5/24"
 
@@ -79,7 +79,7 @@ async def test_a_dual_stack_container_outside_all_networks_can_be_recorded(autoj
         await driver._ipam_driver.save_addresses_for_restart(
             "web", [[parse_ip_interface("fd00:99::2/64"), parse_ip_interface("10.99.0.2/24")]]
         )
-        assert "web" in driver._network_controller.previous_addresses.reserved_addresses
+        assert "web" in driver._network_controller.previous_addresses.reserved_ips_by_name
 
 
 async def test_a_static_ip_stays_reserved_for_its_container(autojump_clock: MockClock) -> None:
@@ -175,10 +175,10 @@ async def test_containers_that_start_at_boot_are_deferred_and_then_get_their_pre
         for name, address in (("web", "10.32.0.5/24"), ("db", "10.32.0.6/24")):
             await addresses.save_addresses_for_restart(name, [[parse_ip_interface(address)]])
         engine.containers, engine.is_silent = [listed("web"), listed("db")], True
-        driver._daemon.has_finished_starting = lambda: not engine.is_silent
+        driver._daemon.is_serving_api = lambda: not engine.is_silent
         assert DEFERRED in str((await call(driver, "IpamDriver.RequestAddress", PoolID=POOL))["Err"])
         assert "Err" not in await call(driver, "IpamDriver.RequestAddress", PoolID=POOL, Address="10.32.0.9")
         engine.is_silent = False
         await trio.sleep(5)
-        addresses.set_starting_container("db")
+        addresses.set_starting_container_name("db")
         assert (await join(driver))[0] == "10.32.0.6/24"

@@ -16,7 +16,7 @@ from tests.unit.controllers.host import RANGE, fake_host
 from tests.unit.features.docker.test_driver import made
 from weave.features.docker.driver.network import DockerDriver
 from weave.features.docker.driver.protocol import build_plugin_app
-from weave.features.docker.engine import DockerEngine
+from weave.features.docker.engine import DockerApiClient
 
 NETWORK, ENDPOINT, CONTAINER = "a" * 64, "e" * 64, "c" * 64
 SUBNET = {"Subnet": "172.18.0.0/16", "Gateway": "172.18.0.1"}
@@ -140,7 +140,7 @@ async def call(driver: DockerDriver, method: str, body: bytes) -> Mapping[str, o
 
     scope = {"type": "http", "path": f"/{method}"}
     with trio.fail_after(30):
-        await build_plugin_app(driver.handlers)(scope, receive, send)  # type: ignore[arg-type]
+        await build_plugin_app(driver.handlers_by_plugin_method)(scope, receive, send)  # type: ignore[arg-type]
     answer = json.loads(response)
     assert isinstance(answer, dict)
     return answer
@@ -156,7 +156,7 @@ async def running_driver(directory: Path, clock: trio.testing.MockClock) -> Asyn
     listener.listen(1000)
     async with fake_host() as home, trio.open_nursery() as nursery:
         nursery.start_soon(trio.serve_listeners, daemon.serve, [trio.SocketListener(listener)])
-        driver = made(home, DockerEngine(directory / "docker.sock"))  # type: ignore[arg-type]
+        driver = made(home, DockerApiClient(directory / "docker.sock"))  # type: ignore[arg-type]
         await nursery.start(driver.run)
         yield driver, daemon
         await trio.sleep(JOBS_END_S)

@@ -75,7 +75,7 @@ class Router(Host):
             ),
             self.addresses,
         )
-        self.clusters.on_members_changed.subscribe(self.exports.hosts_changed)
+        self.clusters.on_cluster_membership_changed.subscribe(self.exports.handle_topology_change)
         self.components = ComponentRegistry([self.clusters.component, self.exports.component])
         self.mesh.core.add_features(self.components.capabilities())
         self.mesh.on_channel_changed.subscribe(self.components.dispatch_gossip_changes)
@@ -107,7 +107,7 @@ class Router(Host):
             f"{target.address}:{target.port}"
             for frontend, pool in self.pools.get(key, {}).items()
             if frontend.port == port
-            for target in pool.backends
+            for target in pool.active_backends
         }
 
 

@@ -235,7 +235,7 @@ async def test_a_cluster_that_leaves_takes_its_backends_and_imports_with_it():
             site.serve(address, name=name)
             site.export(name)
         await until(lambda: len(west.backends()) == len(east.backends()) == 2 and west.imported("db"))
-        await east.clusters.leave(None)
+        await east.clusters.remove_cluster(None)
         await until(lambda: exporters(west) == ["west"] and exporters(east) == ["east"] and not west.imported("db"))
         assert (west.backends(), east.backends()) == ({f"{W1}:8080"}, {f"{E1}:8080"})
         assert not west.resolve("db.shop.svc.clusterset.local")

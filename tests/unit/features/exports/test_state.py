@@ -26,7 +26,7 @@ def serving(entries, hosts=HOSTS):
     """Return the hosts whose backends get new connections, by port."""
     names = {ip_address(address): host for host, address in ADDRESSES.items()}
     return {
-        frontend.port: " ".join(names[target.address] for target in pool.backends)
+        frontend.port: " ".join(names[target.address] for target in pool.active_backends)
         for frontend, pool in build_import_pools(merge_exports("shop/web", entries, hosts), [VIP], hosts).items()
     }
 
@@ -62,18 +62,18 @@ def test_the_cluster_name_decides_between_exports_of_the_same_age():
     ],
 )
 def test_traffic_settings_select_the_backends(properties, hosts, expected):
-    assert serving({host: export(host, properties=properties) for host in hosts.split()}) == {80: expected}
+    assert serving({host: export(host, service_spec_fields=properties) for host in hosts.split()}) == {80: expected}
 
 
 def test_backends_of_a_host_that_has_just_become_unreachable_are_used_only_without_other_backends():
-    hosts = replace(CUT_OFF, recently_reachable=frozenset({"e1"}))
+    hosts = replace(CUT_OFF, peers_in_grace_period=frozenset({"e1"}))
     assert serving({"w2": export("w2"), "e1": export("e1")}, hosts) == {80: "w2"}
     assert serving({"e1": export("e1")}, hosts) == {80: "e1"}
     assert serving({"e1": export("e1")}, CUT_OFF) == {80: ""}
 
 
 def test_a_headless_name_omits_the_pods_of_an_unreachable_cluster_whose_export_still_decides_the_type():
-    hosts = replace(CUT_OFF, recently_reachable=frozenset({"e1"}))
+    hosts = replace(CUT_OFF, peers_in_grace_period=frozenset({"e1"}))
     service = merge_exports("shop/web", {"w1": export("w1", created_at=2), "e1": export("e1", is_headless=True)}, hosts)
     assert [each.hostname for each in build_clusterset_dns_data("shop/web", service, [], hosts).endpoints] == [
         "10-32-0-1.west"
@@ -105,7 +105,7 @@ def test_the_ports_and_backends_of_an_import_are_bounded(monkeypatch):
     assert (len(service.merged_export.ports), len(service.backends)) == (32, 1)
 
 
-VALID = export("e1", properties={"SessionAffinity": "None"}, labels={"a": "b"})
+VALID = export("e1", service_spec_fields={"SessionAffinity": "None"}, labels={"a": "b"})
 
 
 def test_an_export_survives_the_wire():

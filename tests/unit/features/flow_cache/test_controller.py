@@ -13,7 +13,7 @@ import trio
 from tests.unit.features.flow_cache.test_state import PORTS, WEB
 from weave.api.text.status import format_flow_cache_state
 from weave.features.flow_cache import controller
-from weave.features.flow_cache.controller import FlowCache
+from weave.features.flow_cache.controller import FlowCacheController
 from weave.features.flow_cache.kernel import BYTECODE
 from weave.system.reconciler import running_reconcilers
 
@@ -40,7 +40,7 @@ def test_the_router_starts_without_the_cache_if_the_kernel_refuses_it(
     monkeypatch: pytest.MonkeyPatch, code: int, reason: str
 ) -> None:
     refuse(monkeypatch, code)
-    cache = FlowCache(pytest.fail, 6784, enabled=True)
+    cache = FlowCacheController(pytest.fail, 6784, enabled=True)
     assert cache.component.tasks == ()
     assert format_flow_cache_state(cache.report()).startswith("off (")
     assert reason in cache.report()["Reason"]
@@ -63,7 +63,7 @@ async def test_the_programs_are_loaded_for_the_first_busy_port_and_a_failure_tur
     monkeypatch.setattr(controller, "reason_unsupported", str)
     monkeypatch.setattr(controller, "DEVICE_COUNTERS", tmp_path / "dev")
     count(0)
-    cache = FlowCache(lambda: PORTS, 6784, enabled=True)
+    cache = FlowCacheController(lambda: PORTS, 6784, enabled=True)
     await nursery.start(*cache.component.tasks)
     await trio.sleep(10)
     assert cache.report()["Enabled"]
@@ -74,6 +74,6 @@ async def test_the_programs_are_loaded_for_the_first_busy_port_and_a_failure_tur
 
 
 def test_a_disabled_cache_has_no_task_and_names_its_option() -> None:
-    cache = FlowCache(pytest.fail, 6784, enabled=False)
+    cache = FlowCacheController(pytest.fail, 6784, enabled=False)
     assert cache.component.tasks == ()
     assert "flow-cache" in cache.report()["Reason"]

@@ -10,7 +10,7 @@ from weave.controllers.containers.addresses import EXPOSE_OWNER_ID
 from weave.features.flows.aggregation import MAX_FLOWS, FlowStore
 from weave.features.flows.endpoints import UPDATE_BATCH, EndpointNameResolver
 from weave.features.flows.ruleset import TCP, UDP
-from weave.features.flows.snapshot import decode_store, encode_store
+from weave.features.flows.snapshot import decode_flow_store, encode_flow_store
 
 WEB, DB, HOST, OUTSIDE = "10.32.0.1", "10.32.0.2", "10.32.0.9", "198.51.100.7"
 
@@ -111,7 +111,7 @@ def test_removed_container_keeps_its_name_after_address_reuse(store: FlowStore, 
     publish(ends, [endpoint("c" * 64, DB), endpoint("d" * 64, WEB)])
     store.add_counter_deltas({"opened4": {key(WEB, DB): 5}}, 10)
     assert seen(store) == [("web", "c" * 12, 4, 0), ("web", "b" * 12, 1, 0)]
-    assert seen(decode_store(encode_store(store), ends)) == seen(store)
+    assert seen(decode_flow_store(encode_flow_store(store), ends)) == seen(store)
 
 
 def test_an_end_that_becomes_known_later_gets_its_name(store: FlowStore, ends: EndpointNameResolver) -> None:
@@ -172,7 +172,7 @@ def test_flows_expire_after_an_hour_or_when_the_store_is_full(store: FlowStore) 
 def test_saved_store_resumes_counting(store: FlowStore, ends: EndpointNameResolver) -> None:
     totals = {"opened4": {key(WEB, DB): 3}, "carried4": {key(WEB, DB): 900}, "served4": {key(OUTSIDE, DB): 1}}
     store.add_counter_deltas(totals, 0)
-    restored = decode_store(encode_store(store), ends)
+    restored = decode_flow_store(encode_flow_store(store), ends)
     assert seen(restored) == seen(store)
     restored.add_counter_deltas({**totals, "opened4": {key(WEB, DB): 4}}, 60)
     assert seen(restored) == [("web", "b" * 12, 4, 900), (OUTSIDE, "b" * 12, 1, None)]
@@ -192,7 +192,7 @@ def test_saved_store_resumes_counting(store: FlowStore, ends: EndpointNameResolv
 )
 def test_a_file_that_makes_no_sense_is_refused(ends: EndpointNameResolver, text: str) -> None:
     with pytest.raises(ValueError, match=r"."):
-        decode_store(text, ends)
+        decode_flow_store(text, ends)
 
 
 def test_cached_bytes_of_both_directions_count_for_their_connection(store: FlowStore) -> None:

@@ -12,7 +12,7 @@ from weave.features.flows import history_file as files
 from weave.features.flows.aggregation import FlowStore
 from weave.features.flows.endpoints import EndpointNameResolver
 from weave.features.flows.history import FORMAT, MAX_PAIRS, FlowHistory, HistoryEntry, decode_history, encode_history
-from weave.features.flows.history_file import HistoryFile, history_path
+from weave.features.flows.history_file import FlowHistoryFile, history_path
 from weave.features.flows.ruleset import TCP
 
 DAY_S = 86400.0
@@ -30,7 +30,7 @@ def flow(client: FlowEndpointReport, last: float, port: int = 5432) -> HistoryEn
 
 
 def names(memory: FlowHistory, now: float, since_s: float = MAX_SINCE_S) -> list[str]:
-    return [row["From"]["Name"] for row in memory.reports(now, since_s, "h1", [])]
+    return [row["From"]["Name"] for row in memory.historical_flow_reports(now, since_s, "h1", [])]
 
 
 def test_nightly_flow_stays_in_the_history() -> None:
@@ -43,8 +43,8 @@ def test_nightly_flow_stays_in_the_history() -> None:
 
 def test_counted_flow_is_not_reported_twice() -> None:
     memory = FlowHistory([flow(end("web"), 0), flow(end("web"), 0, 80)])
-    [first, second] = memory.reports(10, 100, "h1", [])
-    assert list(memory.reports(10, 100, "h1", [first])) == [second]
+    [first, second] = memory.historical_flow_reports(10, 100, "h1", [])
+    assert list(memory.historical_flow_reports(10, 100, "h1", [first])) == [second]
     assert (first["Connections"], first["Bytes"], first["SecondsAgo"]) == (0, None, 10)
 
 
@@ -78,7 +78,7 @@ def test_a_file_that_makes_no_sense_is_reported_and_replaced(
 ) -> None:
     path = history_path(tmp_path / "weave.db")
     path.write_text(text)
-    memory = HistoryFile(path, "h1")
+    memory = FlowHistoryFile(path, "h1")
     memory.load()
     assert "cannot read the flow history" in caplog.text
     memory.save()
@@ -89,7 +89,7 @@ def test_history_survives_a_reboot(tmp_path: Path) -> None:
     store = FlowStore(EndpointNameResolver([ip_network("10.32.0.0/12")], "weave.local.", None))
     key = ip_address("198.51.100.7").packed + ip_address("10.32.0.2").packed + bytes([TCP, 0, 0, 0, 0, 80, 0, 0])
     store.add_counter_deltas({"served4": {key: 3}}, time.monotonic())
-    before, after = (HistoryFile(tmp_path / "flows", "h1") for _ in range(2))
+    before, after = (FlowHistoryFile(tmp_path / "flows", "h1") for _ in range(2))
     before.merge_new_flows(store)
     before.save()
     after.load()
@@ -102,7 +102,7 @@ def test_history_survives_a_reboot(tmp_path: Path) -> None:
 
 
 def test_a_host_without_new_connections_writes_nothing(tmp_path: Path) -> None:
-    memory = HistoryFile(tmp_path / "flows", "h1")
+    memory = FlowHistoryFile(tmp_path / "flows", "h1")
     memory.save()
     (tmp_path / "flows").unlink()
     memory.save()
@@ -110,7 +110,7 @@ def test_a_host_without_new_connections_writes_nothing(tmp_path: Path) -> None:
 
 
 def test_a_host_without_connections_creates_no_file(tmp_path: Path) -> None:
-    memory = HistoryFile(tmp_path / "flows", "h1")
+    memory = FlowHistoryFile(tmp_path / "flows", "h1")
     memory.load()
     memory.save()
     assert list(tmp_path.iterdir()) == []
@@ -120,7 +120,7 @@ def test_a_disk_that_is_nearly_full_is_left_to_the_state_file(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr(files, "MIN_FREE_BYTES", 1 << 70)
-    memory = HistoryFile(tmp_path / "flows", "h1")
+    memory = FlowHistoryFile(tmp_path / "flows", "h1")
     with caplog.at_level(logging.WARNING):
         memory.save()
         memory.save()

@@ -54,7 +54,7 @@ def test_each_datagram_from_outside_renews_its_flow() -> None:
     """Otherwise a flow that lasts longer than its element would count as another one."""
     known = (
         build_flow_counter_table()
-        .structure_text.partition("chain served_udp { \n")[2]
+        .text_without_elements.partition("chain served_udp { \n")[2]
         .partition("limit rate")[0]
         .splitlines()
     )

@@ -18,7 +18,7 @@ from weave.cni.request import CniCall
 from weave.cni.result import CniResult, ResultAddress, ResultInterface
 from weave.controllers.cni import delegation
 from weave.features.networks.controller import GRACE_S, SWEEP_INTERVAL_S, SecondaryInterfaceController
-from weave.features.networks.records import TABLE, SecondaryInterfaceTarget
+from weave.features.networks.records import TABLE, ContainerCniContext
 from weave.net.containers.secondary_links import SecondaryInterfaceManager
 
 
@@ -77,7 +77,7 @@ class Host:
         self.gateways: list[tuple[str, Sequence[IPAddress]]] = []
         self.netns = tmp_path / "netns"
         self.netns.write_text("")
-        self.place = SecondaryInterfaceTarget("c1", str(self.netns), "eth0")
+        self.place = ContainerCniContext("c1", str(self.netns), "eth0")
         self.extras = self.started()
 
     def started(self) -> SecondaryInterfaceController:
@@ -132,7 +132,7 @@ async def test_removal_works_after_a_restart_and_is_repeated_after_a_failure(
     host.plugin.fails = {"DEL net2"}
     with pytest.raises(CniError, match="net2 in network lan"):
         await again.remove("c1", owner="eth0")
-    assert [record.request.interface for record in again.records()] == ["net2"], "net1 was tried too"
+    assert [record.spec.interface for record in again.records()] == ["net2"], "net1 was tried too"
     assert "cannot remove an interface of container c1: net2 in network lan" in next(
         iter(warning_texts(again.component))
     )
@@ -151,23 +151,23 @@ async def test_a_container_that_started_again_gets_its_interface_again(
     host.netns.unlink()
     new = tmp_path / "new"
     new.write_text("")
-    await host.extras.add(SecondaryInterfaceTarget("c1", str(new), "eth0"), desired("net1"))
+    await host.extras.add(ContainerCniContext("c1", str(new), "eth0"), desired("net1"))
     assert host.plugin.calls == ["ADD net1", "DEL net1", "ADD net1"]
 
 
 async def test_requests_do_not_touch_interfaces_of_others(tmp_path: Path, autojump_clock: MockClock) -> None:
     host = Host(tmp_path)
     await host.extras.add(host.place, desired("net1"))
-    await host.extras.add(SecondaryInterfaceTarget("c1", str(host.netns)), desired("net2"))
+    await host.extras.add(ContainerCniContext("c1", str(host.netns)), desired("net2"))
     with pytest.raises(Conflict, match="net1 of container c1 exists already"):
-        await host.extras.add(SecondaryInterfaceTarget("c1", str(host.netns)), desired("net1"))
+        await host.extras.add(ContainerCniContext("c1", str(host.netns)), desired("net1"))
     await host.extras.remove("c1", owner="")
-    assert [record.request.interface for record in host.extras.records()] == ["net1"]
+    assert [record.spec.interface for record in host.extras.records()] == ["net1"]
 
 
 async def test_a_conflict_names_a_namespace_in_full(tmp_path: Path, autojump_clock: MockClock) -> None:
     host = Host(tmp_path)
-    place = SecondaryInterfaceTarget("camera-recorder-2", str(host.netns))
+    place = ContainerCniContext("camera-recorder-2", str(host.netns))
     await host.extras.add(place, desired("net1"))
     with pytest.raises(Conflict, match="container camera-recorder-2 exists already"):
         await host.extras.add(place, desired("net1"))
@@ -196,7 +196,7 @@ async def test_only_a_container_gets_interfaces(
 ) -> None:
     host = Host(tmp_path)
     with pytest.raises(CniError, match=fragment):
-        await host.extras.add(SecondaryInterfaceTarget("c1", path), desired("net1"))
+        await host.extras.add(ContainerCniContext("c1", path), desired("net1"))
     assert host.plugin.calls == []
 
 
@@ -207,7 +207,7 @@ async def test_a_program_that_hangs_is_ended(tmp_path: Path, monkeypatch: pytest
     monkeypatch.setattr(delegation, "DEADLINE_S", 0.2)
 
     host = Host(tmp_path)
-    place = SecondaryInterfaceTarget("c1", str(host.netns), cni_path=(str(tmp_path),))
+    place = ContainerCniContext("c1", str(host.netns), cni_path=(str(tmp_path),))
     with pytest.raises(CniError, match="net1 in network lan: the plugin program timed out after"):
         await host.extras.add(place, desired("net1", configuration={"name": "lan", "type": "program"}))
     assert host.extras.records() == []
@@ -236,7 +236,7 @@ async def test_a_bad_program_is_named_and_forgotten(tmp_path: Path, body: str | 
         program.chmod(0o755)
 
     host = Host(tmp_path)
-    place = SecondaryInterfaceTarget("c1", str(host.netns), cni_path=(str(tmp_path),))
+    place = ContainerCniContext("c1", str(host.netns), cni_path=(str(tmp_path),))
     configuration = {"name": "lan", "type": "program"}
     with pytest.raises(CniError, match=fragment) as caught:
         await host.extras.add(place, desired("net1", configuration=configuration))
@@ -256,7 +256,7 @@ async def test_attach_fails_if_the_plugin_ignores_the_mac(tmp_path: Path) -> Non
     host = Host(tmp_path)
     with pytest.raises(CniError, match="instead of 02:00:00:00:70:01"):
         await host.extras.add(
-            SecondaryInterfaceTarget("c1", str(host.netns)), desired("net1", capabilities={"mac": "02:00:00:00:70:01"})
+            ContainerCniContext("c1", str(host.netns)), desired("net1", capabilities={"mac": "02:00:00:00:70:01"})
         )
     assert host.plugin.calls == ["ADD net1", "DEL net1"]
 

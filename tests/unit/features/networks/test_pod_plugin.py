@@ -32,7 +32,9 @@ class Node(Host):
 
     async def select(self, *interfaces: object, **own: object) -> None:
         pod = {"pod": "shop/web", "uid": "1-2", "interfaces": interfaces, "own": own}
-        await self.pods.update(json.dumps({"changed": [pod], "used": True, "begins": True, "ends": True}).encode())
+        await self.pods.apply_agent_update(
+            json.dumps({"changed": [pod], "used": True, "begins": True, "ends": True}).encode()
+        )
 
     def call(self, verb: str, **conf: object) -> CniCall:
         environment = {
@@ -54,7 +56,7 @@ async def test_the_runtime_sees_the_first_interface_and_removes_all(tmp_path: Pa
     assert [item.name for item in result.interfaces] == ["eth0"]
     assert {item.pod for item in node.extras.attachments()} == {"shop/web"}
     await node.whole.check(node.call("CHECK"))
-    await node.pods.update(b'{"used": false, "begins": true, "ends": true}')
+    await node.pods.apply_agent_update(b'{"used": false, "begins": true, "ends": true}')
     await node.whole.delete(node.call("DEL"))
     assert node.plugin.calls == [
         "ADD eth0",

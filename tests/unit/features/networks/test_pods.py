@@ -16,7 +16,7 @@ WEB = {"pod": "shop/web", "uid": "1-2"}
 
 
 async def report(pods: PodNetworkSelectionStore, *changed: object, used: bool = True, **more: object) -> bool:
-    return await pods.update(json.dumps({"changed": changed, "used": used, **more}).encode())
+    return await pods.apply_agent_update(json.dumps({"changed": changed, "used": used, **more}).encode())
 
 
 async def took_s(pods: PodNetworkSelectionStore, args: dict[str, str], count: int) -> float:

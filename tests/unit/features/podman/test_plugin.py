@@ -97,7 +97,7 @@ async def test_a_network_gets_the_same_subnet_as_with_docker(
 ) -> None:
     async with podman_host(tmp_path) as host:
         assert [entry["subnet"] for entry in (await host.create(**settings))["subnets"]] == subnets
-        assert [report["Subnets"] for report in host.networks.reports()] == [subnets]
+        assert [report["Subnets"] for report in host.networks.network_reports()] == [subnets]
 
 
 async def test_a_network_joins_the_docker_network_of_its_name_unless_it_is_host_scoped(tmp_path: Path) -> None:
@@ -137,7 +137,7 @@ async def test_a_subnet_in_use_is_refused(subnet: str, complaint: str, tmp_path:
         await host.set_up(await host.create(name="mesh"), static_ips=["10.32.0.130"])
         with pytest.raises(LocalError, match=complaint):
             await host.create(name="blog", subnets=[{"subnet": subnet}])
-        assert [report["Name"] for report in host.networks.reports()] == ["mesh", "shop"]
+        assert [report["Name"] for report in host.networks.network_reports()] == ["mesh", "shop"]
 
 
 async def test_the_subnet_of_a_removed_network_is_free_at_once(tmp_path: Path) -> None:
@@ -147,7 +147,7 @@ async def test_the_subnet_of_a_removed_network_is_free_at_once(tmp_path: Path) -
         await host.controller.reconciler.reconcile_now()
         (tmp_path / "shop.json").unlink()
         await host.create(name="blog", subnets=[{"subnet": "10.32.0.64/28"}])
-        assert [report["Name"] for report in host.networks.reports()] == ["blog"]
+        assert [report["Name"] for report in host.networks.network_reports()] == ["blog"]
 
 
 async def test_conflicts_that_arise_in_a_partition_are_reported(tmp_path: Path) -> None:
@@ -171,10 +171,10 @@ async def test_a_network_is_gossiped_until_podman_removes_its_file(tmp_path: Pat
         (tmp_path / "shop.json").touch()
         await trio.sleep(2 * NEW_NETWORK_S)
         await host.controller.reconciler.reconcile_now()
-        assert host.networks.reports()
+        assert host.networks.network_reports()
         (tmp_path / "shop.json").unlink()
         await host.controller.reconciler.reconcile_now()
-        assert not host.networks.reports()
+        assert not host.networks.network_reports()
 
 
 async def test_the_gateway_exposes_nothing_and_goes_with_the_last_container(tmp_path: Path) -> None:
@@ -182,7 +182,7 @@ async def test_the_gateway_exposes_nothing_and_goes_with_the_last_container(tmp_
         before = set(host.home.kernel.bridge)
         await host.set_up(await host.create(labels=COMPOSE))
         assert (host.home.kernel.masqueraded, host.home.exposure.exposed_subnets) == ({ip_network(OWN)}, set())
-        assert await host.home.exposure.hide([]) == []
+        assert await host.home.exposure.unexpose([]) == []
         await host.call("DEL", {})
         assert (host.home.kernel.masqueraded, host.home.kernel.bridge) == (set(), before)
 
@@ -190,7 +190,7 @@ async def test_the_gateway_exposes_nothing_and_goes_with_the_last_container(tmp_
 async def test_the_gateway_of_an_egress_ip_keeps_the_masquerading(tmp_path: Path) -> None:
     async with podman_host(tmp_path) as host:
         await host.set_up(await host.create(labels=COMPOSE))
-        await host.home.exposure.ensure_gateway(ip_network(OWN), masquerade=False)
+        await host.home.exposure.ensure_gateway_address(ip_network(OWN), masquerade=False)
         assert host.home.kernel.masqueraded == {ip_network(OWN)}
 
 
@@ -240,7 +240,7 @@ async def test_hide_closes_a_gateway_that_an_earlier_release_exposed_and_keeps_i
     async with podman_host(tmp_path) as host:
         await host.home.exposure.expose([DynamicIpRequest(RANGE)], None, masquerade=True)
         await host.set_up({**LEGACY, "options": {"no_default_route": "true"}})  # adds no gateway itself
-        assert await host.home.exposure.hide([])
+        assert await host.home.exposure.unexpose([])
         assert (host.home.kernel.masqueraded, host.home.exposure.exposed_subnets) == ({RANGE}, set())
 
 

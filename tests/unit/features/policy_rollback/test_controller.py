@@ -22,14 +22,14 @@ from weave.features.policy_rollback.controller import (
 )
 from weave.features.policy_rollback.core import (
     PolicyChangeLease,
-    PolicyWrite,
+    PolicyUndoRecord,
     RollbackAction,
     RollbackJournal,
     canonical_json,
     choose_rollback_action,
     decode_journal,
     encode_journal,
-    merge_foreign_metadata,
+    merge_labels_and_annotations,
 )
 from weave.system.reconciler import running_reconcilers
 
@@ -57,7 +57,7 @@ def test_a_command_that_hangs_cannot_keep_a_change() -> None:
 def test_previous_content_is_restored_unless_another_writer_changed_it(
     before: bytes | None, after: bytes | None, other: bytes | None, is_known: bool
 ) -> None:
-    written = PolicyWrite("/a", before, after if is_known else None)
+    written = PolicyUndoRecord("/a", before, after if is_known else None)
     result = {
         RollbackAction.NOTHING: after,
         RollbackAction.LEAVE: after,
@@ -71,12 +71,12 @@ def test_previous_content_is_restored_unless_another_writer_changed_it(
 
 @pytest.mark.slow
 @given(
-    st.lists(st.builds(PolicyWrite, st.text(), contents, contents)),
+    st.lists(st.builds(PolicyUndoRecord, st.text(), contents, contents)),
     st.floats(0, 1e10),
     st.none() | st.dictionaries(st.text(), st.text()),
 )
 def test_a_journal_is_read_as_it_was_written(
-    written: list[PolicyWrite], deadline: float, access: dict[str, str] | None
+    written: list[PolicyUndoRecord], deadline: float, access: dict[str, str] | None
 ) -> None:
     journal = RollbackJournal("a1", deadline, written, access)
     assert decode_journal(encode_journal(journal)) == journal
@@ -112,7 +112,7 @@ def test_labels_of_other_tools_stay_on_an_object() -> None:
         "spec": {"a": 1},
         "status": {},
     }
-    new = merge_foreign_metadata({"kind": "X", "metadata": {"name": "a", "labels": {"b": "c"}}, "spec": {}}, old)
+    new = merge_labels_and_annotations({"kind": "X", "metadata": {"name": "a", "labels": {"b": "c"}}, "spec": {}}, old)
     assert new == {"kind": "X", "metadata": {"name": "a", "labels": {"tool": "helm", "b": "c"}}, "spec": {}}
     assert json.loads(canonical_json(old)) == {
         "kind": "X",

@@ -22,7 +22,7 @@ from weave.features.revocation.controller import (
     TABLE,
     KnownHostLookups,
     RevocationController,
-    TunnelOperations,
+    TunnelRevocationCallbacks,
 )
 from weave.features.revocation.gate import RevocationAdmissionPolicy
 from weave.install.joining import _request_settings
@@ -78,12 +78,12 @@ class Host:
             gate,
             self.meshes,
             WriteErrorTrackingStore(self.store),
-            TunnelOperations(self._set_psks, self._remove_unknown),
-            hosts=KnownHostLookups(lambda: self.offline, is_awaiting_cluster_join=lambda: is_joining),
+            TunnelRevocationCallbacks(self._set_psks, self._remove_unknown),
+            hosts=KnownHostLookups(lambda: self.offline, is_local_cluster_unjoined=lambda: is_joining),
             previous_passwords=[name for name in accepts if name == PREVIOUS],
         )
         registry = ComponentRegistry([self.revocations.admission_component, self.revocations.component])
-        self.mesh.peer_refusal_hook.subscribe(registry.peer_refusal_reason.first_result)
+        self.mesh.peer_admission_hook.subscribe(registry.peer_refusal_reason.first_result)
         self.mesh.on_peers_changed.subscribe(lambda: registry.on_peers_changed(self.mesh.core.reachable_peers()))
 
     def _set_psks(self, psks: tuple[bytes, ...]) -> None:
@@ -94,7 +94,7 @@ class Host:
 
     @property
     def password(self) -> str:
-        return self.revocations.passwords[0]
+        return self.revocations.accepted_passwords[0]
 
     def dial(self, *others: "Host") -> None:
         self.mesh.connect([address_of(other.mesh) for other in others])
@@ -103,7 +103,7 @@ class Host:
         return "".join(sorted(self.mesh.core.nicknames().values()))
 
     async def refused(self, reason: RefusalReason) -> None:
-        await until(lambda: self.mesh.handshake_failures[reason.name.lower()])
+        await until(lambda: self.mesh.handshake_failure_counts[reason.name.lower()])
         assert connected_to(self.mesh) == set()
 
 
@@ -166,7 +166,7 @@ async def test_after_a_restart_with_the_old_password_only_the_new_password_admit
             host.dial(restarted)
         await new_identity.refused(RefusalReason.PASSWORD_REPLACED)
         await revoked.refused(RefusalReason.REVOKED_HERE)
-        await until(lambda: restarted.mesh.handshake_failures["revoked"])
+        await until(lambda: restarted.mesh.handshake_failure_counts["revoked"])
         await until(lambda: restarted.known() == "az" and invited.removals)
         assert (restarted.tunnel_psks, restarted.removals) == ((stretch(a.password),), 0)
 
@@ -215,9 +215,9 @@ async def concurrently(monkeypatch: pytest.MonkeyPatch, *calls: Callable[[], Awa
     """Start revocations so that no record is sent before all are issued; return the passwords that they generate."""
     generated: list[str] = []
 
-    async def new_secret() -> controller.Secret:
+    async def new_secret() -> controller.PasswordAndPsk:
         generated.append(secrets.token_hex(8))
-        return controller.Secret(generated[-1], stretch(generated[-1]))
+        return controller.PasswordAndPsk(generated[-1], stretch(generated[-1]))
 
     monkeypatch.setattr(controller, "_new_secret", new_secret)
     monkeypatch.setattr(controller, "CONFIRM_S", 0.0)
@@ -341,7 +341,7 @@ async def test_a_joining_cluster_stays_connected_but_its_previous_password_does_
     b, c = Host("b", a.password, accepts=(PREVIOUS,), is_joining=True), Host("c", PREVIOUS)
     async with network((b, a), (c, b)):
         await until(lambda: b.removals)
-        assert (b.revocations.passwords, await c.store.read(TABLE)) == ((a.password, PREVIOUS), {})
+        assert (b.revocations.accepted_passwords, await c.store.read(TABLE)) == ((a.password, PREVIOUS), {})
 
 
 async def test_only_the_previous_password_expires_and_only_when_all_known_hosts_have_switched(monkeypatch) -> None:
@@ -358,14 +358,14 @@ async def test_only_the_previous_password_expires_and_only_when_all_known_hosts_
                 )
             )
             await a.revocations._previous_password_controller.reconciler.reconcile_now()
-        assert PREVIOUS in a.revocations.passwords
+        assert PREVIOUS in a.revocations.accepted_passwords
         async with running(b := Host("b")):
             a.offline = {b.name: "b"}
             a.mesh.evict_non_members(lambda _peer, _identity: False, "replaced")
             b.dial(a)
             await until(lambda: a.revocations._stored_expired_psks)
     async with running(a := Host("a", previous=a, accepts=(PREVIOUS, "next"))):
-        assert (a.revocations.passwords, a.tunnel_psks) == ((OLD, "next"), (stretch(OLD), stretch("next")))
+        assert (a.revocations.accepted_passwords, a.tunnel_psks) == ((OLD, "next"), (stretch(OLD), stretch("next")))
 
 
 @asynccontextmanager
@@ -424,7 +424,7 @@ async def test_a_revoked_host_cannot_retire_the_new_password_of_a_host_that_stil
         gate = x.mesh.admission_policy  # a modified router omits that check
         members = x.revocations._peer_identities({x.name, b.name})
         gate.apply_revocation_record(
-            gate.keyring.revoke((), members, controller.Secret("own", stretch("own")), b"1" * 16)
+            gate.keyring.revoke((), members, controller.PasswordAndPsk("own", stretch("own")), b"1" * 16)
         )
         await until(lambda: b.revocations.component.rejected_message_counts() or b.removals)
         assert b.password == a.password

@@ -89,7 +89,7 @@ def test_a_closed_link_receives_no_record(gate: RevocationAdmissionPolicy) -> No
 def test_a_restored_record_decides_admission(
     gate: RevocationAdmissionPolicy, hello: Hello, psk: bytes, reason: RefusalReason | None
 ) -> None:
-    gate.restore(RECORD)
+    gate.restore_keyring(RECORD)
     assert gate.refusal_reason(hello, psk) is reason
 
 
@@ -101,14 +101,14 @@ def test_a_peer_that_is_revoked_during_its_handshake_is_refused(gate: Revocation
 
 
 def test_a_member_is_dialled_with_the_password_that_it_has(gate: RevocationAdmissionPolicy) -> None:
-    gate.restore(RECORD)
+    gate.restore_keyring(RECORD)
     assert (gate.psks(), gate.hello_features()) == ((NEW.psk, OLD.psk), {PASSWORD_ID: NEW.id})
     assert gate.select_psk(MEMBER) == OLD.psk
     assert gate.select_psk(replace(MEMBER, features={PASSWORD_ID: NEW.id})) == NEW.psk
 
 
 def test_gossip_of_a_member_is_dropped_until_it_confirms_the_record(gate: RevocationAdmissionPolicy) -> None:
-    gate.restore(RECORD)
+    gate.restore_keyring(RECORD)
     link = connect(gate, MEMBER)
     assert link.passwords == [NEW.password]
     assert not gate.accepts_message(link, GOSSIP)
@@ -121,7 +121,7 @@ def test_gossip_of_a_member_is_dropped_until_it_confirms_the_record(gate: Revoca
 def test_a_newer_record_is_adopted_once(gate: RevocationAdmissionPolicy) -> None:
     link = connect(gate, MEMBER)
     adopted = []
-    gate.on_record_applied.subscribe(lambda: adopted.append(gate.keyring.psks))
+    gate.on_revocation_applied.subscribe(lambda: adopted.append(gate.keyring.psks))
     for _ in range(2):
         gate.accepts_message(link, message_with(RECORD))
     assert adopted == [(NEW.psk,)]
@@ -146,9 +146,9 @@ def test_concurrent_records_are_merged_under_a_new_password(gate: RevocationAdmi
     link = connect(gate, MEMBER)
     gate.apply_revocation_record(RECORD)
     gate.accepts_message(link, message_with(CONCURRENT_RECORD))
-    assert gate.has_pending_concurrent_record()
-    gate.merge_concurrent_record(MERGED)
-    gate.merge_concurrent_record(secret("x"))  # no record is waiting
-    assert not gate.has_pending_concurrent_record()
+    assert gate.has_revocation_to_merge()
+    gate.merge_concurrent_revocation(MERGED)
+    gate.merge_concurrent_revocation(secret("x"))  # no record is waiting
+    assert not gate.has_revocation_to_merge()
     assert gate.keyring.revoked_peers == {REVOKED.identity.name, UNLISTED.identity.name}
     assert link.passwords == [NEW.password, MERGED.password]

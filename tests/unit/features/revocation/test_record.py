@@ -7,9 +7,9 @@ import pytest
 from weave.errors import LocalError
 from weave.features.revocation.record import (
     MAX_RETIRED,
-    RecordOrder,
+    PasswordAndPsk,
     RevocationRecord,
-    Secret,
+    RevocationRecordOrder,
     check_record_size,
     compare_records,
     merge_records,
@@ -21,8 +21,8 @@ from weave.wire import WireError
 X, Y = PeerName("02:00:00:00:00:01"), PeerName("02:00:00:00:00:02")
 
 
-def secret(letter: str) -> Secret:
-    return Secret(f"password{letter}", letter.encode() * 32)
+def secret(letter: str) -> PasswordAndPsk:
+    return PasswordAndPsk(f"password{letter}", letter.encode() * 32)
 
 
 def record(ids: str, password: str, members: str = "ab", *revoked: PeerName) -> RevocationRecord:
@@ -48,8 +48,8 @@ def test_a_record_survives_encoding_and_hides_its_secrets() -> None:
         record("1", "0"),
         replace(record("1", "p"), retired_psks=()),
         replace(record("1", "p"), retired_psks=(b"short",)),
-        replace(record("1", "p"), secret=Secret(" a", b"p" * 32)),
-        replace(record("1", "p"), secret=Secret("open", bytes(32))),
+        replace(record("1", "p"), secret=PasswordAndPsk(" a", b"p" * 32)),
+        replace(record("1", "p"), secret=PasswordAndPsk("open", bytes(32))),
     ],
     ids=["no ID", "retired password", "no retired key", "short key", "space in password", "key of an open mesh"],
 )
@@ -61,19 +61,21 @@ def test_an_invalid_record_is_refused(invalid: RevocationRecord) -> None:
 @pytest.mark.parametrize(
     ("received", "expected"),
     [
-        (record("12", "q", "a", X, Y), RecordOrder.NEWER),
-        (record("2", "q", "a", Y), RecordOrder.CONCURRENT),
-        (record("23", "q", "a", X, Y), RecordOrder.CONCURRENT),
-        (record("12", "q", "a", Y), RecordOrder.CONCURRENT),
+        (record("12", "q", "a", X, Y), RevocationRecordOrder.NEWER),
+        (record("2", "q", "a", Y), RevocationRecordOrder.CONCURRENT),
+        (record("23", "q", "a", X, Y), RevocationRecordOrder.CONCURRENT),
+        (record("12", "q", "a", Y), RevocationRecordOrder.CONCURRENT),
     ],
     ids=["successor", "independent", "more revocations without the local ID", "successor that pardons a host"],
 )
 def test_only_a_record_that_includes_the_local_record_replaces_it(
-    received: RevocationRecord, expected: RecordOrder
+    received: RevocationRecord, expected: RevocationRecordOrder
 ) -> None:
     local = record("1", "p", "ab", X)
     assert compare_records(received, local) is expected
-    assert compare_records(local, received) is (RecordOrder.NOT_NEWER if expected is RecordOrder.NEWER else expected)
+    assert compare_records(local, received) is (
+        RevocationRecordOrder.NOT_NEWER if expected is RevocationRecordOrder.NEWER else expected
+    )
 
 
 def test_a_merge_keeps_the_common_members_and_retires_both_passwords() -> None:
@@ -84,8 +86,8 @@ def test_a_merge_keeps_the_common_members_and_retires_both_passwords() -> None:
 def test_exactly_one_of_two_merges_wins() -> None:
     first, second = record("12", "p"), record("12", "q")
     assert {compare_records(first, second), compare_records(second, first)} == {
-        RecordOrder.NEWER,
-        RecordOrder.NOT_NEWER,
+        RevocationRecordOrder.NEWER,
+        RevocationRecordOrder.NOT_NEWER,
     }
 
 

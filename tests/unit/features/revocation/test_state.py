@@ -3,7 +3,7 @@
 import pytest
 
 from tests.unit.features.revocation.test_record import X, Y, secret
-from weave.features.revocation.record import RecordOrder
+from weave.features.revocation.record import RevocationRecordOrder
 from weave.features.revocation.state import Keyring, peers_reachable_without
 from weave.mesh.handshake.reasons import RefusalReason
 from weave.mesh.views import LinkView, PeerView
@@ -27,15 +27,15 @@ REVOKED = Keyring((OLD,)).with_revocation_record(RECORD)
 )
 def test_after_a_restart_only_retired_passwords_are_replaced(configured, used, is_active) -> None:
     keyring = Keyring(configured, REVOKED.record)
-    assert (keyring.secrets, keyring.active_record is not None) == (used, is_active)
+    assert (keyring.accepted_secrets, keyring.active_revocation is not None) == (used, is_active)
 
 
 def test_a_revocation_also_retires_a_second_password_that_the_issuer_did_not_have() -> None:
-    assert Keyring((SECOND, OLD)).with_revocation_record(RECORD).secrets == (NEW,)
+    assert Keyring((SECOND, OLD)).with_revocation_record(RECORD).accepted_secrets == (NEW,)
 
 
 def test_an_outdated_record_does_not_replace_a_later_password() -> None:
-    assert Keyring((MANUAL,)).with_revocation_record(RECORD).secrets == (MANUAL,)
+    assert Keyring((MANUAL,)).with_revocation_record(RECORD).accepted_secrets == (MANUAL,)
 
 
 @pytest.mark.parametrize(
@@ -56,7 +56,9 @@ def test_a_manual_password_change_makes_the_record_inactive() -> None:
     keyring = Keyring((MANUAL,), REVOKED.record)
     assert keyring.refusal_reason(X, b"stolen", MANUAL.psk) is None
     assert keyring.refusal_reason(Y, b"member", OLD.psk) is RefusalReason.PASSWORD_REPLACED
-    assert keyring.compare_record(Keyring((MANUAL,)).revoke([Y], [], SECOND, b"2" * 16)) is RecordOrder.NEWER
+    assert (
+        keyring.compare_revocation(Keyring((MANUAL,)).revoke([Y], [], SECOND, b"2" * 16)) is RevocationRecordOrder.NEWER
+    )
 
 
 @pytest.mark.parametrize(
@@ -69,12 +71,12 @@ def test_only_a_member_without_the_record_is_dialled_with_the_retired_key(identi
 
 def test_a_second_revocation_supersedes_the_first() -> None:
     second = REVOKED.revoke([Y], [], SECOND, b"2" * 16)
-    assert (REVOKED.compare_record(second), second.revoked_peers, second.retired_psks) == (
-        RecordOrder.NEWER,
+    assert (REVOKED.compare_revocation(second), second.revoked_peers, second.retired_psks) == (
+        RevocationRecordOrder.NEWER,
         {X, Y},
         (NEW.psk, OLD.psk),
     )
-    assert REVOKED.with_revocation_record(second).secrets == (SECOND,)
+    assert REVOKED.with_revocation_record(second).accepted_secrets == (SECOND,)
 
 
 def test_peers_that_are_reachable_only_through_a_revoked_host_do_not_remain() -> None:
@@ -106,21 +108,21 @@ def test_joining_two_networks_that_both_had_a_revocation_merges_no_records(confi
     other = Keyring((MANUAL,))
     other = other.with_revocation_record(other.revoke([Y], [b"other"], SECOND, b"2" * 16))
     joining = Keyring(configured, REVOKED.record)
-    if joining.compare_record(other.record) is RecordOrder.NEWER:
+    if joining.compare_revocation(other.record) is RevocationRecordOrder.NEWER:
         joining = joining.with_revocation_record(other.record)
-    assert SECOND in joining.secrets
+    assert SECOND in joining.accepted_secrets
     assert {
-        joining.compare_record(other.record),
-        other.compare_record(joining.record),
-        REVOKED.compare_record(joining.record),
-    } == {RecordOrder.NOT_NEWER}
-    assert joining.compare_record(other.revoke([X], [], secret("z"), b"3" * 16)) is RecordOrder.NEWER
+        joining.compare_revocation(other.record),
+        other.compare_revocation(joining.record),
+        REVOKED.compare_revocation(joining.record),
+    } == {RevocationRecordOrder.NOT_NEWER}
+    assert joining.compare_revocation(other.revoke([X], [], secret("z"), b"3" * 16)) is RevocationRecordOrder.NEWER
 
 
 def test_a_password_that_expired_at_an_adoption_can_still_become_the_primary_password() -> None:
     keyring = Keyring((NEW, MANUAL)).with_revocation_record(RECORD)
-    assert keyring.secrets == (NEW,)
-    assert Keyring((MANUAL, NEW), keyring.record, keyring.expired_psks).secrets == (MANUAL, NEW)
+    assert keyring.accepted_secrets == (NEW,)
+    assert Keyring((MANUAL, NEW), keyring.record, keyring.expired_psks).accepted_secrets == (MANUAL, NEW)
 
 
 def side_of_partition(*passwords: str, other: bytes) -> Keyring:
@@ -136,9 +138,9 @@ def test_both_sides_of_a_partition_share_a_key_after_several_revocations() -> No
     west, east = side_of_partition("a", "b", other=b"east"), side_of_partition("c", "d", other=b"west")
     assert west.select_psk(b"east", east.password_id) == OLD.psk
     assert east.refusal_reason(Y, b"west", OLD.psk, west.password_id) is None
-    assert (west.compare_record(east.record), east.compare_record(west.record)) == (
-        RecordOrder.CONCURRENT,
-        RecordOrder.CONCURRENT,
+    assert (west.compare_revocation(east.record), east.compare_revocation(west.record)) == (
+        RevocationRecordOrder.CONCURRENT,
+        RevocationRecordOrder.CONCURRENT,
     )
 
 
@@ -150,4 +152,4 @@ def test_both_sides_of_a_partition_share_a_key_after_several_revocations() -> No
 def test_only_a_listed_host_with_a_concurrent_record_may_merge(peer, identity, password_id) -> None:
     west = side_of_partition("a", "b", other=b"east")
     assert west.refusal_reason(peer, identity, OLD.psk, password_id) is not None
-    assert not west.may_receive_record(peer, identity, OLD.psk, password_id)
+    assert not west.may_receive_revocation(peer, identity, OLD.psk, password_id)

@@ -41,7 +41,7 @@ class Addresses:
         self.find_address_conflict = QueryHook()
         self._count = 0
 
-    def expand_default_subnet(self, requests: Sequence[AddressRequest]) -> Sequence[AddressRequest]:
+    def expand_dual_stack_requests(self, requests: Sequence[AddressRequest]) -> Sequence[AddressRequest]:
         return requests
 
     async def allocate(self, owner_id: str, request: AddressRequest) -> IPInterface:
@@ -132,7 +132,7 @@ class Host:
         await trio.sleep(5)
         client_tables = self.services._balancer.container_tables
         return {
-            frontend: {".".join(map(str, slot[:4])) for slot in assignment.slots}
+            frontend: {".".join(map(str, slot[:4])) for slot in assignment.backend_by_slot}
             for client in client_tables.clients
             if client.container == container
             for frontend, assignment in client_tables.frontend_table(client).frontends.items()

@@ -7,10 +7,10 @@ from weave.api.services import CHECK_INTERVAL_S, HealthCheck, ServicePort, Servi
 from weave.features.balancing.pools import BackendAddress, Frontend, Pool
 from weave.features.services.balancing import (
     UsableBackendHosts,
-    client_pools,
     eligible_backends,
-    external_pools,
-    internal_pools,
+    external_ip_pools,
+    pools_for_client,
+    service_ip_pools,
 )
 from weave.features.services.gossip import Backend, BackendState, Service
 from weave.features.services.health import RECHECK_S, BackendHealth
@@ -58,7 +58,7 @@ def test_clients_use_the_backends_that_are_up_on_reachable_hosts(
 
 
 def test_routed_clients_prefer_local_backends_and_the_other_backends_keep_their_connections() -> None:
-    pool = internal_pools(SHOP, BACKENDS, ALL, prefer_local=True)[Frontend(SHOP.addresses[0].ip, "tcp", 80)]
+    pool = service_ip_pools(SHOP, BACKENDS, ALL, prefer_local=True)[Frontend(SHOP.addresses[0].ip, "tcp", 80)]
     assert pool == Pool(
         (BackendAddress(WEB1, 8080),),
         standby_backends=frozenset({BackendAddress(WEB2, 8080)}),
@@ -68,10 +68,14 @@ def test_routed_clients_prefer_local_backends_and_the_other_backends_keep_their_
 
 def test_an_external_ip_has_the_backends_of_all_subnets_but_a_container_only_those_of_its_own() -> None:
     ports = Frontend(EXTERNAL_IP, "udp", 500, 599)
-    assert [item.address for item in external_pools(SHOP, BACKENDS, ALL)[ports].backends] == [WEB1, WEB2, ELSEWHERE]
-    found = client_pools(SHOP, [SECOND], BACKENDS, ALL, has_external_ips=True)
+    assert [item.address for item in external_ip_pools(SHOP, BACKENDS, ALL)[ports].active_backends] == [
+        WEB1,
+        WEB2,
+        ELSEWHERE,
+    ]
+    found = pools_for_client(SHOP, [SECOND], BACKENDS, ALL, has_external_ips=True)
     assert {frontend.address for frontend in found} == {SHOP.addresses[1].ip, EXTERNAL_IP}
-    assert found[ports].backends == (BackendAddress(ELSEWHERE, 500),)
+    assert found[ports].active_backends == (BackendAddress(ELSEWHERE, 500),)
 
 
 def states(*failures: str) -> list[BackendState]:

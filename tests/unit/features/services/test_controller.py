@@ -134,7 +134,7 @@ async def test_conntrack_is_scanned_only_after_the_host_table_is_gone(
 ) -> None:
     table = host.services._balancer.host_client_table
     table.update({Frontend(SERVICE_IP, "udp", 53): EMPTY})
-    await table.wait_until_applied()
+    await table.wait_until_kernel_in_sync()
     table.update({Frontend(SERVICE_IP, "udp", 53): None})
     host.kernel.actual = TableSchema()
     monkeypatch.setattr(balancer, "end_stale_connections", lambda *_: host.kernel.log.append("scan"))

@@ -30,7 +30,7 @@ async def succeed(*_: object) -> str:
 async def test_a_backend_stays_up_while_its_health_check_cannot_run(
     autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    backends = local_backends.LocalBackends()
+    backends = local_backends.LocalBackendTracker()
     backends.select_backends(["shop"], {"shop": SHOP}, [WEB], lambda _: ["web"])
     with monkeypatch.context() as patch:
         patch.setattr(local_backends, "run_health_check", succeed)

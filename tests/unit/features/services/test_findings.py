@@ -73,7 +73,7 @@ SHOP: ServiceReport = {
 
 def test_each_address_of_a_service_is_probed_on_the_ports_of_the_service() -> None:
     inside, outside = virtual_servers([SHOP])
-    assert (str(inside.address), inside.is_external, str(outside.address), outside.is_external) == (
+    assert (str(inside.address), inside.is_external_ip, str(outside.address), outside.is_external_ip) == (
         "10.32.0.77",
         False,
         "192.0.2.50",

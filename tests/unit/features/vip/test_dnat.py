@@ -16,7 +16,7 @@ from weave.features.vip import dnat
 from weave.features.vip.controller import VipController, poll_until
 from weave.features.vip.dnat import DnatController
 from weave.features.vip.election import VipClaim
-from weave.features.vip.former_backends import open_connection_ports
+from weave.features.vip.former_backends import local_ports_of_connections
 from weave.features.vip.gossip import CHANNEL, encode_claim
 from weave.hooks import Hook
 from weave.mesh.gossip.entries import ChannelChange
@@ -87,7 +87,7 @@ async def test_existing_tables_stay_until_every_source_has_reported(
 ) -> None:
     host = Host(monkeypatch)
     host.kernel.actual = TableSchema()
-    host.dnat.expect_backend_pools("services")
+    host.dnat.mark_backend_pools_incomplete("services")
     await host.start(nursery)
     host.dnat.set_pools("kubernetes", {})
     assert await host.transactions() == []
@@ -149,4 +149,4 @@ async def test_conntrack_is_scanned_only_after_the_last_dnat_rule_is_gone(
 
 def test_listening_and_closed_sockets_are_no_connections() -> None:
     rows = [f"0: 0100200A:{port:04X} 0200200A:9C40 {state}" for port, state in ((80, "01"), (81, "0A"), (82, "06"))]
-    assert open_connection_ports(parse_tcp_sockets("\n".join(["sl local_address rem_address st", *rows]))) == {80}
+    assert local_ports_of_connections(parse_tcp_sockets("\n".join(["sl local_address rem_address st", *rows]))) == {80}

@@ -15,7 +15,7 @@ RTPROT_BGP = 186
 
 
 def reported(request: Message) -> KernelReply:
-    return KernelReply(request.kind, 0, 0, request.body)
+    return KernelReply(request.message_type, 0, 0, request.body)
 
 
 def route(kind: int, table: int, protocol: int) -> KernelReply:

@@ -20,7 +20,7 @@ H1, H2, H3 = (PeerName(f"02:00:00:00:00:0{number}") for number in (1, 2, 3))
 
 
 def connection(port: int) -> NatEntry:
-    return TCP._replace(client_port=port, snat_port=port, is_assured=True, id_attributes=port.to_bytes(2))
+    return TCP._replace(client_port=port, snat_port=port, is_assured=True, packed_identity_attributes=port.to_bytes(2))
 
 
 class Host:
@@ -37,7 +37,7 @@ class Host:
         self._hosts = hosts
         mesh: Any = SimpleNamespace(send=self._send, core=SimpleNamespace(peers=self._peers, nicknames=dict))
         self.handover = ConnectionHandover(mesh, name, (), run_in_thread=self._run)
-        self.handover.on_vips_incoming.subscribe(self.incoming.extend)
+        self.handover.on_inbound_handover.subscribe(self.incoming.extend)
 
     def open(self, *ports: int) -> None:
         self.entries |= {port: connection(port) for port in ports}
@@ -55,7 +55,7 @@ class Host:
         await trio.lowlevel.checkpoint()
         if function is conntrack.export_entries:
             return [entry for entry in self.entries.values() if entry.original_destination in argument]
-        if function is conntrack.filter_locally_masqueraded:
+        if function is conntrack.select_snat_to_local_ip:
             return [entry for entry in argument if entry.snat_address == HOST]
         if function is conntrack.refresh_established_timeouts:
             return [entry.client_port in self.entries for entry in argument]

@@ -12,7 +12,7 @@ from weave.api.vip import VipReport
 from weave.errors import LocalError
 from weave.features.balancing.pools import Frontend, Pool, PoolRegistry
 from weave.features.vip.election import VipRequest
-from weave.features.vip.load_balancers import LoadBalancerTracker
+from weave.features.vip.load_balancers import LoadBalancerServiceTracker
 from weave.features.vip.reasons import NO_CLAIM
 from weave.names import PeerName
 
@@ -69,7 +69,7 @@ class FakeVips:
             )
         ]
 
-    def failed_peers(self) -> frozenset[PeerName]:
+    def recently_failed_owners(self) -> frozenset[PeerName]:
         return self.replaced
 
     def subscribe(self, changed: Callable[[], None]) -> None:
@@ -82,7 +82,7 @@ class FakeVips:
 class Host:
     def __init__(self, store: MemoryStore | None = None) -> None:
         self.store, self.vips, self.nodes = store or MemoryStore(), FakeVips(), {H1: "n1", H2: "n2"}
-        self.balancers = LoadBalancerTracker(self.store, self.vips, self.vips, "n1", lambda: self.nodes)  # type: ignore[arg-type]
+        self.balancers = LoadBalancerServiceTracker(self.store, self.vips, self.vips, "n1", lambda: self.nodes)  # type: ignore[arg-type]
         self.reach(H1, H2)
 
     def reach(self, *peers: PeerName) -> None:
@@ -96,7 +96,7 @@ class Host:
     def backends(self) -> dict[int, list[str]]:
         """Return where connections to each port go."""
         return {
-            front.port: [f"{address}:{port}" for address, port in pool.backends]
+            front.port: [f"{address}:{port}" for address, port in pool.active_backends]
             for front, pool in self.vips.pools.items()
         }
 
@@ -165,7 +165,7 @@ async def test_source_ranges_and_host_network_pods_take_the_same_path_as_other_s
 async def test_services_that_share_an_address_are_both_named() -> None:
     host = Host()
     await host.send(WEB, {**WEB, "service": "shop/api", "ports": [{"port": 81, "protocol": "tcp"}]})
-    assert host.vips.requests[VIP].purpose == "service shop/api, shop/web"
+    assert host.vips.requests[VIP].display_name == "service shop/api, shop/web"
     assert host.backends()[81] == []
 
 

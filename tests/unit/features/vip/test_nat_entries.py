@@ -10,9 +10,9 @@ from weave.features.vip.nat_entries import (
     find_br_netfilter_duplicates,
     has_same_nat,
     is_unused_imported_entry,
+    last_activity_rank,
     needs_handover,
     needs_local_snat,
-    recency_score,
     supersedes_local_entry,
     tcp_tuples_and_zones,
     vip_of,
@@ -70,7 +70,9 @@ def test_a_connection_with_data_in_flight_is_fresher_than_an_idle_one_or_a_copy(
     copy = TCP._replace(timeout_s=200)
     idle = TCP._replace(is_assured=True)
     sending = idle._replace(timeout_s=300)
-    assert recency_score(closed) < recency_score(copy) < recency_score(idle) < recency_score(sending)
+    assert (
+        last_activity_rank(closed) < last_activity_rank(copy) < last_activity_rank(idle) < last_activity_rank(sending)
+    )
     assert (is_unused_imported_entry(copy), is_unused_imported_entry(idle)) == (True, False)
 
 

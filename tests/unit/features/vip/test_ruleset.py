@@ -32,7 +32,7 @@ def relay_rules(owner: str | None) -> str:
     hosts = {WEB1.address: "h1", WEB2.address: "h2"}
     gateways = {(f"h{number}", 4): ip_address(f"10.33.0.{number}") for number in (1, 2, 3)}
     relays = ingress_relay_configs(MEMBERS, {VIP: owner, OTHER_VIP: "h3"}, "h1", hosts, gateways)
-    return "".join(table.structure_text for table in ingress_relay_tables(relays, RANGES, "weave"))
+    return "".join(table.text_without_elements for table in ingress_relay_tables(relays, RANGES, "weave"))
 
 
 def test_orphan_replies_are_copied_to_the_owner():

@@ -3,7 +3,7 @@
 import pytest
 
 from weave.addresses import parse_address, parse_ip_interface, parse_network
-from weave.features.vip.uplinks import FIRST_TABLE, Uplink, find_uplinks, uplink_fwmark_table
+from weave.features.vip.uplinks import FIRST_TABLE, Uplink, find_secondary_uplinks, uplink_fwmark_table
 from weave.netlink.replies import Address, KernelRoute
 
 MAIN = 254
@@ -13,7 +13,9 @@ DEFAULT = KernelRoute(MAIN, parse_network("0.0.0.0/0"), parse_address("198.51.10
 
 
 def uplinks(vip: str = str(VIP), peers: tuple = (), routes: tuple = ()) -> list[Uplink]:
-    return find_uplinks([parse_address(vip)], peers, {2: "eth0", 3: "eth1"}, ADDRESSES, [DEFAULT, *routes], MAIN)
+    return find_secondary_uplinks(
+        [parse_address(vip)], peers, {2: "eth0", 3: "eth1"}, ADDRESSES, [DEFAULT, *routes], MAIN
+    )
 
 
 def test_the_nic_of_the_default_route_needs_no_rules() -> None:
@@ -31,8 +33,8 @@ def test_a_bgp_peer_on_a_second_nic_is_its_gateway() -> None:
 
 
 def test_replies_are_marked_only_if_the_gateway_is_known() -> None:
-    assert "ct direction reply" not in uplink_fwmark_table(uplinks(), [VIP]).structure_text
-    assert "ct direction reply" in uplink_fwmark_table(uplinks(peers=(ROUTER,)), [VIP]).structure_text
+    assert "ct direction reply" not in uplink_fwmark_table(uplinks(), [VIP]).text_without_elements
+    assert "ct direction reply" in uplink_fwmark_table(uplinks(peers=(ROUTER,)), [VIP]).text_without_elements
 
 
 def test_an_address_from_dhcpv6_has_the_subnet_of_its_on_link_route() -> None:
@@ -44,4 +46,6 @@ def test_an_address_from_dhcpv6_has_the_subnet_of_its_on_link_route() -> None:
     ]
     addresses = [Address(3, parse_ip_interface("2001:db8:2::1/128"), 0)]
     vips = [parse_address("2001:db8:2::50")]
-    assert find_uplinks(vips, (), {2: "eth0", 3: "eth1"}, addresses, routes, MAIN) == [Uplink(1, "eth1", 3, 6, router)]
+    assert find_secondary_uplinks(vips, (), {2: "eth0", 3: "eth1"}, addresses, routes, MAIN) == [
+        Uplink(1, "eth1", 3, 6, router)
+    ]

@@ -65,7 +65,7 @@ def test_record_counts_more_than_the_status():
 def test_service_of_another_load_balancer_is_left_alone_unless_it_has_our_class():
     decision = decide(service("a", present=["203.0.113.9"]), of_our_class("b", present=["203.0.113.9"]))
     assert given_to(decision) == {"b": ["192.168.1.50"]}
-    assert decision.other_load_balancer_services == {"shop/a"}
+    assert decision.services_with_other_lb_ips == {"shop/a"}
     assert "203.0.113.9 from another load balancer" in decision.errors["shop/a"]
 
 

@@ -5,7 +5,7 @@ from tests.unit.kube.loadbalancers.services import service
 from weave.address_ranges import parse_ranges
 from weave.kube.informer import Informer
 from weave.kube.limits import ROUTER_MESSAGE_BYTES
-from weave.kube.loadbalancers.destinations import MAX_BACKENDS, load_balancer_service_json, service_documents
+from weave.kube.loadbalancers.destinations import MAX_BACKENDS, load_balancer_service_json, load_balancer_services_json
 from weave.kube.loadbalancers.endpoints import read_slice
 from weave.kube.loadbalancers.pool_config import PoolConfig
 from weave.kube.reflector import ObjectDeleted, ObjectUpserted
@@ -122,7 +122,7 @@ def test_oldest_service_gets_a_port_that_two_services_use_on_a_shared_ip():
         "shop/b": service("b", present=["192.168.1.50"], created="1"),
         "shop/c": service("c", present=["192.168.1.51"], created="3"),
     }
-    documents = service_documents(services, lambda _: [], OFFER, PODS)
+    documents = load_balancer_services_json(services, lambda _: [], OFFER, PODS)
     assert {key: [port["port"] for port in each["ports"]] for key, each in documents.items()} == {
         "shop/a": [443],
         "shop/b": [80],

@@ -11,7 +11,7 @@ from weave.kube.names.caddyfile import BadCorefile, parse_server_blocks
 from weave.kube.names.corefile import (
     StubZone,
     add_stub_zone,
-    imports_custom_servers,
+    imports_coredns_custom,
     remove_stub_zone,
     render_coredns_custom_file,
     reverse_zones,
@@ -77,7 +77,7 @@ def test_writing_twice_changes_nothing(corefile: str) -> None:
 @each_file
 def test_generated_corefile_can_be_parsed(corefile: str) -> None:
     blocks = parse_server_blocks(add_stub_zone(corefile, STUB))
-    assert blocks[0].keys[0].startswith("weave.local:")
+    assert blocks[0].zone_keys[0].startswith("weave.local:")
     assert len(blocks) == 2 + len(parse_server_blocks(corefile))
 
 
@@ -88,7 +88,7 @@ def test_line_ends_are_those_of_the_file() -> None:
 
 def test_port_binding_and_domain_are_those_of_the_main_block() -> None:
     domain, reverse = parse_server_blocks(add_stub_zone(EDITED, STUB))[:2]
-    assert domain.keys == ("weave.local:1053",)
+    assert domain.zone_keys == ("weave.local:1053",)
     assert ("bind", "10.96.0.10") in [directive.tokens for directive in domain.directives]
     [kubernetes] = [each for each in reverse.directives if each.tokens[0] == "kubernetes"]
     assert kubernetes.tokens == ("kubernetes", "prod.example", "in-addr.arpa", "ip6.arpa")
@@ -136,7 +136,7 @@ def test_a_zone_in_an_imported_file_counts() -> None:
 
 @pytest.mark.parametrize(("corefile", "expected"), [(K3S, True), (AKS, True), (KUBEADM, False), (EDITED, False)])
 def test_custom_servers_are_imported_by_some(corefile: str, expected: bool) -> None:
-    assert imports_custom_servers(corefile) is expected
+    assert imports_coredns_custom(corefile) is expected
 
 
 def test_custom_file_contains_only_the_stub_zone() -> None:
@@ -154,8 +154,8 @@ def test_the_configuration_that_the_docs_give_for_eks_forwards_as_the_agent_does
     [line] = [line for line in GUIDE.read_text().splitlines() if '{"corefile": ' in line]
     local, *others = parse_server_blocks(json.loads(line)["corefile"])
     [expected, *_] = parse_server_blocks(add_stub_zone("", STUB))
-    assert (local.keys, local.directives) == (expected.keys, expected.directives)
-    assert [block.keys for block in others] == [(".:53",)]
+    assert (local.zone_keys, local.directives) == (expected.zone_keys, expected.directives)
+    assert [block.zone_keys for block in others] == [(".:53",)]
 
 
 PIECES = (

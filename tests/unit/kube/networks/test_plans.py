@@ -7,7 +7,7 @@ import pytest
 from weave.cni.extra import read_secondary_interface
 from weave.cni.reading import JsonFields
 from weave.cni.selections import DEFAULT_NETWORK, NETWORKS
-from weave.kube.networks.controller import STATUS, network_status, pods_with_stale_status, status_patch
+from weave.kube.networks.controller import STATUS, network_status, network_status_patch, pods_with_stale_status
 from weave.kube.networks.plans import NetworkDefinitions, desired_pod_interfaces_json
 
 MACVLAN = {"cniVersion": "1.0.0", "type": "macvlan", "master": "eth0"}
@@ -184,6 +184,6 @@ def test_status_lists_the_interface_on_weave_first():
         ]
     }
     assert pods_with_stale_status({"shop/web": pod("cameras"), "shop/db": pod("cameras")}, found) == ["shop/web"]
-    reported = pod("cameras", **status_patch(found["shop/web"])["metadata"]["annotations"])
+    reported = pod("cameras", **network_status_patch(found["shop/web"])["metadata"]["annotations"])
     assert STATUS in reported["metadata"]["annotations"]
     assert pods_with_stale_status({"shop/web": reported}, found) == []

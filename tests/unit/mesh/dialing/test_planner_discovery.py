@@ -53,14 +53,14 @@ def replaceable() -> int:
 def test_lower_name_dials_at_once() -> None:
     one = knowing(2)
     assert one.plan(0.0).addresses_to_dial == (address(2),)
-    assert one.targets()[0].is_user_configured is False
+    assert one.target_views()[0].is_user_configured is False
 
 
 def test_higher_name_waits_a_few_seconds() -> None:
     one = knowing(2, me=3)
     assert one.plan(0.0).addresses_to_dial == ()
     assert DIAL_DELAY_LOW_S <= one.next_plan_at() <= DIAL_DELAY_HIGH_S
-    assert "other end" in one.targets()[0].state_reason
+    assert "other end" in one.target_views()[0].state_reason
     assert one.plan(one.next_plan_at()).addresses_to_dial == (address(2),)
 
 
@@ -69,7 +69,7 @@ def test_higher_name_does_not_dial_an_already_connected_peer() -> None:
     one.plan(0.0)
     one.on_connect(1, name(2), "10.0.0.2:50000", False, None, 1.0)
     assert one.plan(DIAL_DELAY_HIGH_S) == DialPlan()
-    assert one.targets() == []
+    assert one.target_views() == []
 
 
 def test_small_mesh_is_a_full_mesh() -> None:
@@ -96,7 +96,7 @@ def test_all_addresses_are_tried_before_the_backoff() -> None:
     assert one.plan(1.0).addresses_to_dial == ("[::1]:2",)
     one.on_dial_failure("[::1]:2", ConnectionFailure("no route"), True, 2.0)
     assert one.plan(2.0).addresses_to_dial == ()
-    assert one.targets()[0].state_reason == "no route"
+    assert one.target_views()[0].state_reason == "no route"
     assert one.plan(one.next_plan_at()).addresses_to_dial == ("10.0.0.2:1",)
 
 
@@ -126,7 +126,7 @@ def test_forgotten_peer_takes_its_addresses_along() -> None:
     one.plan(0.0)
     one.on_dial_failure(address(2), ConnectionFailure("no route"), True, 1.0)
     one.set_known_peers(known(3), 2.0)
-    assert address(2) not in [view.address for view in one.targets()]
+    assert address(2) not in [view.address for view in one.target_views()]
     assert one.plan(1e3).addresses_to_dial == (address(3),)
 
 
@@ -178,7 +178,7 @@ def test_forget_drops_a_discovered_address_until_its_peer_left() -> None:
     one.on_dial_failure(address(2), ConnectionFailure("no route"), True, 1.0)
     one.forget_addresses([address(2)], 2.0)
     assert one.plan(1e3) == DialPlan()
-    assert one.targets() == []
+    assert one.target_views() == []
     one.set_known_peers({}, 2e3)
     one.set_known_peers(known(2), 3e3)
     assert one.plan(3e3).addresses_to_dial == (address(2),)
@@ -316,7 +316,7 @@ def test_mesh_around_the_bound_does_not_flap() -> None:
     assert len(one.plan(1.0).addresses_to_dial) < 28 - len(sparse)
     one.set_known_peers(known(*range(2, 20)), 2.0)
     one.plan(2.0)
-    assert len(one.targets()) == 18
+    assert len(one.target_views()) == 18
 
 
 def test_order_of_what_is_known_does_not_matter() -> None:

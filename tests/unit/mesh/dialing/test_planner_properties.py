@@ -81,7 +81,7 @@ class Driver:
         assert len(set(step.addresses_to_dial) - self.user) <= max(0, LIMIT - len(self.live))
         assert set(step.connections_to_close) <= set(self.live)
         assert not step.connections_to_close or discovery
-        assert {view.address for view in self.planner.targets() if view.is_user_configured} == self.user
+        assert {view.address for view in self.planner.target_views() if view.is_user_configured} == self.user
         self.flying += step.addresses_to_dial
         self.live = [conn for conn in self.live if conn not in step.connections_to_close]
         for conn in step.connections_to_close:

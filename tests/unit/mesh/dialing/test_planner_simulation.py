@@ -154,7 +154,7 @@ def test_dead_seed_leaves_the_mesh_connected_and_is_retried_forever() -> None:
     world.stop(0)
     world.run(120)
     assert len(world.component(1)) == 39
-    assert all(planner.targets()[0].state in ("failed", "retrying") for planner in world.planners.values())
+    assert all(planner.target_views()[0].state in ("failed", "retrying") for planner in world.planners.values())
     world.start(0)
     world.run(90)
     assert len(world.component(0)) == 40

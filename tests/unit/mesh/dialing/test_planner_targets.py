@@ -32,7 +32,7 @@ def with_target(*addresses: str) -> DialPlanner:
 
 
 def state(of: DialPlanner) -> list[str]:
-    return [view.state for view in of.targets()]
+    return [view.state for view in of.target_views()]
 
 
 def test_nothing_to_do_without_targets() -> None:
@@ -57,14 +57,14 @@ def test_one_address_in_two_spellings_is_one_target() -> None:
 def test_a_name_keeps_its_text_and_is_dialled_with_the_port() -> None:
     one = with_target("Host1")
     assert one.plan(0.0).addresses_to_dial == ("host1:6783",)
-    assert one.targets()[0].address == "Host1"
+    assert one.target_views()[0].address == "Host1"
 
 
 def test_bad_address_refuses_all_of_the_call() -> None:
     one = planner()
     with pytest.raises(LocalError):
         one.add_targets([HOST, "10.0.0"], 0.0)
-    assert one.targets() == []
+    assert one.target_views() == []
 
 
 def test_too_many_targets_are_refused(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -77,7 +77,7 @@ def test_failure_is_shown_with_its_reason_and_retried() -> None:
     one = with_target()
     one.plan(0.0)
     one.on_dial_failure(KEY, ConnectionFailure("connection refused"), True, 1.0)
-    (view,) = one.targets()
+    (view,) = one.target_views()
     assert (view.state, view.state_reason) == ("failed", "connection refused")
     assert view.next_retry_at is not None
     assert view.describe(1.0).startswith("connection refused; retry in ")
@@ -93,8 +93,8 @@ def test_permanent_failure_is_not_retried_until_connect() -> None:
     one.on_dial_failure(KEY, ConnectionFailure("this is ourselves"), False, 1.0)
     assert one.plan(1e6) == DialPlan()
     assert one.next_plan_at() == inf
-    assert one.targets()[0].next_retry_at is None
-    assert "not retried" in one.targets()[0].describe(1.0)
+    assert one.target_views()[0].next_retry_at is None
+    assert "not retried" in one.target_views()[0].describe(1.0)
     one.add_targets([HOST], 1e6)
     assert one.plan(1e6).addresses_to_dial == (KEY,)
 
@@ -112,7 +112,7 @@ def test_connected_target_is_left_alone() -> None:
     one.plan(0.0)
     one.on_connect(1, name(2), KEY, True, KEY, 1.0)
     assert state(one) == ["connected"]
-    assert one.targets()[0].peer == name(2)
+    assert one.target_views()[0].peer == name(2)
     assert one.plan(1.0) == DialPlan()
     assert one.next_plan_at() == inf
 
@@ -147,7 +147,7 @@ def test_lost_connection_is_dialled_again_soon() -> None:
     one.plan(0.0)
     one.on_connect(1, name(2), KEY, True, KEY, 1.0)
     one.on_disconnect(1, ConnectionFailure("heartbeats missing"), 100.0)
-    assert one.targets()[0].state_reason == "heartbeats missing"
+    assert one.target_views()[0].state_reason == "heartbeats missing"
     one.plan(100.0)
     assert 100.5 <= one.next_plan_at() <= 101.5
 
@@ -178,10 +178,10 @@ def test_replace_drops_the_other_targets() -> None:
     one = with_target("a", "b")
     one.plan(0.0)
     one.add_targets(["b", "c"], 1.0, replace=True)
-    assert [view.address for view in one.targets()] == ["b", "c"]
+    assert [view.address for view in one.target_views()] == ["b", "c"]
     assert one.plan(1.0).addresses_to_dial == ("c:6783",)
     one.add_targets([], 2.0, replace=True)
-    assert one.targets() == []
+    assert one.target_views() == []
 
 
 def test_forgotten_target_is_not_dialled_and_its_late_answer_is_ignored() -> None:
@@ -189,7 +189,7 @@ def test_forgotten_target_is_not_dialled_and_its_late_answer_is_ignored() -> Non
     one.plan(0.0)
     one.forget_addresses(["10.0.0.2:6783", "no address!"], 1.0)
     one.on_dial_failure(KEY, ConnectionFailure("refused"), True, 2.0)
-    assert one.targets() == []
+    assert one.target_views() == []
     assert one.plan(1e6) == DialPlan()
 
 
@@ -206,7 +206,7 @@ def test_dial_without_an_answer_fails_in_the_end() -> None:
     one.plan(0.0)
     assert one.next_plan_at() == DIAL_LIMIT_S
     one.plan(DIAL_LIMIT_S)
-    assert one.targets()[0].state_reason == "no answer to the dial"
+    assert one.target_views()[0].state_reason == "no answer to the dial"
     assert one.plan(one.next_plan_at()).addresses_to_dial == (KEY,)
 
 
@@ -239,7 +239,7 @@ def test_reason_is_kept_short() -> None:
     one = with_target()
     one.plan(0.0)
     one.on_dial_failure(KEY, ConnectionFailure("x" * 10_000), True, 0.0)
-    assert len(one.targets()[0].state_reason) <= 400
+    assert len(one.target_views()[0].state_reason) <= 400
 
 
 def test_no_handshake_refusal_is_truncated() -> None:
@@ -248,7 +248,7 @@ def test_no_handshake_refusal_is_truncated() -> None:
     one = with_target()
     one.plan(0.0)
     one.on_dial_failure(KEY, ConnectionFailure(text), True, 0.0)
-    assert one.targets()[0].state_reason == text
+    assert one.target_views()[0].state_reason == text
 
 
 @pytest.mark.slow

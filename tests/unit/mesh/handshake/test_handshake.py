@@ -170,7 +170,7 @@ def test_borrowed_identity_is_refused() -> None:
     end = End(mallory)
     handshake = end.handshake(initiator=True)
     stolen = End(BOB).hello()
-    handshake._hello = stolen  # what a modified program would say
+    handshake._local_hello = stolen  # what a modified program would say
     responder = End(ALICE).handshake(initiator=False)
     reply = handshake.receive(responder.receive(handshake.start()))
     output, outcome = feed(responder, reply)
@@ -181,7 +181,7 @@ def test_borrowed_identity_is_refused() -> None:
 
 def test_hello_with_other_versions_than_the_preamble_is_refused() -> None:
     initiator, responder = End(ALICE).handshake(initiator=True), End(BOB).handshake(initiator=False)
-    initiator._hello = End(ALICE, versions=(3, 9)).hello()  # what a modified program would say
+    initiator._local_hello = End(ALICE, versions=(3, 9)).hello()  # what a modified program would say
     _, outcome = feed(responder, initiator.receive(responder.receive(initiator.start())))
     assert isinstance(outcome, HandshakeRefused)
     assert outcome.reason is RefusalReason.MALFORMED

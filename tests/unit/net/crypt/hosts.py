@@ -12,7 +12,14 @@ from random import Random
 from weave.names import PeerName
 from weave.net.crypt.candidates import KernelCapabilities, KernelTunnel, TunnelSupport, build_tunnel_support
 from weave.net.crypt.core import AdoptedTunnels, EncryptedTunnelCore
-from weave.net.crypt.effects import Effect, InstallIpsecSa, ReconcileKernel, SendKeyMessage, SendProbe, UninstallIpsecSa
+from weave.net.crypt.effects import (
+    Effect,
+    InstallIpsecSa,
+    ReconcileKernelTunnels,
+    SendKeyMessage,
+    SendProbe,
+    UninstallIpsecSa,
+)
 from weave.net.crypt.key_effects import LocalIdentity
 from weave.net.crypt.key_messages import UnderlayAddressPair
 from weave.net.crypt.keys import inner_address, wireguard_key_pair
@@ -118,7 +125,7 @@ class Hosts:
                     node.associations[association.destination, association.spi] = association
                 case UninstallIpsecSa(association):
                     node.associations.pop((association.destination, association.spi), None)
-                case ReconcileKernel():
+                case ReconcileKernelTunnels():
                     desired = node.core.desired_wireguard()
                     kept = {key: peer for key, peer in node.wireguard.items() if key in desired.preserved_peer_keys}
                     node.wireguard = kept | {peer.public_key: peer for peer in desired.peers}
@@ -175,11 +182,11 @@ class Hosts:
 
     def mode(self, name: PeerName) -> KernelTunnel | None:
         """Return the tunnel that a host uses."""
-        link = self.nodes[name].core.links().get(self.other(name))
+        link = self.nodes[name].core.link_status_by_peer().get(self.other(name))
         return None if link is None else link.mode
 
     def modes(self) -> set[KernelTunnel | None]:
         return {self.mode(A), self.mode(B)}
 
     def reason(self, name: PeerName) -> str:
-        return self.nodes[name].core.links()[self.other(name)].describe()
+        return self.nodes[name].core.link_status_by_peer()[self.other(name)].describe()

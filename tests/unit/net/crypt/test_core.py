@@ -40,9 +40,9 @@ def test_it_is_in_use_within_two_seconds() -> None:
 
 
 def test_vxlan_goes_to_the_inner_address_of_wireguard_and_to_the_outer_one_of_ipsec() -> None:
-    link = settled().nodes[A].core.links()[B]
+    link = settled().nodes[A].core.link_status_by_peer()[B]
     assert link.vtep == inner_address(B)
-    link = settled(a=NO_WIREGUARD).nodes[A].core.links()[B]
+    link = settled(a=NO_WIREGUARD).nodes[A].core.link_status_by_peer()[B]
     assert link.vtep == ADDRESS[B]
 
 
@@ -195,7 +195,12 @@ def test_removed_peer_leaves_no_state() -> None:
     hosts = settled(a=NO_WIREGUARD)
     hosts.perform(A, hosts.nodes[A].core.set_peers([], hosts.now))
     node = hosts.nodes[A]
-    assert (node.associations, node.esp_in_use, node.wireguard, dict(node.core.links())) == ({}, {}, {}, {})
+    assert (node.associations, node.esp_in_use, node.wireguard, dict(node.core.link_status_by_peer())) == (
+        {},
+        {},
+        {},
+        {},
+    )
 
 
 def test_probes_without_genuine_keys_change_nothing() -> None:

@@ -25,7 +25,7 @@ class Clock:
             for ask in self.monitor.tick(self.now):
                 asked.append(ask)
                 if self.answers[ask.is_large]:
-                    self.monitor.record_reply(ask.token, self.now, peer_verified=self.peer_proven)
+                    self.monitor.record_reply(ask.nonce, self.now, peer_verified=self.peer_proven)
         self.now = until
         return asked
 
@@ -47,7 +47,7 @@ def test_one_end_alone_does_not_use_it() -> None:
     clock = Clock()
     clock.peer_proven = False
     clock.run(5.0)
-    assert clock.monitor.verification_state == VERIFIED
+    assert clock.monitor.probe_state == VERIFIED
     assert not clock.monitor.is_usable(clock.now)
 
 
@@ -62,7 +62,7 @@ def test_a_dead_tunnel_fails_within_six_seconds() -> None:
     clock.run(30.0)
     clock.answers = {False: False, True: False}
     clock.run(6.0)
-    assert clock.monitor.verification_state == FAILED
+    assert clock.monitor.probe_state == FAILED
     assert "no longer answered" in clock.monitor.unusable_reason
 
 
@@ -87,7 +87,7 @@ def test_large_probes_lost_while_it_is_proven_are_named() -> None:
     clock = Clock()
     clock.answers[True] = False
     clock.run(limits.PROVE_S + 0.1)
-    assert clock.monitor.verification_state == FAILED
+    assert clock.monitor.probe_state == FAILED
     assert "large packets vanish" in clock.monitor.unusable_reason
 
 
@@ -97,7 +97,7 @@ def test_path_cut_during_proving_is_not_reported_as_an_mtu_problem() -> None:
     clock.run(limits.PROVE_INTERVAL_S + 0.1)
     clock.answers[False] = False
     clock.run(limits.PROVE_S)
-    assert clock.monitor.verification_state == FAILED
+    assert clock.monitor.probe_state == FAILED
     assert "no longer answered" in clock.monitor.unusable_reason
 
 
@@ -108,7 +108,7 @@ def test_failed_tunnel_is_retried_with_backoff() -> None:
     for second in range(400):
         if clock.run(1.0) and (not asked_at or second - asked_at[-1] > 1):
             asked_at.append(second)
-        elif asked_at and clock.monitor.verification_state == PROVING:
+        elif asked_at and clock.monitor.probe_state == PROVING:
             asked_at[-1] = second
     delays = [after - before for before, after in pairwise(asked_at)]
     assert len(delays) >= 3
@@ -119,16 +119,16 @@ def test_a_peer_that_probes_us_is_probed_without_waiting() -> None:
     clock = Clock()
     clock.answers = {False: False, True: False}
     clock.run(limits.PROVE_S + 3.0)
-    assert clock.monitor.verification_state == FAILED
+    assert clock.monitor.probe_state == FAILED
     clock.monitor.record_peer_probe(clock.now, peer_verified=False)
-    assert clock.monitor.verification_state == PROVING
+    assert clock.monitor.probe_state == PROVING
 
 
 def test_a_probe_that_cannot_be_sent_gives_the_reason() -> None:
     clock = Clock()
     clock.answers = {False: False, True: False}
     for ask in clock.monitor.tick(0.0):
-        clock.monitor.record_send_error(ask.token, "network is unreachable")
+        clock.monitor.record_send_error(ask.nonce, "network is unreachable")
     clock.run(limits.PROVE_S + 0.1)
     assert clock.monitor.unusable_reason == "network is unreachable"
 
@@ -142,7 +142,7 @@ def test_no_probe_counts_as_lost_while_the_remote_router_is_down() -> None:
     clock.monitor.set_peer_unreachable(clock.now, suspended=False)
     assert clock.monitor.is_usable(clock.now)
     clock.run(limits.ADOPTED_S + 1.0)
-    assert clock.monitor.verification_state == FAILED
+    assert clock.monitor.probe_state == FAILED
 
 
 def back() -> Clock:
@@ -171,7 +171,7 @@ def test_a_router_that_came_back_and_answered_is_missed_as_soon_as_any_other() -
     clock.run(2.0)
     clock.answers = {False: False, True: False}
     clock.run(10.0)
-    assert clock.monitor.verification_state == FAILED
+    assert clock.monitor.probe_state == FAILED
 
 
 def test_no_traffic_is_sent_to_a_restarted_router_that_lost_the_tunnel() -> None:
@@ -212,7 +212,7 @@ class SlowClock(Clock):
             while self.due and self.due[0][0] <= self.now:
                 self.monitor.record_reply(self.due.pop(0)[1], self.now, peer_verified=True)
             asked += (asks := self.monitor.tick(self.now))
-            self.due += [(self.now + self.delay_s, ask.token) for ask in asks]
+            self.due += [(self.now + self.delay_s, ask.nonce) for ask in asks]
         self.now = until
         return asked
 
@@ -244,7 +244,7 @@ def test_an_end_that_was_slow_is_missed_as_soon_as_any_other_once_it_was_quick_a
     assert clock.monitor.is_usable(clock.now)
     clock.delay_s = 1000.0
     clock.run(8.0)
-    assert clock.monitor.verification_state == FAILED
+    assert clock.monitor.probe_state == FAILED
 
 
 def test_answers_that_come_too_late_for_anything_do_not_make_a_tunnel() -> None:
@@ -266,5 +266,5 @@ def test_local_stall_is_not_counted_as_loss(stall_s: float) -> None:
     clock.monitor.tick(clock.now)
     assert clock.monitor.is_usable(clock.now)
     for ask in asks:  # it lay unread all the time
-        clock.monitor.record_reply(ask.token, clock.now, peer_verified=True)
+        clock.monitor.record_reply(ask.nonce, clock.now, peer_verified=True)
     assert usable_throughout(clock, 30)

@@ -37,9 +37,9 @@ def test_last_output_rule_drops_all_other_vxlan_and_probes() -> None:
 
 def test_change_of_peers_changes_only_elements() -> None:
     before, after = table([ONE], []), table([ONE], [TWO])
-    assert before.structure_text == after.structure_text
+    assert before.text_without_elements == after.text_without_elements
     assert element_diff_script(before, after) == "add element inet weave_links esp4 { 192.0.2.2 }\n"
 
 
 def test_protocols_are_numeric_for_hosts_without_etc_protocols() -> None:
-    assert [rest.split()[0] for rest in table([], []).structure_text.split("l4proto ")[1:]] == ["58"]
+    assert [rest.split()[0] for rest in table([], []).text_without_elements.split("l4proto ")[1:]] == ["58"]

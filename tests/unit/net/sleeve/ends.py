@@ -97,11 +97,11 @@ class End:
             self.receiver.receive_datagrams(now)
             self.sender.forward_tap_frames(now)
         else:
-            self.fast_path.forward_queued(now)
+            self.fast_path.forward_queued_frames(now)
         self.core.tick(now)
         if self.receiver.partial_batch_deadline <= now:
             self.receiver.flush_partial_batches(now)
-        effects, self.core.effects = self.core.effects, []
+        effects, self.core.pending_effects = self.core.pending_effects, []
         for effect in effects:
             if isinstance(effect, SendDatagram) and effect.address != self.cut:
                 self.sockets.send(effect.datagram, effect.address)
@@ -121,7 +121,7 @@ class End:
         if self.fast_path is None:
             self.sender.forward_tap_frames(now)
         else:
-            self.fast_path.forward_queued(now)
+            self.fast_path.forward_queued_frames(now)
 
     def waiting(self) -> list[bytes]:
         """Take the datagrams that wait at our socket away, each by itself."""

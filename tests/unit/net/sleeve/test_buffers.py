@@ -46,7 +46,7 @@ def receive_joined(buffers: ReceiveBuffers, sock: socket.socket, held: int) -> t
 def receive_many(buffers: ReceiveBuffers, sock: socket.socket, held: int) -> tuple[int, int, int]:
     came = buffers.receive_mmsg(sock.fileno(), held)
     last = held + came - 1
-    assert buffers.are_full_size(held, last)
+    assert buffers.are_datagrams_full_size(held, last)
     return came, buffers.datagram_length(last), last
 
 
@@ -168,7 +168,7 @@ def test_the_start_of_a_unit_moves_in_one_piece() -> None:
     buffers.headers[:] = os.urandom(len(buffers.headers))
     buffers.payload[:5320] = os.urandom(5320)
     headers, payload = bytes(buffers.headers[48 : 48 + 80]), bytes(buffers.payload[3 * 532 : 8 * 532])
-    buffers.move_to_front(3, 5)
+    buffers.move_datagrams_to_front(3, 5)
     assert (buffers.headers[:80], buffers.payload[: 5 * 532]) == (headers, payload)
 
 

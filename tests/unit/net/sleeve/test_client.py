@@ -79,7 +79,7 @@ async def test_unresponsive_sleeve_is_killed_before_another_starts(
     async def expire_first_start() -> None:
         """Expire the deadline of the first process only: on a busy machine, the second would miss a short one too."""
         await until(lambda: scene.pids() and scene.client._process, DEADLINE_S)
-        scene.client._starting_since -= limits.START_DEADLINE_S
+        scene.client._process_started_at -= limits.START_DEADLINE_S
 
     async with trio.open_nursery() as nursery:
         nursery.start_soon(expire_first_start)

@@ -57,7 +57,7 @@ def test_keys_are_replaced_by_count_too() -> None:
     net.run(0.1)
     before = net.hosts["a"].core.peers["b"].current_session
     assert before is not None
-    before.session.batch_counters.next_to_send = limits.REKEY_AFTER_BATCHES
+    before.session.batch_sequence_counters.next_to_send = limits.REKEY_AFTER_BATCHES
     net.unit("a", "b", b"one more")
     net.run(limits.PROBE_BUSY_S + 0.1)
     assert net.hosts["a"].core.peers["b"].current_session is not before
@@ -327,10 +327,10 @@ def test_a_flood_of_initiations_is_met_with_cookies_and_peers_still_get_in() -> 
         mallory.core.peers["b"].next_handshake_at = net.now
         mallory.core.schedule_timer(mallory.core.peers["b"], net.now)
         mallory.core.tick(net.now)
-        effects, mallory.core.effects = mallory.core.effects, []
+        effects, mallory.core.pending_effects = mallory.core.pending_effects, []
         for effect in effects:
             b.take(effect.datagram, ("198.51.100.66", 1), net.now)  # type: ignore[union-attr]
-    answers = [effect.datagram for effect in b.core.effects]  # type: ignore[union-attr]
+    answers = [effect.datagram for effect in b.core.pending_effects]  # type: ignore[union-attr]
     assert any(answer[0] == DatagramType.COOKIE for answer in answers)
     assert all(len(answer) < INITIATION_BYTES for answer in answers)
     net.run(2.0)
@@ -405,7 +405,7 @@ def test_full_fragments_fit_through_a_third() -> None:
 def test_nothing_is_relayed_for_unknown_hosts() -> None:
     net = Net("abc")
     net.run(1.0)
-    take = net.hosts["b"].core.relay_router.handle_relayed
+    take = net.hosts["b"].core.relay_router.unwrap_or_forward_datagram
     to, origin = (relay_id_of(Key(key_pair(name).public)) for name in "ca")
     for source, claimed in ((("198.51.100.66", 1), origin), (place("c"), origin), (place("a"), b"x" * 8)):
         assert take(RELAY_HEAD.pack(DatagramType.RELAYED, 1, to, claimed) + b"payload", source) is None

@@ -257,12 +257,12 @@ def test_undelivered_frames_are_counted_after_a_flood_from_unknown_hosts(pair: t
     a, b = pair
     exchange(clock, a, b, a.frame(b, b"open the lane"))
     for port in range(1, 4098):  # more addresses than are remembered
-        b.sockets.destination(("192.0.2.1", port))
-    assert a.address not in b.sockets.destinations
+        b.sockets.destination_for(("192.0.2.1", port))
+    assert a.address not in b.sockets.destination_cache
     b.bridge.shutdown(socket.SHUT_RD)
     a.send(a.frame(b, b"nobody takes it"), clock.now)
     assert b.fast_path is not None
-    b.fast_path.forward_queued(clock.now)
+    b.fast_path.forward_queued_frames(clock.now)
     assert b.receiver.counters == {f"frames not delivered: {os.strerror(errno.EPIPE)}": 1}
 
 

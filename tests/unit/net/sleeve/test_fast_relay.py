@@ -40,7 +40,7 @@ class Relay:
         """Run b's fast path; return the datagrams that c receives."""
         assert self.b.fast_path is not None
         self.b.receiver.last_relayed_fragment_at = 0.0
-        self.b.fast_path.forward_queued(self.now)
+        self.b.fast_path.forward_queued_frames(self.now)
         return self.c.waiting()
 
     def forward(self, datagrams: list[bytes], sender: End | None = None) -> list[bytes]:

@@ -39,7 +39,7 @@ def sealed(end: End, other: End, payload: bytes, now: float) -> list[bytes]:
     [slot] = [
         slot
         for slot in end.sender.retransmit_buffers.values()
-        if slot.retransmit_key == max(end.sender.retransmit_buffers)
+        if slot.session_and_batch_counter == max(end.sender.retransmit_buffers)
     ]
     return [slot.fragment(index) for index in range(slot.fragment_count)]
 
@@ -90,7 +90,7 @@ def test_a_unit_that_comes_in_two_goes_is_put_together(pair: tuple[End, End], cl
             a.sockets.send(datagram, b.address)
         b.turn(clock.now)
     assert b.frames == [a.frame(b, payload)]
-    assert not b.core.sessions_awaiting_batches
+    assert not b.core.sessions_with_missing_data
 
 
 @pytest.mark.slow
@@ -108,7 +108,7 @@ def test_fragments_in_disorder_and_twice_make_the_unit_once(pair: tuple[End, End
         if rng.random() < 0.2:
             b.turn(clock.now)
     clock.run([b], lambda: len(b.frames) >= len(payloads))
-    clock.run([b], lambda: not b.core.sessions_awaiting_batches)
+    clock.run([b], lambda: not b.core.sessions_with_missing_data)
     assert sorted(b.frames) == sorted(a.frame(b, payload) for payload in payloads)
 
 
@@ -162,7 +162,7 @@ def test_the_newest_unit_is_delivered_once_it_is_whole_and_is_not_taken_for_lost
         a.sockets.send(datagram, b.address)
     clock.run([a, b], lambda: bool(b.frames))
     assert b.frames == [a.frame(b, payload)]
-    clock.run([a, b], lambda: not b.core.sessions_awaiting_batches)
+    clock.run([a, b], lambda: not b.core.sessions_with_missing_data)
     assert not any(inbox.recovery.lost_batch_count for inbox in b.core.receive_states.values())
 
 

@@ -85,7 +85,7 @@ def test_the_first_frames_wake_the_link_and_arrive_in_order(source: str, target:
     assert link(net, source, target).status().established
     net.run(PROMPT_S)
     assert net.hosts[target].received == [b"first", b"second"]
-    assert link(net).is_direct
+    assert link(net).is_directly_reachable
     net.run(SETTLE_S)
     assert are_idle(net) == [True, True]
 
@@ -123,7 +123,7 @@ def test_expired_nat_mappings_are_bypassed_and_then_opened_again(source: str, ta
     net.run(PROMPT_S)
     assert net.hosts[target].received == [b"first"]
     net.run(10)
-    assert link(net).is_direct
+    assert link(net).is_directly_reachable
 
 
 def test_a_relayed_link_becomes_idle_too() -> None:
@@ -180,7 +180,7 @@ def test_a_link_is_idle_only_while_both_ends_agree(name: str, config: dict[str, 
     configure(net, name, **config)
     net.run(SETTLE_S)
     assert are_idle(net) == [False, False]
-    assert link(net).is_direct
+    assert link(net).is_directly_reachable
 
 
 @pytest.mark.parametrize("lost", [A, B])
@@ -189,7 +189,7 @@ def test_a_link_stays_active_while_an_end_does_not_reach_the_relay(lost: Address
     cut(net, {lost, R})
     net.run(SETTLE_S)
     assert are_idle(net) == [False, False]
-    assert link(net).is_direct
+    assert link(net).is_directly_reachable
 
 
 def test_the_second_relay_replaces_a_lost_relay() -> None:
@@ -213,7 +213,7 @@ def test_a_restarted_peer_wakes_the_link() -> None:
     net.hosts["b"] = net.host("b", [PSK])
     configure(net, "b")
     net.run(1)
-    assert link(net).is_direct
+    assert link(net).is_directly_reachable
 
 
 def test_a_removed_peer_cannot_wake_the_link() -> None:
@@ -233,10 +233,10 @@ def test_the_queue_is_bounded_and_a_link_that_does_not_wake_is_reported_down() -
     core = net.hosts["a"].core
     assert (core.drop_counts[QUEUE_FULL], core.drop_counts[WAKE_FAILED]) == (3, limits.WAKE_QUEUE_BATCHES)
     assert not link(net).status().established
-    assert not core.idle_links.enqueue(link(net), b"late", net.now)
+    assert not core.idle_links.wake_and_enqueue(link(net), b"late", net.now)
     cut(net)
     net.run(10)
-    assert (link(net).is_direct, net.hosts["b"].received) == (True, [])
+    assert (link(net).is_directly_reachable, net.hosts["b"].received) == (True, [])
 
 
 def test_the_router_and_the_sleeve_exchange_the_idle_state() -> None:

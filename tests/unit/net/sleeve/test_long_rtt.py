@@ -9,7 +9,7 @@ import pytest
 
 from tests.unit.net.sleeve.wires import Net, place
 from weave.net.sleeve import limits
-from weave.net.sleeve.peer import ReceiveState
+from weave.net.sleeve.peer import SessionReceiveState
 from weave.net.sleeve.protocol.wire import Address, DatagramType
 
 
@@ -37,7 +37,7 @@ def begun_by_b(source: Address, _: Address, data: bytes) -> bool:
     return source == place("b") and data[0] == DatagramType.INITIATION
 
 
-def current(net: Net) -> tuple[ReceiveState, ReceiveState]:
+def current(net: Net) -> tuple[SessionReceiveState, SessionReceiveState]:
     a, b = net.hosts["a"].core.peers["b"].current_session, net.hosts["b"].core.peers["a"].current_session
     assert a is not None
     assert b is not None

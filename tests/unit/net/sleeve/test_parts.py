@@ -94,8 +94,8 @@ def test_fragments_in_any_order_make_the_unit(unit: bytes, size: int, rng: rando
 def test_fragments_that_cannot_be_are_dropped(counter: int, total: int, index: int) -> None:
     reassembly = BatchReassembler(ReplayWindow())
     assert reassembly.add(counter, total, index, b"x", 0.0) is None
-    assert reassembly.dropped_count == 1
-    assert all(unit.length == 0 for unit in reassembly.partial_batches.values())
+    assert reassembly.dropped_fragments_and_batches == 1
+    assert all(unit.received_bytes == 0 for unit in reassembly.partial_batches.values())
 
 
 def test_what_waits_for_fragments_is_bounded() -> None:
@@ -107,7 +107,7 @@ def test_what_waits_for_fragments_is_bounded() -> None:
     for counter in range(limits.MAX_PARTIAL):
         for index in range(100):
             big.add(counter, 101, index, bytes(650), 0.0)
-    assert sum(unit.length for unit in big.partial_batches.values()) <= limits.MAX_PARTIAL_BYTES
+    assert sum(unit.received_bytes for unit in big.partial_batches.values()) <= limits.MAX_PARTIAL_BYTES
 
 
 def test_a_unit_longer_than_any_is_thrown_away() -> None:
@@ -160,7 +160,7 @@ def test_of_an_incomplete_unit_only_what_lacks_is_asked_for() -> None:
     arrive(it, window, 0, 1.0)
     reassembly.add(1, 4, 0, b"a", 1.0)
     reassembly.add(1, 4, 2, b"c", 1.0)
-    assert it.deadline() == 1.0 + limits.NACK_TAIL_S
+    assert it.next_nack_due_at() == 1.0 + limits.NACK_TAIL_S
     assert it.due_nacks(1.0 + limits.NACK_TAIL_S, 0.0) == [MissingBatch(1, 0b1010)]
 
 
@@ -180,13 +180,13 @@ def test_nack_fits_the_smallest_datagram_and_a_second_requests_the_rest(total: i
         reassembly.add(counter, total, 0, b"a", 1.0)
     arrive(it, window, 101, 1.0)
     asked: list[MissingBatch] = []
-    while it.deadline() <= 2.0:
+    while it.next_nack_due_at() <= 2.0:
         units = it.due_nacks(2.0, 0.1)
         message = encode_control(Nack(tuple(units)))
         assert decode_control(message) == Nack(tuple(units))
         assert RELAY_BYTES + HEADER_BYTES + len(message) + TAG_BYTES <= limits.SIZES[0]
         asked += units
-    assert [unit.counter for unit in asked] == list(range(1, 101))
+    assert [unit.batch_counter for unit in asked] == list(range(1, 101))
 
 
 # -- order ---------------------------------------------------------------------------------------------------------
@@ -206,7 +206,7 @@ def test_no_unit_waits_for_ever_nor_do_too_many() -> None:
     reorder_buffer = ReorderBuffer()
     reorder_buffer.add(3, b"3", 0.0, 10.0)
     assert reorder_buffer.pop_deliverable_batches(1, limits.HOLD_MAX_S) == [b"3"]
-    assert reorder_buffer.last_skipped_counter == 3
+    assert reorder_buffer.gaps_skipped_up_to_counter == 3
     for counter in range(5, 200):
         reorder_buffer.add(counter, bytes(60_000), 1.0, 10.0)
         if reorder_buffer.pop_deliverable_batches(4, 1.0):
@@ -388,7 +388,7 @@ def test_a_session_ends_by_age_and_by_count() -> None:
     assert not b.needs_rekey(limits.REKEY_AFTER_S)
     assert b.needs_rekey(limits.REKEY_AFTER_S + limits.REKEY_GRACE_S)
     assert not a.is_usable(limits.REJECT_AFTER_S)
-    a.batch_counters.next_to_send = limits.REKEY_AFTER_BATCHES
+    a.batch_sequence_counters.next_to_send = limits.REKEY_AFTER_BATCHES
     assert a.needs_rekey(1.0)
 
 

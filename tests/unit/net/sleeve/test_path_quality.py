@@ -204,10 +204,10 @@ def test_measurements_are_available_soon_after_a_switch() -> None:
     road = Road(2, direct=always(0.5))
     while not road.changes:
         road.run(0.1)
-    assert road.comparison.lacks_samples
+    assert road.comparison.is_relayed_with_few_samples
     assert road.comparison.quality_of(PathKind.DIRECT) is None
     road.run(5 * limits.TRIALS_ENOUGH * limits.TRIAL_BUSY_S)
-    assert not road.comparison.lacks_samples
+    assert not road.comparison.is_relayed_with_few_samples
     direct, through = (road.comparison.quality_of(path) for path in PathKind)
     assert direct is not None
     assert through is not None

@@ -176,7 +176,7 @@ def test_what_is_passed_on_goes_at_once_and_differs_in_the_hops_alone(
     sending(trio.a, datagrams, trio.b.address)
     trio.b.receiver.receive_datagrams(clock.now)
     assert trio.c.waiting() == passed_on(datagrams)
-    assert not trio.b.core.effects
+    assert not trio.b.core.pending_effects
 
 
 def test_each_is_passed_on_by_itself_where_the_kernel_sends_no_burst(trio: Trio, clock: Clock) -> None:
@@ -214,7 +214,7 @@ SPOILS: list[Callable[[bytes], bytes]] = [
 def expected(relaying: SleeveRelayRouter, datagrams: list[bytes], source: Address) -> list[tuple[Address, bytes]]:
     """Return the datagrams that must be forwarded when each is filtered individually."""
     taken = [
-        relaying.handle_relayed(datagram, source)
+        relaying.unwrap_or_forward_datagram(datagram, source)
         for datagram in datagrams
         if datagram[0] == DatagramType.RELAYED and len(datagram) > HEADER_BYTES
     ]
@@ -312,7 +312,7 @@ def test_a_unit_that_comes_in_two_goes_is_put_together(trio: Trio, clock: Clock,
         burst(b, part, c.address)
         c.turn(clock.now)
     assert c.frames == [trio.a.frame(c, payload)]
-    assert not c.core.sessions_awaiting_batches
+    assert not c.core.sessions_with_missing_data
 
 
 @pytest.mark.slow
@@ -341,7 +341,7 @@ def test_parts_in_disorder_and_twice_make_each_unit_once(trio: Trio, clock: Cloc
         burst(b, part, c.address)
         if rng.random() < 0.5:
             c.turn(clock.now)
-    trio.run(clock, lambda: len(c.frames) >= len(payloads) and not c.core.sessions_awaiting_batches)
+    trio.run(clock, lambda: len(c.frames) >= len(payloads) and not c.core.sessions_with_missing_data)
     assert sorted(c.frames) == sorted(trio.a.frame(c, payload) for payload in payloads)
 
 

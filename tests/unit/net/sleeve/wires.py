@@ -11,9 +11,9 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
 from weave.net.sleeve.core import SleeveCore
-from weave.net.sleeve.effects import Effect, PathEvent, RetransmitBatches, SendDatagram, SendQueuedBatches
+from weave.net.sleeve.effects import Effect, ReportPathChange, RetransmitBatches, SendDatagram, SendQueuedBatches
 from weave.net.sleeve.model import PeerConfig
-from weave.net.sleeve.peer import Peer, ReceiveState
+from weave.net.sleeve.peer import Peer, SessionReceiveState
 from weave.net.sleeve.protocol.keys import sleeve_psk
 from weave.net.sleeve.protocol.wire import HEADER, HEADER_BYTES, Address, DatagramType, Key, SleeveError
 from weave.noise.keys import KeyPair
@@ -50,13 +50,13 @@ class Host:
     core: SleeveCore
     address: Address
     received: list[bytes] = field(default_factory=list)
-    notices: list[PathEvent] = field(default_factory=list)
+    notices: list[ReportPathChange] = field(default_factory=list)
     kept: dict[tuple[int, int], list[bytes]] = field(default_factory=dict)
 
     def unit(self, peer: str, plain: bytes, now: float) -> list[tuple[bytes, Address]]:
         """Seal a unit and return its datagrams."""
         there = self.core.peers[peer]
-        if there.current_session is None and self.core.idle_links.enqueue(there, plain, now):
+        if there.current_session is None and self.core.idle_links.wake_and_enqueue(there, plain, now):
             return []
         assert there.current_session is not None
         assert there.address is not None
@@ -75,9 +75,9 @@ class Host:
 
     def take(self, datagram: bytes, source: Address, now: float) -> None:
         if datagram and datagram[0] == DatagramType.RELAYED:
-            taken = self.core.relay_router.handle_relayed(datagram, source)
+            taken = self.core.relay_router.unwrap_or_forward_datagram(datagram, source)
             if isinstance(taken, SendDatagram):
-                self.core.effects.append(taken)
+                self.core.pending_effects.append(taken)
             elif taken is not None:
                 self.take(*taken, now)
             return
@@ -88,14 +88,16 @@ class Host:
         inbox = self.core.receive_states.get(receiver)
         if inbox is None:
             return
-        self.core.sessions_awaiting_batches[receiver] = inbox
+        self.core.sessions_with_missing_data[receiver] = inbox
         sealed: bytes | None = datagram[HEADER_BYTES:]
         if total != 1 or index:
             sealed = inbox.reassembly.add(counter, total, index, datagram[HEADER_BYTES:], now)
         if sealed is not None:
             self._open(inbox, counter, total, sealed, source, now)
 
-    def _open(self, inbox: ReceiveState, counter: int, total: int, sealed: bytes, source: Address, now: float) -> None:
+    def _open(
+        self, inbox: SessionReceiveState, counter: int, total: int, sealed: bytes, source: Address, now: float
+    ) -> None:
         before = inbox.session.replay_window.highest_counter
         try:
             plain = inbox.session.decrypt_batch(counter, total, sealed)
@@ -164,7 +166,7 @@ class Net:
                     host.take(datagram, source, self.now)
         for host in self.hosts.values():
             host.core.tick(self.now)
-            effects, host.core.effects = host.core.effects, []
+            effects, host.core.pending_effects = host.core.pending_effects, []
             for effect in effects:
                 self._do(host, effect)
 
@@ -175,21 +177,21 @@ class Net:
             case SendQueuedBatches(peer, batches):
                 for batch in batches:
                     self.unit(host.name, peer.config.name, batch)
-            case PathEvent():
+            case ReportPathChange():
                 host.notices.append(effect)
             case RetransmitBatches(peer, receiver, units, address):
                 for unit in units:
-                    datagrams = host.kept.get((receiver, unit.counter), [])
+                    datagrams = host.kept.get((receiver, unit.batch_counter), [])
                     for index, datagram in enumerate(datagrams):
                         if not unit.missing_mask or unit.missing_mask >> index & 1:
                             self.pass_to(host, peer, datagram, address)
 
     def pass_to(self, host: Host, peer: Peer, datagram: bytes, address: Address) -> None:
         """Send what the shell sends, directly or through another."""
-        before = len(host.core.effects)
+        before = len(host.core.pending_effects)
         host.core.send(peer, datagram, address)
-        if len(host.core.effects) > before:
-            effect = host.core.effects.pop()
+        if len(host.core.pending_effects) > before:
+            effect = host.core.pending_effects.pop()
             assert isinstance(effect, SendDatagram)
             self.send(host, effect.datagram, effect.address)
 

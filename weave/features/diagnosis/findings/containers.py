@@ -34,8 +34,8 @@ def container_findings(
                 finding = _unassigned_address_finding(host, container, address, owners.get(str(address.ip), ""))
                 yield replace(finding, severity=BROKEN) if address.ip == source else finding
         yield from (
-            stuck_listener_finding(host, container.display_name, listener)
-            for listener in container.interface_state.stuck_listeners
+            stuck_recv_queue_finding(host, container.display_name, listener)
+            for listener in container.interface_state.listeners_with_stuck_queue
             if listener.is_non_loopback_server
         )
 
@@ -176,7 +176,7 @@ def _unassigned_address_finding(host: str, container: ContainerFacts, address: I
     )
 
 
-def stuck_listener_finding(host: str, container: str, listener: ListeningSocket) -> Finding:
+def stuck_recv_queue_finding(host: str, container: str, listener: ListeningSocket) -> Finding:
     """Return the finding for a server that has stopped accepting connections or reading datagrams."""
     if listener.protocol == "tcp":
         return codes.SERVER_NOT_ACCEPTING.finding(

@@ -17,7 +17,7 @@ from weave.features.diagnosis.facts import (
     RouteLookup,
 )
 from weave.features.diagnosis.firewall import explanation
-from weave.features.diagnosis.firewall.evaluator import HookPoint, TracedPacket, find_ping_limit_rule
+from weave.features.diagnosis.firewall.evaluator import HookPoint, TracedPacket, find_rule_limiting_pings
 from weave.features.diagnosis.firewall.required_flows import (
     RequiredFlow,
     firewall_findings,
@@ -25,7 +25,7 @@ from weave.features.diagnosis.firewall.required_flows import (
     input_hooks,
     tunnel_flows,
 )
-from weave.features.diagnosis.status import Link, RouterStatus
+from weave.features.diagnosis.status import PeerLink, RouterStatus
 
 MAX_USAGE = 0.9
 FULL_USAGE = 0.99
@@ -120,7 +120,7 @@ def _sysctl_findings(facts: HostFacts, *, routes_ipv4: bool) -> Iterator[Finding
 
 def _required_underlay_flows(status: RouterStatus, facts: HostFacts, vxlan_port: int) -> Iterator[RequiredFlow]:
     """Yield the host-to-host flows that this host's firewall must accept."""
-    port = status.port
+    port = status.control_port
     is_connected = any(connection.state == "established" for connection in status.connections)
     for link in status.links[:MAX_PEERS]:
         remote = link.remote_ip
@@ -132,7 +132,7 @@ def _required_underlay_flows(status: RouterStatus, facts: HostFacts, vxlan_port:
             TracedPacket("tcp", port, remote, route.source or int_to_address(remote.version, 0)),
             input_hooks(remote.version, route.device),
             f"mesh connections from {link.nickname} (TCP {port})",
-            is_critical=not is_connected,
+            is_needed_for_connectivity=not is_connected,
             is_observed_to_pass=status.is_reachable(link.peer),
             other_host=link.nickname,
         )
@@ -281,8 +281,12 @@ def peer_route_findings(status: RouterStatus, remote: IPAddress, route: RouteLoo
         )
         return
     is_local = route.device == "lo" and route.table == LOCAL_TABLE
-    if route.device == status.bridge.name or (route.on_link_device not in ("", route.device) and not is_local):
-        on_link = f", although the peer is on-link on {route.on_link_device}" if route.on_link_device else ""
+    if route.device == status.bridge.name or (route.connected_subnet_device not in ("", route.device) and not is_local):
+        on_link = (
+            f", although the peer is on-link on {route.connected_subnet_device}"
+            if route.connected_subnet_device
+            else ""
+        )
         is_harmless = route.device not in (status.bridge.name, "lo") and _is_link_healthy(status, link)
         yield codes.PEER_MISROUTED.finding(
             severity=NOTE if is_harmless else BROKEN,
@@ -294,7 +298,7 @@ def peer_route_findings(status: RouterStatus, remote: IPAddress, route: RouteLoo
         )
 
 
-def _is_link_healthy(status: RouterStatus, link: Link | None) -> bool:
+def _is_link_healthy(status: RouterStatus, link: PeerLink | None) -> bool:
     return (
         link is not None
         and link.is_tunnel_up
@@ -307,7 +311,7 @@ def _ping_limit_findings(status: RouterStatus, facts: HostFacts) -> Iterator[Fin
     """Yield a finding if the host's firewall would distort the measurement of its links, which uses ping."""
     for address in status.bridge.addresses:
         ping = TracedPacket("icmp", 0, int_to_address(address.version, 0), address.ip)
-        if limit := find_ping_limit_rule(
+        if limit := find_rule_limiting_pings(
             facts.host_netns.firewall_ruleset, ping, input_hooks(address.version, status.bridge.name)
         ):
             yield codes.PING_LIMITED.finding(cause=explanation.describe_drop(limit, "some pings"))

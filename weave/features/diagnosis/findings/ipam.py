@@ -10,7 +10,7 @@ from weave.features.diagnosis.status import IpamStatus
 def ipam_findings(ipam: IpamStatus) -> Iterator[Finding]:
     """Yield a finding for each IPAM problem that blocks allocation or causes duplicate IPs."""
     is_suspended = ipam.status_code in ("conflict", "cloned")
-    for conflict in ipam.conflicts or ([ipam.message] if is_suspended else []):
+    for conflict in ipam.conflict_messages or ([ipam.message] if is_suspended else []):
         yield codes.IPAM_CONFLICT.finding(conflict=conflict)
     if ipam.status_code == "awaiting-network":
         yield codes.IPAM_AWAITING_NETWORK.finding(range=ipam.range)

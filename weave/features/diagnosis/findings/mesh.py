@@ -9,7 +9,7 @@ from weave.api.findings import BROKEN, WARNING, Finding
 from weave.api.report import MODE_NONE, MODE_SLEEVE, LinkCondition
 from weave.connection_failures import ConnectionFailure, FailureCode
 from weave.features.diagnosis.findings.ipam import ipam_findings
-from weave.features.diagnosis.status import Link, MeshConnection, Peer, RangeOwner, RouterStatus
+from weave.features.diagnosis.status import MeshConnection, Peer, PeerLink, RangeOwner, RouterStatus
 
 WARNING_LOSS_PERCENT = 5.0
 """The packet loss that triggers a warning. Lower loss is normal: an overloaded host drops some sleeve packets."""
@@ -26,12 +26,12 @@ def mesh_findings(status: RouterStatus, answering_hosts: Collection[str] = ()) -
     `answering_hosts` have just answered probes. Earlier packet loss to these hosts is ignored.
     """
     findings = [
-        *_router_findings(status),
+        *_router_status_findings(status),
         *_peer_findings(status),
         *_duplicate_nickname_findings(status),
         *(finding for link in status.links for finding in _link_findings(status, link, answering_hosts)),
     ]
-    for ipam in status.allocators:
+    for ipam in status.ipam_statuses:
         if not (ipam.status_code == "cloned" and _is_host_cloned(status)):  # the router's warning says the same
             findings += ipam_findings(ipam)
     if status.dns is not None and status.dns.is_upstream_in_use and not status.dns.upstream_servers:
@@ -39,7 +39,7 @@ def mesh_findings(status: RouterStatus, answering_hosts: Collection[str] = ()) -
     return (replace(finding, host=status.nickname) for finding in findings)
 
 
-def _router_findings(status: RouterStatus) -> Iterator[Finding]:
+def _router_status_findings(status: RouterStatus) -> Iterator[Finding]:
     if not status.is_ready:
         yield codes.ROUTER_STARTING.finding()
     if status.is_drained:
@@ -56,7 +56,7 @@ def _is_host_cloned(status: RouterStatus) -> bool:
 
 def are_all_peers_unreachable(status: RouterStatus) -> bool:
     """Return whether this host has peers but can reach none of them. A refused client or revoked host is no peer."""
-    others = [peer for peer in peers_not_removed(status) if peer.name != status.peer_name]
+    others = [peer for peer in peers_excluding_removed(status) if peer.name != status.peer_name]
     is_dialling = any(
         connection.is_outbound and failure.code != FailureCode.REVOKED
         for connection, failure in _failing_connections(status)
@@ -64,13 +64,13 @@ def are_all_peers_unreachable(status: RouterStatus) -> bool:
     return bool(others or is_dialling) and not any(peer.is_reachable for peer in others)
 
 
-def peers_not_removed(status: RouterStatus) -> list[Peer]:
+def peers_excluding_removed(status: RouterStatus) -> list[Peer]:
     """Return all peers except those that `weave rmpeer` removed.
 
     A removed peer is unreachable and owns no addresses, because another peer took over its ranges.
     """
-    owners = {owner.peer for ipam in status.allocators for owner in ipam.owners if owner.ip_count}
-    is_taken_over = any(entry.version >= TAKEN_OVER for ipam in status.allocators for entry in ipam.ring)
+    owners = {owner.peer for ipam in status.ipam_statuses for owner in ipam.owners if owner.ip_count}
+    is_taken_over = any(entry.version >= TAKEN_OVER for ipam in status.ipam_statuses for entry in ipam.ring)
     return [peer for peer in status.peers if peer.is_reachable or not is_taken_over or peer.name in owners]
 
 
@@ -79,7 +79,7 @@ def _range_owners_not_in_topology(status: RouterStatus) -> list[RangeOwner]:
     in_topology = {peer.name for peer in status.peers}
     owners = {
         owner.peer: owner
-        for ipam in status.allocators
+        for ipam in status.ipam_statuses
         for owner in ipam.owners
         if owner.ip_count and not owner.is_reachable and owner.peer not in in_topology
     }
@@ -89,7 +89,7 @@ def _range_owners_not_in_topology(status: RouterStatus) -> list[RangeOwner]:
 def unreachable_hosts(status: RouterStatus) -> list[str]:
     """Return the unreachable hosts that were not removed."""
     return [
-        *(peer.display_name for peer in peers_not_removed(status) if not peer.is_reachable),
+        *(peer.display_name for peer in peers_excluding_removed(status) if not peer.is_reachable),
         *(
             owner.display_name
             for owner in _range_owners_not_in_topology(status)
@@ -101,26 +101,30 @@ def unreachable_hosts(status: RouterStatus) -> list[str]:
 def _peer_findings(status: RouterStatus) -> Iterator[Finding]:
     failing = _failing_connections(status)
     if are_all_peers_unreachable(status):
-        isolated = codes.MESH_ISOLATED.finding(other_host=next(iter(unreachable_hosts(status)), ""), port=status.port)
+        isolated = codes.MESH_ISOLATED.finding(
+            other_host=next(iter(unreachable_hosts(status)), ""), port=status.control_port
+        )
         causes = [(connection, failure) for connection, failure in failing if failure.code != FailureCode.REVOKED]
-        yield isolated.with_root_cause(_connection_finding(*causes[0], status.port)) if causes else isolated
+        yield isolated.with_root_cause(_connection_finding(*causes[0], status.control_port)) if causes else isolated
         return
     remote_ips = {link.peer: link.remote_ip for link in status.links if link.remote_ip is not None}
-    for peer in (peer for peer in peers_not_removed(status) if not peer.is_reachable):
+    for peer in (peer for peer in peers_excluding_removed(status) if not peer.is_reachable):
         remote_ip = remote_ips.get(peer.name)
         causes = [
             (connection, failure) for connection, failure in failing if remote_ip and connection.remote_ip == remote_ip
         ]
         failing = [pair for pair in failing if pair not in causes]
         unreachable = codes.PEER_UNREACHABLE.finding(other_host=peer.display_name, peer=peer.display_name)
-        yield unreachable.with_root_cause(_connection_finding(*causes[0], status.port)) if causes else unreachable
+        yield (
+            unreachable.with_root_cause(_connection_finding(*causes[0], status.control_port)) if causes else unreachable
+        )
     for owner in _range_owners_not_in_topology(status):
         if owner.peer in status.revoked_peers:
             yield codes.RANGE_OWNER_REVOKED.finding(peer=owner.display_name, ips=owner.ip_count, name=owner.peer)
         else:
             yield codes.RANGE_OWNER_UNREACHABLE.finding(peer=owner.display_name, ips=owner.ip_count)
     for connection, failure in failing:
-        yield _connection_finding(connection, failure, status.port)
+        yield _connection_finding(connection, failure, status.control_port)
 
 
 def _duplicate_nickname_findings(status: RouterStatus) -> Iterator[Finding]:
@@ -133,7 +137,7 @@ def _duplicate_nickname_findings(status: RouterStatus) -> Iterator[Finding]:
 
 def _failing_connections(status: RouterStatus) -> list[tuple[MeshConnection, ConnectionFailure]]:
     """Return the failing mesh connections, except those to removed peers and to hosts that are connected anyway."""
-    unreachable = {peer.name for peer in peers_not_removed(status) if not peer.is_reachable}
+    unreachable = {peer.name for peer in peers_excluding_removed(status) if not peer.is_reachable}
     connected = {connection.remote_ip for connection in status.connections if connection.state == "established"}
     connected |= {link.remote_ip for link in status.links if link.peer not in unreachable}
     connected.discard(None)
@@ -171,7 +175,7 @@ def _connection_finding(connection: MeshConnection, failure: ConnectionFailure, 
     )
 
 
-def _link_findings(status: RouterStatus, link: Link, answering_hosts: Collection[str]) -> Iterator[Finding]:
+def _link_findings(status: RouterStatus, link: PeerLink, answering_hosts: Collection[str]) -> Iterator[Finding]:
     """Yield the finding about a degraded link to a reachable peer."""
     name, is_sleeve = link.display_name, link.mode == MODE_SLEEVE
     if not status.is_reachable(link.peer) or (is_sleeve and LinkCondition.SLEEVE_STARTING in link.condition_codes):
@@ -180,7 +184,7 @@ def _link_findings(status: RouterStatus, link: Link, answering_hosts: Collection
     if link.mode == MODE_NONE:
         yield codes.LINK_DOWN.finding(other_host=name, peer=name, reason=link.mode_reason)
     elif is_sleeve and name not in answering_hosts and link.rtt_ms is None:
-        yield sleeve_no_reply_finding(link, status.port)
+        yield sleeve_no_reply_finding(link, status.control_port)
     elif name not in answering_hosts and (loss_percent := link.loss_percent or 0) >= WARNING_LOSS_PERCENT:
         is_broken = loss_percent >= BROKEN_LOSS_PERCENT
         yield codes.LINK_LOSS.finding(
@@ -188,10 +192,10 @@ def _link_findings(status: RouterStatus, link: Link, answering_hosts: Collection
             other_host=name,
             loss_percent=loss_percent,
             peer=name,
-            remedy=f"allow UDP {status.port} on both hosts" if is_broken and is_sleeve else LOSS_FIX,
+            remedy=f"allow UDP {status.control_port} on both hosts" if is_broken and is_sleeve else LOSS_FIX,
         )
     elif is_fallback and LinkCondition.RELAYED in link.condition_codes:
-        yield codes.LINK_RELAYED.finding(other_host=name, peer=name, address=link.address, port=status.port)
+        yield codes.LINK_RELAYED.finding(other_host=name, peer=name, address=link.address, port=status.control_port)
     elif is_sleeve and LinkCondition.BEHIND_NAT in link.condition_codes:
         yield codes.LINK_BEHIND_NAT.finding(other_host=name, peer=name)
     elif is_fallback:
@@ -201,7 +205,7 @@ def _link_findings(status: RouterStatus, link: Link, answering_hosts: Collection
         yield codes.LINK_NOT_DIRECT.finding(other_host=name, peer=name, reason=link.mode_reason)
 
 
-def sleeve_no_reply_finding(link: Link, port: int) -> Finding:
+def sleeve_no_reply_finding(link: PeerLink, port: int) -> Finding:
     """Return the finding for a sleeve link that receives no replies."""
     name = link.display_name
     if LinkCondition.LARGE_PROBES_LOST in link.condition_codes:

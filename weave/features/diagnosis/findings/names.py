@@ -55,19 +55,19 @@ class DnsResponse:
     server: str
     name: str
     addresses: tuple[str, ...] = ()
-    failure: str = ""
+    lookup_error: str = ""
     """The error of a failed lookup, such as NXDOMAIN."""
     duration_s: float = 0.0
     """The response time."""
     is_server_unroutable: bool = False
     """The query was not sent, because the client has no route to the server."""
-    is_filtered_locally: bool = False
+    is_dropped_by_client_firewall: bool = False
     """The query was not sent, because a firewall in the client's network namespace dropped it."""
     is_truncated: bool = False
     """The answer does not fit into a UDP response (TC bit)."""
-    is_tcp: bool = False
+    uses_tcp: bool = False
     """The query needed TCP, because of a truncated response or `options use-vc`."""
-    names_without_address: tuple[str, ...] = ()
+    search_names_without_address: tuple[str, ...] = ()
     """The names of the search list for which the server answered that they have no address."""
 
 
@@ -157,12 +157,14 @@ def dns_resolution_findings(
 
     if not conf.servers:
         return [codes.DNS_NO_NAMESERVER.finding(container=display_name)]
-    failed = [response for response in responses if response.failure not in ("", "NXDOMAIN")]
+    failed = [response for response in responses if response.lookup_error not in ("", "NXDOMAIN")]
     severity: Severity = BROKEN if is_requested else WARNING
     if (answer := next((response for response in responses if response.addresses), None)) is not None:
         # A negative answer is final: the resolver asks the next nameserver only after an error or a timeout.
         asked = responses if "rotate" in conf.options else responses[: responses.index(answer) + 1]
-        if denier := next((response for response in asked if answer.name in response.names_without_address), None):
+        if denier := next(
+            (response for response in asked if answer.name in response.search_names_without_address), None
+        ):
             return [
                 codes.DNS_SERVER_ORDER.finding(
                     severity=severity, container=display_name, name=name, first=denier.server, server=answer.server
@@ -182,7 +184,7 @@ def dns_resolution_findings(
                 container=display_name,
                 name=name,
                 server=failed[0].server,
-                failure=failed[0].failure,
+                failure=failed[0].lookup_error,
                 expected=expected,
             )
         ]
@@ -220,24 +222,24 @@ def _explain_weave_dns_failure(
         return codes.DNS_QUERY_DENIED.finding(
             container=display_name, name=name, cause=denial.cause, remedy=denial.remedy
         )
-    if response.is_filtered_locally:
+    if response.is_dropped_by_client_firewall:
         return codes.DNS_BLOCKED_IN_CONTAINER.finding(container=display_name, name=name, server=response.server)
-    if response.is_tcp and response.failure not in REFUSALS:
+    if response.uses_tcp and response.lookup_error not in REFUSALS:
         return codes.DNS_SERVER_TCP_DOWN.finding(
-            container=display_name, name=name, server=response.server, failure=response.failure
+            container=display_name, name=name, server=response.server, failure=response.lookup_error
         )
     if upstream:
         return codes.DNS_UPSTREAM_FAILED.finding(container=display_name, name=name, upstream=", ".join(upstream))
     if response.is_server_unroutable:
         return codes.DNS_SERVER_UNROUTABLE.finding(
-            container=display_name, name=name, server=response.server, failure=response.failure
+            container=display_name, name=name, server=response.server, failure=response.lookup_error
         )
     return codes.DNS_SERVER_DOWN.finding(
-        container=display_name, name=name, server=response.server, failure=response.failure
+        container=display_name, name=name, server=response.server, failure=response.lookup_error
     )
 
 
-def escalate_host_dns_outage(faults_by_container: Sequence[Sequence[Finding]]) -> list[Finding]:
+def escalate_if_dns_down_for_all(faults_by_container: Sequence[Sequence[Finding]]) -> list[Finding]:
     """Return the DNS faults of a host's containers, as errors if weave DNS responds to none of several containers.
 
     The failure of a single container is only a warning, because that container may not need DNS.
@@ -257,16 +259,16 @@ def _slow_lookup_findings(
         yield codes.DNS_SERVER_SLOW.finding(server=slow.server, seconds=slow.duration_s, container=display_name)
     if (first := responses[0]) in failed:
         yield codes.DNS_FIRST_SERVER_DOWN.finding(
-            container=display_name, dead=first.server, failure=first.failure, server=answer.server
+            container=display_name, dead=first.server, failure=first.lookup_error, server=answer.server
         )
 
 
-def untrusted_resolver_findings(status: RouterStatus, display_name: str, conf: ResolvConf) -> list[Finding]:
+def fqdn_policy_resolver_findings(status: RouterStatus, display_name: str, conf: ResolvConf) -> list[Finding]:
     """Return a warning if a container with domain name rules queries a server from which policy learns no IPs.
 
     Policy trusts weave DNS, servers on the container's host, and the cluster DNS, whose search list a pod has.
     """
-    shared = [] if status.dns is None else status.dns.shared_server_ips
+    shared = [] if status.dns is None else status.dns.anycast_server_ips
     trusted = {*shared, *map(str, status.bridge.ips), *map(str, local_underlay_ips(status).values())}
     if not conf.servers or any(domain.startswith("svc.") for domain in conf.search):
         return []
@@ -276,14 +278,14 @@ def untrusted_resolver_findings(status: RouterStatus, display_name: str, conf: R
     return [codes.DOMAIN_RULES_UNTRUSTED_DNS.finding(container=display_name, server=server)]
 
 
-def upstream_findings(host: str, responses: Sequence[DnsResponse]) -> Iterator[Finding]:
+def upstream_dns_findings(host: str, responses: Sequence[DnsResponse]) -> Iterator[Finding]:
     """Yield a finding for each upstream DNS server that is down or slow, or if none resolves public names."""
-    dead = [response.server for response in responses if response.failure not in ("", *REFUSALS)]
-    if not any(response.failure == "" for response in responses):
+    dead = [response.server for response in responses if response.lookup_error not in ("", *REFUSALS)]
+    if not any(response.lookup_error == "" for response in responses):
         yield from (
-            codes.DNS_UPSTREAM_REFUSES.finding(host, server=response.server, host=host, rcode=response.failure)
+            codes.DNS_UPSTREAM_REFUSES.finding(host, server=response.server, host=host, rcode=response.lookup_error)
             for response in responses
-            if response.failure in REFUSALS
+            if response.lookup_error in REFUSALS
         )
     if dead:
         what = "external names do not resolve" if len(dead) == len(responses) else "some lookups take seconds"
@@ -295,7 +297,7 @@ def upstream_findings(host: str, responses: Sequence[DnsResponse]) -> Iterator[F
             effect=what,
         )
     for response in responses:
-        if not response.failure and response.duration_s >= SLOW_UPSTREAM_S:
+        if not response.lookup_error and response.duration_s >= SLOW_UPSTREAM_S:
             yield codes.DNS_UPSTREAM_SLOW.finding(host, server=response.server, host=host, seconds=response.duration_s)
 
 
@@ -305,7 +307,7 @@ def stale_record_findings(status: RouterStatus, service_ips: Collection[str]) ->
     live_names = {record.hostname for record in status.dns_records if record.ip in used}
     for record in status.dns_records:
         is_suspect = record.peer == status.peer_name and record.hostname in live_names and record.ip not in used
-        if is_suspect and any(ip_address(record.ip) in ipam.range for ipam in status.allocators):
+        if is_suspect and any(ip_address(record.ip) in ipam.range for ipam in status.ipam_statuses):
             yield codes.DNS_RECORD_STALE.finding(status.nickname, name=record.hostname.rstrip("."), address=record.ip)
 
 

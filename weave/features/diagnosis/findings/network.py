@@ -7,13 +7,13 @@ from weave.api import codes
 from weave.api.check import pluralise
 from weave.api.findings import Finding
 from weave.api.flows import FlowReport
-from weave.features.diagnosis.findings.mesh import peers_not_removed
+from weave.features.diagnosis.findings.mesh import peers_excluding_removed
 from weave.features.diagnosis.status import RouterStatus
 
 
 def summarise_mesh_size(status: RouterStatus, hosts: int) -> str:
     """Summarise the size of the mesh as its number of hosts and containers."""
-    peers = {peer.name for peer in peers_not_removed(status)}
+    peers = {peer.name for peer in peers_excluding_removed(status)}
     containers = {
         (endpoint.peer, endpoint.container_id)
         for endpoint in status.endpoints

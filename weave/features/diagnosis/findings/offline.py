@@ -10,7 +10,7 @@ from weave.api.findings import Finding
 from weave.api.report import MODE_VXLAN
 from weave.features.diagnosis.facts import HostFacts, ProcessFacts
 from weave.features.diagnosis.findings.host import process_and_disk_findings
-from weave.features.diagnosis.status import Bridge, Link, RouterStatus
+from weave.features.diagnosis.status import Bridge, PeerLink, RouterStatus
 from weave.system.router_command import LAUNCH
 
 CONTROL_PORT = 6783
@@ -75,5 +75,5 @@ def router_down_finding(host: str, facts: HostFacts) -> Finding:
 
 def status_without_router(host: str, bridge: Bridge, vteps: Sequence[IPAddress]) -> RouterStatus:
     """Build a status from the state of the kernel, so that the host checks also work without a router."""
-    links = [Link(str(vtep), str(vtep), MODE_VXLAN, vtep) for vtep in vteps]
+    links = [PeerLink(str(vtep), str(vtep), MODE_VXLAN, vtep) for vtep in vteps]
     return RouterStatus(host, host, bridge, CONTROL_PORT, links=links)

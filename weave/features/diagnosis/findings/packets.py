@@ -14,7 +14,7 @@ from weave.api.check import HopKind
 from weave.api.findings import BROKEN, WARNING, Finding
 from weave.features.diagnosis.facts import VipArpReplies
 from weave.features.diagnosis.findings.quality import format_milliseconds
-from weave.features.diagnosis.results import HTTP_PROXY_PORT, CapturePoint, Hop, ProbeResult
+from weave.features.diagnosis.results import HTTP_PROXY_PORT, CapturePoint, HopPacketCounts, ProbeResult
 from weave.features.diagnosis.status import RouterStatus
 from weave.features.diagnosis.trace.endpoints import TraceEndpoint, endpoint_at
 
@@ -31,12 +31,12 @@ SIZE = "size"
 _NO_PORT = (errno.EADDRINUSE, errno.EADDRNOTAVAIL)
 
 
-def evaluate_probes(
+def verdict_from_probe_outcomes(
     flow: str,
     names: tuple[str, str],
     outcomes: Sequence[str],
     rtt_ms: float | None,
-    hops: Sequence[Hop],
+    hops: Sequence[HopPacketCounts],
     remote_host: str,
     *,
     expects_server: bool = False,
@@ -134,7 +134,7 @@ def confirm_vip_fault_by_arp(fault: Finding, flow: str, host: str, owner: str, n
     return fault
 
 
-def foreign_dnat_finding(
+def third_party_dnat_finding(
     status: RouterStatus, flow: str, destination: TraceEndpoint, host: str, target: IPAddress, port: int
 ) -> Finding | None:
     """Return the verdict on probes that another program's NAT rule on `host` sent to `target`; None if harmless.
@@ -166,7 +166,7 @@ def explain_send_error(display_name: str, flow: str, exc: Exception, nsenter: st
     return codes.PROBES_FAILED.finding(flow=flow, container=display_name, error=exc)
 
 
-def _locate_rejection(flow: str, error: str, source: str, hops: Sequence[Hop]) -> Finding:
+def _locate_rejection(flow: str, error: str, source: str, hops: Sequence[HopPacketCounts]) -> Finding:
     """Determine where probes were rejected: in the sender's kernel, or after the last interface that saw them."""
     if not any(hop.probe_count for hop in hops):
         return codes.PROBES_NOT_SENT.finding(flow=flow, source=source, error=error)
@@ -174,7 +174,9 @@ def _locate_rejection(flow: str, error: str, source: str, hops: Sequence[Hop]) -
     return codes.PROBES_REJECTED.finding(flow=flow, hop=last, error=error, host=last.host)
 
 
-def _locate_loss(flow: str, sent: int, names: tuple[str, str], hops: Sequence[Hop], remote_host: str) -> Finding:
+def _locate_loss(
+    flow: str, sent: int, names: tuple[str, str], hops: Sequence[HopPacketCounts], remote_host: str
+) -> Finding:
     """Return the two interfaces between which probes were lost. `remote_host` is the host of the destination."""
     source, destination = names
     last = None
@@ -200,7 +202,9 @@ def _locate_loss(flow: str, sent: int, names: tuple[str, str], hops: Sequence[Ho
     return codes.REPLIES_DROPPED_BY_CLIENT.finding(flow=flow, source=source, sent=sent)
 
 
-def _explain_loss_between_hops(flow: str, sent: int, packets: str, sender: str, last: Hop | None, hop: Hop) -> Finding:
+def _explain_loss_between_hops(
+    flow: str, sent: int, packets: str, sender: str, last: HopPacketCounts | None, hop: HopPacketCounts
+) -> Finding:
     """Return the verdict on `packets` (probes or replies) that passed the interface `last`, but not `hop`."""
     if last is None:
         return codes.PROBES_LOST_IN_SENDER.finding(flow=flow, packets=packets, sender=sender, hop=hop, sent=sent)

@@ -27,7 +27,7 @@ def path_quality_findings(burst: ProbeBurstResult, pair: str) -> Iterator[Findin
     lost = burst.small_probe_count - burst.small_reply_count
     share = lost / burst.small_probe_count
     small = f"{burst.small_reply_count} of {burst.small_probe_count} small packets"
-    if burst.is_flapping:
+    if burst.has_consecutive_loss:
         yield codes.PATH_FLAPPING.finding(pair=pair, percent=round(100 * share), answered=small)
         return
     if lost >= MIN_LOST and share >= WARNING_LOSS:

@@ -6,7 +6,7 @@ from itertools import combinations
 from weave.addresses import IPAddress
 from weave.api import codes
 from weave.api.findings import BROKEN, WARNING, Finding
-from weave.features.diagnosis.facts import ArpReplies, HostSettingsToCompare, TcAndXfrmState
+from weave.features.diagnosis.facts import ArpReplies, ComparedHostSettings, TcAndXfrmState
 
 FILTER, MTU, QUEUE = "filter", "mtu", "queue"
 """The finding categories that are common on healthy hosts, and reported only as the cause of another finding."""
@@ -16,7 +16,7 @@ def tc_and_xfrm_findings(host: str, causes: TcAndXfrmState) -> Iterator[Finding]
     """Yield findings for the tc filters, qdiscs and IPsec policies that may drop or delay packets."""
     for device, direction in causes.tc_filters:
         yield codes.TC_FILTER.finding(host, device=device, direction=direction)
-    for device, kind in causes.qdiscs:
+    for device, kind in causes.non_default_qdiscs:
         if kind == "tbf" and device in causes.tbf_bursts_below_mtu:
             yield codes.TBF_BURST_TOO_SMALL.finding(host, device=device, burst=causes.tbf_bursts_below_mtu[device])
         else:
@@ -28,7 +28,7 @@ def tc_and_xfrm_findings(host: str, causes: TcAndXfrmState) -> Iterator[Finding]
 def duplicate_address_findings(
     host: str,
     arp_replies: Mapping[str, ArpReplies],
-    settings: Mapping[str, HostSettingsToCompare | None],
+    settings: Mapping[str, ComparedHostSettings | None],
     failing: Collection[str],
 ) -> Iterator[Finding]:
     """Yield a finding for each host with a duplicate MAC or IP address.
@@ -61,7 +61,7 @@ def duplicate_address_findings(
 def proxy_arp_findings(
     host: str,
     arp_replies: Mapping[str, ArpReplies],
-    settings: Mapping[str, HostSettingsToCompare | None],
+    settings: Mapping[str, ComparedHostSettings | None],
     failing: Collection[str],
 ) -> Iterator[Finding]:
     """Yield a warning for each `failing` host for which only a proxy answers ARP. In a cloud, a proxy is normal."""
@@ -73,7 +73,7 @@ def proxy_arp_findings(
 
 
 def default_route_findings(
-    vip_owners: Mapping[IPAddress, str], settings: Mapping[str, HostSettingsToCompare | None]
+    vip_owners: Mapping[IPAddress, str], settings: Mapping[str, ComparedHostSettings | None]
 ) -> Iterator[Finding]:
     """Yield a warning for each VIP whose owner has no default route, although another host has one."""
     routes = {
@@ -88,7 +88,7 @@ def default_route_findings(
             yield codes.VIP_OWNER_NO_DEFAULT_ROUTE.finding(owner, owner=owner, address=vip, peer=peer)
 
 
-def _all_macs(settings: HostSettingsToCompare | None) -> set[str]:
+def _all_macs(settings: ComparedHostSettings | None) -> set[str]:
     return set() if settings is None else {*settings.underlay_macs, *settings.nic_macs}
 
 
@@ -97,7 +97,7 @@ def _duplicate_mac_finding(one: str, other: str, mac: str) -> Finding:
 
 
 def setting_mismatch_findings(
-    host: str, local: HostSettingsToCompare, others: Mapping[str, HostSettingsToCompare | None]
+    host: str, local: ComparedHostSettings, others: Mapping[str, ComparedHostSettings | None]
 ) -> Iterator[Finding]:
     """Yield a finding for each setting that differs between this host and `others`.
 

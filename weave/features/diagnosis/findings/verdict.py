@@ -63,7 +63,7 @@ def _merge_symptoms_into_causes(findings: list[Finding]) -> list[Finding]:
             and finding.other_host
             and finding is not cause
             and finding.severity != NOTE
-            and bool(finding.evidence) in _link_problem_kinds_explained_by(cause)
+            and bool(finding.evidence) in _explainable_link_problem_sources(cause)
             and cause.host in (finding.host, finding.other_host)
         ]
         if not symptoms:
@@ -76,7 +76,7 @@ def _merge_symptoms_into_causes(findings: list[Finding]) -> list[Finding]:
     return findings
 
 
-def _link_problem_kinds_explained_by(cause: Finding) -> tuple[bool, ...]:
+def _explainable_link_problem_sources(cause: Finding) -> tuple[bool, ...]:
     """Return the kinds of link problem that `cause` can explain.
 
     The tuple contains True for problems that probes measured, and False for problems that a router reported.
@@ -88,7 +88,7 @@ def _link_problem_kinds_explained_by(cause: Finding) -> tuple[bool, ...]:
     return _EXPLAINS.get(cause.subject, ())
 
 
-def drop_unconfirmed_causes(findings: Iterable[Finding]) -> list[Finding]:
+def omit_unconfirmed_loss_causes(findings: Iterable[Finding]) -> list[Finding]:
     """Drop each finding about a possible cause of packet loss, such as a qdisc, if no loss was traced to it."""
     return [finding for finding in findings if finding.subject not in _EXPLAINS or finding.evidence]
 

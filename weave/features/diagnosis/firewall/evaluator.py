@@ -36,7 +36,7 @@ class TracedPacket:
 
     protocol: str
     """The IP protocol: tcp, udp or icmp."""
-    service_port: int
+    server_port: int
     """The port of the service; 0 if the protocol has none."""
     source: IPAddress
     destination: IPAddress
@@ -49,12 +49,12 @@ class TracedPacket:
     @property
     def reply_packet(self) -> "TracedPacket":
         """Return the reply to this packet."""
-        return TracedPacket(self.protocol, self.service_port, self.destination, self.source, is_reply=not self.is_reply)
+        return TracedPacket(self.protocol, self.server_port, self.destination, self.source, is_reply=not self.is_reply)
 
     @property
     def display_name(self) -> str:
         """Return the protocol and port, such as `tcp/80` or `tcp/80 replies`."""
-        flow = self.protocol if self.protocol == "icmp" else f"{self.protocol}/{self.service_port}"
+        flow = self.protocol if self.protocol == "icmp" else f"{self.protocol}/{self.server_port}"
         return f"{flow} replies" if self.is_reply else flow
 
 
@@ -79,7 +79,7 @@ class FirewallDrop:
     """The rule that drops the packet; None if the chain policy drops the packet."""
     verdict: str
     """`drop`, `reject`, `limit`, `notrack`, or one of `NAT_VERBS`."""
-    is_certain: bool
+    is_drop_certain: bool
     hook_point: HookPoint
     is_connection_limit: bool = False
     """The rule limits the rate or the number of new connections, so a few probes can trip it."""
@@ -90,16 +90,16 @@ class _ChainTraversal:
     rules: FirewallRuleset
     packet: TracedPacket
     hook_point: HookPoint
-    table: tuple[str, str]
+    table_family_and_name: tuple[str, str]
     """The family and name of the table in which named sets are looked up."""
-    may_be_accepted: bool = False
-    partial_drop: FirewallDrop | None = None
+    earlier_rule_may_accept: bool = False
+    rate_limit_or_random_drop: FirewallDrop | None = None
     """The first rule that drops a fraction of the packets, by rate limit or at random."""
-    rate_limited_accept: FirewallDrop | None = None
+    rate_limited_accept_rule: FirewallDrop | None = None
     """The first rule that accepts new connections up to a limit."""
     is_untracked: bool = False
     """A `notrack` rule has matched the packet."""
-    conditional_verdicts: list[FirewallDrop] = field(default_factory=list)
+    conditional_drop_rules: list[FirewallDrop] = field(default_factory=list)
     """The rules that drop under a condition that cannot be evaluated, or that accept only up to a limit."""
     unevaluated_rules: list[FirewallDrop] = field(default_factory=list)
     """All rules with a verdict and a condition that cannot be evaluated."""
@@ -111,22 +111,24 @@ def find_partial_and_full_drops(
     """Return the first rule that drops a fraction of the packets, and the first rule or policy that drops them all."""
     partial, total = None, None
     for walk, drop in _walk_base_chains(rules, packet, path):
-        partial = partial or walk.partial_drop
-        if drop is not None and walk.rate_limited_accept is not None:
-            partial = partial or walk.rate_limited_accept  # the chain drops only the connections over the limit
+        partial = partial or walk.rate_limit_or_random_drop
+        if drop is not None and walk.rate_limited_accept_rule is not None:
+            partial = partial or walk.rate_limited_accept_rule  # the chain drops only the connections over the limit
         else:
             total = total or drop
     return partial, total
 
 
-def find_ping_limit_rule(rules: FirewallRuleset, ping: TracedPacket, path: Sequence[HookPoint]) -> FirewallDrop | None:
+def find_rule_limiting_pings(
+    rules: FirewallRuleset, ping: TracedPacket, path: Sequence[HookPoint]
+) -> FirewallDrop | None:
     """Return a rule that lets only some pings pass, by rate or by size, and that does not affect TCP."""
 
     def conditional_verdicts(packet: TracedPacket) -> list[FirewallDrop]:
         return [
             verdict
             for walk, drop in _walk_base_chains(rules, packet, path)
-            for verdict in walk.conditional_verdicts
+            for verdict in walk.conditional_drop_rules
             if verdict.verdict != "limit" or drop is not None
         ]
 
@@ -168,7 +170,9 @@ def _walk_base_chains(
             walk = _ChainTraversal(rules, packet, stage, (chain.family, chain.table), is_untracked=is_untracked)
             verdict = _evaluate_chain(walk, chain, 0)
             if verdict == "" and chain.policy == "drop":
-                verdict = FirewallDrop(chain, None, "drop", is_certain=not walk.may_be_accepted, hook_point=stage)
+                verdict = FirewallDrop(
+                    chain, None, "drop", is_drop_certain=not walk.earlier_rule_may_accept, hook_point=stage
+                )
             is_untracked = walk.is_untracked
             yield walk, verdict if isinstance(verdict, FirewallDrop) else None
 
@@ -181,28 +185,28 @@ def _evaluate_chain(walk: _ChainTraversal, chain: FirewallChain, depth: int) -> 
             continue
         for verb, target in _rule_verdicts(walk, rule):
             if matches is None:
-                _record_possible_verdict(walk, chain, rule, verb, target, depth)
+                _record_unevaluated_rule(walk, chain, rule, verb, target, depth)
             elif verb == "notrack" and not walk.packet.is_masqueraded:
                 walk.is_untracked = True
             elif verb in ("drop", "reject", "notrack", *NAT_VERBS):
-                return FirewallDrop(chain, rule, verb, not walk.may_be_accepted, walk.hook_point)
+                return FirewallDrop(chain, rule, verb, not walk.earlier_rule_may_accept, walk.hook_point)
             elif verb in ("accept", "queue"):
                 return "accept"
             elif verb == "return":
                 return ""
             else:
-                called = walk.rules.chains.get((*walk.table, target))
+                called = walk.rules.chains.get((*walk.table_family_and_name, target))
                 verdict = "" if called is None or depth == MAX_DEPTH else _evaluate_chain(walk, called, depth + 1)
                 if verdict or verb == "goto":
                     return verdict
     return ""
 
 
-def _record_possible_verdict(
+def _record_unevaluated_rule(
     walk: _ChainTraversal, chain: FirewallChain, rule: Sequence[Json], verb: str, target: str, depth: int
 ) -> None:
     """Record the effect of a rule whose match cannot be evaluated: it may accept the packet, or drop a share."""
-    called = walk.rules.chains.get((*walk.table, target))  # a target such as LOG or MARK is no chain
+    called = walk.rules.chains.get((*walk.table_family_and_name, target))  # a target such as LOG or MARK is no chain
     if called is not None or not target:
         walk.unevaluated_rules.append(FirewallDrop(chain, rule, verb, False, walk.hook_point))
     is_sampled = _is_rate_limited_or_random(walk, rule)
@@ -212,16 +216,18 @@ def _record_possible_verdict(
     is_request = walk.packet.protocol == "tcp" and not walk.packet.is_reply
     limits_connections = is_sampled and is_request and any(map(_is_connection_limit_match, rule))
     if verb in ("drop", "reject"):
-        walk.conditional_verdicts.append(FirewallDrop(chain, rule, verb, False, walk.hook_point, limits_connections))
+        walk.conditional_drop_rules.append(FirewallDrop(chain, rule, verb, False, walk.hook_point, limits_connections))
         if is_sampled:
-            walk.partial_drop = walk.partial_drop or walk.conditional_verdicts[-1]
+            walk.rate_limit_or_random_drop = walk.rate_limit_or_random_drop or walk.conditional_drop_rules[-1]
         return
     if is_sampled and verb in ("accept", "return"):
-        walk.conditional_verdicts.append(FirewallDrop(chain, rule, "limit", False, walk.hook_point, limits_connections))
+        walk.conditional_drop_rules.append(
+            FirewallDrop(chain, rule, "limit", False, walk.hook_point, limits_connections)
+        )
         if limits_connections:
-            walk.rate_limited_accept = walk.rate_limited_accept or walk.conditional_verdicts[-1]
+            walk.rate_limited_accept_rule = walk.rate_limited_accept_rule or walk.conditional_drop_rules[-1]
             return
-    walk.may_be_accepted |= verb in ("accept", "queue", "return") or called is not None
+    walk.earlier_rule_may_accept |= verb in ("accept", "queue", "return") or called is not None
 
 
 def _rule_verdicts(walk: _ChainTraversal, rule: Sequence[Json]) -> Iterator[tuple[str, str]]:
@@ -357,7 +363,7 @@ def _header_field_value(packet: TracedPacket, field: Json) -> str | int | bool |
     if protocol not in (packet.protocol, "th") and not (protocol == "icmpv6" and packet.protocol == "icmp"):
         return False
     if name == ("sport" if packet.is_reply else "dport"):
-        return packet.service_port
+        return packet.server_port
     if name == "type":
         return "echo-reply" if packet.is_reply else "echo-request"
     return None
@@ -365,7 +371,7 @@ def _header_field_value(packet: TracedPacket, field: Json) -> str | int | bool |
 
 def _resolve_set_elements(walk: _ChainTraversal, right: Json) -> Sequence[Json]:
     if isinstance(right, str) and right.startswith("@"):
-        return walk.rules.sets.get((*walk.table, right[1:]), ())
+        return walk.rules.named_sets.get((*walk.table_family_and_name, right[1:]), ())
     if isinstance(right, dict) and "set" in right:
         return list(right["set"])
     return right if isinstance(right, list) else [right]

@@ -41,9 +41,9 @@ def build_accept_command(
     """Return the command that inserts an accept rule for the packet, for all ports up to `last_port`."""
     protocol = "ipv6-icmp" if packet.protocol == "icmp" and packet.source.version == 6 else packet.protocol
     field = "sport" if packet.is_reply else "dport"
-    ports = f"{packet.service_port}-{last_port}" if last_port > packet.service_port else f"{packet.service_port}"
-    iptables = f"-p {protocol}" + (f" --{field} {ports.replace('-', ':')}" if packet.service_port else "")
-    nft = f"{protocol} {field} {ports}" if packet.service_port else f"meta l4proto {protocol}"
+    ports = f"{packet.server_port}-{last_port}" if last_port > packet.server_port else f"{packet.server_port}"
+    iptables = f"-p {protocol}" + (f" --{field} {ports.replace('-', ':')}" if packet.server_port else "")
+    nft = f"{protocol} {field} {ports}" if packet.server_port else f"meta l4proto {protocol}"
     if packet.is_reply and drop.chain.family in ("ip", "ip6", "inet") and drop.chain.priority > CONNTRACK_PRIORITY:
         iptables += " -m conntrack --ctstate ESTABLISHED"  # any client can send from the server's port
         nft += " ct state established"

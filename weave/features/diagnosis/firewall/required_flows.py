@@ -17,7 +17,7 @@ from weave.features.diagnosis.firewall.evaluator import (
     find_partial_and_full_drops,
 )
 from weave.features.diagnosis.firewall.ruleset import FirewallRuleset
-from weave.features.diagnosis.status import Link
+from weave.features.diagnosis.status import PeerLink
 
 LIMIT = "limit"
 """The finding category for rules that drop only some packets, such as rate limits."""
@@ -35,7 +35,7 @@ class RequiredFlow:
     description: str
     impact: str = ""
     """A suffix for the text of the finding, such as the impact of the drop."""
-    is_critical: bool = True
+    is_needed_for_connectivity: bool = True
     """Dropping this flow breaks connectivity, rather than degrading it."""
     iif: str = ""
     oif: str = ""
@@ -49,7 +49,7 @@ class RequiredFlow:
     """The source is an external client or a host, which the firewall may exclude on purpose."""
     bridged_subnet: IPNetwork | None = None
     """The subnet of both addresses, if the packet is bridged between containers."""
-    is_routed: bool = False
+    is_routed_via_uplink: bool = False
     """The host routes the packet between the bridge and its uplink."""
     is_observed_to_pass: bool = False
     """The router sees this traffic pass, which refutes a drop that depends on rules that cannot be evaluated."""
@@ -91,11 +91,11 @@ def _drop_to_finding(
     if is_partial:
         return codes.FIREWALL_LIMIT.finding(other_host=flow.other_host, cause=cause, command=command)
     cause += flow.impact
-    if not drop.is_certain:
+    if not drop.is_drop_certain:
         return codes.FIREWALL_MAY_DROP.finding(
             subject=LIMIT if flow.is_observed_to_pass else "", other_host=flow.other_host, cause=cause, command=command
         )
-    state: Severity = BROKEN if flow.is_critical else WARNING
+    state: Severity = BROKEN if flow.is_needed_for_connectivity else WARNING
     if drop.verdict == "notrack":
         return codes.FIREWALL_NOTRACK.finding(severity=state, cause=cause)
     if drop.verdict in ("snat", "masquerade"):
@@ -105,12 +105,12 @@ def _drop_to_finding(
     if flow.has_non_container_source and _may_accept_other_source(rules, flow):
         source = flow.packet.source
         listing = f"{drop.chain.iptables_command}-save" if drop.chain.iptables_command else "nft list ruleset"
-        if flow.is_routed:
+        if flow.is_routed_via_uplink:
             return codes.FIREWALL_DROPS_ROUTED_SOURCE.finding(
                 severity=state, cause=cause, source=source, command=listing
             )
         return codes.FIREWALL_DROPS_SOURCE.finding(severity=state, cause=cause, source=source, command=listing)
-    if flow.is_routed:
+    if flow.is_routed_via_uplink:
         return codes.FIREWALL_DROPS_ROUTED.finding(severity=state, cause=cause, command=command)
     return codes.FIREWALL_DROPS.finding(severity=state, other_host=flow.other_host, cause=cause, command=command)
 
@@ -118,7 +118,9 @@ def _drop_to_finding(
 def _may_accept_other_source(rules: FirewallRuleset, flow: RequiredFlow) -> bool:
     """Return whether the firewall may accept the same packet from another source address."""
     from_any_source = replace(flow.packet, source=int_to_address(flow.packet.source.version, 0))
-    return not any(drop and drop.is_certain for drop in find_partial_and_full_drops(rules, from_any_source, flow.hooks))
+    return not any(
+        drop and drop.is_drop_certain for drop in find_partial_and_full_drops(rules, from_any_source, flow.hooks)
+    )
 
 
 def input_hooks(version: int, device: str) -> tuple[HookPoint, ...]:
@@ -145,7 +147,7 @@ def forward_hooks(version: int, iif: str, oif: str) -> tuple[HookPoint, ...]:
 
 
 def tunnel_flows(
-    link: Link, remote: IPAddress, route: RouteLookup, port: int, vxlan_port: int
+    link: PeerLink, remote: IPAddress, route: RouteLookup, port: int, vxlan_port: int
 ) -> Iterator[RequiredFlow]:
     """Yield the UDP flows of a link, in both directions. A link that fell back from VXLAN to sleeve needs both."""
     is_sleeve, peer = link.mode == MODE_SLEEVE, link.nickname

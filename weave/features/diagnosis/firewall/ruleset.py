@@ -83,7 +83,7 @@ class FirewallRuleset:
     """All chains of a network namespace."""
 
     chains: Mapping[ObjectKey, FirewallChain] = field(default_factory=dict)
-    sets: Mapping[ObjectKey, Sequence[Json]] = field(default_factory=dict)
+    named_sets: Mapping[ObjectKey, Sequence[Json]] = field(default_factory=dict)
 
     def base_chains(self, families: Iterable[str], hook: str, iif: str, before: int | None) -> list[FirewallChain]:
         """Return the chains at a hook in the kernel's order: all but NAT chains, or all below the priority `before`."""
@@ -99,7 +99,7 @@ class FirewallRuleset:
 
     def merge(self, others: "FirewallRuleset") -> "FirewallRuleset":
         """Return the union of both rulesets. A chain in `others` replaces a chain with the same name."""
-        return FirewallRuleset({**self.chains, **others.chains}, {**self.sets, **others.sets})
+        return FirewallRuleset({**self.chains, **others.chains}, {**self.named_sets, **others.named_sets})
 
 
 def parse_nft_ruleset(

@@ -43,7 +43,7 @@ def collect_bundle_files(secrets: Collection[str]) -> dict[str, str]:
     """Map each file name of the support bundle to its content, with `secrets` redacted."""
     files = {name: _run_command(command) for name, command in COMMANDS.items() if shutil.which(command[0])}
     files["settings.txt"] = "".join(f"{name} = {read_text(Path('/proc/sys/net') / name)}\n" for name in SETTINGS)
-    files["versions.txt"] = _read_versions()
+    files["versions.txt"] = _read_software_versions()
     files["router.log"] = _read_router_log()
     for secret in secrets:
         files = {name: text.replace(secret, REDACTED) for name, text in files.items()}
@@ -60,7 +60,7 @@ def _run_command(command: tuple[str, ...]) -> str:
     return (done.stdout + done.stderr)[:MAX_BYTES]
 
 
-def _read_versions() -> str:
+def _read_software_versions() -> str:
     release = read_text(Path("/etc/os-release"))
     name = next(
         (line.partition("=")[2].strip('"') for line in release.splitlines() if line.startswith("PRETTY_NAME=")), ""

@@ -54,7 +54,7 @@ class _PingTarget:
     reply_times: dict[int, float] = field(default_factory=dict)
 
 
-class EchoBurst:
+class PingBurstSender:
     """Sends echo requests to addresses of one family."""
 
     def __init__(self, targets: Sequence[IPAddress], mtu: int, source: IPAddress | None = None) -> None:
@@ -160,11 +160,11 @@ class EchoBurst:
             len(burst),
             min(rtts, default=0.0),
             rate,
-            _is_flapping(target.reply_times),
+            _has_consecutive_loss(target.reply_times),
         )
 
 
-def _is_flapping(replies: Collection[int]) -> bool:
+def _has_consecutive_loss(replies: Collection[int]) -> bool:
     """Return whether the path had an outage: many consecutive probes were lost, but others got replies."""
     edges = sorted({-1, *(number for number in replies if number < SMALL), SMALL})
     longest = max(later - sooner - 1 for sooner, later in pairwise(edges))

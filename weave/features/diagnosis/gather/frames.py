@@ -17,7 +17,7 @@ from weave.addresses import IPAddress, ip_address
 from weave.api.check import HopKind
 from weave.features.diagnosis.facts import SpoofedSource
 from weave.features.diagnosis.findings.packets import ANSWERED, REFUSED
-from weave.features.diagnosis.results import HTTP_PROXY_PORT, CapturePoint, Hop
+from weave.features.diagnosis.results import HTTP_PROXY_PORT, CapturePoint, HopPacketCounts
 from weave.system.sockets import JUMP_IF_EQUAL, LOAD_BYTE, LOAD_HALF, RETURN, Instruction, attach_filter
 
 ETH_P_ALL = 3
@@ -36,19 +36,19 @@ _SENDERS = {0x0800: (12, 4), 0x86DD: (8, 16), 0x0806: (14, 4)}
 
 
 @dataclass(frozen=True, slots=True)
-class ProbeFilter:
+class ProbeCaptureFilter:
     """Identifies the packets of a probe."""
 
     protocol: str
     source: IPAddress
     destination: IPAddress
-    probe_ids: tuple[int, ...]
+    source_ports_or_echo_ids: tuple[int, ...]
 
 
-class PacketCounter:
+class ProbePacketCounter:
     """Counts probe packets with one packet socket per interface, in the network namespace of the creating thread."""
 
-    def __init__(self, probe: ProbeFilter, devices: Mapping[CapturePoint, str]) -> None:
+    def __init__(self, probe: ProbeCaptureFilter, devices: Mapping[CapturePoint, str]) -> None:
         """Start counting. `devices` has the interface of each capture point; the name "" means all interfaces."""
         self._probe_filter = probe
         self.probe_outcomes: dict[int, str] = {}
@@ -58,7 +58,7 @@ class PacketCounter:
             with suppress(OSError):  # the device does not exist
                 self._sockets[point] = _open_packet_socket(device, probe)
 
-    def counts_per_hop(self, host: str) -> list[Hop]:
+    def counts_per_hop(self, host: str) -> list[HopPacketCounts]:
         """Return the counts of each interface of `host`, in order. Omit the HTTP proxy unless it answered a probe."""
         hops = [self._count_frames(host, point) for point in self._sockets]
         return [hop for hop in hops if hop.capture_point != HTTP_PROXY_PORT or (hop.probe_count and hop.reply_count)]
@@ -70,13 +70,13 @@ class PacketCounter:
             stack.enter_context(sniffer)
         trio.lowlevel.start_thread_soon(stack.close, lambda _: None)
 
-    def _count_frames(self, host: str, point: CapturePoint) -> Hop:
+    def _count_frames(self, host: str, point: CapturePoint) -> HopPacketCounts:
         probes: set[int] = set()
         replies: set[int] = set()
         with suppress(OSError):  # no more frames, or ENETDOWN: the interface is down, such as an unused sleeve
             while True:
                 frame = self._sockets[point].recv(MAX_BYTES)
-                if (parsed := parse_probe_id(frame, self._probe_filter)) is None:
+                if (parsed := parse_source_port_or_echo_id(frame, self._probe_filter)) is None:
                     continue
                 probe_id, is_reply = parsed
                 if not is_reply:
@@ -87,7 +87,7 @@ class PacketCounter:
                     self.probe_outcomes.setdefault(
                         probe_id, REFUSED if _is_tcp_reset(frame, self._probe_filter) else ANSWERED
                     )
-        return Hop(host, point, len(probes), len(replies))
+        return HopPacketCounts(host, point, len(probes), len(replies))
 
 
 def receive_frames(sniffer: socket.socket, seconds: float) -> Iterator[tuple[bytes, str, int]]:
@@ -99,7 +99,7 @@ def receive_frames(sniffer: socket.socket, seconds: float) -> Iterator[tuple[byt
         yield frame, device, kind
 
 
-def _open_packet_socket(device: str, probe: ProbeFilter) -> socket.socket:
+def _open_packet_socket(device: str, probe: ProbeCaptureFilter) -> socket.socket:
     socket.if_nametoindex(device or "lo")  # fail early: closing a packet socket blocks
     sniffer = socket.socket(socket.AF_PACKET, socket.SOCK_RAW, 0 if device else socket.htons(ETH_P_ALL))
     try:
@@ -113,7 +113,7 @@ def _open_packet_socket(device: str, probe: ProbeFilter) -> socket.socket:
     return sniffer
 
 
-def _build_bpf_filter(probe: ProbeFilter) -> list[Instruction]:
+def _build_bpf_filter(probe: ProbeCaptureFilter) -> list[Instruction]:
     """Return a BPF program that accepts only packets whose port or ICMP id is one of `probe.marks`."""
     ethertype, protocol_at, body_at = (0x0800, 23, 34) if probe.source.version == 4 else (0x86DD, 20, 54)
     rows = [
@@ -123,22 +123,22 @@ def _build_bpf_filter(probe: ProbeFilter) -> list[Instruction]:
         (JUMP_IF_EQUAL, 1, 0, _PROTOCOLS[probe.protocol, probe.source.version]),
         (RETURN, 0, 0, 0),
     ]
-    for offset, mark in product((4,) if probe.protocol == "icmp" else (0, 2), probe.probe_ids):
+    for offset, mark in product((4,) if probe.protocol == "icmp" else (0, 2), probe.source_ports_or_echo_ids):
         rows += [(LOAD_HALF, 0, 0, body_at + offset), (JUMP_IF_EQUAL, 0, 1, mark), (RETURN, 0, 0, MAX_BYTES)]
     return [*rows, (RETURN, 0, 0, 0)]
 
 
-def _is_from_destination(frame: bytes, probe: ProbeFilter) -> bool:
+def _is_from_destination(frame: bytes, probe: ProbeCaptureFilter) -> bool:
     source_at = ETHERNET_BYTES + (12 if probe.source.version == 4 else 8)
     return frame.startswith(probe.destination.packed, source_at)
 
 
-def _is_tcp_reset(frame: bytes, probe: ProbeFilter) -> bool:
+def _is_tcp_reset(frame: bytes, probe: ProbeCaptureFilter) -> bool:
     flags_at = ETHERNET_BYTES + (20 if probe.source.version == 4 else 40) + _TCP_FLAGS_AT
     return probe.protocol == "tcp" and bool(int.from_bytes(frame[flags_at : flags_at + 1]) & _RST)
 
 
-def parse_probe_id(frame: bytes, probe: ProbeFilter) -> tuple[int, bool] | None:
+def parse_source_port_or_echo_id(frame: bytes, probe: ProbeCaptureFilter) -> tuple[int, bool] | None:
     """Return a frame's source port or ICMP id, and whether the frame is a reply; None for unrelated traffic."""
     packet, is_v4 = frame[ETHERNET_BYTES:], probe.source.version == 4
     addresses, body = (
@@ -150,9 +150,9 @@ def parse_probe_id(frame: bytes, probe: ProbeFilter) -> tuple[int, bool] | None:
         is_reply = body[0] in (0, 129)
         mark = int.from_bytes(body[4:6])
     else:
-        is_reply = int.from_bytes(body[:2]) not in probe.probe_ids
+        is_reply = int.from_bytes(body[:2]) not in probe.source_ports_or_echo_ids
         mark = int.from_bytes(body[2:4] if is_reply else body[:2])
-    return (mark, is_reply) if mark in probe.probe_ids else None
+    return (mark, is_reply) if mark in probe.source_ports_or_echo_ids else None
 
 
 def capture_spoofed_sources(ports: Mapping[str, tuple[str, frozenset[IPAddress]]]) -> list[SpoofedSource]:

@@ -17,7 +17,7 @@ from weave.features.diagnosis.facts import (
     HostNetnsFacts,
     InterfaceState,
     ListeningSocket,
-    NetnsPathFacts,
+    NetnsFactsForDestination,
     PermanentNeighbour,
     RouteLookup,
 )
@@ -63,15 +63,15 @@ _LEGACY_TABLES = {4: ("ip_tables_names", "iptables-legacy-save"), 6: ("ip6_table
 _NFT_SAVE = {"ip": (4, "iptables-nft-save"), "ip6": (6, "ip6tables-nft-save")}
 
 
-def read_netns_path_facts(
+def read_netns_facts_for_destination(
     destination: IPAddress, protocol: str, port: int, *, reads_rules: bool, reads_sockets: bool
-) -> NetnsPathFacts:
+) -> NetnsFactsForDestination:
     """Return the state of this network namespace that affects packets to an address and port (0: any port)."""
     with Netlink() as netlink:
         route = query_route(
             netlink, destination, port=(PROTOCOLS[protocol], port) if port and protocol in PROTOCOLS else None
         )
-        return NetnsPathFacts(
+        return NetnsFactsForDestination(
             route,
             read_ruleset() if reads_rules else FirewallRuleset(),
             read_listeners() if reads_sockets else (),
@@ -91,9 +91,9 @@ def find_egress_route(destination: IPAddress, egress_ip: IPAddress) -> RouteLook
     """Return the route to an address from this host's own address in the subnet of an egress IP."""
     with Netlink() as netlink:
         on_link = (
-            local.interface.ip
+            local.cidr.ip
             for local in inspection.list_addresses(netlink)
-            if egress_ip in local.interface.network and not local.is_vip
+            if egress_ip in local.cidr.network and not local.is_vip
         )
         # With DHCPv6, the host's address is a /128. Only IPv6 looks up a route from an address that is not local.
         return query_route(netlink, destination, next(on_link, egress_ip if egress_ip.version == 6 else None))
@@ -103,7 +103,7 @@ def find_routes(addresses: Iterable[IPAddress]) -> Mapping[IPAddress, RouteLooku
     """Return the route to each address, together with the interface on which the address is on-link."""
     with Netlink() as netlink:
         links = inspection.list_links(netlink)
-        return {address: _route_with_on_link_device(netlink, address, links) for address in addresses}
+        return {address: _query_route_to_host(netlink, address, links) for address in addresses}
 
 
 def path_mtu(destination: IPAddress) -> int:
@@ -160,35 +160,35 @@ def read_host_netns_facts(
             read_ruleset() if reads_rules else FirewallRuleset(),
             read_sysctls(names),
             {link.name: _parse_bridge_port(link) for link in links if index and link.master == index},
-            None if underlay is None else _route_with_on_link_device(netlink, underlay, links),
+            None if underlay is None else _query_route_to_host(netlink, underlay, links),
             egress,
             frozenset(link.name for link in links if not link.has_carrier or port_kinds.get(link.name) == set()),
             frozenset(name for name, kinds in port_kinds.items() if kinds == {"veth"}),
-            frozenset(() if vip is None else _on_link_devices(netlink, vip, links)),
+            frozenset(() if vip is None else _connected_subnet_devices(netlink, vip, links)),
         )
 
 
-def _route_with_on_link_device(netlink: Netlink, host: IPAddress, links: Iterable[NetworkDevice]) -> RouteLookup:
-    """Return the route to a host, with `on_link_device`. If several interfaces qualify, prefer that of the route."""
+def _query_route_to_host(netlink: Netlink, host: IPAddress, links: Iterable[NetworkDevice]) -> RouteLookup:
+    """Return the route to a host, with `connected_subnet_device`. Of several such devices, prefer the route's."""
     route = query_route(netlink, host)
-    names = _on_link_devices(netlink, host, links)
-    return replace(route, on_link_device=min(names, key=route.device.__ne__, default=""))
+    names = _connected_subnet_devices(netlink, host, links)
+    return replace(route, connected_subnet_device=min(names, key=route.device.__ne__, default=""))
 
 
-def _on_link_devices(netlink: Netlink, address: IPAddress, links: Iterable[NetworkDevice]) -> list[str]:
+def _connected_subnet_devices(netlink: Netlink, address: IPAddress, links: Iterable[NetworkDevice]) -> list[str]:
     """Return the interfaces with a carrier that have another address in a subnet that contains `address`."""
     on_link = {
         local.ifindex
         for local in inspection.list_addresses(netlink)
-        if address in local.interface.network and address != local.interface.ip
+        if address in local.cidr.network and address != local.cidr.ip
     }
     return [link.name for link in links if link.index in on_link and link.has_carrier and not link.is_loopback]
 
 
 def _parse_bridge_port(link: NetworkDevice) -> BridgePort:
-    state = link.port_options.get(IFLA_BRPORT_STATE, _FORWARDING)
+    state = link.bridge_port_options.get(IFLA_BRPORT_STATE, _FORWARDING)
     is_forwarding = state == _FORWARDING or not link.has_carrier  # without a carrier, the kernel disables a port itself
-    return BridgePort(link.name, link.is_up, link.port_options.get(IFLA_BRPORT_ISOLATED) == b"\1", is_forwarding)
+    return BridgePort(link.name, link.is_up, link.bridge_port_options.get(IFLA_BRPORT_ISOLATED) == b"\1", is_forwarding)
 
 
 def query_route(
@@ -205,7 +205,7 @@ def query_route(
         return RouteLookup(error=os.strerror(exc.code) if exc.code else str(exc), errno=exc.code or 0)
     if route is None:
         return RouteLookup(error="the kernel returned no route")
-    return RouteLookup(device_name(netlink, route.ifindex), route.gateway, route.table, source=route.source)
+    return RouteLookup(device_name(netlink, route.ifindex), route.gateway, route.table, source=route.preferred_source)
 
 
 def device_name(netlink: Netlink, index: int) -> str:
@@ -238,7 +238,7 @@ def permanent_neighbours(netlink: Netlink) -> tuple[PermanentNeighbour, ...]:
     entries = [
         entry
         for entry in _list_neighbours(netlink)
-        if entry.state & NUD_PERMANENT and entry.protocol != messages.PROTOCOL
+        if entry.state & NUD_PERMANENT and entry.origin_protocol != messages.PROTOCOL
     ]
     return tuple(PermanentNeighbour(device_name(netlink, entry.ifindex), entry.address, entry.mac) for entry in entries)
 
@@ -247,19 +247,17 @@ def read_interface_state(interface: str, *, reads_sockets: bool = False) -> Inte
     """Return an interface's state, with its namespace's stuck sockets if `reads_sockets`; None if it does not exist."""
     with Netlink() as netlink:
         links = inspection.list_links(netlink)
-        usable = [
-            assigned for assigned in inspection.list_addresses(netlink) if not assigned.interface.ip.is_link_local
-        ]
+        usable = [assigned for assigned in inspection.list_addresses(netlink) if not assigned.cidr.ip.is_link_local]
     if (link := next((link for link in links if link.name == interface), None)) is None:
         return None
-    local = {assigned.interface for assigned in usable if assigned.ifindex == link.index}
+    local = {assigned.cidr for assigned in usable if assigned.ifindex == link.index}
     attached = {link.index for link in links if link.kind == "veth"}  # other attachments, with their own addresses
     on_link = {
-        assigned.interface
+        assigned.cidr
         for assigned in usable
-        if assigned.ifindex not in attached and any(assigned.interface.ip in address.network for address in local)
+        if assigned.ifindex not in attached and any(assigned.cidr.ip in address.network for address in local)
     }
-    stuck = tuple(listener for listener in read_listeners() if listener.has_stopped_reading) if reads_sockets else ()
+    stuck = tuple(listener for listener in read_listeners() if listener.is_recv_queue_stuck) if reads_sockets else ()
     temporary, disabled = (
         read_text(_SETTINGS / "ipv6/conf" / interface / name) for name in ("use_tempaddr", "disable_ipv6")
     )
@@ -341,7 +339,7 @@ def read_listeners() -> tuple[ListeningSocket, ...]:
             replace(listener, is_v6_only=listener.address.version == 6 and (listener.protocol, listener.port) in only)
             for listener in listeners
         )
-    if not any(listener.has_stopped_reading for listener in listeners):
+    if not any(listener.is_recv_queue_stuck for listener in listeners):
         return listeners
     time.sleep(STUCK_S)
     later = {

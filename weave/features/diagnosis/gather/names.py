@@ -72,7 +72,7 @@ def query_nameserver(
             return query_search_list(server, sock, names, version, uses_edns="edns0" in options)
     except OSError as exc:
         return DnsResponse(
-            server, names[0], failure=exc.strerror or str(exc), is_server_unroutable=exc.errno == errno.ENETUNREACH
+            server, names[0], lookup_error=exc.strerror or str(exc), is_server_unroutable=exc.errno == errno.ENETUNREACH
         )
 
 
@@ -83,7 +83,7 @@ def resolve_as_stub_resolver(server: str, conf: ResolvConf, name: str, version: 
         response = query_nameserver(server, [response.name], version, TCP_FALLBACK_S, {"use-vc"})
     elif "use-vc" not in conf.options:
         return response
-    return replace(response, is_tcp=True)
+    return replace(response, uses_tcp=True)
 
 
 def query_search_list(
@@ -95,15 +95,15 @@ def query_search_list(
     for name in names:
         response = _send_query(server, sock, name, version, uses_edns=uses_edns)
         if response.addresses or response.is_truncated:
-            return replace(response, duration_s=time.monotonic() - started, names_without_address=denied)
-        if response.failure == "SERVFAIL":
+            return replace(response, duration_s=time.monotonic() - started, search_names_without_address=denied)
+        if response.lookup_error == "SERVFAIL":
             servfail = servfail or response
             sock.settimeout(AFTER_SERVFAIL_S)
-        elif response.failure not in ("NXDOMAIN", ""):
+        elif response.lookup_error not in ("NXDOMAIN", ""):
             break
         else:
             denied += (name,)
-    return replace(servfail or response, names_without_address=denied)
+    return replace(servfail or response, search_names_without_address=denied)
 
 
 def _exchange_dns_messages(sock: socket.socket, query: bytes) -> Iterator[bytes]:
@@ -129,11 +129,11 @@ def _send_query(server: str, sock: socket.socket, name: str, version: int, *, us
         replies = map(DNSRecord.parse, _exchange_dns_messages(sock, request.pack()))
         reply = next(reply for reply in replies if reply.header.id == request.header.id)
     except TimeoutError:
-        return DnsResponse(server, name, failure=f"timed out after {TIMEOUT_S:g} s")
+        return DnsResponse(server, name, lookup_error=f"timed out after {TIMEOUT_S:g} s")
     except PermissionError as exc:
-        return DnsResponse(server, name, failure=exc.strerror or str(exc), is_filtered_locally=True)
+        return DnsResponse(server, name, lookup_error=exc.strerror or str(exc), is_dropped_by_client_firewall=True)
     except (OSError, DNSError) as exc:
-        return DnsResponse(server, name, failure=getattr(exc, "strerror", "") or str(exc))
+        return DnsResponse(server, name, lookup_error=getattr(exc, "strerror", "") or str(exc))
     addresses = tuple(str(ip_address(str(row.rdata))) for row in reply.rr if row.rtype == getattr(QTYPE, kind))
     failure = "" if addresses else _RCODES.get(reply.header.rcode, "")
     return DnsResponse(server, name, addresses, failure, time.monotonic() - started, is_truncated=bool(reply.header.tc))
@@ -147,7 +147,7 @@ def probe_upstream(server: str, name: str) -> DnsResponse | None:
     response = query_nameserver(server, [name], 4)
     if response.is_server_unroutable:
         return None
-    return replace(response, failure="") if response.failure == "NXDOMAIN" else response
+    return replace(response, lookup_error="") if response.lookup_error == "NXDOMAIN" else response
 
 
 def is_tcp_fallback_blocked(server: str, name: str, version: int) -> bool:

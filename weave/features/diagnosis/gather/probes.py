@@ -48,7 +48,7 @@ class ProbeOutcome:
     """The addresses and ports of a TCP or UDP probe."""
 
 
-class Probe:
+class ConnectivityProbe:
     """One probe: a TCP connection, an empty UDP datagram or an ICMP echo request."""
 
     def __init__(self, protocol: str, destination: IPAddress, port: int, source: IPAddress | None = None) -> None:
@@ -64,7 +64,9 @@ class Probe:
         self._source = source
         self.destination = destination
         self._destination_sockaddr = (str(destination), port)
-        self.probe_id: int = 1 + randbelow(0xFFFF) if kind == socket.SOCK_RAW else self.socket.getsockname()[1]
+        self.source_port_or_echo_id: int = (
+            1 + randbelow(0xFFFF) if kind == socket.SOCK_RAW else self.socket.getsockname()[1]
+        )
         """The source port, or the identifier of the echo request."""
 
     def bypass_load_balancer(self, device: str) -> None:
@@ -114,7 +116,13 @@ class Probe:
         if self._source is None or self.socket.type == socket.SOCK_RAW:
             return None
         protocol = socket.IPPROTO_TCP if self.socket.type == socket.SOCK_STREAM else socket.IPPROTO_UDP
-        return self._source.packed, self.destination.packed, protocol, self.probe_id, self._destination_sockaddr[1]
+        return (
+            self._source.packed,
+            self.destination.packed,
+            protocol,
+            self.source_port_or_echo_id,
+            self._destination_sockaddr[1],
+        )
 
     async def _connect(self) -> int:
         code = self.socket.connect_ex(self._destination_sockaddr)
@@ -130,7 +138,8 @@ class Probe:
 
     async def _ping(self, padding: int) -> int:
         self.socket.sendto(
-            build_echo_request(self.probe_id, padding, is_v4=self._is_v4), (self._destination_sockaddr[0], 0)
+            build_echo_request(self.source_port_or_echo_id, padding, is_v4=self._is_v4),
+            (self._destination_sockaddr[0], 0),
         )
         while True:
             await trio.lowlevel.wait_readable(self.socket)
@@ -139,7 +148,7 @@ class Probe:
             if (
                 sender[0] == self._destination_sockaddr[0]
                 and body[0] in (0, 129)
-                and int.from_bytes(body[4:6]) == self.probe_id
+                and int.from_bytes(body[4:6]) == self.source_port_or_echo_id
             ):
                 return 0
 
@@ -154,9 +163,12 @@ def _set_probe_ttl(sock: socket.socket) -> None:
 
 def open_probes(
     protocol: str, destination: IPAddress, port: int, source: IPAddress | None = None, *, is_load_balanced: bool
-) -> list[Probe]:
+) -> list[ConnectivityProbe]:
     """Open the probe sockets to one destination, in the network namespace of the calling thread."""
-    return [Probe(protocol, destination, port, source) for _ in range(BALANCED_PROBES if is_load_balanced else PROBES)]
+    return [
+        ConnectivityProbe(protocol, destination, port, source)
+        for _ in range(BALANCED_PROBES if is_load_balanced else PROBES)
+    ]
 
 
 def are_large_segments_answered(

@@ -43,7 +43,7 @@ def local_underlay_macs(hosts: Collection[IPAddress]) -> tuple[str, ...]:
     on_link = {
         local.ifindex
         for local in addresses
-        if local.interface.version == 4 and any(host in local.interface.network for host in hosts)
+        if local.cidr.version == 4 and any(host in local.cidr.network for host in hosts)
     }
     devices |= {link.name for link in links if link.index in on_link}
     return tuple(sorted(link.mac for link in links if link.name in devices and link.mac and not link.is_loopback))
@@ -68,23 +68,23 @@ def arp_scan(hosts: Mapping[str, IPAddress], me: str, unused: IPAddress) -> dict
         addresses = inspection.list_addresses(netlink)
         links = {link.index: link for link in inspection.list_links(netlink)}
     for local in addresses:
-        if local.interface.version != 4 or local.ifindex not in links:
+        if local.cidr.version != 4 or local.ifindex not in links:
             continue
         on_link = {
             name: address
             for name, address in hosts.items()
-            if isinstance(address, IPv4Address) and address in local.interface.network and address != local.interface.ip
+            if isinstance(address, IPv4Address) and address in local.cidr.network and address != local.cidr.ip
         }
         link = links[local.ifindex]
         if on_link and link.has_carrier and not link.is_loopback:
-            targets = {*on_link.values(), local.interface.ip, unused}
-            replies = _resolve_macs_by_arp(link.name, mac_bytes(link.mac), local.interface.ip, targets)
-            proxies = () if unused in local.interface.network else replies[unused]
+            targets = {*on_link.values(), local.cidr.ip, unused}
+            replies = _resolve_macs_by_arp(link.name, mac_bytes(link.mac), local.cidr.ip, targets)
+            proxies = () if unused in local.cidr.network else replies[unused]
             replies_by_host |= {
                 name: ArpReplies(address, replies[address], proxies) for name, address in on_link.items()
             }
-            others = replies.get(local.interface.ip, ())
-            replies_by_host[me] = ArpReplies(local.interface.ip, (link.mac, *others), proxies)
+            others = replies.get(local.cidr.ip, ())
+            replies_by_host[me] = ArpReplies(local.cidr.ip, (link.mac, *others), proxies)
     return replies_by_host
 
 
@@ -98,7 +98,7 @@ def resolve_vip_and_owner_macs(vip: IPAddress, owner: IPAddress | None, hosts: C
         link = next((link for link in inspection.list_links(netlink) if link.name == device), None)
         if link is None:
             return VipArpReplies(vip, device)
-        sources = [local.interface.ip for local in inspection.list_addresses(netlink) if local.ifindex == link.index]
+        sources = [local.cidr.ip for local in inspection.list_addresses(netlink) if local.ifindex == link.index]
         cached = {
             entry.address: entry
             for entry in neighbours_on(netlink, link.index)

@@ -19,7 +19,7 @@ from weave.api.workloads import identify_workload
 from weave.errors import LocalError
 from weave.features.diagnosis.findings.containers import container_display_name, sort_aliases_last
 from weave.features.diagnosis.findings.host import hosts_by_underlay_ip
-from weave.features.diagnosis.status import DnsStatus, EgressIp, Endpoint, Link, RouterStatus
+from weave.features.diagnosis.status import DnsStatus, EgressIp, Endpoint, PeerLink, RouterStatus
 from weave.labels import namespace_and_pod_name
 
 THIS_HOST = "host"
@@ -107,15 +107,17 @@ def find_endpoint_pairs(
 ) -> list[tuple[TraceEndpoint, TraceEndpoint]]:
     """Return the (source, destination) endpoint pairs to check. An external source has no `record` (None)."""
     args = [endpoint_at(status, parse_address(source))] if is_address(source) else []
-    is_external_client = is_external(status, args[0]) if args else source == LAN and not is_known_endpoint(status, LAN)
+    is_external_client = (
+        is_external(status, args[0]) if args else source == LAN and not matches_any_endpoint(status, LAN)
+    )
     senders = args or [TraceEndpoint(LAN, ip_address(text), None) for text in ("0.0.0.0", "::")]  # noqa: S104 - not bound
     service = find_service_by_name_or_ip(status, destination)
     named = [server for server in servers if server.name == (destination if service is None else service["Name"])]
     matching_servers = (
         [server for server in servers if server.address == parse_address(destination)]
         if is_address(destination)
-        else [server for server in named if server.is_external and is_external_client]
-        or [server for server in named if not server.is_external]
+        else [server for server in named if server.is_external_ip and is_external_client]
+        or [server for server in named if not server.is_external_ip]
     )
     receivers = [
         TraceEndpoint(destination, server.address, None, server) for server in matching_servers
@@ -185,7 +187,7 @@ def _choose_endpoint_pairs(
 
 def is_external(status: RouterStatus, endpoint: TraceEndpoint) -> bool:
     """Return whether an address is outside the IPAM ranges and outside the subnets of all endpoints."""
-    if endpoint.overlay_endpoint is not None or any(endpoint.address in ipam.range for ipam in status.allocators):
+    if endpoint.overlay_endpoint is not None or any(endpoint.address in ipam.range for ipam in status.ipam_statuses):
         return False
     return not any(endpoint.address in address.network for other in status.endpoints for address in other.addresses)
 
@@ -211,7 +213,7 @@ def endpoint_at(status: RouterStatus, address: IPAddress, arg: str = "") -> Trac
     return TraceEndpoint(arg or str(address), address, next(endpoints, None))
 
 
-def endpoint_with_display_name(status: RouterStatus, address: IPAddress) -> TraceEndpoint:
+def named_endpoint_at(status: RouterStatus, address: IPAddress) -> TraceEndpoint:
     """Return the trace endpoint with this address, titled with a DNS name of its own, or else with its short id."""
     rows = status.dns_records
     own = sort_aliases_last(record for record in rows if record.ip == str(address))
@@ -244,7 +246,7 @@ def find_bridge_endpoint(status: RouterStatus, host: str, neighbour: TraceEndpoi
     return max(candidates, key=lambda candidate: candidate[0])[1] if candidates else None
 
 
-def link_to_host_of(status: RouterStatus, endpoint: TraceEndpoint) -> Link | None:
+def link_to_host_of(status: RouterStatus, endpoint: TraceEndpoint) -> PeerLink | None:
     """Return the link from this host to the host of an endpoint; None if there is none, as for a local endpoint."""
     return next(
         (link for link in status.links if endpoint.overlay_endpoint and link.peer == endpoint.overlay_endpoint.peer),
@@ -267,7 +269,7 @@ def egress_ip_of(
     return next((egress for egress in status.egress_ips if str(endpoint.address) in egress.client_ips), None)
 
 
-def is_known_endpoint(status: RouterStatus, arg: str) -> bool:
+def matches_any_endpoint(status: RouterStatus, arg: str) -> bool:
     """Return whether an argument matches anything on the weave network."""
     try:
         return bool(_find_matching_endpoints(status, arg))
@@ -293,8 +295,8 @@ def _find_matching_endpoints(status: RouterStatus, arg: str) -> list[TraceEndpoi
             return matches
     if any(arg in (peer.name, peer.nickname) for peer in status.peers):
         raise NotFound(f"the host {arg} has no address on the weave network; run `weave expose` on that host")
-    if "." in arg and status.report is not None and (dns := status.report["DNS"]) is not None:
-        raise NotFound(explain_unknown_name(status.report, dns, arg))
+    if "." in arg and status.raw_report is not None and (dns := status.raw_report["DNS"]) is not None:
+        raise NotFound(explain_unknown_name(status.raw_report, dns, arg))
     raise NotFound(
         f"{arg!r} is not an address, host, pod, container or name on this network; to list them, run `weave "
         "status endpoints` or `weave status dns`"
@@ -303,7 +305,7 @@ def _find_matching_endpoints(status: RouterStatus, arg: str) -> list[TraceEndpoi
 
 def find_service_by_name_or_ip(status: RouterStatus, arg: str) -> ServiceReport | None:
     """Return the service that an argument refers to, by name or by address."""
-    services = [] if status.report is None else status.report["Services"]
+    services = [] if status.raw_report is None else status.raw_report["Services"]
     return find_service(services, arg, "" if status.dns is None else status.dns.domain) or next(
         (service for service in services if any(vip["Address"] == arg for vip in service.get("Outside", ()))), None
     )
@@ -361,7 +363,7 @@ def _endpoints_by_dns_name(status: RouterStatus, arg: str) -> Iterator[TraceEndp
         return
     names = bare_and_qualified_names(status.dns, arg)
     records = [record for record in status.dns.records if record.hostname.lower().rstrip(".") in names]
-    for record in [record for record in records if record.is_reachable] or records:  # as weave DNS answers
+    for record in [record for record in records if record.is_peer_reachable] or records:  # as weave DNS answers
         named = endpoint_at(status, ip_address(record.ip), arg)
         yield named
         if named.overlay_endpoint is None or named.is_host:
@@ -385,7 +387,7 @@ def _endpoints_by_workload(status: RouterStatus, arg: str) -> Iterator[TraceEndp
         own_names = next((names[ip] for ip in endpoint.ips if ip in names), [])
         if (
             not endpoint.is_host
-            and identify_workload(endpoint.container_id, own_names, endpoint.labels).workload == arg
+            and identify_workload(endpoint.container_id, own_names, endpoint.labels).workload_name == arg
         ):
             yield from _endpoint_per_address(arg, endpoint)
 

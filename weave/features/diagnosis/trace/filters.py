@@ -31,27 +31,27 @@ from weave.features.diagnosis.firewall.required_flows import (
 )
 from weave.features.diagnosis.firewall.ruleset import FirewallRuleset
 from weave.features.diagnosis.trace.endpoints import underlay_ip_of
-from weave.features.diagnosis.trace.path import TracePath
+from weave.features.diagnosis.trace.path import TraceContext
 from weave.nft.hooks import EGRESS, VIP_DNAT, priority_of
 
 ABOVE_ALL_PRIORITIES = 1 << 31
 
 
-def packet_filter_steps(path: TracePath) -> Iterator[Finding]:
+def packet_filter_steps(path: TraceContext) -> Iterator[Finding]:
     """Yield a step for each rule or port setting that drops the packet, or one `ok` step if there is none."""
-    kernel = path.kernel
+    kernel = path.kernel_state
     if kernel.host_netns_facts is None or (kernel.sender_netns_facts is None and not path.src.is_host):
         yield codes.FIREWALL_NOT_CHECKED.finding()
         return
     steps = [*_bridge_port_steps(path, kernel.host_netns_facts)]
     if kernel.sender_netns_facts is not None and not path.src.is_host:
-        steps += _socket_owner_steps(path, kernel.sender_netns_facts.firewall_ruleset)
+        steps += _socket_owner_rule_steps(path, kernel.sender_netns_facts.firewall_ruleset)
         if not path.flow.all_probes_succeeded:
             steps += map(
                 path.prefix_command_with_nsenter,
                 firewall_findings(kernel.sender_netns_facts.firewall_ruleset, _sender_netns_flows(path)),
             )
-    uplink = (kernel.host_netns_facts.egress_route or RouteLookup()).device
+    uplink = (kernel.host_netns_facts.route_to_external_ip or RouteLookup()).device
     flows: list[RequiredFlow] = []
     if path.dst.overlay_endpoint:
         flows = [*_bridged_flows(path, kernel.host_netns_facts)]
@@ -64,7 +64,7 @@ def packet_filter_steps(path: TracePath) -> Iterator[Finding]:
     yield from steps or [codes.FIREWALL_OK.finding(source=path.src.display_name)]
 
 
-def _socket_owner_steps(path: TracePath, rules: FirewallRuleset) -> list[Finding]:
+def _socket_owner_rule_steps(path: TraceContext, rules: FirewallRuleset) -> list[Finding]:
     """Return a warning if a filter or NAT rule of the client may treat its processes and the probes differently."""
     hook = HookPoint(
         IP[path.src.address.version], "output", oif=path.sender_interface, weave_nat_priority=ABOVE_ALL_PRIORITIES
@@ -90,10 +90,10 @@ def _source_mac_steps(rules: FirewallRuleset, flows: Iterable[RequiredFlow]) -> 
     return []
 
 
-def _sender_netns_flows(path: TracePath) -> list[RequiredFlow]:
+def _sender_netns_flows(path: TraceContext) -> list[RequiredFlow]:
     """Return the packet that leaves the container or host, and the reply that enters it."""
     packet, version, peer = path.packet, path.src.address.version, path.dst.display_name
-    device, container = (path.bridge, "") if path.src.is_host else ("", path.src.display_name)
+    device, container = (path.bridge_name, "") if path.src.is_host else ("", path.src.display_name)
     return [
         RequiredFlow(
             packet,
@@ -117,16 +117,20 @@ def _sender_netns_flows(path: TracePath) -> list[RequiredFlow]:
 # -- through the host -------------------------------------------------------------------------------------------------
 
 
-def _bridged_flows(path: TracePath, host: HostNetnsFacts) -> Iterator[RequiredFlow]:
+def _bridged_flows(path: TraceContext, host: HostNetnsFacts) -> Iterator[RequiredFlow]:
     """Yield the simulated request and reply packets that traverse this host's bridge."""
-    iif_port = path.bridge if path.kernel.container_link is None else path.kernel.container_link.host_interface
-    oif_port, version = path.kernel.egress_bridge_port, path.src.address.version
+    iif_port = (
+        path.bridge_name
+        if path.kernel_state.container_link is None
+        else path.kernel_state.container_link.host_interface
+    )
+    oif_port, version = path.kernel_state.output_bridge_port, path.src.address.version
     subnet = path.src.subnet if path.dst.address in (path.src.subnet or ()) else None
     yield from _sender_netns_flows(path) if path.src.is_host else ()
     for packet, iif, oif in ((path.packet, iif_port, oif_port), (path.packet.reply_packet, oif_port, iif_port)):
         what = f"{packet.display_name} between containers"
-        hook = "input" if oif == path.bridge else "forward"
-        if iif == path.bridge:
+        hook = "input" if oif == path.bridge_name else "forward"
+        if iif == path.bridge_name:
             hook = "output"
         yield RequiredFlow(
             packet,
@@ -142,37 +146,39 @@ def _bridged_flows(path: TracePath, host: HostNetnsFacts) -> Iterator[RequiredFl
         if not path.src.is_host and host.is_sysctl_enabled(BRIDGE_NF_CALL[version]):
             yield RequiredFlow(
                 packet,
-                forward_hooks(version, path.bridge, path.bridge),
+                forward_hooks(version, path.bridge_name, path.bridge_name),
                 what,
                 f", and {BRIDGE_NF_CALL[version].partition('.')[2]} is 1",
-                iif=path.bridge,
-                oif=path.bridge,
+                iif=path.bridge_name,
+                oif=path.bridge_name,
                 bridged_subnet=subnet,
             )
 
 
-def _external_flows(path: TracePath, uplink: str) -> Iterator[RequiredFlow]:
+def _external_flows(path: TraceContext, uplink: str) -> Iterator[RequiredFlow]:
     """Yield the simulated packets between an external address and this host, or a container behind this host."""
-    flow, version, bridge = path.flow, path.src.address.version, path.bridge
-    outbound = replace(path.packet, source=flow.forwarded_container_ip or path.src.address, is_masqueraded=True)
-    if flow.frontend is not None:
-        request = TracedPacket(flow.protocol, flow.frontend[1], path.dst.address, flow.frontend[0])
+    flow, version, bridge = path.flow, path.src.address.version, path.bridge_name
+    outbound = replace(path.packet, source=flow.transit_container_ip or path.src.address, is_masqueraded=True)
+    if flow.lan_ingress_ip_and_port is not None:
+        request = TracedPacket(
+            flow.protocol, flow.lan_ingress_ip_and_port[1], path.dst.address, flow.lan_ingress_ip_and_port[0]
+        )
         before_dnat = (
             HookPoint(("netdev",), "ingress", uplink),
             HookPoint(IP[version], "prerouting", uplink, weave_nat_priority=priority_of(VIP_DNAT, "dnat_prerouting")),
         )
         yield RequiredFlow(
             request,
-            before_dnat if flow.forwarded_container_ip else input_hooks(version, uplink),
+            before_dnat if flow.transit_container_ip else input_hooks(version, uplink),
             f"{request.display_name} to {request.destination}",
             iif=uplink,
             has_non_container_source=True,
         )
-    elif flow.forwarded_container_ip is not None:
+    elif flow.transit_container_ip is not None:
         hooks = (
             HookPoint(IP[version], "postrouting", oif=uplink, weave_nat_priority=priority_of(EGRESS, "snat_egress")),
         )
-        yield RequiredFlow(outbound, hooks, f"{outbound.display_name} from {flow.forwarded_container_ip}", oif=uplink)
+        yield RequiredFlow(outbound, hooks, f"{outbound.display_name} from {flow.transit_container_ip}", oif=uplink)
     if uplink == "lo" and not path.src.is_host:
         yield RequiredFlow(
             path.packet,
@@ -180,25 +186,27 @@ def _external_flows(path: TracePath, uplink: str) -> Iterator[RequiredFlow]:
             f"{outbound.display_name} from {path.src.display_name}",
             iif=bridge,
         )
-    elif flow.forwarded_container_ip or not path.src.is_host or (flow.is_return_path and not flow.frontend):
+    elif (
+        flow.transit_container_ip or not path.src.is_host or (flow.is_return_path and not flow.lan_ingress_ip_and_port)
+    ):
         for packet, iif, oif in ((outbound, bridge, uplink), (outbound.reply_packet, uplink, bridge)):
             yield RequiredFlow(
                 packet,
                 forward_hooks(version, iif, oif),
                 f"{packet.display_name} that this host forwards",
-                is_routed=True,
+                is_routed_via_uplink=True,
                 iif=iif,
                 oif=oif,
                 has_non_container_source=flow.is_return_path and not packet.is_reply,
             )
 
 
-def _bridge_port_steps(path: TracePath, host: HostNetnsFacts) -> Iterator[Finding]:
+def _bridge_port_steps(path: TraceContext, host: HostNetnsFacts) -> Iterator[Finding]:
     """Yield a step for each bridge port on the packet's path that is isolated, down or blocked."""
-    if path.kernel.container_link is not None and not path.is_interface_down:
+    if path.kernel_state.container_link is not None and not path.is_interface_down:
         for name, endpoint in (
-            (path.kernel.container_link.host_interface, path.src),
-            (path.kernel.egress_bridge_port, path.dst),
+            (path.kernel_state.container_link.host_interface, path.src),
+            (path.kernel_state.output_bridge_port, path.dst),
         ):
             yield from (
                 bridge_port_findings(host.bridge_ports[name], endpoint.display_name)
@@ -210,9 +218,13 @@ def _bridge_port_steps(path: TracePath, host: HostNetnsFacts) -> Iterator[Findin
 # -- between the hosts ------------------------------------------------------------------------------------------------
 
 
-def _underlay_flows(path: TracePath, host: HostNetnsFacts) -> Iterator[RequiredFlow]:
+def _underlay_flows(path: TraceContext, host: HostNetnsFacts) -> Iterator[RequiredFlow]:
     """Yield the outbound and inbound UDP flows of the tunnel to the remote host."""
-    if path.link is not None and (underlay_ip := underlay_ip_of(path.status, path.dst)) is not None:
+    if path.peer_link is not None and (underlay_ip := underlay_ip_of(path.status, path.dst)) is not None:
         yield from tunnel_flows(
-            path.link, underlay_ip, host.peer_route or RouteLookup(), path.status.port, path.kernel.vxlan_port
+            path.peer_link,
+            underlay_ip,
+            host.peer_route or RouteLookup(),
+            path.status.control_port,
+            path.kernel_state.vxlan_port,
         )

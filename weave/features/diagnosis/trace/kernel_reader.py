@@ -34,7 +34,7 @@ from weave.features.diagnosis.gather.underlay import read_tc_and_xfrm_state
 from weave.features.diagnosis.results import CapturePoint
 from weave.features.diagnosis.status import RouterStatus
 from weave.features.diagnosis.trace.endpoints import TraceEndpoint, link_to_host_of, underlay_ip_of
-from weave.features.diagnosis.trace.path import Flow, PathKernelState
+from weave.features.diagnosis.trace.path import PathKernelState, TracedFlow
 from weave.net import Datapath
 from weave.net.host.namespace import namespace, run_in_netns, run_in_netns_async
 
@@ -43,7 +43,7 @@ MAX_CONTAINERS = 100
 """The maximum number of containers that are checked per host. Each container takes about a millisecond."""
 
 
-class KernelReader:
+class KernelStateReader:
     """Reads the kernel, and runs jobs in the network namespaces of containers."""
 
     def __init__(
@@ -51,10 +51,10 @@ class KernelReader:
     ) -> None:
         self._settings = settings
         self._datapath = datapath
-        self._containers = containers
+        self._attachment_manager = containers
         self._get_status = status
 
-    async def read_path_state(self, src: TraceEndpoint, dst: TraceEndpoint, flow: Flow) -> PathKernelState:
+    async def read_path_state(self, src: TraceEndpoint, dst: TraceEndpoint, flow: TracedFlow) -> PathKernelState:
         """Return the kernel state that affects packets between two endpoints."""
         entries = (
             None
@@ -71,13 +71,13 @@ class KernelReader:
             netns = await self.run_in_endpoint_netns(
                 src,
                 partial(
-                    kernel.read_netns_path_facts,
+                    kernel.read_netns_facts_for_destination,
                     dst.address,
                     flow.protocol,
                     0 if flow.is_return_path else flow.port,
                     # A client's rules may exempt the probes, which come from root.
                     reads_rules=not (flow.all_probes_succeeded and (flow.is_return_path or src.is_host)),
-                    reads_sockets=flow.requires_listening_socket,
+                    reads_sockets=flow.expects_local_listener,
                 ),
             )
             if not src.is_host:
@@ -147,9 +147,9 @@ class KernelReader:
     async def read_all_container_facts(self) -> list[ContainerFacts]:
         """Return the state of the containers of this host whose network namespaces are known."""
         names = dns_names_by_container(self._get_status(), self._get_status().peer_name)
-        attached = [attachment for attachment in self._containers.attachments() if attachment.netns is not None][
-            :MAX_CONTAINERS
-        ]
+        attached = [
+            attachment for attachment in self._attachment_manager.attachments() if attachment.netns is not None
+        ][:MAX_CONTAINERS]
         inspected = await trio.to_thread.run_sync(_read_interface_states, attached)
         mtus = kernel.device_mtus()
         return [
@@ -179,7 +179,7 @@ class KernelReader:
             self._datapath.host_veth_name_and_mac(attachment.container, attachment.interface)[
                 0
             ]: container_display_name(attachment.container, names)
-            for attachment in self._containers.attachments()
+            for attachment in self._attachment_manager.attachments()
         }
 
     def mac_and_ips_by_bridge_port(self) -> dict[str, tuple[str, frozenset[IPAddress]]]:
@@ -189,15 +189,15 @@ class KernelReader:
                 attachment.mac,
                 frozenset(address.ip for address in attachment.addresses),
             )
-            for attachment in self._containers.attachments()
+            for attachment in self._attachment_manager.attachments()
         }
 
-    def recent_repair_steps(self) -> list[Finding]:
+    def recent_drift_repair_findings(self) -> list[Finding]:
         """Return a trace step for each recent repair of datapath drift on this host."""
         now = trio.current_time()
         return [
             codes.REPAIRED.finding(
-                component=repair.changed_component, seconds=now - repair.repaired_at, text=repair.description
+                component=repair.drifted_component, seconds=now - repair.repaired_at, text=repair.description
             )
             for repair in self._datapath.repairs.recent_repairs(now)
         ]
@@ -215,7 +215,7 @@ class KernelReader:
             else self._datapath.host_veth_name_and_mac(*_attachment_key(endpoint))[0]
         )
 
-    def port_by_capture_point(self, endpoint: TraceEndpoint) -> dict[CapturePoint, str]:
+    def bridge_port_by_capture_point(self, endpoint: TraceEndpoint) -> dict[CapturePoint, str]:
         """Return the capture point of a local endpoint, with the name of its bridge port."""
         point = CapturePoint(HopKind.BRIDGE) if endpoint.is_host else CapturePoint(HopKind.VETH, endpoint.display_name)
         return {point: self.bridge_port_of(endpoint)}
@@ -239,21 +239,23 @@ class KernelReader:
         return next(
             (
                 attachment
-                for attachment in self._containers.attachments()
+                for attachment in self._attachment_manager.attachments()
                 if (attachment.container, attachment.interface) == _attachment_key(endpoint)
             ),
             None,
         )
 
-    async def _read_host_netns_facts(self, src: TraceEndpoint, dst: TraceEndpoint, flow: Flow) -> HostNetnsFacts | None:
+    async def _read_host_netns_facts(
+        self, src: TraceEndpoint, dst: TraceEndpoint, flow: TracedFlow
+    ) -> HostNetnsFacts | None:
         status = self._get_status()
         job = partial(
             kernel.read_host_netns_facts,
             status.bridge.name,
-            flow.forwarded_container_ip if src.is_host else src.address,
+            flow.transit_container_ip if src.is_host else src.address,
             underlay_ip_of(status, dst),
             dst.address if dst.overlay_endpoint is None else None,
-            vip=None if flow.frontend is None else flow.frontend[0],
+            vip=None if flow.lan_ingress_ip_and_port is None else flow.lan_ingress_ip_and_port[0],
             reads_rules=not flow.all_probes_succeeded,
         )
         with suppress(WeaveError):

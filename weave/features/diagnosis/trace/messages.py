@@ -3,7 +3,7 @@
     request   "f": source IP; "t": destination IP; "p": protocol; "n": port; "c": whether the user chose the port;
               "b": whether this is the return path; "r": whether to repair first; "w": the user's names for both ends;
               "d": whether to resolve the destination's name; "h": whether all probes have passed;
-              "k": `Flow.forwarded_container_ip` or nil; "e": `Flow.frontend` as [IP, port] or nil
+              "k": `Flow.transit_container_ip` or nil; "e": `Flow.lan_ingress_ip_and_port` as [IP, port] or nil
     response  "s": list of [step, state, text]; "d": for each step an empty list, or [cause, remedy, command, seen];
               "k": the code of each step or finding; "y": of each probe verdict. Older routers send no codes.
 
@@ -27,9 +27,9 @@ from weave.api.legacy_text import (
 )
 from weave.api.trace import SYMBOLS
 from weave.defaults import MAX_PORT
-from weave.features.diagnosis.facts import HostSettingsToCompare
-from weave.features.diagnosis.results import CapturePoint, Hop, ProbeResult
-from weave.features.diagnosis.trace.path import ANY_FLOW, Flow
+from weave.features.diagnosis.facts import ComparedHostSettings
+from weave.features.diagnosis.results import CapturePoint, HopPacketCounts, ProbeResult
+from weave.features.diagnosis.trace.path import ANY_FLOW, TracedFlow
 from weave.wire import Plain, WireError, expect_bool, expect_bytes, expect_int, expect_list, expect_str
 
 T = TypeVar("T", bound=str)
@@ -54,14 +54,14 @@ class TraceRequest:
 
     source: IPAddress
     destination: IPAddress
-    flow: Flow = ANY_FLOW
-    endpoint_args: tuple[str, str] = ("", "")
+    flow: TracedFlow = ANY_FLOW
+    source_and_destination_args: tuple[str, str] = ("", "")
     """The source and destination as the user specified them, for use in the messages of the response."""
 
 
 def encode_request(request: TraceRequest) -> Mapping[str, Plain]:
     """Encode a trace request."""
-    flow, frontend = request.flow, request.flow.frontend
+    flow, frontend = request.flow, request.flow.lan_ingress_ip_and_port
     return {
         "f": request.source.packed,
         "t": request.destination.packed,
@@ -70,18 +70,18 @@ def encode_request(request: TraceRequest) -> Mapping[str, Plain]:
         "c": flow.is_explicit_port,
         "b": flow.is_return_path,
         "r": flow.should_repair_datapath,
-        "d": flow.includes_dns_lookup,
+        "d": flow.should_resolve_dns_name,
         "h": flow.all_probes_succeeded,
-        "k": flow.forwarded_container_ip.packed if flow.forwarded_container_ip else None,
+        "k": flow.transit_container_ip.packed if flow.transit_container_ip else None,
         "e": frontend and [frontend[0].packed, frontend[1]],
-        "w": [arg[:MAX_TEXT] for arg in request.endpoint_args],
+        "w": [arg[:MAX_TEXT] for arg in request.source_and_destination_args],
     }
 
 
 def decode_request(body: Mapping[str, object]) -> TraceRequest:
     """Decode a peer's trace request; raise `WireError` if it is invalid."""
     address, port = expect_list(body.get("e") or [None, 0], "a frontend", size=2)
-    flow = Flow(
+    flow = TracedFlow(
         expect_str(body.get("p", "tcp"), "a protocol", max_len=MAX_NAME),
         expect_int(body.get("n", 0), "a port", high=MAX_PORT),
         expect_bool(body.get("c", False), "whether a port was chosen"),
@@ -245,7 +245,7 @@ def _decode_probe_result(value: object, fields: object, code: str) -> ProbeResul
     )
 
 
-def encode_host_settings(settings: HostSettingsToCompare) -> Mapping[str, Plain]:
+def encode_host_settings(settings: ComparedHostSettings) -> Mapping[str, Plain]:
     """Encode settings. "i": `[VXLAN port, DNS domain, MACs]`; "m": all NICs' MACs; "r": default routes' IP versions."""
     return {
         "i": [settings.vxlan_port, settings.dns_domain, list(settings.underlay_macs[:MAX_MACS])],
@@ -254,7 +254,7 @@ def encode_host_settings(settings: HostSettingsToCompare) -> Mapping[str, Plain]
     }
 
 
-def decode_host_settings(body: Mapping[str, object]) -> HostSettingsToCompare | None:
+def decode_host_settings(body: Mapping[str, object]) -> ComparedHostSettings | None:
     """Decode the settings of another host; None if its version does not send them."""
     if body.get("i") is None:
         return None
@@ -264,7 +264,7 @@ def decode_host_settings(body: Mapping[str, object]) -> HostSettingsToCompare | 
         default_routes = frozenset(
             expect_int(version, "an IP version") for version in expect_list(body["r"], "IP versions", max_len=2)
         )
-    return HostSettingsToCompare(
+    return ComparedHostSettings(
         expect_int(port, "a port", high=MAX_PORT),
         expect_str(domain, "a domain"),
         _decode_macs(macs, MAX_MACS),
@@ -286,15 +286,15 @@ def decode_listening_ports(value: object) -> list[tuple[str, int]]:
     ]
 
 
-def encode_hop_counters(hop: Hop) -> list[Plain]:
+def encode_hop_counters(hop: HopPacketCounts) -> list[Plain]:
     """Encode the counters of one interface: `[interface, probes, replies]`."""
     return [HOP_LABELS[hop.capture_point.kind] + hop.capture_point.name, hop.probe_count, hop.reply_count]
 
 
-def decode_hop(value: object) -> Hop:
+def decode_hop(value: object) -> HopPacketCounts:
     """Decode the counters of one interface: `[host, interface, probes, replies]`."""
     host, label, probes, replies = expect_list(value, "a hop", size=4)
-    return Hop(
+    return HopPacketCounts(
         expect_str(host, "a host"),
         CapturePoint(*parse_hop_label(expect_str(label, "an interface"))),
         expect_int(probes, "a count"),

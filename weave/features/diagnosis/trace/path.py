@@ -10,14 +10,14 @@ from weave.errors import LocalError
 from weave.features.diagnosis.facts import (
     ContainerFacts,
     HostNetnsFacts,
-    NetnsPathFacts,
+    NetnsFactsForDestination,
     ProcessFacts,
     TcAndXfrmState,
     nsenter_prefix,
 )
 from weave.features.diagnosis.findings.host import hosts_by_underlay_ip
 from weave.features.diagnosis.firewall.evaluator import TracedPacket
-from weave.features.diagnosis.status import Link, RouterStatus
+from weave.features.diagnosis.status import PeerLink, RouterStatus
 from weave.features.diagnosis.trace.endpoints import (
     TraceEndpoint,
     egress_ip_of,
@@ -32,7 +32,7 @@ VXLAN_PORT = 6784
 
 
 @dataclass(frozen=True, slots=True)
-class Flow:
+class TracedFlow:
     """The traffic to trace: from a client to a server port, and the replies."""
 
     protocol: str = "tcp"
@@ -43,13 +43,13 @@ class Flow:
     """The trace follows the return path, so the server is on this host."""
     should_repair_datapath: bool = False
     """The router reconciles the kernel state before it reports a broken step."""
-    includes_dns_lookup: bool = True
+    should_resolve_dns_name: bool = True
     """The source also resolves the name of the destination."""
     all_probes_succeeded: bool = False
     """All probes have passed, so the trace skips what is slow to read: most firewalls, tc filters, qdiscs and IPsec."""
-    forwarded_container_ip: IPAddress | None = None
+    transit_container_ip: IPAddress | None = None
     """The container whose packets the traced host forwards, as the owner of a VIP or an egress IP."""
-    frontend: tuple[IPAddress, int] | None = None
+    lan_ingress_ip_and_port: tuple[IPAddress, int] | None = None
     """The address and port at which the request reaches the traced host from the LAN: a VIP, or the host's own IP."""
 
     @property
@@ -58,7 +58,7 @@ class Flow:
         return f"{self.protocol}/{self.port}" if self.port else self.protocol
 
     @property
-    def requires_listening_socket(self) -> bool:
+    def expects_local_listener(self) -> bool:
         """Return whether the local endpoint of the trace must listen on the port. Listing sockets is slow."""
         return self.is_return_path and self.is_explicit_port and self.port > 0
 
@@ -68,11 +68,11 @@ class Flow:
         return self.protocol if self.protocol in ("tcp", "udp") else "icmp"
 
 
-ANY_FLOW = Flow()
-PING = Flow("icmp", 0, is_explicit_port=True)
+ANY_FLOW = TracedFlow()
+PING = TracedFlow("icmp", 0, is_explicit_port=True)
 
 
-def parse_flow(port: str | None) -> Flow:
+def parse_flow(port: str | None) -> TracedFlow:
     """Parse `tcp/80`, `80/tcp`, `80` or `icmp`. None means any TCP connection."""
     if not port:
         return ANY_FLOW
@@ -83,10 +83,10 @@ def parse_flow(port: str | None) -> Flow:
         protocol, number = number, protocol
     if protocol not in ("", "tcp", "udp", "sctp") or not number.isdecimal() or not 0 < int(number) <= MAX_PORT:
         raise LocalError(f"{port!r} is not a valid protocol and port; use the form tcp/80, udp/53 or icmp")
-    return Flow(protocol or "tcp", int(number), is_explicit_port=True)
+    return TracedFlow(protocol or "tcp", int(number), is_explicit_port=True)
 
 
-def with_service_target_port(status: RouterStatus, arg: str, flow: Flow) -> Flow:
+def flow_with_target_port(status: RouterStatus, arg: str, flow: TracedFlow) -> TracedFlow:
     """Return the flow with the backends' target port if the argument `arg` names a service, otherwise unchanged."""
     service = find_service_by_name_or_ip(status, arg)
     if service is None or (flow.is_explicit_port and not flow.port):
@@ -96,15 +96,15 @@ def with_service_target_port(status: RouterStatus, arg: str, flow: Flow) -> Flow
 
 
 def traces_to_run_on_gateway(
-    status: RouterStatus, src: TraceEndpoint, dst: TraceEndpoint, flow: Flow
-) -> list[tuple[TraceEndpoint, TraceEndpoint, Flow]]:
+    status: RouterStatus, src: TraceEndpoint, dst: TraceEndpoint, flow: TracedFlow
+) -> list[tuple[TraceEndpoint, TraceEndpoint, TracedFlow]]:
     """Return what to trace on the owner of `src`'s egress IP, or on the other host whose LAN address is `dst`."""
     rule, hosts = egress_ip_of(status, src, dst), hosts_by_underlay_ip(status)
     endpoint = find_bridge_endpoint(status, rule.owner if rule else hosts.get(dst.address, ""), src)
     if endpoint is None or not is_external(status, dst):
         return []
     if rule:
-        return [(endpoint, dst, replace(flow, forwarded_container_ip=src.address))]
+        return [(endpoint, dst, replace(flow, transit_container_ip=src.address))]
     sources = [
         address for address, name in hosts.items() if name == src.host != endpoint.host
     ]  # the host masquerades `src`
@@ -112,7 +112,7 @@ def traces_to_run_on_gateway(
         (
             endpoint,
             TraceEndpoint(src.host, address, None),
-            replace(flow, is_return_path=True, frontend=(dst.address, flow.port)),
+            replace(flow, is_return_path=True, lan_ingress_ip_and_port=(dst.address, flow.port)),
         )
         for address in sources
         if address.version == dst.address.version
@@ -128,14 +128,14 @@ class PathKernelState:
     next_hop: NextHop | None
     """The neighbour and FDB entries for the destination; None if no endpoint has its address."""
     read_error: str = ""
-    is_admitted_by_npc: bool = True
+    are_ips_admitted_by_npc: bool = True
     """The policy controller has admitted the container's addresses, or there is no controller."""
     is_subnet_routing_enabled: bool = False
     """This host routes packets between subnets (`--route-subnets`)."""
-    sender_netns_facts: NetnsPathFacts | None = None
+    sender_netns_facts: NetnsFactsForDestination | None = None
     """The state of the sender's network namespace; None if it could not be read."""
     host_netns_facts: HostNetnsFacts | None = None
-    egress_bridge_port: str = ""
+    output_bridge_port: str = ""
     """The bridge port by which the packet leaves this host, or reaches the other container."""
     vxlan_port: int = VXLAN_PORT
     netns_path: str = ""
@@ -151,17 +151,17 @@ class PathKernelState:
 
 
 @dataclass(frozen=True, slots=True)
-class TracePath:
+class TraceContext:
     """One direction of a trace, from the local endpoint `src` to the endpoint `dst`."""
 
     status: RouterStatus
-    kernel: PathKernelState
+    kernel_state: PathKernelState
     src: TraceEndpoint
     dst: TraceEndpoint
-    flow: Flow = ANY_FLOW
+    flow: TracedFlow = ANY_FLOW
 
     @property
-    def bridge(self) -> str:
+    def bridge_name(self) -> str:
         """Return the name of the bridge."""
         return self.status.bridge.name
 
@@ -169,7 +169,7 @@ class TracePath:
     def sender_interface(self) -> str:
         """Return the interface that connects the sender to the weave network."""
         return (
-            self.bridge
+            self.bridge_name
             if self.src.is_host or self.src.overlay_endpoint is None
             else self.src.overlay_endpoint.interface
         )
@@ -177,12 +177,12 @@ class TracePath:
     @property
     def is_interface_down(self) -> bool:
         """Return whether the interface is down, which also removes its routes and blocks its bridge port."""
-        return self.kernel.container_link is not None and not self.kernel.container_link.is_up
+        return self.kernel_state.container_link is not None and not self.kernel_state.container_link.is_up
 
     @property
     def nsenter_prefix(self) -> str:
         """Return the prefix that runs a host command in the sender's network namespace; empty for the host."""
-        return nsenter_prefix(self.kernel.netns_path) if self.kernel.netns_path else ""
+        return nsenter_prefix(self.kernel_state.netns_path) if self.kernel_state.netns_path else ""
 
     def prefix_command_with_nsenter(self, problem: Finding) -> Finding:
         """Convert a finding about the sender's network namespace to a step whose command runs on the host."""
@@ -196,7 +196,7 @@ class TracePath:
         )
 
     @property
-    def link(self) -> Link | None:
+    def peer_link(self) -> PeerLink | None:
         """Return the link from this host to the host of the other endpoint."""
         return link_to_host_of(self.status, self.dst)
 

@@ -12,12 +12,12 @@ from weave.api import codes
 from weave.api.client import Client, NotRunning, Unreachable
 from weave.api.findings import Finding
 from weave.errors import EnvironmentFailure, WeaveError
-from weave.features.diagnosis.findings.names import ResolvConf, untrusted_resolver_findings
+from weave.features.diagnosis.findings.names import ResolvConf, fqdn_policy_resolver_findings
 from weave.features.diagnosis.gather.process import read_process_facts
 from weave.features.diagnosis.status import RouterStatus
 from weave.features.diagnosis.trace.endpoints import TraceEndpoint
-from weave.features.diagnosis.trace.path import Flow
-from weave.nft.admission import has_admission_table
+from weave.features.diagnosis.trace.path import TracedFlow
+from weave.nft.admission import has_policy_admission_table
 
 TIMEOUT_S = 1.0
 MAX_UNMATCHED = 3
@@ -35,7 +35,7 @@ class NpcClient:
         status: RouterStatus,
         src: TraceEndpoint,
         dst: TraceEndpoint,
-        flow: Flow,
+        flow: TracedFlow,
         read_resolv_conf: Callable[[], Awaitable[ResolvConf]],
     ) -> list[Finding]:
         """Return the trace steps with the local policy verdicts for the packet from `src` and for DNS queries."""
@@ -54,7 +54,7 @@ class NpcClient:
                 and verdict.get("domain_rules")
                 and _deny_reason(verdict, "egress") is not None
             ):
-                steps += untrusted_resolver_findings(status, src.display_name, await read_resolv_conf())
+                steps += fqdn_policy_resolver_findings(status, src.display_name, await read_resolv_conf())
             steps += await self.find_unmatched_selectors(*addresses)
             if (denial := await self.find_dns_denial(status, src)) is not None:
                 steps.append(denial)
@@ -105,7 +105,7 @@ class NpcClient:
             warnings.append(codes.MORE_SELECTORS_UNMATCHED.finding(more=more))
         return warnings
 
-    async def list_selecting_policies(self, address: str) -> list[object] | None:
+    async def list_policies_selecting_ip(self, address: str) -> list[object] | None:
         """Return the policies that select the pod with this IP; None if weave-npc does not run on this host."""
         policies = (await self._query("selecting", address=address) or {}).get("policies")
         if isinstance(policies, list):
@@ -134,11 +134,13 @@ class NpcClient:
 
 def _has_policy_rules() -> bool:
     with suppress(WeaveError):
-        return has_admission_table()
+        return has_policy_admission_table()
     return False
 
 
-def _verdict_to_step(verdict: Mapping[str, object], flow: Flow, addresses: tuple[IPAddress, IPAddress]) -> Finding:
+def _verdict_to_step(
+    verdict: Mapping[str, object], flow: TracedFlow, addresses: tuple[IPAddress, IPAddress]
+) -> Finding:
     direction = "ingress" if flow.is_return_path else "egress"
     error = _deny_reason(verdict, direction)
     if error is None:

@@ -13,16 +13,16 @@ from weave.features.diagnosis.findings.host import forwarding_findings, hosts_by
 from weave.features.diagnosis.findings.mesh import unreachable_hosts
 from weave.features.diagnosis.status import EgressIp
 from weave.features.diagnosis.trace.endpoints import egress_ip_of, is_external, underlay_ip_of
-from weave.features.diagnosis.trace.path import TracePath
+from weave.features.diagnosis.trace.path import TraceContext
 
 
-def route_steps(path: TracePath) -> Iterator[Finding]:
+def route_steps(path: TraceContext) -> Iterator[Finding]:
     """Yield the route in the sender's network namespace, and the host's route if the destination is external."""
-    host, underlay_ip = path.kernel.host_netns_facts, underlay_ip_of(path.status, path.dst)
+    host, underlay_ip = path.kernel_state.host_netns_facts, underlay_ip_of(path.status, path.dst)
     lookup = (
         None
-        if path.kernel.sender_netns_facts is None or path.is_interface_down
-        else path.kernel.sender_netns_facts.route
+        if path.kernel_state.sender_netns_facts is None or path.is_interface_down
+        else path.kernel_state.sender_netns_facts.route
     )
     if lookup is not None:
         yield _sender_route_step(path, lookup)
@@ -36,12 +36,12 @@ def route_steps(path: TracePath) -> Iterator[Finding]:
         host is not None
         and lookup is not None
         and path.dst.overlay_endpoint is None
-        and (path.flow.forwarded_container_ip or lookup.gateway in path.bridge_addresses)
+        and (path.flow.transit_container_ip or lookup.gateway in path.bridge_addresses)
     ):
         yield from _egress_steps(path, host)
 
 
-def _sender_route_step(path: TracePath, lookup: RouteLookup) -> Finding:
+def _sender_route_step(path: TraceContext, lookup: RouteLookup) -> Finding:
     """Return the trace step for the route that the sender's kernel selects for the packet."""
     address, display_name, flow = path.dst.address, path.src.display_name, path.flow
     is_on_link = address in (path.src.subnet or ())
@@ -50,7 +50,9 @@ def _sender_route_step(path: TracePath, lookup: RouteLookup) -> Finding:
         return codes.ROUTE_ON_LINK.finding(address=address, in_subnet=in_subnet)
     # Only the gateway's host needs --route-subnets, and this host does not know the options of another gateway.
     has_other_gateway = lookup.gateway not in path.bridge_addresses
-    is_routed = lookup.device == path.sender_interface and (path.kernel.is_subnet_routing_enabled or has_other_gateway)
+    is_routed = lookup.device == path.sender_interface and (
+        path.kernel_state.is_subnet_routing_enabled or has_other_gateway
+    )
     if not (is_on_link or is_routed or is_external(path.status, path.dst)):
         remedy = (
             "attach both containers to one subnet, or start the router on each container's gateway host with "
@@ -93,19 +95,21 @@ def _sender_route_step(path: TracePath, lookup: RouteLookup) -> Finding:
     return codes.ROUTE_VIA_HOST.finding(address=address, gateway=lookup.gateway)
 
 
-def _ttl_steps(path: TracePath, lookup: RouteLookup) -> Iterator[Finding]:
+def _ttl_steps(path: TraceContext, lookup: RouteLookup) -> Iterator[Finding]:
     """Yield a failed step if the sender's packets expire at their first gateway."""
     ttl = (
-        0 if path.kernel.sender_netns_facts is None or path.src.is_host else path.kernel.sender_netns_facts.default_ttl
+        0
+        if path.kernel_state.sender_netns_facts is None or path.src.is_host
+        else path.kernel_state.sender_netns_facts.default_ttl
     )
     is_routed = lookup.gateway is not None and path.dst.address not in hosts_by_underlay_ip(path.status)
     if ttl == 1 and is_routed and path.dst.address.version == 4:
         yield codes.TTL_TOO_LOW.finding(container=path.src.display_name, gateway=lookup.gateway)
 
 
-def _egress_steps(path: TracePath, host: HostNetnsFacts) -> Iterator[Finding]:
+def _egress_steps(path: TraceContext, host: HostNetnsFacts) -> Iterator[Finding]:
     """Yield the steps that check IP forwarding between this host and an external address."""
-    address, route = path.dst.address, host.egress_route
+    address, route = path.dst.address, host.route_to_external_ip
     if route is not None and route.device == "lo":
         yield codes.ADDRESS_OF_HOST.finding(address=address)
     elif (egress := egress_ip_of(path.status, path.src, path.dst)) is not None:
@@ -114,9 +118,9 @@ def _egress_steps(path: TracePath, host: HostNetnsFacts) -> Iterator[Finding]:
         yield replace(disabled[0], subject="forward")
     elif route is not None and not route.device:
         packets = "replies" if path.flow.is_return_path else "packets"
-        sender = path.flow.forwarded_container_ip or path.src.display_name
+        sender = path.flow.transit_container_ip or path.src.display_name
         if route.errno == errno.EXDEV:
-            source = path.flow.forwarded_container_ip or path.src.address
+            source = path.flow.transit_container_ip or path.src.address
             yield codes.REVERSE_PATH_FILTER.finding(
                 packets=packets, sender=sender, address=address, error=route.error, source=source
             )
@@ -128,17 +132,17 @@ def _egress_steps(path: TracePath, host: HostNetnsFacts) -> Iterator[Finding]:
         yield _host_route_step(path, host, route)
 
 
-def _host_route_step(path: TracePath, host: HostNetnsFacts, route: RouteLookup) -> Finding:
+def _host_route_step(path: TraceContext, host: HostNetnsFacts, route: RouteLookup) -> Finding:
     """Return the step for the interface through which the host routes packets to an external address."""
     address, device = path.dst.address, route.device
     if device in host.devices_without_carrier:
         packets = "replies" if path.flow.is_return_path else "packets"
         return codes.HOST_ROUTE_DEAD.finding(packets=packets, address=address, device=device)
-    if device in host.third_party_veth_bridges and path.flow.is_return_path and route.gateway is None:
+    if device in host.third_party_veth_only_bridges and path.flow.is_return_path and route.gateway is None:
         return codes.RETURN_ROUTE_OVERLAPS.finding(address=address, device=device)
-    if host.vip_on_link_devices and device not in host.vip_on_link_devices:
+    if host.devices_on_vip_subnet and device not in host.devices_on_vip_subnet:
         return codes.RETURN_ROUTE_ASYMMETRIC.finding(
-            address=address, device=device, vip_device=min(host.vip_on_link_devices)
+            address=address, device=device, vip_device=min(host.devices_on_vip_subnet)
         )
     return codes.HOST_ROUTE_OK.finding(address=address, device=device)
 
@@ -151,15 +155,15 @@ def _egress_ip_step(egress: EgressIp, unreachable: Collection[str]) -> Finding:
     return codes.EGRESS_IP_OK.finding(address=egress.address, owner=egress.owner)
 
 
-def unassigned_address_step(path: TracePath) -> Finding:
+def unassigned_address_step(path: TraceContext) -> Finding:
     """Return the trace step for a destination address that is not assigned to any endpoint."""
     status, address = path.status, path.dst.address
     if is_external(status, path.dst):
-        clusters = () if status.report is None else status.report.get("Clusters", ())
+        clusters = () if status.raw_report is None else status.raw_report.get("Clusters", ())
         return joined_cluster_trace_step(clusters, address) or codes.ADDRESS_EXTERNAL.finding(address=address)
     owners = (
         f", which is in the range that {entry.owner_name} allocates from"
-        for ipam in status.allocators
+        for ipam in status.ipam_statuses
         for entry in ipam.ring
         if 0 <= int(address) - int(ip_interface(entry.first_ip).ip) < entry.address_count
     )

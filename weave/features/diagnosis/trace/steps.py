@@ -14,26 +14,26 @@ from weave.addresses import ip_network
 from weave.api import codes
 from weave.api.findings import BROKEN, WARNING, Finding, Severity
 from weave.api.report import MODE_NONE, MODE_SLEEVE, PLAIN, LinkCondition
-from weave.features.diagnosis.facts import TCP_IDLE_TIMEOUT, HostFacts, NetnsPathFacts
-from weave.features.diagnosis.findings.containers import container_findings, containers_by_ip, stuck_listener_finding
+from weave.features.diagnosis.facts import TCP_IDLE_TIMEOUT, HostFacts, NetnsFactsForDestination
+from weave.features.diagnosis.findings.containers import container_findings, containers_by_ip, stuck_recv_queue_finding
 from weave.features.diagnosis.findings.host import idle_timeout_findings, process_and_disk_findings
 from weave.features.diagnosis.findings.mesh import WARNING_LOSS_PERCENT, sleeve_no_reply_finding
 from weave.features.diagnosis.findings.underlay import tc_and_xfrm_findings
-from weave.features.diagnosis.status import Link
+from weave.features.diagnosis.status import PeerLink
 from weave.features.diagnosis.trace.endpoints import underlay_ip_of
 from weave.features.diagnosis.trace.filters import packet_filter_steps
-from weave.features.diagnosis.trace.path import TracePath
+from weave.features.diagnosis.trace.path import TraceContext
 from weave.features.diagnosis.trace.routes import route_steps, unassigned_address_step
 from weave.net import ContainerLinkState, NextHop
 
 MAX_PORTS_SHOWN = 8
 
 
-def trace_steps(path: TracePath) -> Iterator[Finding]:
+def trace_steps(path: TraceContext) -> Iterator[Finding]:
     """Yield all trace steps, in the order of the packet's path."""
-    kernel, src, dst = path.kernel, path.src, path.dst
+    kernel, src, dst = path.kernel_state, path.src, path.dst
     yield from [_bridge_step(path)] if src.is_host else _container_steps(path)
-    if not kernel.is_admitted_by_npc:
+    if not kernel.are_ips_admitted_by_npc:
         yield codes.NOT_ADMITTED.finding(source=src.display_name)
     yield from route_steps(path)
     if dst.overlay_endpoint is None:
@@ -47,20 +47,24 @@ def trace_steps(path: TracePath) -> Iterator[Finding]:
             yield from (
                 _neighbour_step(path, kernel.next_hop, mac),
                 _fdb_step(path, kernel.next_hop, mac),
-                _link_step(path),
+                _peer_link_step(path),
             )
     yield from packet_filter_steps(path)
     yield from _non_firewall_loss_steps(path)
     yield from _idle_timeout_steps(path) if path.flow.protocol == "tcp" else ()
-    if kernel.sender_netns_facts is not None and path.flow.requires_listening_socket:
+    if kernel.sender_netns_facts is not None and path.flow.expects_local_listener:
         yield _listener_step(path, kernel.sender_netns_facts)
 
 
-def _idle_timeout_steps(path: TracePath) -> Iterator[Finding]:
+def _idle_timeout_steps(path: TraceContext) -> Iterator[Finding]:
     """Yield a step for a short conntrack timeout on the host, which NATs external traffic, or in the container."""
-    host, netns = path.kernel.host_netns_facts, path.kernel.sender_netns_facts
+    host, netns = path.kernel_state.host_netns_facts, path.kernel_state.sender_netns_facts
     if host is not None:
-        uses_nat = host.egress_route is not None and host.egress_route.device not in ("", "lo", path.bridge)
+        uses_nat = host.route_to_external_ip is not None and host.route_to_external_ip.device not in (
+            "",
+            "lo",
+            path.bridge_name,
+        )
         yield from idle_timeout_findings(int(host.sysctls.get(TCP_IDLE_TIMEOUT, 0)), "this host", uses_nat=uses_nat)
     if netns is not None and not path.src.is_host:
         where = f"the interface of {path.src.display_name}"
@@ -69,9 +73,9 @@ def _idle_timeout_steps(path: TracePath) -> Iterator[Finding]:
         )
 
 
-def _non_firewall_loss_steps(path: TracePath) -> Iterator[Finding]:
+def _non_firewall_loss_steps(path: TraceContext) -> Iterator[Finding]:
     """Yield the causes of packet loss other than firewalls: a stopped sleeve, tc filters, qdiscs and IPsec."""
-    kernel, host = path.kernel, path.status.nickname
+    kernel, host = path.kernel_state, path.status.nickname
     yield from process_and_disk_findings(HostFacts(sleeve_process=kernel.sleeve_process))
     yield from map(
         path.prefix_command_with_nsenter, tc_and_xfrm_findings(path.src.display_name, kernel.container_tc_and_xfrm)
@@ -82,7 +86,7 @@ def _non_firewall_loss_steps(path: TracePath) -> Iterator[Finding]:
 # -- the interface ----------------------------------------------------------------------------------------------------
 
 
-def _bridge_step(path: TracePath) -> Finding:
+def _bridge_step(path: TraceContext) -> Finding:
     bridge, address = path.status.bridge, path.src.address
     if address in path.bridge_addresses:
         return codes.BRIDGE_OK.finding(bridge=bridge.name, address=address, mtu=bridge.mtu)
@@ -91,11 +95,11 @@ def _bridge_step(path: TracePath) -> Finding:
     )
 
 
-def _container_steps(path: TracePath) -> Iterator[Finding]:
-    src, inside, name = path.src, path.kernel.container_link, path.sender_interface
+def _container_steps(path: TraceContext) -> Iterator[Finding]:
+    src, inside, name = path.src, path.kernel_state.container_link, path.sender_interface
     container_id = quote(src.overlay_endpoint.container_id if src.overlay_endpoint else "")
-    if inside is None and path.kernel.read_error:
-        yield codes.CONTAINER_NOT_INSPECTED.finding(source=src.display_name, read_error=path.kernel.read_error)
+    if inside is None and path.kernel_state.read_error:
+        yield codes.CONTAINER_NOT_INSPECTED.finding(source=src.display_name, read_error=path.kernel_state.read_error)
     elif inside is None:
         yield codes.INTERFACE_MISSING.finding(interface=name, source=src.display_name, container_id=container_id)
     else:
@@ -104,9 +108,9 @@ def _container_steps(path: TracePath) -> Iterator[Finding]:
         ]
 
 
-def _interface_misconfiguration_steps(path: TracePath, inside: ContainerLinkState) -> Iterator[Finding]:
+def _interface_misconfiguration_steps(path: TraceContext, inside: ContainerLinkState) -> Iterator[Finding]:
     """Yield a trace step, with a fix, for each wrong setting of a container's weave interface."""
-    kernel, mtu = path.kernel, path.status.bridge.mtu
+    kernel, mtu = path.kernel_state, path.status.bridge.mtu
     if not inside.on_bridge:
         yield codes.VETH_NOT_ON_BRIDGE.finding(host_interface=inside.host_interface, source=path.src.display_name)
     if kernel.container_facts is None or kernel.sender_netns_facts is None:
@@ -139,9 +143,11 @@ def _interface_misconfiguration_steps(path: TracePath, inside: ContainerLinkStat
 # -- neighbour, FDB and link ------------------------------------------------------------------------------------------
 
 
-def _static_neighbour_steps(path: TracePath, mac: str) -> Iterator[Finding]:
+def _static_neighbour_steps(path: TraceContext, mac: str) -> Iterator[Finding]:
     """Yield a step for each permanent neighbour entry of the sender that has a wrong MAC."""
-    for neighbour in path.kernel.sender_netns_facts.neighbours if path.kernel.sender_netns_facts is not None else ():
+    for neighbour in (
+        path.kernel_state.sender_netns_facts.neighbours if path.kernel_state.sender_netns_facts is not None else ()
+    ):
         if neighbour.address == path.dst.address and neighbour.mac != mac:
             yield codes.STATIC_NEIGHBOUR_WRONG.finding(
                 source=path.src.display_name,
@@ -154,7 +160,7 @@ def _static_neighbour_steps(path: TracePath, mac: str) -> Iterator[Finding]:
             )
 
 
-def _neighbour_step(path: TracePath, entries: NextHop, mac: str) -> Finding:
+def _neighbour_step(path: TraceContext, entries: NextHop, mac: str) -> Finding:
     address = path.dst.address
     protocol = "ARP" if address.version == 4 else "ND"
     if entries.neighbour is None:
@@ -166,8 +172,8 @@ def _neighbour_step(path: TracePath, entries: NextHop, mac: str) -> Finding:
     return codes.NEIGHBOUR_OK.finding(protocol=protocol, address=address, mac=mac)
 
 
-def _fdb_step(path: TracePath, entries: NextHop, mac: str) -> Finding:
-    link, expected = path.link, underlay_ip_of(path.status, path.dst)
+def _fdb_step(path: TraceContext, entries: NextHop, mac: str) -> Finding:
+    link, expected = path.peer_link, underlay_ip_of(path.status, path.dst)
     if entries.device is None:
         return codes.FDB_ENTRY_MISSING.finding(mac=mac)
     by_sleeve = link is not None and link.mode == MODE_SLEEVE
@@ -180,15 +186,17 @@ def _fdb_step(path: TracePath, entries: NextHop, mac: str) -> Finding:
     return codes.FDB_OK.finding(mac=mac, device=entries.device, towards=towards)
 
 
-def _link_step(path: TracePath) -> Finding:
-    host, link = path.dst.host, path.link
+def _peer_link_step(path: TraceContext) -> Finding:
+    host, link = path.dst.host, path.peer_link
     if link is None:
         return codes.PEER_LEFT.finding(host=host)
     if link.mode == MODE_NONE:
         return codes.NO_LINK.finding(host=host, reason=link.mode_reason)
     if link.mode == MODE_SLEEVE and link.rtt_ms is None:
         severity: Severity = WARNING if LinkCondition.SLEEVE_STARTING in link.condition_codes else BROKEN
-        return replace(sleeve_no_reply_finding(link, path.status.port), severity=severity, evidence=link.mode_reason)
+        return replace(
+            sleeve_no_reply_finding(link, path.status.control_port), severity=severity, evidence=link.mode_reason
+        )
     summary = _summarise_link(link)
     if not path.status.is_reachable(link.peer):
         return codes.LINK_WITHOUT_ROUTER.finding(host=host, summary=summary)
@@ -197,7 +205,7 @@ def _link_step(path: TracePath) -> Finding:
     return codes.LINK_OK.finding(summary=summary)
 
 
-def _summarise_link(link: Link) -> str:
+def _summarise_link(link: PeerLink) -> str:
     towards = link.address if LinkCondition.RELAYED in link.condition_codes else f"to {link.address}"
     rtt = "" if link.rtt_ms is None else f", RTT {link.rtt_ms:g} ms"
     loss = "" if link.loss_percent is None else f", loss {link.loss_percent:g}%"
@@ -205,7 +213,7 @@ def _summarise_link(link: Link) -> str:
     return f"{link.mode} {towards}, MTU {link.mtu}{rtt}{loss}{reason}"
 
 
-def _listener_step(path: TracePath, netns: NetnsPathFacts) -> Finding:
+def _listener_step(path: TraceContext, netns: NetnsFactsForDestination) -> Finding:
     flow, display_name = path.flow, path.src.display_name
     listeners = [
         listener for listener in netns.listeners if (listener.protocol, listener.port) == (flow.protocol, flow.port)
@@ -214,12 +222,12 @@ def _listener_step(path: TracePath, netns: NetnsPathFacts) -> Finding:
         (
             listener
             for listener in listeners
-            if listener.has_stopped_reading and listener.serves_address(path.src.address)
+            if listener.is_recv_queue_stuck and listener.serves_address(path.src.address)
         ),
         None,
     )
     if stuck is not None:
-        return stuck_listener_finding("", display_name, stuck)
+        return stuck_recv_queue_finding("", display_name, stuck)
     if any(listener.serves_address(path.src.address) for listener in listeners):
         return codes.LISTENER_OK.finding(container=display_name, flow=flow.display_name)
     if listeners:

@@ -13,10 +13,10 @@ from weave.api import codes
 from weave.api.findings import OK, Finding
 from weave.controllers.rpc import MAX_CONCURRENT, TRACE, Body, RpcChannel
 from weave.errors import EnvironmentFailure, RemoteError
-from weave.features.diagnosis.results import OneWayTrace, Trace
+from weave.features.diagnosis.results import OneWayTrace, TwoWayTrace
 from weave.features.diagnosis.status import RouterStatus
 from weave.features.diagnosis.trace.endpoints import TraceEndpoint, egress_ip_of, endpoint_at
-from weave.features.diagnosis.trace.kernel_reader import KernelReader
+from weave.features.diagnosis.trace.kernel_reader import KernelStateReader
 from weave.features.diagnosis.trace.messages import (
     TraceRequest,
     decode_request,
@@ -24,7 +24,7 @@ from weave.features.diagnosis.trace.messages import (
     encode_request,
     encode_steps,
 )
-from weave.features.diagnosis.trace.path import Flow, TracePath, traces_to_run_on_gateway
+from weave.features.diagnosis.trace.path import TraceContext, TracedFlow, traces_to_run_on_gateway
 from weave.features.diagnosis.trace.policy import NpcClient
 from weave.features.diagnosis.trace.steps import trace_steps
 from weave.mesh.service import MeshService
@@ -45,17 +45,17 @@ class Tracer:
     """Checks the settings on the path between two endpoints, on both hosts."""
 
     def __init__(
-        self, *, mesh: MeshService, reader: KernelReader, policy: NpcClient, status: CachedResult[RouterStatus]
+        self, *, mesh: MeshService, reader: KernelStateReader, policy: NpcClient, status: CachedResult[RouterStatus]
     ) -> None:
         self.rpc = RpcChannel(mesh, TRACE, self._handle_trace_request, 2 * MAX_CONCURRENT)
         self._mesh = mesh
         self._reader = reader
         self.npc_client = policy
-        self._status = status
+        self._cached_status = status
 
     async def trace_both_directions(
-        self, status: RouterStatus, src: TraceEndpoint, dst: TraceEndpoint, flow: Flow
-    ) -> Trace:
+        self, status: RouterStatus, src: TraceEndpoint, dst: TraceEndpoint, flow: TracedFlow
+    ) -> TwoWayTrace:
         """Trace the forward and return paths between two endpoints."""
         sides = [(src, dst, flow), *([(dst, src, replace(flow, is_return_path=True))] if dst.overlay_endpoint else [])]
         # Replies do not prove that the packets had the egress IP as their source, so its owner is always traced.
@@ -71,10 +71,10 @@ class Tracer:
             if flow.all_probes_succeeded:
                 blocks = [step for step in blocks if step.has_code(codes.EGRESS_FOREIGN_SNAT)]
             directions[1] = replace(directions[1], steps=blocks)
-        return Trace(src, dst, directions if directions[-1].steps else directions[:1])
+        return TwoWayTrace(src, dst, directions if directions[-1].steps else directions[:1])
 
     async def trace_direction(
-        self, status: RouterStatus, src: TraceEndpoint, dst: TraceEndpoint, flow: Flow
+        self, status: RouterStatus, src: TraceEndpoint, dst: TraceEndpoint, flow: TracedFlow
     ) -> OneWayTrace:
         """Trace the packets that one endpoint sends, on the host of that endpoint."""
         assert src.overlay_endpoint is not None
@@ -88,19 +88,19 @@ class Tracer:
         return OneWayTrace(peer, nickname, steps)
 
     async def _trace_locally(
-        self, status: RouterStatus, src: TraceEndpoint, dst: TraceEndpoint, flow: Flow
+        self, status: RouterStatus, src: TraceEndpoint, dst: TraceEndpoint, flow: TracedFlow
     ) -> list[Finding]:
         """Return the trace steps for a local sender. With `flow.should_repair_datapath`, repair faults first."""
         steps = await self._build_local_steps(status, src, dst, flow)
-        if flow.should_repair_datapath and any(map(_is_repairable, steps)):
+        if flow.should_repair_datapath and any(map(_is_repairable_by_reconcile, steps)):
             await self._reader.repair_datapath()
-            steps = await self._build_local_steps(self._status(), src, dst, flow)
-        return [*steps, *self._reader.recent_repair_steps()]
+            steps = await self._build_local_steps(self._cached_status(), src, dst, flow)
+        return [*steps, *self._reader.recent_drift_repair_findings()]
 
     async def _build_local_steps(
-        self, status: RouterStatus, src: TraceEndpoint, dst: TraceEndpoint, flow: Flow
+        self, status: RouterStatus, src: TraceEndpoint, dst: TraceEndpoint, flow: TracedFlow
     ) -> list[Finding]:
-        path = TracePath(status, await self._reader.read_path_state(src, dst, flow), src, dst, flow)
+        path = TraceContext(status, await self._reader.read_path_state(src, dst, flow), src, dst, flow)
         if src.is_host or (flow.is_return_path and dst.is_host and dst.is_local):  # a host may call its own containers
             return list(trace_steps(path))
         read_resolv_conf = partial(self._reader.resolv_conf, src)
@@ -119,11 +119,11 @@ class Tracer:
 
     async def _handle_trace_request(self, request: Body) -> Mapping[str, Plain]:
         decoded = decode_request(request)
-        if not (decoded.flow.all_probes_succeeded and endpoint_at(self._status(), decoded.source).is_local):
-            self._status.invalidate()  # a stale report must not become a finding
-        status = self._status()
-        src = endpoint_at(status, decoded.source, decoded.endpoint_args[0])
-        dst = endpoint_at(status, decoded.destination, decoded.endpoint_args[1])
+        if not (decoded.flow.all_probes_succeeded and endpoint_at(self._cached_status(), decoded.source).is_local):
+            self._cached_status.invalidate()  # a stale report must not become a finding
+        status = self._cached_status()
+        src = endpoint_at(status, decoded.source, decoded.source_and_destination_args[0])
+        dst = endpoint_at(status, decoded.destination, decoded.source_and_destination_args[1])
         if not src.is_local:
             where = f", but on {src.overlay_endpoint.nickname}" if src.overlay_endpoint is not None else ""
             return encode_steps([codes.ENDPOINT_MOVED.finding(address=src.address, where=where)])
@@ -133,7 +133,7 @@ class Tracer:
             return encode_steps([codes.TRACE_FAILED.finding(error=exc)])
 
 
-def _is_repairable(step: Finding) -> bool:
+def _is_repairable_by_reconcile(step: Finding) -> bool:
     """Return whether reconciling the datapath can repair the fault that a trace step reports.
 
     Faults inside a running container do not qualify, because the router changes no settings there.

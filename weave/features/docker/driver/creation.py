@@ -26,7 +26,7 @@ from weave.controllers.networks.registry import NetworkEntry
 from weave.controllers.networks.spec import NetworkSpec, parse_options
 from weave.controllers.networks.subnet_allocator import build_overlap_error
 from weave.errors import EnvironmentFailure, LocalError
-from weave.features.docker.daemon import DockerDaemon, ListedContainer, ListedNetwork, parse_listed_network
+from weave.features.docker.daemon import DockerContainerInfo, DockerDaemon, DockerNetworkInfo, parse_network_info
 from weave.features.docker.driver.aliases import DRIVER
 from weave.features.docker.engine import START_DEADLINE_S, NoSuchObject, translate_parse_errors
 from weave.logs import fields
@@ -66,24 +66,24 @@ class NetworkProvisioner:
         self._subnet_allocator = networks.subnet_allocator
         self.provisioning_network_ids: set[str] = set()
         """The ids of the networks that Docker may not list yet, or that may still be recreated."""
-        self._recreations: dict[str, _NetworkRecreation] = {}
+        self._network_recreations_by_id: dict[str, _NetworkRecreation] = {}
         """The running recreations, by the id of the old network."""
 
-    async def wait_for_recreations(self) -> None:
+    async def wait_for_network_recreations(self) -> None:
         """Wait until the running recreations have ended."""
         with trio.move_on_after(RECREATION_TIMEOUT_S):
-            for recreation in list(self._recreations.values()):
+            for recreation in list(self._network_recreations_by_id.values()):
                 await recreation.recreation_finished.wait()
 
     def handle_network_deleted(self, network_id: str) -> None:
         """Handle Docker's `DeleteNetwork`, which means that the name of the network is free."""
-        if network_id in self._recreations:
-            self._recreations[network_id].is_old_network_deleted = True
-            self._recreations[network_id].deletion_finished.set()
+        if network_id in self._network_recreations_by_id:
+            self._network_recreations_by_id[network_id].is_old_network_deleted = True
+            self._network_recreations_by_id[network_id].deletion_finished.set()
 
-    async def provision_after_recreations(self, network_id: str) -> None:
+    async def provision_after_pending_recreations(self, network_id: str) -> None:
         """Provision a network that has its final subnets, and so can wait."""
-        await self.wait_for_recreations()
+        await self.wait_for_network_recreations()
         await self.provision(network_id)
 
     async def check_default_ipam_subnets(self, subnets: Sequence[IPNetwork]) -> None:
@@ -93,7 +93,7 @@ class NetworkProvisioner:
         subnet outside Docker's address pools is assumed to be the user's choice.
         """
         for subnet in subnets:
-            self._subnet_allocator.check_ip_version(subnet.version)
+            self._subnet_allocator.require_range_for_ip_version(subnet.version)
         foreign = [subnet for subnet in subnets if not self._subnet_allocator.is_in_ipam_range(subnet)]
         pools = await self._daemon.list_address_pools() if foreign else ()
         for subnet in foreign if pools else ():
@@ -104,9 +104,9 @@ class NetworkProvisioner:
         """Raise `LocalError` if a new network's subnets conflict with another network or with an address in use.
 
         Docker does not pass the name. So the same subnet on another host is taken for the same network, until
-        `provision` or `check_subnets_and_publish` has read the name.
+        `provision` or `check_subnets_and_publish_network` has read the name.
         """
-        if self._subnet_allocator.find_reservation_owner(self._subnet_allocator.filter_dedicated_subnets(subnets)):
+        if self._subnet_allocator.find_reserving_network(self._subnet_allocator.exclude_shared_subnets(subnets)):
             return  # the router is recreating the network; an error would leave the user without it
         for other_id, other in self._network_registry.local_docker_networks.items():
             for subnet in subnets:
@@ -114,16 +114,16 @@ class NetworkProvisioner:
                     raise build_overlap_error(subnet, other.name, subnet)
         self._subnet_allocator.check_subnets_unused(subnets, None)
 
-    async def check_subnets_and_publish(self, network_id: str, subnets: Sequence[IPNetwork]) -> None:
+    async def check_subnets_and_publish_network(self, network_id: str, subnets: Sequence[IPNetwork]) -> None:
         """Raise `LocalError` if a container's subnets belong to another network; otherwise gossip its network.
 
         A container can start before its network is provisioned, or after the other network was removed.
         """
         entry = self._network_registry.local_docker_networks.get(network_id)
-        if (entry is not None and entry.name) or not self._subnet_allocator.filter_dedicated_subnets(subnets):
+        if (entry is not None and entry.name) or not self._subnet_allocator.exclude_shared_subnets(subnets):
             return
         if network := await self._daemon.inspect_network(network_id):
-            self._subnet_allocator.check_not_owned_by_other(subnets, self._cluster_wide_name(network))
+            self._subnet_allocator.check_not_owned_by_other_network(subnets, self._cluster_wide_name(network))
             await self.publish_network(network)
 
     async def provision(self, network_id: str) -> None:
@@ -136,13 +136,11 @@ class NetworkProvisioner:
 
     async def _provision(self, network_id: str) -> None:
         network = await self._wait_until_listed(network_id)
-        if network is None or await self._withdraw_if_conflicting(network):
+        if network is None or await self._withdraw_if_subnet_conflicts(network):
             return
         spec = self._network_to_spec(network)
         desired = self._subnet_allocator.choose_subnets(spec)
-        if network.uses_weave_ipam and (
-            network.subnets or not self._subnet_allocator.filter_dedicated_subnets(desired)
-        ):
+        if network.uses_weave_ipam and (network.subnets or not self._subnet_allocator.exclude_shared_subnets(desired)):
             await self.publish_network(network)
             return
         chosen = () if network.uses_weave_ipam or _has_automatic_subnets(network) else network.subnets
@@ -155,36 +153,40 @@ class NetworkProvisioner:
         with self._subnet_allocator.reserve_subnets(spec, desired):
             await self._recreate_network(network, desired)
 
-    async def publish_network(self, network: ListedNetwork, containers: Collection[ListedContainer] = ()) -> None:
+    async def publish_network(
+        self, network: DockerNetworkInfo, containers: Collection[DockerContainerInfo] = ()
+    ) -> None:
         """Gossip the name, dedicated subnets and Compose services of a network that uses the weave IPAM driver."""
-        if await self._withdraw_if_conflicting(network):
+        if await self._withdraw_if_subnet_conflicts(network):
             return
         services = {
-            container.compose_service_and_hash for container in containers if network.name in container.network_names
+            container.compose_service_and_config_hash
+            for container in containers
+            if network.name in container.network_names
         }
         await self._network_registry.put(
             network.network_id,
             NetworkEntry(
                 self._cluster_wide_name(network),
-                self._subnet_allocator.filter_dedicated_subnets(network.subnets),
+                self._subnet_allocator.exclude_shared_subnets(network.subnets),
                 compose_service_digests=tuple(sorted(service for service in services if service is not None)),
             ),
         )
 
-    async def _withdraw_if_conflicting(self, network: ListedNetwork) -> bool:
+    async def _withdraw_if_subnet_conflicts(self, network: DockerNetworkInfo) -> bool:
         """Return whether a new network has the subnet of another network, and if so, stop gossiping that subnet."""
         try:
-            self._subnet_allocator.check_not_owned_by_other(network.subnets, self._cluster_wide_name(network))
+            self._subnet_allocator.check_not_owned_by_other_network(network.subnets, self._cluster_wide_name(network))
         except LocalError as exc:
             log.warning("no container can join a Docker network", extra=fields(reason=exc))
             await self._network_registry.remove(network.network_id)
             return True
         return False
 
-    def _cluster_wide_name(self, network: ListedNetwork) -> str:
+    def _cluster_wide_name(self, network: DockerNetworkInfo) -> str:
         return self._network_registry.cluster_wide_network_name(network.name, parse_options(network.options))
 
-    def _network_to_spec(self, network: ListedNetwork) -> NetworkSpec:
+    def _network_to_spec(self, network: DockerNetworkInfo) -> NetworkSpec:
         return NetworkSpec(
             name=network.name,
             ip_versions=network.ip_versions,
@@ -194,19 +196,19 @@ class NetworkProvisioner:
             is_from_compose=network.is_from_compose,
         )
 
-    async def _wait_until_listed(self, network_id: str) -> ListedNetwork | None:
+    async def _wait_until_listed(self, network_id: str) -> DockerNetworkInfo | None:
         for delay_s in RETRY_DELAYS_S:
             await trio.sleep(delay_s)
             with suppress(EnvironmentFailure):
                 description = await self._daemon.engine.call("GET", "networks", network_id)
                 if isinstance(description, dict):
                     with translate_parse_errors("networks"):
-                        return parse_listed_network(description)
+                        return parse_network_info(description)
         return None
 
-    async def _recreate_network(self, network: ListedNetwork, subnets: Sequence[IPNetwork]) -> None:
+    async def _recreate_network(self, network: DockerNetworkInfo, subnets: Sequence[IPNetwork]) -> None:
         """Recreate a network with the weave IPAM driver. Docker's IPAM would allocate the same IPs on each host."""
-        recreation = self._recreations[network.network_id] = _NetworkRecreation()
+        recreation = self._network_recreations_by_id[network.network_id] = _NetworkRecreation()
 
         async def delete() -> None:
             try:
@@ -223,10 +225,10 @@ class NetworkProvisioner:
         try:
             await run_concurrently(delete, create)
         finally:
-            self._recreations.pop(network.network_id, None)
+            self._network_recreations_by_id.pop(network.network_id, None)
             recreation.recreation_finished.set()
 
-    async def _create_network(self, network: ListedNetwork, subnets: Sequence[IPNetwork]) -> None:
+    async def _create_network(self, network: DockerNetworkInfo, subnets: Sequence[IPNetwork]) -> None:
         configured = {str(pool.get("Subnet")): pool for pool in network.ipam_pools}
         config = [_build_ipam_config(subnet, configured.get(str(subnet), {})) for subnet in subnets]
         copied = {key: network.raw_json[key] for key in COPIED_SETTINGS if key in network.raw_json}
@@ -267,7 +269,7 @@ def _build_ipam_config(subnet: IPNetwork, configured: Mapping[str, Any]) -> dict
     }
 
 
-def _has_automatic_subnets(network: ListedNetwork) -> bool:
+def _has_automatic_subnets(network: DockerNetworkInfo) -> bool:
     """Return whether Docker, rather than the user, chose a network's subnets.
 
     Docker lists a gateway for each subnet that it chose.

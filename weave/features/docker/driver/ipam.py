@@ -35,7 +35,7 @@ from weave.controllers.containers.addresses import AddressManager
 from weave.controllers.networks.controller import NetworkController
 from weave.controllers.networks.registry import STATIC_IPS, NetworkEntry
 from weave.errors import LocalError
-from weave.features.docker.daemon import DockerDaemon, ListedContainer
+from weave.features.docker.daemon import DockerContainerInfo, DockerDaemon
 from weave.features.docker.driver.protocol import Request
 from weave.logs import fields
 
@@ -60,7 +60,7 @@ class StartingContainerIpConfig:
 
     previous_address: IPAddress | None
     """The container's previous address in this subnet."""
-    uses_host_prefix: bool
+    uses_full_length_prefix: bool
     """Report the address to Docker as a host address (/32 or /128).
 
     Docker rejects interfaces with overlapping subnets, and the common subnet contains the subnets of the container's
@@ -80,11 +80,11 @@ class DockerIpamDriver:
         in_use: Callable[[], Collection[IPAddress]] = tuple,
     ) -> None:
         """`in_use` returns the addresses of attached containers."""
-        self._attached_ips = in_use
+        self._get_container_ips = in_use
         self._address_manager = address_manager
         self._network_registry = networks.registry
         self._subnet_allocator = networks.subnet_allocator
-        self._previous_addresses = networks.previous_addresses
+        self._previous_address_store = networks.previous_addresses
         self._daemon = daemon
         self._awaiting_join_since: dict[str, float] = {}
         self._containers_with_static_ip: frozenset[str] = frozenset()
@@ -96,7 +96,7 @@ class DockerIpamDriver:
         self.auxiliary_addresses: frozenset[IPAddress] = frozenset()
         """The gateway and auxiliary addresses of all networks, which are never allocated."""
 
-    def set_starting_container(self, name: str) -> None:
+    def set_starting_container_name(self, name: str) -> None:
         """Attribute Docker's address requests to the container `name`, until this is called with an empty name."""
         self._starting_container_name = name
 
@@ -156,7 +156,7 @@ class DockerIpamDriver:
             else await self._claim_previous_address(start.previous_address, subnet)
             or await self._address_manager.allocate(_new_provisional_owner_id(), DynamicIpRequest(part))
         )
-        prefix_length = allocated.max_prefixlen if start.uses_host_prefix else subnet.prefixlen
+        prefix_length = allocated.max_prefixlen if start.uses_full_length_prefix else subnet.prefixlen
         return {"Address": f"{allocated.ip}/{prefix_length}"}
 
     def _reserve_auxiliary_address(self, address: IPAddress, subnet: IPNetwork) -> IPAddress:
@@ -178,24 +178,26 @@ class DockerIpamDriver:
         """Allocate a container's previous address again, unless that address is in use."""
         if previous_address is None:
             return None
-        return await self._previous_addresses.claim_address(_new_provisional_owner_id(), previous_address, subnet)
+        return await self._previous_address_store.reallocate_previous_ip(
+            _new_provisional_owner_id(), previous_address, subnet
+        )
 
     async def _infer_container_ip_config(self, subnet: IPNetwork, *, is_static: bool) -> StartingContainerIpConfig:
         """Identify the container for which Docker requests an address."""
-        used = {*self._attached_ips(), *(held.ip for _, held in self.provisional_allocations())}
+        used = {*self._get_container_ips(), *(held.ip for _, held in self.provisional_allocations())}
         last = {
             name: address
-            for name, addresses in self._previous_addresses.reserved_addresses.items()
+            for name, addresses in self._previous_address_store.reserved_ips_by_name.items()
             for address in reversed(addresses)
             if self._subnet_allocator.find_subnet(address) == subnet and address not in used
         }
         is_common = subnet in self._address_manager.default_subnets
         containers = await self._daemon.list_containers()
         if containers is None:
-            if len(last) > 1 and not is_static and not self._daemon.has_finished_starting():
+            if len(last) > 1 and not is_static and not self._daemon.is_serving_api():
                 raise LocalError(DEFERRED)
             uses_host_prefix = is_common and any(
-                len(addresses) > 1 for addresses in self._previous_addresses.reserved_addresses.values()
+                len(addresses) > 1 for addresses in self._previous_address_store.reserved_ips_by_name.values()
             )
             return StartingContainerIpConfig(
                 next(iter(last.values())) if len(last) == 1 else last.get(self._starting_container_name),
@@ -203,7 +205,7 @@ class DockerIpamDriver:
             )
         await self.sync_ip_reservations(containers)
         stopped = {container.name for container in containers if not container.is_running}
-        preferred = self._previous_addresses.find_preferred_addresses(subnet, stopped)
+        preferred = self._previous_address_store.find_preferred_ips(subnet, stopped)
         last = {name: address for name, address in preferred.items() if address not in used} | last
         several = {
             container.name for container in containers if len(container.network_names) > 1 and is_common
@@ -259,11 +261,11 @@ class DockerIpamDriver:
         allocates a new IP. The previous IP is then added as a second address, because clients may still use it. A
         container with a static IP gets only that IP.
         """
-        used = self._attached_ips()
+        used = self._get_container_ips()
         prefixes = {self._subnet_allocator.find_subnet(address.ip): address.network.prefixlen for address in interface}
         return [
             parse_ip_interface(f"{address}/{prefixes[self._subnet_allocator.find_subnet(address)]}")
-            for address in self._previous_addresses.reserved_addresses.get(name, ())
+            for address in self._previous_address_store.reserved_ips_by_name.get(name, ())
             if name not in self._containers_with_static_ip
             and self._subnet_allocator.find_subnet(address) in prefixes
             and address not in used
@@ -271,7 +273,7 @@ class DockerIpamDriver:
 
     async def save_addresses_for_restart(self, name: str, interfaces: Sequence[Collection[IPInterface]]) -> None:
         """Store a container's IPs, one per subnet, so that it gets the same IPs at its next start."""
-        known = self._previous_addresses.reserved_addresses.get(name, ())
+        known = self._previous_address_store.reserved_ips_by_name.get(name, ())
         requested: list[IPAddress] = []
         for addresses in interfaces:
             for subnet in {self._subnet_allocator.find_subnet(address.ip) for address in addresses}:
@@ -284,9 +286,9 @@ class DockerIpamDriver:
                     key=lambda address: (address not in known, address.version, address),
                 )
                 requested += candidates[:1]
-        await self._previous_addresses.reserve_addresses(name, tuple(requested))
+        await self._previous_address_store.reserve_ips(name, tuple(requested))
 
-    def restore_prefix_length(self, interface: IPInterface) -> IPInterface:
+    def with_subnet_prefix_length(self, interface: IPInterface) -> IPInterface:
         """Return an address with its network's prefix length, even if Docker was given a /32 or /128."""
         subnet = self._subnet_allocator.find_subnet(interface.ip)
         uses_host_prefix = interface.network.prefixlen == interface.max_prefixlen
@@ -300,11 +302,11 @@ class DockerIpamDriver:
         """Replace the `outdated` reserved addresses by those of the networks that Docker lists now."""
         self.auxiliary_addresses = (self.auxiliary_addresses - outdated).union(*current)
 
-    async def sync_ip_reservations(self, containers: Collection[ListedContainer]) -> None:
+    async def sync_ip_reservations(self, containers: Collection[DockerContainerInfo]) -> None:
         """Publish the static IPs of the containers, and release the reserved addresses of removed containers."""
         names = {container.name for container in containers}
-        for name in sorted(self._previous_addresses.reserved_addresses.keys() - names):
-            await self._previous_addresses.release_addresses(name)
+        for name in sorted(self._previous_address_store.reserved_ips_by_name.keys() - names):
+            await self._previous_address_store.release_reserved_ips(name)
         self._containers_with_static_ip = frozenset(container.name for container in containers if container.static_ips)
         static_ips = {address for container in containers for address in container.static_ips}
         in_range = tuple(

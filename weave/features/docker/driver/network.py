@@ -35,7 +35,7 @@ from weave.features.docker.driver.interface_names import NAME_OPTION, choose_int
 from weave.features.docker.driver.ipam import UNUSED_S, DockerIpamDriver
 from weave.features.docker.driver.protocol import Handler, Request
 from weave.features.docker.driver.sandboxes import SandboxTracker, labels_for_policy_selectors
-from weave.features.docker.engine import ConnectingContainer
+from weave.features.docker.engine import JoiningContainer
 from weave.features.docker.hairpin import HairpinRule
 from weave.features.docker.names import NETWORK, DockerDnsController
 from weave.labels import LABELS_UNKNOWN
@@ -115,7 +115,7 @@ class DockerDriver:
         )
 
     @property
-    def handlers(self) -> Mapping[str, Handler]:
+    def handlers_by_plugin_method(self) -> Mapping[str, Handler]:
         """Return the handlers by plugin method."""
         return {
             **dict.fromkeys(NO_OPS, _constant_handler({})),
@@ -200,22 +200,22 @@ class DockerDriver:
         chosen = options.get(DRIVER_OPTIONS) if isinstance(options, dict) else None
         driver_options = parse_options(chosen if isinstance(chosen, dict) else {})
         await self._provisioner.check_default_ipam_subnets([pool for is_managed, pool in pools if not is_managed])
-        self._network_controller.subnet_allocator.check_host_subnets_dedicated(
+        self._network_controller.subnet_allocator.check_host_scope_not_shared(
             driver_options, [pool for _, pool in pools]
         )
         self._provisioner.check_subnets_unused(identity, [pool for _, pool in pools])
         managed = [pool for is_managed, pool in pools if is_managed]
         self._ipam_driver.mark_network_created(managed)
-        dedicated = self._network_controller.subnet_allocator.filter_dedicated_subnets(managed)
+        dedicated = self._network_controller.subnet_allocator.exclude_shared_subnets(managed)
         if dedicated:
             # Docker does not pass the name. Without it, other hosts would take the subnets for another network's.
-            name = self._network_controller.subnet_allocator.find_reservation_owner(dedicated)
+            name = self._network_controller.subnet_allocator.find_reserving_network(dedicated)
             self._network_controller.registry.publish_without_persisting(identity, NetworkEntry(name, dedicated))
         is_final = any(pool.prefixlen for pool in managed)
         if not is_final:
-            await self._provisioner.wait_for_recreations()
+            await self._provisioner.wait_for_network_recreations()
         self._provisioner.provisioning_network_ids.add(identity)
-        provision = self._provisioner.provision_after_recreations if is_final else self._provisioner.provision
+        provision = self._provisioner.provision_after_pending_recreations if is_final else self._provisioner.provision
         self._run_in_background(provision, identity)
         return {}
 
@@ -248,12 +248,12 @@ class DockerDriver:
         if name:
             validate_interface_name(name)
         created = DockerEndpoint(
-            tuple(map(self._ipam_driver.restore_prefix_length, addresses)),
+            tuple(map(self._ipam_driver.with_subnet_prefix_length, addresses)),
             mac or container_mac(endpoint, DEFAULT_INTERFACE, self._local_peer),
             name,
         )
         subnets = [address.network for address in created.addresses]
-        await self._provisioner.check_subnets_and_publish(_read_string(request, "NetworkID"), subnets)
+        await self._provisioner.check_subnets_and_publish_network(_read_string(request, "NetworkID"), subnets)
         self._endpoints[endpoint] = created
         return {"Interface": {} if mac else {"MacAddress": created.mac}}
 
@@ -266,7 +266,7 @@ class DockerDriver:
         endpoint = _read_string(request, "EndpointID")
         path = _read_string(request, "SandboxKey")
         joining = await self._daemon.find_joining_container(_read_string(request, "NetworkID"), endpoint)
-        created = self._endpoints.get(endpoint) or self._recover_endpoint(joining)
+        created = self._endpoints.get(endpoint) or self._rebuild_endpoint_from_docker(joining)
         sandbox = self._sandboxes.find_or_register(path, joining)
         present = [
             attachment
@@ -299,9 +299,9 @@ class DockerDriver:
         attachment = await self._attachment_manager.attach(
             replace(spec, temporary_ifname=waits_as, fail_if_exists=True)
         )
-        await self._sandboxes.hide_overlapping_routes(sandbox, endpoint, spec)
+        await self._sandboxes.remove_overlapping_routes(sandbox, endpoint, spec)
         self._run_in_background(self._dns_controller.intercept_dns, NETWORK + endpoint, attachment.mac, spec.netns)
-        self._run_in_background(self._sandboxes.complete_attachment, sandbox, endpoint)
+        self._run_in_background(self._sandboxes.wait_and_register_attachment, sandbox, endpoint)
         self._schedule_resync()
         needs_gateway = joining is not None and not (joining.is_network_internal or joining.is_running or is_publishing)
         return {
@@ -310,14 +310,14 @@ class DockerDriver:
             **(self._build_gateway_fields(created.addresses) if needs_gateway else {}),
         }
 
-    def _recover_endpoint(self, joining: ConnectingContainer | None) -> DockerEndpoint:
+    def _rebuild_endpoint_from_docker(self, joining: JoiningContainer | None) -> DockerEndpoint:
         """Return addresses and MAC from Docker, for an endpoint that was created before the router restarted."""
         if joining is None:
             raise EnvironmentFailure(
                 "the router restarted while Docker was starting this container; start the container again"
             )
         addresses = map(parse_ip_interface, joining.addresses)
-        return DockerEndpoint(tuple(map(self._ipam_driver.restore_prefix_length, addresses)), joining.mac or "")
+        return DockerEndpoint(tuple(map(self._ipam_driver.with_subnet_prefix_length, addresses)), joining.mac or "")
 
     def _build_gateway_fields(self, addresses: Sequence[IPInterface]) -> Mapping[str, object]:
         """Return the `Join` response fields that make the bridge the default gateway; empty if it cannot be one."""
@@ -337,7 +337,7 @@ class DockerDriver:
         endpoint = _read_string(request, "EndpointID")
         self._dns_controller.stop_intercepting_dns(NETWORK + endpoint)
         self._sandboxes.remove_endpoint(endpoint)
-        self._attachment_manager.deleted_interface_tracker.stop_reporting(network=NETWORK + endpoint)
+        self._attachment_manager.deleted_interface_tracker.forget_interfaces_of(network=NETWORK + endpoint)
         for attachment in self._attachment_manager.attachments():
             if attachment.network == NETWORK + endpoint:
                 await self._attachment_manager.detach(DetachSpec(attachment.container, attachment.interface))

@@ -24,10 +24,10 @@ from weave.api.services import LABEL as SERVICE_LABEL
 from weave.controllers.containers.leases import read_netns_inode
 from weave.controllers.containers.lifecycle import AttachmentManager
 from weave.errors import EnvironmentFailure, LocalError
-from weave.features.docker.daemon import DockerDaemon, ListedContainer
+from weave.features.docker.daemon import DockerContainerInfo, DockerDaemon
 from weave.features.docker.driver import interface_names
 from weave.features.docker.driver.ipam import DockerIpamDriver
-from weave.features.docker.engine import START_DEADLINE_S, ConnectingContainer
+from weave.features.docker.engine import START_DEADLINE_S, JoiningContainer
 from weave.features.docker.names import DockerDnsController
 from weave.labels import is_label_key, is_label_value
 from weave.logs import fields
@@ -62,7 +62,7 @@ class Sandbox:
     """The endpoints for which the user requested an interface name."""
     container_id_lock: trio.Lock = field(default_factory=trio.Lock)
     """The lock for replacing the provisional container id with the real id."""
-    routing_lock: trio.Lock = field(default_factory=trio.Lock)
+    route_change_lock: trio.Lock = field(default_factory=trio.Lock)
     """The lock for temporarily removing and restoring the container's routes."""
 
 
@@ -86,7 +86,7 @@ class SandboxTracker:
         self._sandboxes_by_path: dict[str, Sandbox] = {}
         """The sandboxes, by their path in Docker."""
 
-    def find_or_register(self, path: str, joining: ConnectingContainer | None) -> Sandbox:
+    def find_or_register(self, path: str, joining: JoiningContainer | None) -> Sandbox:
         """Return the sandbox (network namespace) at `path`, registering it if it is new.
 
         If Docker has not identified the container (`joining` is None), a new sandbox gets a provisional container id.
@@ -113,10 +113,10 @@ class SandboxTracker:
             )
         sandbox.endpoints_with_custom_ifname.add(endpoint)
 
-    async def hide_overlapping_routes(self, sandbox: Sandbox, endpoint: str, spec: AttachSpec) -> None:
+    async def remove_overlapping_routes(self, sandbox: Sandbox, endpoint: str, spec: AttachSpec) -> None:
         """Temporarily remove routes that overlap a new interface's subnets, so that Docker accepts the interface."""
         subnets = [request.cidr.network for request in spec.address_requests if isinstance(request, StaticIpRequest)]
-        async with sandbox.routing_lock:
+        async with sandbox.route_change_lock:
             sandbox.attach_specs[endpoint] = spec
             await _run_in_netns(sandbox.netns, partial(stash_overlapping_routes, subnets))
 
@@ -128,7 +128,7 @@ class SandboxTracker:
             path: sandbox for path, sandbox in self._sandboxes_by_path.items() if sandbox.attach_specs
         }
 
-    async def complete_attachment(self, sandbox: Sandbox, endpoint: str) -> None:
+    async def wait_and_register_attachment(self, sandbox: Sandbox, endpoint: str) -> None:
         """Wait until Docker has moved an interface into its container, then register the container's names and IPs."""
         with trio.fail_after(START_DEADLINE_S):
             while not await self._add_subnet_route(sandbox, endpoint):  # noqa: ASYNC110 - there is no event for it
@@ -159,7 +159,7 @@ class SandboxTracker:
 
     async def _add_subnet_route(self, sandbox: Sandbox, endpoint: str) -> bool:
         """Add the subnet's route to an interface whose address is a /32 or /128. Return False if the link is not up."""
-        async with sandbox.routing_lock:
+        async with sandbox.route_change_lock:
             if not await self._are_interfaces_up_in_netns(sandbox):
                 return False
             if endpoint in sandbox.attach_specs:
@@ -189,11 +189,11 @@ class SandboxTracker:
             while True:
                 for container in await self._daemon.list_containers() or ():
                     if endpoint in container.endpoint_ids:
-                        await self._set_real_container_id(sandbox, container)
+                        await self._replace_provisional_container_id(sandbox, container)
                         return
                 await trio.sleep(IDENTITY_INTERVAL_S)
 
-    async def _set_real_container_id(self, sandbox: Sandbox, container: ListedContainer) -> None:
+    async def _replace_provisional_container_id(self, sandbox: Sandbox, container: DockerContainerInfo) -> None:
         before = sandbox.container_id
         sandbox.container_id = container.container_id
         labels = labels_for_policy_selectors(container.labels)

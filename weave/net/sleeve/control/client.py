@@ -82,16 +82,16 @@ class SleeveClient:
         self._config = config
         self._peers: tuple[PeerConfig, ...] = ()
         self._peer_by_mac: dict[bytes, str] = {}
-        self._has_peers = trio.Event()
+        self._peers_configured_event = trio.Event()
         self._supervisor_scope = trio.CancelScope()
         self._outbox: list[Message] = []
         self._outbox_nonempty = trio.Event()
         self._is_connected = False
         self._process: trio.Process | None = None
         """The sleeve process that this client started. A second one is never started while it runs."""
-        self._is_starting = False
+        self._is_awaiting_first_hello = False
         """Whether the started sleeve process has yet to send its first `Hello` message."""
-        self._starting_since = 0.0
+        self._process_started_at = 0.0
 
     # -- desired state ------------------------------------------------------------------------------------------
 
@@ -107,7 +107,7 @@ class SleeveClient:
             self._peer_by_mac = dict(macs)
             self._send(build_mac_update_messages({**dropped, **fresh}, is_full_sync=False))
         if desired:
-            self._has_peers.set()
+            self._peers_configured_event.set()
 
     want = configure  # the name in earlier releases
 
@@ -128,14 +128,14 @@ class SleeveClient:
 
     async def take_over(self) -> None:
         """Configure a sleeve process that the previous router process left, even if no peer needs the sleeve."""
-        if not self._has_peers.is_set() and (await self.find()).peers:
-            self._has_peers.set()
+        if not self._peers_configured_event.is_set() and (await self.find()).peers:
+            self._peers_configured_event.set()
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Wait until a peer is configured, then supervise and configure the sleeve process until cancelled."""
         task_status.started()
         while True:
-            await self._has_peers.wait()
+            await self._peers_configured_event.wait()
             with trio.CancelScope() as self._supervisor_scope:
                 await self._supervise()
 
@@ -143,12 +143,12 @@ class SleeveClient:
         """End the sleeve process until a peer is configured again. Return False for a standalone sleeve: it stays."""
         if self._config.is_apart:
             return False
-        if self._has_peers.is_set():
-            self._has_peers = trio.Event()
+        if self._peers_configured_event.is_set():
+            self._peers_configured_event = trio.Event()
             self._supervisor_scope.cancel()
         self._on_disconnect()
         self.failure = None
-        self._is_starting = False
+        self._is_awaiting_first_hello = False
         await end_sleeve(self._config.socket)
         return True
 
@@ -183,7 +183,7 @@ class SleeveClient:
                 nursery.start_soon(self._write_messages, stream)
                 failure = await self._read_messages(stream, reader)
                 nursery.cancel_scope.cancel()
-        self._starting_since = trio.current_time()
+        self._process_started_at = trio.current_time()
         raise failure
 
     async def _connect(self) -> tuple[trio.SocketStream, MessageReader]:
@@ -204,8 +204,8 @@ class SleeveClient:
                     await trio.aclose_forcefully(stream)
                     raise
                 if hello.version == VERSION:
-                    log.info("sleeve connected", extra=fields(pid=hello.pid, started=self._is_starting))
-                    self._is_starting = False
+                    log.info("sleeve connected", extra=fields(pid=hello.pid, started=self._is_awaiting_first_hello))
+                    self._is_awaiting_first_hello = False
                     return stream, reader
                 if self._config.is_apart:
                     await stream.aclose()
@@ -234,25 +234,25 @@ class SleeveClient:
         """Start a sleeve process, unless the previously started process is still running."""
         if self._process is not None and self._process.poll() is None:
             return
-        if self._process is not None and self._is_starting:
-            self._is_starting = False
+        if self._process is not None and self._is_awaiting_first_hello:
+            self._is_awaiting_first_hello = False
             raise EnvironmentFailure(
                 f"the sleeve process exited with status {self._process.returncode}; its output is in the router's log"
             )
         self._process = await self._start_process()
-        self._is_starting = True
-        self._starting_since = trio.current_time()
+        self._is_awaiting_first_hello = True
+        self._process_started_at = trio.current_time()
 
     async def _kill_if_unresponsive(self) -> None:
         """Kill the started sleeve process if it did not respond in time."""
         process = self._process
         if process is None or process.poll() is not None:
             return
-        if trio.current_time() - self._starting_since > limits.START_DEADLINE_S:
+        if trio.current_time() - self._process_started_at > limits.START_DEADLINE_S:
             log.warning("the sleeve process did not start in time; killing it", extra=fields(pid=process.pid))
             process.kill()
             await process.wait()
-            self._is_starting = False
+            self._is_awaiting_first_hello = False
 
     async def _start_process(self) -> trio.Process:
         config = self._config

@@ -23,7 +23,7 @@ _MAX_UNSENT = 1 << 22
 _CREDENTIALS = struct.Struct("=3i")
 
 
-class RouterConnection:
+class ControlConnection:
     """One connected router."""
 
     def __init__(self, sock: socket.socket) -> None:
@@ -36,7 +36,7 @@ class ControlSocket:
     """Own the listening socket and its connections."""
 
     def __init__(self, path: Path, hello: Callable[[], list[Message]]) -> None:
-        self.clients: dict[int, RouterConnection] = {}
+        self.clients: dict[int, ControlConnection] = {}
         self._socket_path = path
         self._build_initial_sync = hello
         self._server = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK | socket.SOCK_CLOEXEC)
@@ -68,7 +68,7 @@ class ControlSocket:
         if _CREDENTIALS.unpack(raw)[1] not in (0, os.geteuid()):
             sock.close()
             return None
-        client = self.clients[sock.fileno()] = RouterConnection(sock)
+        client = self.clients[sock.fileno()] = ControlConnection(sock)
         for message in self._build_initial_sync():
             client.send_buffer += encode_with_length(message)
         self._flush(client)
@@ -116,7 +116,7 @@ class ControlSocket:
         self._server.close()
         self._socket_path.unlink(missing_ok=True)
 
-    def _flush(self, client: RouterConnection) -> bool:
+    def _flush(self, client: ControlConnection) -> bool:
         try:
             while client.send_buffer:
                 del client.send_buffer[: client.sock.send(client.send_buffer)]

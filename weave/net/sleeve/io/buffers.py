@@ -161,24 +161,24 @@ class BatchSendBuffer(FragmentBuffer):
     """The buffer for one frame batch to send."""
 
     __slots__ = (
-        "_header_counters",
-        "_header_prefixes",
+        "_header_batch_counters",
+        "_header_first_words",
         "_header_session_indexes",
-        "_written_header_values",
+        "_header_total_and_session",
         "ciphertext_length",
         "fragment_count",
-        "retransmit_key",
+        "session_and_batch_counter",
     )
 
     def __init__(self, size: int) -> None:
         super().__init__(size, limits.MAX_BATCH)
         words = self.headers.cast("I")
-        self._header_prefixes = words[0::4]
+        self._header_first_words = words[0::4]
         self._header_session_indexes = words[1::4]
-        self._header_counters = self.headers.cast("Q")[1::2]
-        self._written_header_values = 0, 0
+        self._header_batch_counters = self.headers.cast("Q")[1::2]
+        self._header_total_and_session = 0, 0
         """The fragment count and the receiver index currently written in the headers."""
-        self.retransmit_key: tuple[int, int] | None = None
+        self.session_and_batch_counter: tuple[int, int] | None = None
         """The receiver and counter of the stored frame batch."""
         self.ciphertext_length = 0
         self.fragment_count = 0
@@ -186,11 +186,11 @@ class BatchSendBuffer(FragmentBuffer):
     def write_headers(self, receiver: int, counter: int, length: int, total: int) -> None:
         """Write the headers for an encrypted frame batch of `length` bytes."""
         self.build_iovec(total)
-        if self._written_header_values != (total, receiver):
-            self._written_header_values = total, receiver
-            self._header_prefixes[:total] = _fragment_header_prefixes(total)
+        if self._header_total_and_session != (total, receiver):
+            self._header_total_and_session = total, receiver
+            self._header_first_words[:total] = _fragment_header_first_words(total)
             self._header_session_indexes[:total] = array("I", (receiver,)) * total
-        self._header_counters[:total] = array("Q", (counter,)) * total
+        self._header_batch_counters[:total] = array("Q", (counter,)) * total
         self.ciphertext_length = length
         self.fragment_count = total
 
@@ -215,7 +215,7 @@ class BatchSendBuffer(FragmentBuffer):
 _FIRSTS: dict[int, "array[int]"] = {}
 
 
-def _fragment_header_prefixes(total: int) -> "array[int]":
+def _fragment_header_first_words(total: int) -> "array[int]":
     """Return the first 32-bit header word of each fragment, which holds its type, count and index."""
     words = _FIRSTS.get(total)
     if words is None:
@@ -227,7 +227,7 @@ _RELAY_WORDS = 6
 """The number of 64-bit iovec words per fragment: a pointer and a length each for relay header, header and payload."""
 
 
-class RelaySender:
+class RelayedBatchSender:
     """Sends an encrypted frame batch through a relay, with a relay header in front of each fragment.
 
         iovec    r h0 c0 r h1 c1 ...     r is shared and stored here; the rest is in the `BatchSendBuffer`

@@ -2,7 +2,7 @@
 
 The library forwards frames to and from directly reachable peers. Each such peer has a *peer slot*: a cache entry with a
 session, an address and a datagram size. Unknown MACs, handshakes, probes, losses and frames for relayed peers go to
-`Sender` and `Receiver`. A peer's first eligible frame creates its slot; `_evict_stale_peer_slots` removes stale slots.
+`Sender` and `Receiver`. A peer's first eligible frame creates its slot; stale slots are evicted.
 
 On a relay, the library also forwards fragments between two other peers. `SleeveRelayRouter` routes the first fragment,
 and the library caches that route; `_flush_stale_relay_routes` removes stale routes before the library runs again.
@@ -21,7 +21,7 @@ from weave.net.sleeve.core import SleeveCore
 from weave.net.sleeve.io.receiver import Receiver
 from weave.net.sleeve.io.sender import Sender
 from weave.net.sleeve.io.udp import UdpSockets
-from weave.net.sleeve.peer import Peer, ReceiveState
+from weave.net.sleeve.peer import Peer, SessionReceiveState
 from weave.net.sleeve.protocol.wire import (
     HEADER,
     HEADER_BYTES,
@@ -87,11 +87,11 @@ class _PeerTrafficCounters(ctypes.Structure):
 
 
 @dataclass(frozen=True, slots=True)
-class _PeerSlot:
+class _PeerCacheSlot:
     """The session and address for which a peer's fast-path cache entry was created."""
 
     slot_index: int
-    receive_state: ReceiveState
+    receive_state: SessionReceiveState
     address: Address
     datagram_size: int
     socket_fd: int
@@ -138,34 +138,34 @@ class FastPath:
         self._sockets = sockets
         self._sender = sender
         self._receivers = receivers
-        self._peer_slots: dict[Peer, _PeerSlot] = {}
-        self._blocked_slot_mask = 0
+        self._peer_cache_slots: dict[Peer, _PeerCacheSlot] = {}
+        self._peers_awaiting_batch_mask = 0
         """A bitmask of the peer slots that wait for a missing frame batch."""
         self._relay_routes: dict[tuple[bytes, Address], Address] = {}
         """The next hop of each cached route, by relay header (with the inner datagram type) and source address."""
         self._relay_routes_expire_at = 0.0
         self._slow_path_event = _SlowPathEvent.from_address(path)
         self._traffic_counters = _PeerTrafficCounters()
-        sender.find_fast_path_datagrams = self._find_sent_datagrams
+        sender.find_datagrams_sent_by_fast_path = self._find_sent_datagrams
         for descriptor in receivers:
             library.add_socket(path, descriptor)
 
-    def forward_until(self, until: float) -> bool:
+    def forward_frames_until(self, until: float) -> bool:
         """Forward frames in C until the time `until`, or until an event needs Python.
 
         Return True if forwarding stopped for a ready file descriptor that the C code does not handle.
         """
-        self._evict_stale_peer_slots()
+        self._evict_stale_peer_cache_slots()
         self._flush_stale_relay_routes(time.monotonic())
         left = self._library.forward(self._c_state_pointer, until)
         self._run_slow_path(left, time.monotonic())
         return bool(left == _SlowPathReason.OTHER)
 
-    def forward_queued(self, now: float) -> None:
+    def forward_queued_frames(self, now: float) -> None:
         """Forward the frames that are queued now."""
         left = None
         while left != _SlowPathReason.NOTHING:
-            self._evict_stale_peer_slots()
+            self._evict_stale_peer_cache_slots()
             self._flush_stale_relay_routes(now)
             left = self._library.forward_burst(self._c_state_pointer, now)
             self._run_slow_path(left, now)
@@ -184,7 +184,7 @@ class FastPath:
         """Collect the fast path's traffic counters, then run the slow path for the events that the C code deferred."""
         active = self._slow_path_event.active
         if active:
-            for peer, peer_slot in self._peer_slots.items():
+            for peer, peer_slot in self._peer_cache_slots.items():
                 if active >> peer_slot.slot_index & 1:
                     self._collect_peer_counters(peer, peer_slot, now)
         match event:
@@ -202,13 +202,13 @@ class FastPath:
     def _slow_path_payload(self) -> bytes:
         return ctypes.string_at(self._slow_path_event.data, self._slow_path_event.length)
 
-    def _slow_path_sockaddr(self) -> bytes:
+    def _slow_path_source_sockaddr(self) -> bytes:
         return bytes(self._slow_path_event.name)[: self._sockets.sockaddr_length(self._slow_path_event.descriptor)]
 
     def _send_slow_path_frame(self, frame: bytes, now: float) -> None:
         self._sender.forward_tap_frames(now, frame)
         peer = self._core.peers.get(self._sender.peer_by_mac.get(frame[_MAC], ""))
-        peer_slot = None if peer is None else self._peer_slot_for(peer)
+        peer_slot = None if peer is None else self._peer_cache_slot_for(peer)
         if peer_slot is not None:
             self._library.map_mac_to_slot(self._c_state_pointer, frame[_MAC], peer_slot.slot_index)
 
@@ -220,17 +220,17 @@ class FastPath:
         if receive_state is None:
             receiver.counters["units of no session"] += 1
         elif not receiver.decrypt_batch(
-            receive_state, header, self._slow_path_payload(), self._slow_path_sockaddr(), now
+            receive_state, header, self._slow_path_payload(), self._slow_path_source_sockaddr(), now
         ):
             self._library.split_batch(self._c_state_pointer)
             self._split_slow_path_gro_batch(now)
         elif receive_state is receive_state.peer.current_session:
-            self._peer_slot_for(receive_state.peer)
+            self._peer_cache_slot_for(receive_state.peer)
 
     def _split_slow_path_gro_batch(self, now: float) -> None:
         receiver = self._receivers[self._slow_path_event.descriptor]
         data = self._slow_path_payload()
-        sender = self._slow_path_sockaddr()
+        sender = self._slow_path_source_sockaddr()
         receiver.split_gro_batch(data, self._slow_path_event.size, sender, now)
         # Unknown sources and probes do not set `last_relayed_fragment_at`.
         if receiver.last_relayed_fragment_at == now and not self._cache_relay_route(
@@ -263,7 +263,7 @@ class FastPath:
         ):
             return False  # another datagram type, or a reserved byte is set
         next_hop = self._core.relay_router.next_hop(relay_header, source, count=0)
-        destination = None if next_hop is None else self._sockets.destination(next_hop)
+        destination = None if next_hop is None else self._sockets.destination_for(next_hop)
         if next_hop is None or destination is None:
             return False
         name = destination.socket_address.raw.raw
@@ -290,9 +290,9 @@ class FastPath:
 
     # -- lanes ----------------------------------------------------------------------------------------------------
 
-    def _peer_slot_for(self, peer: Peer) -> _PeerSlot | None:
+    def _peer_cache_slot_for(self, peer: Peer) -> _PeerCacheSlot | None:
         """Return a peer's fast-path cache entry. Create the entry if the peer is reached without a relay."""
-        peer_slot = self._peer_slots.get(peer)
+        peer_slot = self._peer_cache_slots.get(peer)
         if (
             peer_slot is not None
             or peer.current_session is None
@@ -300,19 +300,19 @@ class FastPath:
             or relay_name_of(peer.address) is not None
         ):
             return peer_slot
-        destination = self._sockets.destination(peer.address)
+        destination = self._sockets.destination_for(peer.address)
         if destination is None:
             return None
-        if len(self._peer_slots) == PEER_SLOTS:
-            for other in list(self._peer_slots):
-                self._close_peer_slot(other)
-        at = min(set(range(PEER_SLOTS)) - {peer_slot.slot_index for peer_slot in self._peer_slots.values()})
+        if len(self._peer_cache_slots) == PEER_SLOTS:
+            for other in list(self._peer_cache_slots):
+                self._close_peer_cache_slot(other)
+        at = min(set(range(PEER_SLOTS)) - {peer_slot.slot_index for peer_slot in self._peer_cache_slots.values()})
         session = peer.current_session.session
         name = destination.socket_address.raw.raw
         if not self._library.open_slot(
             self._c_state_pointer,
             at,
-            ctypes.byref(session.batch_counters),
+            ctypes.byref(session.batch_sequence_counters),
             session.local_index,
             session.remote_index,
             *session.send_and_receive_keys,
@@ -322,17 +322,17 @@ class FastPath:
             peer.mtu_search.datagram_size,
         ):
             return None
-        peer_slot = self._peer_slots[peer] = _PeerSlot(
+        peer_slot = self._peer_cache_slots[peer] = _PeerCacheSlot(
             at, peer.current_session, peer.address, peer.mtu_search.datagram_size, destination.descriptor
         )
         return peer_slot
 
-    def _evict_stale_peer_slots(self) -> None:
+    def _evict_stale_peer_cache_slots(self) -> None:
         """Remove a peer's fast-path cache entry if the peer's session, address or datagram size has changed."""
         receive_states = self._core.receive_states
-        incomplete = self._core.sessions_awaiting_batches
+        incomplete = self._core.sessions_with_missing_data
         held = 0
-        for peer, peer_slot in list(self._peer_slots.items()):
+        for peer, peer_slot in list(self._peer_cache_slots.items()):
             number = peer_slot.receive_state.session.local_index
             if (
                 peer.current_session is not peer_slot.receive_state
@@ -340,19 +340,19 @@ class FastPath:
                 or peer.address != peer_slot.address
                 or peer.mtu_search.datagram_size != peer_slot.datagram_size
             ):
-                self._close_peer_slot(peer)
+                self._close_peer_cache_slot(peer)
             elif number in incomplete and (
                 peer_slot.receive_state.recovery.gaps or peer_slot.receive_state.reorder_buffer.waiting_batches
             ):
                 held |= 1 << peer_slot.slot_index
-        if held != self._blocked_slot_mask:
-            self._blocked_slot_mask = held
+        if held != self._peers_awaiting_batch_mask:
+            self._peers_awaiting_batch_mask = held
             self._library.set_reordering_slots(self._c_state_pointer, held)
 
-    def _close_peer_slot(self, peer: Peer) -> None:
-        self._library.close_slot(self._c_state_pointer, self._peer_slots.pop(peer).slot_index)
+    def _close_peer_cache_slot(self, peer: Peer) -> None:
+        self._library.close_slot(self._c_state_pointer, self._peer_cache_slots.pop(peer).slot_index)
 
-    def _collect_peer_counters(self, peer: Peer, peer_slot: _PeerSlot, now: float) -> None:
+    def _collect_peer_counters(self, peer: Peer, peer_slot: _PeerCacheSlot, now: float) -> None:
         activity = self._traffic_counters
         self._library.collect_activity(self._c_state_pointer, peer_slot.slot_index, ctypes.byref(activity))
         peer.sent_bytes += activity.sent

@@ -14,7 +14,7 @@ from collections.abc import Iterator, Sequence
 from struct import Struct
 
 from weave.net.sleeve.limits import MAX_SEGMENTS, TAP_HEADER
-from weave.net.sleeve.protocol.wire import RECORD_HEAD, frame_end
+from weave.net.sleeve.protocol.wire import RECORD_HEAD, frame_end_offset
 from weave.system.checksum import checksum, ones_complement_sum
 
 _MAX_MERGED_BYTES = 65_000
@@ -63,7 +63,7 @@ def coalesced_frames(batch: memoryview) -> Iterator[Sequence[bytes | memoryview]
     end = len(batch)
     while at < end:
         start = at
-        at = frame_end(batch, at)
+        at = frame_end_offset(batch, at)
         stride = at - start
         count, family = _count_coalescible_frames(batch, start, stride)
         if family is None:

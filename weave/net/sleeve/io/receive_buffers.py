@@ -44,9 +44,10 @@ class ReceiveBuffers(FragmentBuffer):
     """Receive buffers with room for all fragments of one maximum-size frame batch."""
 
     __slots__ = (
-        "_control_lengths",
-        "_control_messages",
+        "_cmsg_lengths",
+        "_cmsg_words",
         "_datagram_lengths",
+        "_dirty_mmsghdr_count",
         "_gro_msghdr",
         "_gro_msghdr_pointer",
         "_gro_msghdr_words",
@@ -60,9 +61,8 @@ class ReceiveBuffers(FragmentBuffer):
         "_overflow_pointer",
         "_sockaddr_bytes",
         "_unpack_sockaddr",
-        "_used_mmsghdr_count",
+        "max_datagram_count",
         "max_datagrams_per_read",
-        "max_payload",
     )
 
     def __init__(self, size: int, name_bytes: int) -> None:
@@ -73,7 +73,7 @@ class ReceiveBuffers(FragmentBuffer):
         self._iovecs, self._iovecs_pointer = allocate_pinned_buffer(8 * _TRIPLE_WORDS * limits.MAX_FRAGMENTS)
         self._overflow, self._overflow_pointer = allocate_pinned_buffer(limits.SPILLS * limits.MAX_DATAGRAM)
         controls, controls_at = allocate_pinned_buffer(CONTROL_BYTES * limits.MAX_FRAGMENTS)
-        self._control_messages = controls.cast("I")
+        self._cmsg_words = controls.cast("I")
         self._names, names_at = allocate_pinned_buffer(NAME_BYTES * limits.MAX_FRAGMENTS)
         messages = (Mmsghdr * limits.MAX_FRAGMENTS)()
         for index in range(limits.MAX_FRAGMENTS):
@@ -90,8 +90,8 @@ class ReceiveBuffers(FragmentBuffer):
         self._mmsghdr_pointer = ctypes.addressof(messages)
         self._initial_mmsghdr_words = memoryview(self._mmsghdr_words.tobytes()).cast("I")
         self._datagram_lengths = self._mmsghdr_words[LENGTH_WORD :: MMSGHDR_BYTES // 4]
-        self._control_lengths = self._mmsghdr_words[_CONTROLLEN_WORD :: MMSGHDR_BYTES // 4]
-        self._used_mmsghdr_count = 0
+        self._cmsg_lengths = self._mmsghdr_words[_CONTROLLEN_WORD :: MMSGHDR_BYTES // 4]
+        self._dirty_mmsghdr_count = 0
         """Number of message headers that the kernel has written since they were last reset."""
         self._gro_msghdr = Msghdr(names_at, name_bytes, 0, 0, controls_at, CONTROL_BYTES, 0)
         self._gro_msghdr_pointer = ctypes.addressof(self._gro_msghdr)
@@ -101,11 +101,11 @@ class ReceiveBuffers(FragmentBuffer):
     def set_datagram_size(self, size: int) -> None:
         """Set the expected datagram size, and rebuild the iovecs for that size."""
         super().set_datagram_size(size)
-        self.max_payload = min(limits.MAX_FRAGMENTS, self._payload_capacity_bytes // self.room)
+        self.max_datagram_count = min(limits.MAX_FRAGMENTS, self._payload_capacity_bytes // self.room)
         """The number of fragments that fit."""
-        self.build_iovec(self.max_payload)
+        self.build_iovec(self.max_datagram_count)
         words = self._iovecs.cast("Q")
-        for index in range(self.max_payload):
+        for index in range(self.max_datagram_count):
             words[index * _TRIPLE_WORDS : (index + 1) * _TRIPLE_WORDS] = array(
                 "Q",
                 (
@@ -131,17 +131,17 @@ class ReceiveBuffers(FragmentBuffer):
         words[1] = self._sockaddr_bytes
         words[5] = CONTROL_BYTES
         words[2] = self.iovec_pointer + first * PAIR_BYTES
-        words[3] = 2 * (self.max_payload - first)
+        words[3] = 2 * (self.max_datagram_count - first)
         length = _recvmsg(descriptor, self._gro_msghdr_pointer, MSG_DONTWAIT)
         if length < 0:
             return -1, 0
-        has_size = words[5] >= _MIN_CONTROL_BYTES and self._control_messages[3] == UDP_GRO
-        return length, self._control_messages[4] if has_size else length
+        has_size = words[5] >= _MIN_CONTROL_BYTES and self._cmsg_words[3] == UDP_GRO
+        return length, self._cmsg_words[4] if has_size else length
 
     def contiguous_gro_data(self, first: int, length: int) -> bytes:
         """Return the data of the last `receive_gro` as one contiguous buffer."""
         parts = []
-        for index in range(first, self.max_payload):
+        for index in range(first, self.max_datagram_count):
             if length <= 0:
                 break
             parts.append(self.headers[index * HEADER_BYTES : index * HEADER_BYTES + min(length, HEADER_BYTES)])
@@ -156,22 +156,22 @@ class ReceiveBuffers(FragmentBuffer):
 
     def receive_mmsg(self, descriptor: int, first: int) -> int:
         """Receive up to `max_datagrams_per_read` datagrams into the slots from `first` on; return the count."""
-        room = min(self.max_payload - first, self.max_datagrams_per_read)
-        dirty = self._used_mmsghdr_count * MMSGHDR_BYTES // 4
+        room = min(self.max_datagram_count - first, self.max_datagrams_per_read)
+        dirty = self._dirty_mmsghdr_count * MMSGHDR_BYTES // 4
         slot = first * MMSGHDR_BYTES
         self._mmsghdr_words[:dirty] = self._initial_mmsghdr_words[:dirty]
         came = recvmmsg(descriptor, self._mmsghdr_pointer + slot, room, MSG_DONTWAIT, None)
         if came <= 0:
-            self._used_mmsghdr_count = 0
+            self._dirty_mmsghdr_count = 0
             return 0
-        self._used_mmsghdr_count = first + came
+        self._dirty_mmsghdr_count = first + came
         return int(came)
 
     def datagram_length(self, slot: int) -> int:
         """Return the length of a datagram."""
         return self._datagram_lengths[slot]
 
-    def are_full_size(self, first: int, end: int) -> bool:
+    def are_datagrams_full_size(self, first: int, end: int) -> bool:
         """Return whether all datagrams in the slots from `first` up to `end` have the expected datagram size."""
         return self._datagram_lengths[first:end].tolist().count(self.size) == end - first
 
@@ -181,9 +181,9 @@ class ReceiveBuffers(FragmentBuffer):
         The last datagram may be shorter. The result is False if GRO coalesced any of them.
         """
         last = first + count - 1
-        if not self.are_full_size(first, last) or self._datagram_lengths[last] > self.size:
+        if not self.are_datagrams_full_size(first, last) or self._datagram_lengths[last] > self.size:
             return False
-        if any(self._control_lengths[first : last + 1].tolist()):
+        if any(self._cmsg_lengths[first : last + 1].tolist()):
             return False
         names = bytes(self._names[first * NAME_BYTES : (last + 1) * NAME_BYTES])
         return names == names[:NAME_BYTES] * count
@@ -191,8 +191,8 @@ class ReceiveBuffers(FragmentBuffer):
     def gro_segment_size(self, slot: int) -> int:
         """Return the GRO segment size of the data in receive buffer `slot`; the full length for a single datagram."""
         control = slot * CONTROL_BYTES // 4
-        has_size = self._control_lengths[slot] >= _MIN_CONTROL_BYTES and self._control_messages[control + 3] == UDP_GRO
-        return self._control_messages[control + 4] if has_size else self._datagram_lengths[slot]
+        has_size = self._cmsg_lengths[slot] >= _MIN_CONTROL_BYTES and self._cmsg_words[control + 3] == UDP_GRO
+        return self._cmsg_words[control + 4] if has_size else self._datagram_lengths[slot]
 
     def datagram(self, slot: int) -> bytes:
         """Return the datagram in a buffer slot.
@@ -218,7 +218,7 @@ class ReceiveBuffers(FragmentBuffer):
             self._datagram_lengths[later] > self.size for later in range(slot + limits.SPILLS, end, limits.SPILLS)
         )
 
-    def move_to_front(self, slot: int, count: int) -> None:
+    def move_datagrams_to_front(self, slot: int, count: int) -> None:
         """Move `count` datagrams from buffer slot `slot` to the start of the receive buffers."""
         if slot:
             self.headers[: count * HEADER_BYTES] = self.headers[slot * HEADER_BYTES : (slot + count) * HEADER_BYTES]

@@ -19,7 +19,7 @@ from weave.net.sleeve.io.receive_buffers import ReceiveBuffers
 from weave.net.sleeve.io.relay_forwarder import RelayForwarder
 from weave.net.sleeve.io.udp import UdpSockets
 from weave.net.sleeve.path_quality import FAR
-from weave.net.sleeve.peer import ReceiveState
+from weave.net.sleeve.peer import SessionReceiveState
 from weave.net.sleeve.protocol.session import DATA, NONCE, batch_header
 from weave.net.sleeve.protocol.wire import (
     HEADER,
@@ -55,9 +55,9 @@ class Receiver:
         self._core = core
         self._receive_states = core.receive_states
         self._sockets = sockets
-        self._descriptor = descriptor
-        self._tap = tap
-        self._supports_udp_gso = supports_udp_gso
+        self._udp_socket_fd = descriptor
+        self._tap_fd = tap
+        self._tap_supports_udp_gso = supports_udp_gso
         self._buffers = ReceiveBuffers(size, sockets.sockaddr_length(descriptor))
         self._relay_forwarder = RelayForwarder(
             core, sockets, self._buffers, self.counters, self._decrypt_and_deliver, self._handle_fragment
@@ -67,14 +67,14 @@ class Receiver:
         self._plaintext = memoryview(bytearray(limits.MAX_BATCH))
         self._uses_gro = False
         """Whether the kernel currently coalesces datagrams (UDP GRO)."""
-        self._single_datagram_reads = 0
-        self._wrong_size_datagram_count = self._last_wrong_datagram_size = 0
+        self._single_datagram_read_streak = 0
+        self._unexpected_size_count = self._last_unexpected_datagram_size = 0
 
     def receive_datagrams(self, now: float) -> None:
         """Receive queued datagrams, up to the burst limit."""
-        if self._wrong_size_datagram_count >= limits.LAYOUT_MISSES and not self._buffered_fragment_count:
-            self._buffers.set_datagram_size(self._last_wrong_datagram_size)
-            self._wrong_size_datagram_count = 0
+        if self._unexpected_size_count >= limits.LAYOUT_MISSES and not self._buffered_fragment_count:
+            self._buffers.set_datagram_size(self._last_unexpected_datagram_size)
+            self._unexpected_size_count = 0
         for _ in range(limits.BURST):
             if not (self._receive_gro(now) if self._uses_gro else self._receive_mmsg(now)):
                 return
@@ -95,7 +95,7 @@ class Receiver:
         for index in range(held):
             piece = bytes(buffers.payload[index * buffers.room : (index + 1) * buffers.room])
             receive_state.reassembly.add(counter, total, index, piece, now)
-        self._core.sessions_awaiting_batches[receiver] = receive_state
+        self._core.sessions_with_missing_data[receiver] = receive_state
 
     # -- common case --------------------------------------------------------------------------------------------
 
@@ -105,20 +105,20 @@ class Receiver:
         slot = self._buffered_fragment_count
         room = buffers.room
         size = buffers.size
-        came = buffers.receive_mmsg(self._descriptor, slot)
+        came = buffers.receive_mmsg(self._udp_socket_fd, slot)
         end = slot + came
-        has_room = came < buffers.max_datagrams_per_read and end < buffers.max_payload
+        has_room = came < buffers.max_datagrams_per_read and end < buffers.max_datagram_count
         if slot and came:
-            slot = self._receive_fragments(0, end, now)
+            slot = self._process_buffered_fragments(0, end, now)
         while slot < end:
             length = buffers.datagram_length(slot)
             kind, total, index, receiver, counter = buffers.unpack_header(slot)
             if kind != _FRAGMENT or index or not HEADER_BYTES < length <= size:
-                run = self._relay_forwarder.count_consecutive_relayed(slot, end) if kind == _RELAYED else 0
+                run = self._relay_forwarder.relayed_burst_length(slot, end) if kind == _RELAYED else 0
                 if not run or not self._handle_relayed_burst(
                     slot, run, buffers.datagram_length(slot + run - 1), slot, now
                 ):
-                    self._receive_single(slot, end, now)
+                    self._process_buffered_datagram(slot, end, now)
                     run = 1
                 slot += run
             elif total == 1:
@@ -136,15 +136,15 @@ class Receiver:
                 ):
                     if buffers.gro_segment_size(slot) < length:
                         # The kernel joined several small units of one size. This is too rare for an earlier check.
-                        self._receive_single(slot, end, now)
+                        self._process_buffered_datagram(slot, end, now)
                     else:
                         self._record_auth_failure(receive_state, counter, now)
                 slot += 1
             else:
-                slot = self._receive_fragments(slot, end, now)
+                slot = self._process_buffered_fragments(slot, end, now)
         return not has_room
 
-    def _receive_fragments(self, start: int, end: int, now: float) -> int:
+    def _process_buffered_fragments(self, start: int, end: int, now: float) -> int:
         """Reassemble the frame batch whose fragments begin at buffer slot `start`; return the next slot index."""
         buffers = self._buffers
         held = self._buffered_fragment_count
@@ -152,31 +152,31 @@ class Receiver:
         last = start + received_count - 1
         if (
             received_count > 0
-            and buffers.are_full_size(max(start, held), last)
+            and buffers.are_datagrams_full_size(max(start, held), last)
             and self._decrypt_buffered_batch(start, received_count, buffers.datagram_length(last), last, now)
         ):
             return start + received_count
         if held and not start:
             self.flush_partial_batches(now)
             return held
-        self._receive_single(start, end, now)
+        self._process_buffered_datagram(start, end, now)
         return start + 1
 
     def _receive_gro(self, now: float) -> bool:
         """Receive datagrams that GRO may have coalesced; return whether any were received."""
         buffers = self._buffers
         held = self._buffered_fragment_count
-        length, size = buffers.receive_gro(self._descriptor, held)
+        length, size = buffers.receive_gro(self._udp_socket_fd, held)
         if length < 0:
             return False
         if length <= HEADER_BYTES or size <= HEADER_BYTES:
             self.counters["datagrams too short"] += 1
             return True
         count = -(-length // size)
-        self._single_datagram_reads = 0 if count > 1 else self._single_datagram_reads + 1
-        if self._single_datagram_reads >= limits.SINGLES:
+        self._single_datagram_read_streak = 0 if count > 1 else self._single_datagram_read_streak + 1
+        if self._single_datagram_read_streak >= limits.SINGLES:
             self._uses_gro = False
-            self._single_datagram_reads = 0
+            self._single_datagram_read_streak = 0
         fits = size == buffers.size or (count == 1 and length < buffers.size)
         last = length - (count - 1) * size
         if fits and (
@@ -193,10 +193,10 @@ class Receiver:
     def _handle_relayed_burst(self, first: int, count: int, last_bytes: int, sender_index: int, now: float) -> bool:
         """Forward or decrypt consecutive relayed datagrams together; return False if they must be processed singly."""
         relay_forwarder = self._relay_forwarder
-        if not relay_forwarder.forward_or_decrypt(first, count, last_bytes, sender_index, now):
+        if not relay_forwarder.forward_or_decrypt_burst(first, count, last_bytes, sender_index, now):
             return False
         if count > 1:
-            self._wrong_size_datagram_count = 0
+            self._unexpected_size_count = 0
         self.partial_batch_deadline = (
             min(self.partial_batch_deadline, relay_forwarder.partial_batch_deadline)
             if self._buffered_fragment_count
@@ -230,7 +230,7 @@ class Receiver:
         ):
             return False
         if received_count < total:
-            buffers.move_to_front(start, received_count)
+            buffers.move_datagrams_to_front(start, received_count)
             self._buffered_fragment_count = received_count
             self.partial_batch_deadline = min(now + limits.NACK_TAIL_S, self._relay_forwarder.partial_batch_deadline)
             return True
@@ -241,13 +241,13 @@ class Receiver:
         if not self._decrypt_and_deliver(self._receive_states.get(receiver), counter, ciphertext, header, address, now):
             return False
         self._buffered_fragment_count = 0
-        self._wrong_size_datagram_count = 0
+        self._unexpected_size_count = 0
         self.partial_batch_deadline = self._relay_forwarder.partial_batch_deadline
         return True
 
     def _decrypt_and_deliver(
         self,
-        receive_state: ReceiveState | None,
+        receive_state: SessionReceiveState | None,
         counter: int,
         ciphertext: Buffer,
         header: Buffer,
@@ -278,23 +278,24 @@ class Receiver:
         self._core.on_batch_authenticated(receive_state, counter, before, address, now)
         if receive_state.recovery.gaps or receive_state.reorder_buffer.waiting_batches:
             receive_state.reorder_buffer.add(counter, bytes(plain), now, receive_state.peer.probe_stats.rtt_s or 0.0)
-            self.deliver_reordered(receive_state, now)
+            self.deliver_in_order_batches(receive_state, now)
         else:
             self.deliver_batch(plain)
         return True
 
     def decrypt_batch(
-        self, receive_state: ReceiveState, header: bytes, ciphertext: bytes, sender: bytes, now: float
+        self, receive_state: SessionReceiveState, header: bytes, ciphertext: bytes, sender: bytes, now: float
     ) -> bool:
         """Decrypt and deliver a complete frame batch. Return False only if authentication fails."""
         return self._decrypt_and_deliver(
             receive_state, HEADER.unpack(header)[4], ciphertext, header, self._sockets.decode_address(sender), now
         )
 
-    def deliver_reordered(self, receive_state: ReceiveState, now: float) -> None:
+    def deliver_in_order_batches(self, receive_state: SessionReceiveState, now: float) -> None:
         """Deliver the frame batches that are now in order from the reorder buffer."""
         for batch in receive_state.reorder_buffer.pop_deliverable_batches(
-            receive_state.recovery.oldest_missing_above(receive_state.reorder_buffer.last_skipped_counter), now
+            receive_state.recovery.first_missing_counter_after(receive_state.reorder_buffer.gaps_skipped_up_to_counter),
+            now,
         ):
             self.deliver_batch(memoryview(batch))
 
@@ -305,12 +306,12 @@ class Receiver:
             self._deliver_frames(plaintext)
             return
         try:
-            os.write(self._tap, plaintext[RECORD_HEAD:])
+            os.write(self._tap_fd, plaintext[RECORD_HEAD:])
         except OSError as exc:
             self.count_undelivered_frames(exc.errno)
 
     def _deliver_frames(self, batch: memoryview) -> None:
-        frames = coalesced_frames(batch) if self._supports_udp_gso else ((frame,) for frame in frames_of(batch))
+        frames = coalesced_frames(batch) if self._tap_supports_udp_gso else ((frame,) for frame in frames_of(batch))
         try:
             for parts in frames:
                 self._write_to_tap(parts)
@@ -319,7 +320,7 @@ class Receiver:
 
     def _write_to_tap(self, parts: Sequence[Buffer]) -> None:
         try:
-            os.writev(self._tap, parts)
+            os.writev(self._tap_fd, parts)
         except OSError as exc:
             self.count_undelivered_frames(exc.errno)
 
@@ -329,7 +330,7 @@ class Receiver:
 
     # -- general case -------------------------------------------------------------------------------------------
 
-    def _receive_single(self, slot: int, end: int, now: float) -> None:
+    def _process_buffered_datagram(self, slot: int, end: int, now: float) -> None:
         """Check the length of one buffered datagram, and dispatch it. `end` is the number of filled slots."""
         buffers = self._buffers
         length = buffers.datagram_length(slot)
@@ -357,11 +358,11 @@ class Receiver:
             if kind == _RELAYED and len(datagram) > RELAY_BYTES + HEADER_BYTES:
                 kind, total, index = datagram[RELAY_BYTES : RELAY_BYTES + 3]
             if kind == _FRAGMENT and index + 1 < total and len(datagram) != self._buffers.size:
-                self._wrong_size_datagram_count = self._wrong_size_datagram_count + 1
-                self._last_wrong_datagram_size = len(datagram)
-            self._dispatch(datagram, address, now)
+                self._unexpected_size_count = self._unexpected_size_count + 1
+                self._last_unexpected_datagram_size = len(datagram)
+            self._dispatch_datagram(datagram, address, now)
 
-    def _dispatch(self, datagram: bytes, address: Address, now: float) -> None:
+    def _dispatch_datagram(self, datagram: bytes, address: Address, now: float) -> None:
         if datagram[0] == _FRAGMENT:
             self._handle_fragment(datagram, address, now)
         elif datagram[0] != _RELAYED:
@@ -370,13 +371,13 @@ class Receiver:
             self._handle_relayed(datagram, address, now)
 
     def _handle_relayed(self, datagram: bytes, address: Address, now: float) -> None:
-        taken = self._core.relay_router.handle_relayed(datagram, address)
+        taken = self._core.relay_router.unwrap_or_forward_datagram(datagram, address)
         if taken is not None and datagram[RELAY_BYTES] == _FRAGMENT:
             self.last_relayed_fragment_at = now
         if isinstance(taken, SendDatagram):
             self._sockets.send(taken.datagram, taken.address)
         elif taken is not None:
-            self._dispatch(*taken, now)
+            self._dispatch_datagram(*taken, now)
 
     def _handle_fragment(self, datagram: bytes, address: Address, now: float) -> None:
         if len(datagram) <= HEADER_BYTES:
@@ -394,14 +395,14 @@ class Receiver:
             self._record_auth_failure(receive_state, counter, now)
 
     def _reassemble(
-        self, receive_state: ReceiveState, counter: int, total: int, index: int, fragment: bytes, now: float
+        self, receive_state: SessionReceiveState, counter: int, total: int, index: int, fragment: bytes, now: float
     ) -> bytes | None:
         if total == 1 and index == 0:
             return fragment
-        self._core.sessions_awaiting_batches[receive_state.session.local_index] = receive_state
+        self._core.sessions_with_missing_data[receive_state.session.local_index] = receive_state
         return receive_state.reassembly.add(counter, total, index, fragment, now)
 
-    def _record_auth_failure(self, receive_state: ReceiveState | None, counter: int, now: float) -> None:
+    def _record_auth_failure(self, receive_state: SessionReceiveState | None, counter: int, now: float) -> None:
         assert receive_state is not None, "only a unit with a session can fail authentication"
         self.counters["units that do not authenticate"] += 1
         receive_state.recovery.record_auth_failure(counter, now)

@@ -18,7 +18,7 @@ from weave.net.sleeve.core import SleeveCore
 from weave.net.sleeve.io.receive_buffers import ReceiveBuffers
 from weave.net.sleeve.io.udp import UdpSockets
 from weave.net.sleeve.path_quality import FAR
-from weave.net.sleeve.peer import ReceiveState
+from weave.net.sleeve.peer import SessionReceiveState
 from weave.net.sleeve.protocol.session import batch_header
 from weave.net.sleeve.protocol.wire import HEADER, HEADER_BYTES, RELAY_BYTES, Address, DatagramType, relay_name_of
 
@@ -30,7 +30,7 @@ _REST = RELAY_BYTES - HEADER_BYTES
 _HOPS = 1
 _ZEROS = slice(2, 4)
 _header = HEADER.unpack_from
-Open = Callable[[ReceiveState | None, int, bytes, bytes, Address, float], bool]
+Open = Callable[[SessionReceiveState | None, int, bytes, bytes, Address, float], bool]
 """Decrypts a frame batch (session, counter, ciphertext, header, source, time); returns True if authentic."""
 
 
@@ -39,12 +39,12 @@ class _PartialRelayedBatch:
     """The fragments received so far of an incomplete frame batch."""
 
     session_index: int
-    counter: int
+    batch_counter: int
     fragment_count: int
     received_count: int
     fragment_size: int
     """The size of a fragment without its header."""
-    address: Address
+    source_address: Address
     ciphertext: bytes
 
 
@@ -69,11 +69,11 @@ class RelayForwarder:
         self._decrypt_batch = decrypt_batch
         self._handle_fragment = fragment
         self._partial_batch: _PartialRelayedBatch | None = None
-        self._payload_view_slot_bytes = 0
+        self._payload_view_stride_bytes = 0
         self._payload_views: list[memoryview] = []
         """The payload of a full fragment in each buffer slot, for the prepared datagram size."""
 
-    def count_consecutive_relayed(self, slot: int, end: int) -> int:
+    def relayed_burst_length(self, slot: int, end: int) -> int:
         """Return how many relayed datagrams, from buffer slot `slot` on, can be forwarded or decrypted together.
 
         The result is 0 if the caller must handle the datagram in slot `slot` itself.
@@ -91,7 +91,7 @@ class RelayForwarder:
         count = min(total - index, end - slot)
         return count if buffers.are_consecutive_fragments(slot, count) else 1
 
-    def forward_or_decrypt(self, first: int, count: int, last_bytes: int, sender_index: int, now: float) -> bool:
+    def forward_or_decrypt_burst(self, first: int, count: int, last_bytes: int, sender_index: int, now: float) -> bool:
         """Forward or decrypt consecutive relayed datagrams together; return False if they must be processed singly.
 
         `sender_index` is the index of the buffer slot that contains the datagrams' source address.
@@ -119,10 +119,10 @@ class RelayForwarder:
         if partial is None:
             return
         for index in range(partial.received_count):
-            header = HEADER.pack(_FRAGMENT, partial.fragment_count, index, partial.session_index, partial.counter)
+            header = HEADER.pack(_FRAGMENT, partial.fragment_count, index, partial.session_index, partial.batch_counter)
             self._handle_fragment(
                 header + partial.ciphertext[index * partial.fragment_size : (index + 1) * partial.fragment_size],
-                partial.address,
+                partial.source_address,
                 now,
             )
 
@@ -148,7 +148,7 @@ class RelayForwarder:
 
     def _forward(self, first: int, count: int, last_bytes: int, hops: int, next_hop: Address) -> bool:
         buffers = self._buffers
-        destination = self._sockets.destinations.get(next_hop) or self._sockets.destination(next_hop)
+        destination = self._sockets.destination_cache.get(next_hop) or self._sockets.destination_for(next_hop)
         if destination is None:
             return True
         hops_left = buffers.headers[first * HEADER_BYTES + _HOPS : (first + count) * HEADER_BYTES : HEADER_BYTES]
@@ -191,11 +191,11 @@ class RelayForwarder:
         if index:
             if partial is None or (
                 partial.session_index,
-                partial.counter,
+                partial.batch_counter,
                 partial.fragment_count,
                 partial.received_count,
                 partial.fragment_size,
-                partial.address,
+                partial.source_address,
             ) != (receiver, counter, total, index, size, address):
                 return False
             pieces.insert(0, partial.ciphertext)
@@ -224,9 +224,9 @@ class RelayForwarder:
         """Return the payload of each fragment."""
         payload = self._buffers.payload
         room = self._buffers.room
-        max_payload = self._buffers.max_payload
-        if self._payload_view_slot_bytes != room:
-            self._payload_view_slot_bytes = room
+        max_payload = self._buffers.max_datagram_count
+        if self._payload_view_stride_bytes != room:
+            self._payload_view_stride_bytes = room
             self._payload_views = [
                 payload[slot + RELAY_BYTES : slot + room] for slot in range(0, max_payload * room, room)
             ]

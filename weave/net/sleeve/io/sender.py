@@ -15,7 +15,7 @@ from weave.errors import EnvironmentFailure
 from weave.net.sleeve import limits
 from weave.net.sleeve.core import SleeveCore
 from weave.net.sleeve.effects import RetransmitBatches, SendQueuedBatches
-from weave.net.sleeve.io.buffers import BatchSendBuffer, RelaySender
+from weave.net.sleeve.io.buffers import BatchSendBuffer, RelayedBatchSender
 from weave.net.sleeve.io.udp import UdpDestination, UdpSockets
 from weave.net.sleeve.peer import Peer
 from weave.net.sleeve.protocol.cluster_scope import is_cluster_local_batch
@@ -52,20 +52,20 @@ class Sender:
         self._core = core
         self._peers = core.peers
         self._sockets = sockets
-        self._destinations = sockets.destinations
-        self._relay_sender = RelaySender()
-        self._tap = tap
+        self._destinations = sockets.destination_cache
+        self._relay_sender = RelayedBatchSender()
+        self._tap_fd = tap
         self._plaintext = memoryview(bytearray(_MAX_PLAIN_BYTES + _MAX_FRAME_BYTES + RECORD_HEAD))
         self._first_frame_buffer = self._plaintext[RECORD_HEAD:]
-        self._is_tap_quiet = True
+        self._had_no_tap_backlog = True
         """Whether at most one frame was waiting at the last read."""
         self._send_buffers: list[BatchSendBuffer] = []
         self._next_send_buffer_index = 0
         self.retransmit_buffers: dict[tuple[int, int], BatchSendBuffer] = {}
         """The retransmission buffer for large frame batches, by receiver index and counter."""
-        self._single_datagram_history: deque[bytes] = deque(maxlen=limits.RESEND_SMALL)
+        self._sent_unfragmented_datagrams: deque[bytes] = deque(maxlen=limits.RESEND_SMALL)
         """The retransmission buffer for single-datagram frame batches. Requests are usually for the newest unit."""
-        self.find_fast_path_datagrams: Callable[[int, int], Sequence[bytes]] = lambda _receiver, _counter: ()
+        self.find_datagrams_sent_by_fast_path: Callable[[int, int], Sequence[bytes]] = lambda _receiver, _counter: ()
         """Return the datagrams of a frame batch that the fast path has sent."""
 
     def forward_tap_frames(self, now: float, first: bytes = b"") -> None:
@@ -74,7 +74,7 @@ class Sender:
         `first` is a frame that the caller has already read. It is sent first.
         """
         plain = self._plaintext
-        tap = self._tap
+        tap = self._tap_fd
         peers = self._peers
         macs = self.peer_by_mac
         readv = os.readv
@@ -84,7 +84,7 @@ class Sender:
         frames = 0
         room = self._first_frame_buffer
         # While frames arrive singly, send the first one without checking for another.
-        enough = 0 if self._is_tap_quiet else limits.AGGREGATE
+        enough = 0 if self._had_no_tap_backlog else limits.AGGREGATE
         room[: len(first)] = first
         while batches < limits.BURST:
             try:
@@ -120,32 +120,32 @@ class Sender:
             filled = 0
             room = self._first_frame_buffer
             enough = limits.AGGREGATE
-        self._is_tap_quiet = frames < 2
+        self._had_no_tap_backlog = frames < 2
         if filled:
             self._unicast_or_flood(target, plain[:filled], now)
 
     def send_queued_batches(self, queued: SendQueuedBatches, now: float) -> None:
         """Send the frame batches that were queued while an idle link was waking."""
         for batch in queued.batches:
-            self._send(queued.peer, memoryview(batch), now)
+            self._send_batch(queued.peer, memoryview(batch), now)
 
     def retransmit_batches(self, request: RetransmitBatches) -> None:
         """Retransmit the frame batches that a peer's NACK requests, if they are still buffered.
 
         They are sent over the path on which the NACK arrived.
         """
-        relay_header, destination = self._route(request.peer, request.address)
+        relay_header, destination = self._relay_header_and_destination(request.peer, request.address)
         if destination is None:
             return
         for batch in request.batches:
-            slot = self.retransmit_buffers.get((request.session_index, batch.counter))
+            slot = self.retransmit_buffers.get((request.session_index, batch.batch_counter))
             if slot is not None:
                 self.counters["units sent again"] += 1
                 self._retransmit_fragments(slot, batch.missing_mask, relay_header, destination)
                 continue
             datagrams = self._find_sent_datagrams(
-                request.session_index, batch.counter
-            ) or self.find_fast_path_datagrams(request.session_index, batch.counter)
+                request.session_index, batch.batch_counter
+            ) or self.find_datagrams_sent_by_fast_path(request.session_index, batch.batch_counter)
             self.counters["units sent again" if datagrams else "asked for too late"] += 1
             for index, datagram in enumerate(datagrams):
                 if not batch.missing_mask or batch.missing_mask >> index & 1:
@@ -153,7 +153,7 @@ class Sender:
 
     def _find_sent_datagrams(self, receiver: int, counter: int) -> Sequence[bytes]:
         header = _header(_FRAGMENT, 1, 0, receiver, counter)
-        return [datagram for datagram in self._single_datagram_history if datagram.startswith(header)]
+        return [datagram for datagram in self._sent_unfragmented_datagrams if datagram.startswith(header)]
 
     def _retransmit_fragments(
         self, slot: BatchSendBuffer, missing: int, relay_header: bytes, destination: UdpDestination
@@ -165,37 +165,37 @@ class Sender:
             if missing >> index & 1:
                 destination.send(relay_header + slot.fragment(index))
 
-    def _route(self, peer: Peer, address: Address) -> tuple[bytes, UdpDestination | None]:
+    def _relay_header_and_destination(self, peer: Peer, address: Address) -> tuple[bytes, UdpDestination | None]:
         """Return the relay header (if any) and the UDP destination for a peer; None if the peer is unreachable."""
         relay = relay_name_of(address)
         relay_header = b""
         if relay is not None:
-            through = self._core.relay_router.route_via(relay, peer)
+            through = self._core.relay_router.relay_header_and_address(relay, peer)
             if through is None:
                 return relay_header, None
             relay_header, address = through
-        return relay_header, self._destinations.get(address) or self._sockets.destination(address)
+        return relay_header, self._destinations.get(address) or self._sockets.destination_for(address)
 
     def _unicast_or_flood(self, target: Peer | None, plaintext: memoryview, now: float) -> None:
         if target is not ALL_PEERS:
-            self._send(target, plaintext, now)
+            self._send_batch(target, plaintext, now)
             return
         is_local = is_cluster_local_batch(plaintext)
         for peer in list(self._peers.values()):
             if not peer.config.standby and not (is_local and peer.config.other_cluster):
-                self._send(peer, plaintext, now)
+                self._send_batch(peer, plaintext, now)
 
-    def _send(self, peer: Peer, plaintext: memoryview, now: float) -> None:
+    def _send_batch(self, peer: Peer, plaintext: memoryview, now: float) -> None:
         receive_state = peer.current_session
         address = peer.address
         if receive_state is None or address is None:
-            if not self._core.idle_links.enqueue(peer, plaintext, now):
+            if not self._core.idle_links.wake_and_enqueue(peer, plaintext, now):
                 self.counters["frames for peers without a session"] += 1
             return
         relay_header = b""
         destination = self._destinations.get(address)
         if destination is None:
-            relay_header, destination = self._route(peer, address)
+            relay_header, destination = self._relay_header_and_destination(peer, address)
             if destination is None and relay_name_of(address) is None:
                 self.counters["frames for addresses of another family"] += 1
                 return
@@ -215,7 +215,7 @@ class Sender:
         datagram = header + session.encryptor.encrypt(_nonce(DATA, counter), plaintext, header)
         if destination is not None:
             destination.send(relay_header + datagram if relay_header else datagram)
-        self._single_datagram_history.append(datagram)
+        self._sent_unfragmented_datagrams.append(datagram)
 
     def _send_fragmented(
         self,
@@ -233,8 +233,8 @@ class Sender:
         session.encryptor.encrypt_into(
             _nonce(DATA, counter), plaintext, slot.headers[:HEADER_BYTES], slot.payload[:length]
         )
-        slot.retransmit_key = session.remote_index, counter
-        self.retransmit_buffers[slot.retransmit_key] = slot
+        slot.session_and_batch_counter = session.remote_index, counter
+        self.retransmit_buffers[slot.session_and_batch_counter] = slot
         if destination is not None and (error := self._send_batch_buffer(slot, relay_header, destination)):
             self.record_send_error(peer, error, now)
 
@@ -247,7 +247,9 @@ class Sender:
         """Count the frame batches that the kernel refused to send. After EMSGSIZE, reduce the datagram size."""
         self.counters[f"units not sent: {os.strerror(error)}"] += count
         if error in (errno.EMSGSIZE, errno.EINVAL):
-            peer.mtu_search.max_payload = min(peer.mtu_search.max_payload, peer.mtu_search.datagram_size - 1)
+            peer.mtu_search.max_datagram_size = min(
+                peer.mtu_search.max_datagram_size, peer.mtu_search.datagram_size - 1
+            )
             peer.mtu_search.fall_back_to_smaller_size(now)
 
     def _next_send_buffer(self, size: int) -> BatchSendBuffer:
@@ -257,8 +259,8 @@ class Sender:
             return slot
         slot = self._send_buffers[self._next_send_buffer_index]
         self._next_send_buffer_index = (self._next_send_buffer_index + 1) % limits.RESEND_RING
-        if slot.retransmit_key is not None:
-            self.retransmit_buffers.pop(slot.retransmit_key, None)
+        if slot.session_and_batch_counter is not None:
+            self.retransmit_buffers.pop(slot.session_and_batch_counter, None)
         if slot.size != size:
             slot.set_datagram_size(size)
         return slot

@@ -53,18 +53,18 @@ def has_tap() -> bool:
     return bool(struct.unpack("I", answer)[0] & _FLAGS == _FLAGS)
 
 
-def create(name: str) -> None:
+def ensure_tap(name: str) -> None:
     """Create the persistent TAP device in the calling thread's network namespace, unless the device exists."""
-    descriptor = _open(name)
+    descriptor = _open_tap(name)
     try:
         fcntl.ioctl(descriptor, _TUNSETPERSIST, 1)
     finally:
         os.close(descriptor)
 
 
-def attach(name: str) -> tuple[int, bool]:
+def attach_tap(name: str) -> tuple[int, bool]:
     """Open the TAP device; return the descriptor and whether the kernel supports UDP segmentation offload."""
-    descriptor = _open(name)
+    descriptor = _open_tap(name)
     fcntl.ioctl(descriptor, _TUNSETVNETHDRSZ, struct.pack("i", TAP_HEADER))
     for offloads in _OFFLOADS:
         try:
@@ -76,7 +76,7 @@ def attach(name: str) -> tuple[int, bool]:
     raise EnvironmentFailure(f"the kernel offers no segmentation offload on {name}; Linux 4.18 or newer is needed")
 
 
-def _open(name: str) -> int:
+def _open_tap(name: str) -> int:
     try:
         descriptor = os.open(DEVICE, os.O_RDWR | os.O_CLOEXEC | os.O_NONBLOCK)
     except OSError as exc:

@@ -12,7 +12,7 @@ from weave.errors import EnvironmentFailure
 from weave.logs import fields
 from weave.net.sleeve import limits
 from weave.net.sleeve.io.buffers import SOL_UDP, UDP_GRO, SocketAddress
-from weave.net.sleeve.protocol.wire import Address, host_ip, relay_name_of
+from weave.net.sleeve.protocol.wire import Address, ip_of_address, relay_name_of
 from weave.system.sockets import set_buffer_size
 
 log = logging.getLogger("weave.sleeve")
@@ -55,7 +55,7 @@ class UdpSockets:
         )
         for family, where in binds:
             try:
-                self.sockets_by_family[family] = _open(family, where, port)
+                self.sockets_by_family[family] = _bind_udp_socket(family, where, port)
             except OSError as exc:
                 if exc.errno in (errno.EAFNOSUPPORT, errno.EADDRNOTAVAIL) and len(binds) > 1:
                     continue
@@ -63,24 +63,24 @@ class UdpSockets:
                     f"cannot listen on UDP port {port}: {exc.strerror}; is another router or "
                     "sleeve process running in this network namespace?"
                 ) from exc
-        self.destinations: dict[Address, UdpDestination] = {}
-        """The known destinations; `destination` adds new ones."""
+        self.destination_cache: dict[Address, UdpDestination] = {}
+        """The known destinations; `destination_for` adds new ones."""
         self._address_by_sockaddr: dict[bytes, Address] = {}
 
-    def destination(self, address: Address) -> UdpDestination | None:
+    def destination_for(self, address: Address) -> UdpDestination | None:
         """Return the cached `UdpDestination` (UDP socket and remote address) for sending to `address`.
 
         Return None if `address` stands for a relayed path, or if no socket has its address family.
         """
-        destination = self.destinations.get(address)
+        destination = self.destination_cache.get(address)
         if destination is not None or relay_name_of(address) is not None:
             return destination
-        sock = self.sockets_by_family.get(socket.AF_INET if host_ip(address).version == 4 else socket.AF_INET6)
+        sock = self.sockets_by_family.get(socket.AF_INET if ip_of_address(address).version == 4 else socket.AF_INET6)
         if sock is None:
             return None
-        if len(self.destinations) >= _DESTINATIONS_KEPT:
-            self.destinations.clear()
-        destination = self.destinations[address] = UdpDestination(sock, address)
+        if len(self.destination_cache) >= _DESTINATIONS_KEPT:
+            self.destination_cache.clear()
+        destination = self.destination_cache[address] = UdpDestination(sock, address)
         return destination
 
     def decode_address(self, raw: bytes) -> Address:
@@ -94,7 +94,7 @@ class UdpSockets:
 
     def send(self, datagram: bytes, address: Address) -> None:
         """Send one datagram, if there is a socket for the address."""
-        destination = self.destinations.get(address) or self.destination(address)
+        destination = self.destination_cache.get(address) or self.destination_for(address)
         if destination is not None:
             destination.send(datagram)
 
@@ -112,7 +112,7 @@ class UdpSockets:
 
 def pack_address(address: Address) -> bytes:
     """Return the address as sockaddr_in or sockaddr_in6."""
-    where = host_ip(address)
+    where = ip_of_address(address)
     if where.version == 4:
         return struct.pack("=H", socket.AF_INET) + struct.pack(">H4s8x", address[1], where.packed)
     return struct.pack("=H", socket.AF_INET6) + struct.pack(">HI16sI", address[1], 0, where.packed, 0)
@@ -126,7 +126,7 @@ def unpack_address(raw: bytes) -> Address:
     return str(IPv6Address(raw[8:24])), port
 
 
-def _open(family: int, host: str, port: int) -> socket.socket:
+def _bind_udp_socket(family: int, host: str, port: int) -> socket.socket:
     sock = socket.socket(family, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK | socket.SOCK_CLOEXEC)
     try:
         for option in (socket.SO_SNDBUF, socket.SO_RCVBUF):

@@ -32,7 +32,7 @@ _TAGGED = INITIATION_BYTES - 2 * TAG_BYTES
 
 
 @dataclass(slots=True)
-class Initiation:
+class PendingInitiation:
     """A locally initiated handshake that has no response yet."""
 
     local_index: int
@@ -52,9 +52,9 @@ class ReceivedInitiation:
     noise_state: HandshakeState
 
 
-def initiate(
+def initiate_handshake(
     static: KeyPair, receiver: Key, psk: bytes, *, local_index: int, ephemeral: bytes, cookie: bytes | None, now: float
-) -> Initiation:
+) -> PendingInitiation:
     """Start a handshake. The ephemeral private key (`ephemeral`) must never be used again."""
     state = HandshakeState(
         PROTOCOL,
@@ -69,7 +69,7 @@ def initiate(
     key = derive_auth_tag_key(psk, receiver)
     first = compute_auth_tag(key, body)
     second = bytes(TAG_BYTES) if cookie is None else compute_auth_tag(cookie, body + first)
-    return Initiation(local_index, state, body + first + second, first, key, now)
+    return PendingInitiation(local_index, state, body + first + second, first, key, now)
 
 
 def split_initiation(datagram: bytes) -> tuple[int, bytes, bytes, bytes]:
@@ -117,7 +117,7 @@ def response_session_index(datagram: bytes) -> int:
     return int(RESPONSE_HEAD.unpack_from(datagram)[2])
 
 
-def complete_handshake(initiation: Initiation, datagram: bytes, now: float) -> SleeveSession:
+def complete_handshake(initiation: PendingInitiation, datagram: bytes, now: float) -> SleeveSession:
     """Process a handshake response and return the new session; raise `RemoteError` if Noise authentication fails.
 
     After a failure, `initiation` cannot be used again. Only a sender that knows the network's password can cause a

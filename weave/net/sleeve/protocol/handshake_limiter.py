@@ -33,14 +33,14 @@ class TokenBucket:
     """A token bucket: a rate and a burst."""
 
     def __init__(self, rate: float, burst: float) -> None:
-        self._rate = rate
+        self._tokens_per_s = rate
         self._burst = burst
         self._tokens = burst
         self._updated_at = 0.0
 
     def take(self, now: float) -> bool:
         """Take a token; return False if the bucket is empty."""
-        self._tokens = min(self._burst, self._tokens + (now - self._updated_at) * self._rate)
+        self._tokens = min(self._burst, self._tokens + (now - self._updated_at) * self._tokens_per_s)
         self._updated_at = now
         if self._tokens < 1.0:
             return False
@@ -56,7 +56,7 @@ class HandshakeLimiter:
         self._cookieless_handshake_bucket = TokenBucket(limits.HANDSHAKES_PER_S, limits.HANDSHAKES_BURST)
         self._cookie_handshake_bucket = TokenBucket(limits.HANDSHAKES_HARD_PER_S, limits.HANDSHAKES_HARD_PER_S)
         self._cookie_reply_bucket = TokenBucket(limits.HANDSHAKES_HARD_PER_S, limits.HANDSHAKES_HARD_PER_S)
-        self._seen_initiations: OrderedDict[bytes, None] = OrderedDict()
+        self._seen_initiation_tags: OrderedDict[bytes, None] = OrderedDict()
         self._cookie_secrets = (random_bytes(_SECRET_BYTES), random_bytes(_SECRET_BYTES))
         self._secret_rotated_at = 0.0
 
@@ -64,15 +64,15 @@ class HandshakeLimiter:
         self, signed: bytes, first_tag: bytes, second_tag: bytes, address: Address, now: float
     ) -> HandshakeVerdict:
         """Decide whether to accept a handshake initiation, drop it, or reply with a cookie challenge."""
-        if first_tag in self._seen_initiations:
+        if first_tag in self._seen_initiation_tags:
             return HandshakeVerdict.REFUSE
-        if not self._cookieless_handshake_bucket.take(now) and not self._has_valid_cookie(
+        if not self._cookieless_handshake_bucket.take(now) and not self._check_cookie_and_rate_limit(
             signed, second_tag, address, now
         ):
             return HandshakeVerdict.COOKIE if self._cookie_reply_bucket.take(now) else HandshakeVerdict.REFUSE
-        self._seen_initiations[first_tag] = None
-        if len(self._seen_initiations) > limits.SEEN_INITIATIONS:
-            self._seen_initiations.popitem(last=False)
+        self._seen_initiation_tags[first_tag] = None
+        if len(self._seen_initiation_tags) > limits.SEEN_INITIATIONS:
+            self._seen_initiation_tags.popitem(last=False)
         return HandshakeVerdict.SERVE
 
     def cookie_reply(self, key: bytes, first_tag: bytes, receiver: int, address: Address, now: float) -> bytes:
@@ -82,7 +82,7 @@ class HandshakeLimiter:
         ciphertext = AESGCM(key).encrypt(nonce, _cookie(self._cookie_secrets[0], address), first_tag)
         return COOKIE_HEAD.pack(DatagramType.COOKIE, receiver, nonce, ciphertext)
 
-    def _has_valid_cookie(self, signed: bytes, second_tag: bytes, address: Address, now: float) -> bool:
+    def _check_cookie_and_rate_limit(self, signed: bytes, second_tag: bytes, address: Address, now: float) -> bool:
         self._rotate_secret(now)
         return any(
             compare_digest(compute_auth_tag(_cookie(secret, address), signed), second_tag)

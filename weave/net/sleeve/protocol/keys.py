@@ -34,7 +34,7 @@ def compute_auth_tag(key: bytes, data: bytes | memoryview) -> bytes:
     return blake2s(data, key=key, digest_size=TAG_BYTES, person=_PERSON).digest()
 
 
-def matching_key_index(keys: Sequence[bytes], data: bytes, received_tag: bytes) -> int | None:
+def find_auth_tag_key_index(keys: Sequence[bytes], data: bytes, received_tag: bytes) -> int | None:
     """Return the index of the key that verifies the authentication tag, or None."""
     for number, key in enumerate(keys):
         if compare_digest(compute_auth_tag(key, data), received_tag):

@@ -18,7 +18,7 @@ class PartialBatch:
     fragment_count: int
     started_at: float
     fragments: list[bytes | None]
-    length: int = 0
+    received_bytes: int = 0
     missing_mask: int = 0
     """A bit mask of the missing fragments."""
 
@@ -28,9 +28,9 @@ class BatchReassembler:
 
     def __init__(self, replay_window: ReplayWindow) -> None:
         self.partial_batches: dict[int, PartialBatch] = {}
-        self.dropped_count = 0
+        self.dropped_fragments_and_batches = 0
         """Fragments and frame batches that were discarded."""
-        self.peer_sent_batch_count = 0
+        self.peer_reported_batch_count = 0
         """The number of frame batches that the peer reports having sent; lower counters are valid."""
         self._replay_window = replay_window
         self._queued_bytes = 0
@@ -40,21 +40,21 @@ class BatchReassembler:
         batch = self.partial_batches.get(counter)
         if batch is None:
             if not self._is_fragment_acceptable(counter, total):
-                self.dropped_count += 1
+                self.dropped_fragments_and_batches += 1
                 return None
             batch = self.partial_batches[counter] = PartialBatch(
                 total, now, [None] * total, missing_mask=(1 << total) - 1
             )
         if total != batch.fragment_count or index >= total or not batch.missing_mask >> index & 1:
-            self.dropped_count += 1
+            self.dropped_fragments_and_batches += 1
             return None
         batch.fragments[index] = fragment
         batch.missing_mask ^= 1 << index
-        batch.length += len(fragment)
+        batch.received_bytes += len(fragment)
         self._queued_bytes += len(fragment)
-        if batch.length > limits.MAX_BATCH:
+        if batch.received_bytes > limits.MAX_BATCH:
             self.drop(counter)
-            self.dropped_count += 1
+            self.dropped_fragments_and_batches += 1
             return None
         if not batch.missing_mask:
             self.drop(counter)
@@ -66,16 +66,16 @@ class BatchReassembler:
         """Drop an incomplete frame batch."""
         batch = self.partial_batches.pop(counter, None)
         if batch is not None:
-            self._queued_bytes -= batch.length
+            self._queued_bytes -= batch.received_bytes
 
     def _is_fragment_acceptable(self, counter: int, total: int) -> bool:
         return (
             0 < total <= limits.MAX_FRAGMENTS
-            and counter <= max(self._replay_window.highest_counter, self.peer_sent_batch_count) + limits.MAX_AHEAD
+            and counter <= max(self._replay_window.highest_counter, self.peer_reported_batch_count) + limits.MAX_AHEAD
             and self._replay_window.is_new(counter)
         )
 
     def _evict_oldest(self) -> None:
         while len(self.partial_batches) > limits.MAX_PARTIAL or self._queued_bytes > limits.MAX_PARTIAL_BYTES:
-            self.dropped_count += 1
+            self.dropped_fragments_and_batches += 1
             self.drop(min(self.partial_batches))

@@ -17,7 +17,7 @@ from weave.net.sleeve.protocol.wire import MissingBatch, nack_entry_size
 class SequenceGap:
     """A missing frame batch: when it was noticed, and when to request it next."""
 
-    noticed_at: float
+    detected_at: float
     next_nack_at: float
     nack_count: int = 0
 
@@ -40,7 +40,7 @@ class LossRecovery:
         """Return whether no frame batch is waiting for retransmission."""
         return not self.gaps and not self._reassembly.partial_batches
 
-    def oldest_missing_above(self, counter: int) -> int | None:
+    def first_missing_counter_after(self, counter: int) -> int | None:
         """Return the lowest missing sequence number above `counter`, or None."""
         return min((gap for gap in self.gaps if gap > counter), default=None)
 
@@ -76,7 +76,7 @@ class LossRecovery:
         for counter, gap in list(self.gaps.items()):
             if gap.next_nack_at > now:
                 continue
-            if gap.nack_count >= limits.NACKS or now - gap.noticed_at > limits.NACK_TIMEOUT_S:
+            if gap.nack_count >= limits.NACKS or now - gap.detected_at > limits.NACK_TIMEOUT_S:
                 self._abandon_batch(counter)
                 continue
             partial = self._reassembly.partial_batches.get(counter)
@@ -90,7 +90,7 @@ class LossRecovery:
         self.nacked_batch_count += len(requested)
         return requested
 
-    def deadline(self) -> float:
+    def next_nack_due_at(self) -> float:
         """Return the time at which the next retransmission request is due."""
         due = min((gap.next_nack_at for gap in self.gaps.values()), default=float("inf"))
         for counter, batch in self._reassembly.partial_batches.items():

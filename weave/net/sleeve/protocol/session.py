@@ -11,7 +11,7 @@ from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from weave.net.sleeve import limits
-from weave.net.sleeve.protocol.replay import BatchCounters, ReplayWindow
+from weave.net.sleeve.protocol.replay import BatchSequenceCounters, ReplayWindow
 from weave.net.sleeve.protocol.wire import HEADER, HEADER_BYTES, TAG_BYTES, DatagramType, DropReason, SleeveError
 
 NONCE = Struct(">IQ")
@@ -25,7 +25,7 @@ class SleeveSession:
 
     __slots__ = (
         "_control_message_count",
-        "batch_counters",
+        "batch_sequence_counters",
         "control_replay_window",
         "created_at",
         "decryptor",
@@ -59,15 +59,15 @@ class SleeveSession:
         """The sending key and the receiving key."""
         self.encryptor = AESGCM(keys[0])
         self.decryptor = AESGCM(keys[1])
-        self.batch_counters = BatchCounters(0, -1)
-        self.replay_window = ReplayWindow(self.batch_counters)
+        self.batch_sequence_counters = BatchSequenceCounters(0, -1)
+        self.replay_window = ReplayWindow(self.batch_sequence_counters)
         self.control_replay_window = ReplayWindow()
         self._control_message_count = 0
 
     @property
     def batches_sent(self) -> int:
         """Return the number of frame batches encrypted so far."""
-        return self.batch_counters.next_to_send
+        return self.batch_sequence_counters.next_to_send
 
     def is_usable(self, now: float) -> bool:
         """Return whether the session may still encrypt and decrypt."""
@@ -89,7 +89,7 @@ class SleeveSession:
 
     def allocate_counter(self) -> int:
         """Return the sequence number for the next frame batch."""
-        counters = self.batch_counters
+        counters = self.batch_sequence_counters
         counter = counters.next_to_send
         counters.next_to_send = counter + 1
         return counter

@@ -116,9 +116,9 @@ class SleeveError(RemoteError):
 
 @dataclass(frozen=True, slots=True)
 class Probe:
-    """An echo request. The datagram is padded to `size` bytes."""
+    """An echo request. The datagram is padded to `padded_size_bytes` bytes."""
 
-    size: int
+    padded_size_bytes: int
     sequence: int
     batches_sent: int
     """Number of frame batches sealed so far, so that the receiver accepts their counters after an outage."""
@@ -147,7 +147,7 @@ class ProbeReply:
 class MissingBatch:
     """A NACK entry: a frame batch, and a bitmap of its missing fragments (0 if the whole batch is missing)."""
 
-    counter: int
+    batch_counter: int
     missing_mask: int
 
 
@@ -242,7 +242,7 @@ def relay_id_of(key: Key) -> bytes:
     return blake2s(key, digest_size=SHORT_BYTES, person=b"relay").digest()
 
 
-def host_ip(address: Address) -> IPAddress:
+def ip_of_address(address: Address) -> IPAddress:
     """Return the host of an address; an IPv4-mapped IPv6 address becomes an IPv4 address."""
     parsed = ip_address(address[0].partition("%")[0])
     return getattr(parsed, "ipv4_mapped", None) or parsed
@@ -254,11 +254,11 @@ def frames_of(batch: memoryview) -> Iterator[memoryview]:
     end = len(batch)
     while start < end:
         offset = start + RECORD_HEAD
-        start = frame_end(batch, start)
+        start = frame_end_offset(batch, start)
         yield batch[offset:start]
 
 
-def frame_end(batch: memoryview, offset: int) -> int:
+def frame_end_offset(batch: memoryview, offset: int) -> int:
     """Return the end offset of the frame at `offset` in a frame batch; raise `SleeveError` if it is truncated."""
     end = offset + RECORD_HEAD
     if end <= len(batch):
@@ -284,7 +284,7 @@ def _pack_flags(message: Probe | ProbeReply) -> int:
 def _pack_address(address: Address | None) -> tuple[bytes, int]:
     if address is None:
         return bytes(16), 0
-    packed = host_ip(address).packed
+    packed = ip_of_address(address).packed
     return (_MAPPED + packed if len(packed) == 4 else packed), address[1]
 
 
@@ -302,7 +302,7 @@ def _missing_mask_size(batch: MissingBatch) -> int:
 
 def _pack_missing_batch(batch: MissingBatch) -> bytes:
     length = _missing_mask_size(batch)
-    return _NACK_ITEM.pack(batch.counter, length) + batch.missing_mask.to_bytes(length, "little")
+    return _NACK_ITEM.pack(batch.batch_counter, length) + batch.missing_mask.to_bytes(length, "little")
 
 
 def _unpack_missing_batches(body: bytes) -> list[MissingBatch]:
