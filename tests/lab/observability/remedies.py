@@ -158,6 +158,7 @@ SHOW_ONLY = {
     "firewall-drops-routed-source",
     "firewall-drops-source",
     "host-no-external-route",
+    "http-requests-not-tested",
     "imported-service-down",
     "not-admitted",
     "peer-misrouted",

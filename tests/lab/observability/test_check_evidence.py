@@ -72,8 +72,8 @@ class Network:
             if row["State"] != "note" and row["Code"] not in ("burst-loss", "low-bandwidth", "cpu-starved")
         ]
 
-    def connects(self, destination: str, protocol: str = "tcp", *, client: str = "web") -> bool:
-        return not self.net.lab.execute(client, *ECHO, self.addresses[destination], protocol).returncode
+    def connects(self, destination: str, protocol: str = "tcp") -> bool:
+        return not self.net.lab.execute("web", *ECHO, self.addresses[destination], protocol).returncode
 
 
 @pytest.fixture(scope="module")
@@ -150,6 +150,25 @@ def test_a_destination_whose_only_server_listens_on_loopback_is_not_ok(network: 
     assert problems == [("listeners-on-other-addresses", "doubt")]
 
 
+def test_a_dnat_of_an_external_address_to_a_container_is_not_taken_for_the_server(network: Network) -> None:
+    dnat = "PREROUTING -p tcp --dport 80 -j DNAT --to-destination <db>"
+    with network.changed(
+        "h1", f"{BRIDGE_NF}=1; iptables -t nat -A {dnat}", f"iptables -t nat -D {dnat}; {BRIDGE_NF}=0"
+    ):
+        assert network.problems("web", SERVER, "tcp/80") == [("dnat-by-host", "doubt")]
+
+
+def test_a_resolv_conf_that_only_root_may_read_is_a_warning(network: Network) -> None:
+    conf = Path("/etc/netns") / namespace(network.net.lab.name, "h1", "web") / "resolv.conf"
+    with network.changed("h1", f"chmod 600 {conf}", f"chmod 644 {conf}"):
+        assert network.problems("web", "db", "tcp/80") == network.problems() == [("resolv-conf-unreadable", "doubt")]
+
+
+def test_downloads_from_a_server_that_ignores_ping_are_untested(network: Network) -> None:
+    with network.changed("h2", rule("input", f"ip daddr {SERVER} ip protocol icmp drop"), NO_TABLE):
+        assert network.problems("web", SERVER, "tcp/80") == [("downloads-not-tested", "doubt")]
+
+
 def test_a_server_that_filters_large_pings_is_not_broken(network: Network) -> None:
     """The next test leaves a smaller path MTU in the client's route cache, so this test comes first."""
     with network.changed("h2", rule("input", f"ip daddr {SERVER} ip protocol icmp ip length > 500 drop"), NO_TABLE):
@@ -193,6 +212,18 @@ def test_a_backend_needs_a_return_route_to_an_external_client(shop: Network) -> 
     with shop.changed("db", f"ip route add blackhole {CLIENT}", f"ip route del {CLIENT}"):
         assert ("route-rejects", "broken") in shop.problems(CLIENT, "shop")
     assert shop.problems(CLIENT, "shop") == [("client-path-not-tested", "doubt")]
+
+
+def test_a_vip_without_an_owner_is_broken_for_the_lan(shop: Network) -> None:
+    vip = underlay_address(51)
+    options = ("80", "--of=db", "--check=none", f"--external-ip={vip}", "--exclude-host=h1", "--exclude-host=h2")
+    shop.net.weave("h1", "service", "add", "orphan", *options)
+    try:
+        shop.net.until(
+            lambda: shop.problems("lan", "orphan"), [("vip-ownerless", "broken")].__eq__, "no fault is found"
+        )
+    finally:
+        shop.net.weave("h1", "service", "rm", "orphan")
 
 
 def test_a_return_route_via_another_interface_is_a_warning(shop: Network) -> None:
@@ -300,12 +331,13 @@ def test_a_masquerade_rule_that_precedes_the_egress_ip_is_a_fault(network: Netwo
 @pytest.mark.parametrize("fault", FAULTS, ids=lambda fault: fault.code)
 def test_the_printed_command_repairs_the_fault(shop: Network, fault: Fault) -> None:
     def has_traffic() -> bool:
-        # Other hosts fall back from VXLAN if a suspended router does not answer their probes for long.
-        return shop.connects(fault.destination, fault.protocol, client=fault.place if fault.suspends_router else "web")
+        return shop.connects(fault.destination, fault.protocol)
 
     net = shop.net
     suspension = net.suspended(fault.place) if fault.suspends_router else nullcontext()
-    with suspension, shop.changed(fault.place, fault.inject, fault.clean_up):
+    # A running router would fall back from VXLAN, because the suspended router does not answer its probes.
+    peer_suspension = net.suspended("h1") if fault.suspends_router else nullcontext()
+    with peer_suspension, suspension, shop.changed(fault.place, fault.inject, fault.clean_up):
         if fault.stops_traffic:
             net.until(has_traffic, lambda passes: not passes, "the fault does not stop the traffic")
         finding, *_ = net.until(lambda: shop.findings_of(fault), bool, "the check does not report the fault")

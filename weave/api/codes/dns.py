@@ -95,6 +95,20 @@ DNS_BLOCKED_IN_CONTAINER = FindingType(
     "{container} cannot resolve {name}: its own firewall drops the queries to {server}",
     remedy="allow udp/53 and tcp/53 to {server} in the firewall of {container}",
 )
+RESOLV_CONF_UNREADABLE = FindingType(
+    "resolv-conf-unreadable",
+    "names",
+    WARNING,
+    "only some users of {container} may read its resolv.conf, so the others cannot resolve names",
+    remedy="run `chmod 644 /etc/resolv.conf` in {container}",
+)
+DNS_SEARCH_SHADOWS_NAME = FindingType(
+    "dns-search-shadows-name",
+    "names",
+    WARNING,
+    "{container} resolves {name} through its search list as {expanded} ({address}), not as {name}. ({intended})",
+    remedy="remove the wildcard record or the search domain, lower ndots, or end the name with a dot",
+)
 DNS_SERVER_SLOW = FindingType(
     "dns-server-slow",
     "names",

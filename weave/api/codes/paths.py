@@ -206,6 +206,13 @@ RETURN_ROUTE_OVERLAPS = FindingType(
     "this host routes replies for {address} to the container bridge {device}",
     remedy="unless the client is a container on that bridge, give the bridge a subnet that does not cover {address}",
 )
+HOST_ROUTE_OVERLAPS = FindingType(
+    "host-route-overlaps",
+    "forward",
+    WARNING,
+    "this host routes packets for {address} to the container bridge {device}",
+    remedy="unless the server is a container on that bridge, give the bridge a subnet that does not cover {address}",
+)
 RETURN_ROUTE_ASYMMETRIC = FindingType(
     "return-route-asymmetric",
     "forward",

@@ -302,6 +302,21 @@ LARGE_REPLIES_NOT_TESTED = FindingType(
     remedy="test a download; if it hangs, check the MTU of the path",
     evidence="{evidence}",
 )
+DOWNLOADS_NOT_TESTED = FindingType(
+    "downloads-not-tested",
+    "probe",
+    WARNING,
+    "large packets from {target} were not tested, because {target} does not answer ping",
+    remedy="test a download; if it hangs, check the MTU of the path",
+)
+HTTP_REQUESTS_NOT_TESTED = FindingType(
+    "http-requests-not-tested",
+    "probe",
+    WARNING,
+    "{flow}: connections open, but HTTP rules filter the requests, and no request was tested",
+    remedy="TLS passes only with a rule for its server name. To list the allowed requests, run",
+    fix_command="weave policy trace {source} {destination} {flow}",
+)
 HANDSHAKE_INCOMPLETE = FindingType(
     "handshake-incomplete",
     "packets",

@@ -158,10 +158,11 @@ def reassess_ping_findings(path: PathCheckResult) -> list[Finding]:
     if not ports or any(probes.verdict.severity != OK for probes in ports):
         return steps
     flows, target = ", ".join(probes.flow_name for probes in ports), path.trace.destination.user_argument
-    if not size_steps and any(
-        probes.flow_name == "icmp" and not probes.answered_count for probes in path.probe_results
-    ):
-        return [*steps, codes.LARGE_PACKETS_NOT_TESTED.finding(flows=flows, target=target)]
+    if any(probes.flow_name == "icmp" and not probes.answered_count for probes in path.probe_results):
+        if not size_steps:
+            return [*steps, codes.LARGE_PACKETS_NOT_TESTED.finding(flows=flows, target=target)]
+        if path.trace.destination.overlay_endpoint is None:  # in the overlay, the routers probe both directions
+            return [*steps, codes.DOWNLOADS_NOT_TESTED.finding(target=target)]
     if any(step.has_code(codes.SEGMENTS_CLAMPED) for step in steps):  # TCP sends no packet of the pings' size
         steps = [step for step in steps if not step.has_code(codes.LARGE_PINGS_LOST, codes.LARGE_REPLIES_NOT_TESTED)]
     if large_pings := next((step for step in steps if step.has_code(codes.LARGE_PINGS_LOST)), None):
@@ -176,6 +177,16 @@ def reassess_ping_findings(path: PathCheckResult) -> list[Finding]:
         if step.subject == QUALITY and step.is_broken and all(probes.is_answered for probes in ports)
         else step
         for step in steps
+    ]
+
+
+def http_rule_warnings(path: PathCheckResult) -> list[Finding]:
+    """Return a warning for each port whose probes passed the HTTP proxy. The probes contain no request."""
+    source, destination = path.trace.source.address, path.trace.destination.address
+    return [
+        codes.HTTP_REQUESTS_NOT_TESTED.finding(flow=probes.flow_name, source=source, destination=destination)
+        for probes in path.probe_results
+        if probes.is_answered_by_http_proxy and probes.verdict.severity == OK
     ]
 
 

@@ -87,6 +87,12 @@ class LanPathChecker:
                     empty_trace(sender, dst, peer.nickname), packets, flows_expected_to_connect=expected_open_flows
                 )
                 return await self._trace_failed_flows(sender, src, dst, ingress, backends, flows, path)
+        # Probes from a bridge reach the backends even if no host announces the VIP.
+        if ownerless := [
+            step for step in self._paths.collect_unreachable_reasons(src, dst) if step.has_code(codes.VIP_OWNERLESS)
+        ]:
+            trace = empty_trace(src, dst, status.nickname)
+            return PathCheckResult(replace(trace, directions=[replace(trace.directions[0], steps=ownerless)]), [])
         candidates = [owner] if owner else [*sorted(hosts), status.nickname]
         bridge, path = await self._probe_from_bridge(candidates, dst, flows)
         return await self._trace_failed_flows(bridge, src, dst, ingress, backends, flows, path)

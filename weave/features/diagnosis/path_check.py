@@ -22,12 +22,13 @@ from weave.api.virtual_servers import VirtualServer
 from weave.controllers.component import ComponentRegistry
 from weave.controllers.rpc import Body, RpcChannel
 from weave.errors import WeaveError
-from weave.features.diagnosis.conclusion import QUALITY, reassess_ping_findings
+from weave.features.diagnosis.conclusion import QUALITY, http_rule_warnings, reassess_ping_findings
 from weave.features.diagnosis.facts import ListeningSocket
 from weave.features.diagnosis.findings.names import (
     dns_resolution_findings,
     escalate_if_dns_down_for_all,
     resolver_file_findings,
+    search_list_findings,
 )
 from weave.features.diagnosis.findings.packets import explain_send_error
 from weave.features.diagnosis.gather import kernel, names
@@ -53,6 +54,8 @@ TIMEOUT_S = 10.0
 """The timeout for the source's router, which waits for probes, probe bursts and DNS servers."""
 PORTS_S = 3.0
 """The timeout for the destination's router to list open ports. After the timeout, default ports are probed."""
+ABSOLUTE_NAME_S = 1.0
+"""The timeout for the query that tests whether a search domain hides a name."""
 MAX_PROBES = 16
 """The number of flows that are probed at a time. A lost probe occupies its slot until the timeout."""
 MAX_SERVICES = 4
@@ -66,6 +69,7 @@ RESOLVER_FAULTS = (
     codes.DNS_SERVER_ORDER,
     codes.DNS_FIRST_SERVER_DOWN,
     codes.DNS_DISABLED,
+    codes.RESOLV_CONF_UNREADABLE,
 )
 """The faults that affect every weave name that a container resolves."""
 
@@ -129,7 +133,7 @@ class PathChecker:
             list(dict.fromkeys(step for _, steps in sent for step in steps)),
             [flow.display_name for flow in listening_flows],
         )
-        return replace(path, dns_and_quality_findings=reassess_ping_findings(path))
+        return replace(path, dns_and_quality_findings=[*reassess_ping_findings(path), *http_rule_warnings(path)])
 
     async def add_failure_cause(
         self,
@@ -153,7 +157,7 @@ class PathChecker:
             )
         ]
         if failed and (
-            reasons := _port_not_forwarded_steps(dst, failed[0]) or self._collect_unreachable_reasons(src, dst)
+            reasons := _port_not_forwarded_steps(dst, failed[0]) or self.collect_unreachable_reasons(src, dst)
         ):
             forward = replace(path.trace.directions[0], steps=reasons)
             return replace(path, trace=replace(path.trace, directions=[forward]))
@@ -169,7 +173,8 @@ class PathChecker:
         traced_first = sorted(path.probe_results, key=lambda probes: probes.flow_name != display_name)
         return replace(path, trace=traces[display_name], probe_results=traced_first)
 
-    def _collect_unreachable_reasons(self, src: TraceEndpoint, dst: TraceEndpoint) -> list[Finding]:
+    def collect_unreachable_reasons(self, src: TraceEndpoint, dst: TraceEndpoint) -> list[Finding]:
+        """Return the reasons that weave's features give why `src` cannot reach `dst`."""
         return self._components.explain_unreachable(
             None if src.overlay_endpoint is None else src.overlay_endpoint.to_json(), dst.address
         )
@@ -337,8 +342,17 @@ class PathChecker:
         )
         if any(step.has_code(codes.DNS_SERVER_ORDER) for step in steps):
             return steps, []
-        answer = next((response.addresses for response in responses if response.addresses), ())
-        return steps, [*map(ip_address, answer)]
+        answer = next((response for response in responses if response.addresses), None)
+        if answer is None:
+            return steps, []
+        if not files.is_resolv_conf_world_readable:
+            steps.append(codes.RESOLV_CONF_UNREADABLE.finding(container=src.display_name))
+        if not known and "." in name and answer.name.rstrip(".") != name.rstrip("."):
+            query = partial(names.query_nameserver, answer.server, [f"{name}."], src.address.version, ABSOLUTE_NAME_S)
+            steps += search_list_findings(
+                src.display_name, answer, await self._reader.run_in_endpoint_netns(src, query)
+            )
+        return steps, [*map(ip_address, answer.addresses)]
 
 
 async def _find_tcp_blocked_dns_servers(servers: Sequence[str], name: str, version: int) -> list[str]:

@@ -19,6 +19,7 @@ from weave.features.diagnosis.findings.names import (
     fqdn_policy_resolver_findings,
     is_dns_enabled_in_nsswitch,
     parse_resolv_conf,
+    search_list_findings,
     upstream_dns_findings,
 )
 from weave.features.diagnosis.gather import names
@@ -238,3 +239,10 @@ def test_weave_dns_is_broken_if_it_responds_to_none_of_several_containers(
     timeout = codes.DNS_SERVER_DOWN.finding(severity="doubt", container="c", name="c", server=WEAVE_DNS, failure="")
     faults = escalate_if_dns_down_for_all([[timeout]] * failing + [[]] * working)
     assert [fault.severity for fault in faults] == [severity] * failing
+
+
+@pytest.mark.parametrize(("absolute", "is_shadowed"), [(("192.0.2.1",), True), (("192.0.2.9",), False), ((), False)])
+def test_a_search_domain_that_hides_a_public_name_is_a_warning(absolute: tuple[str, ...], is_shadowed: bool) -> None:
+    expanded = DnsResponse(WEAVE_DNS, "a.example.org.home.example.", ("192.0.2.9",))
+    findings = search_list_findings("web", expanded, DnsResponse(WEAVE_DNS, "a.example.org.", absolute))
+    assert [finding.code for finding in findings] == ["dns-search-shadows-name"] * is_shadowed

@@ -46,6 +46,7 @@ class ResolverFiles:
     """The addresses for the name in /etc/hosts."""
     nsswitch_enables_dns: bool = True
     """The container's nsswitch.conf enables DNS."""
+    is_resolv_conf_world_readable: bool = True
 
 
 @dataclass(frozen=True, slots=True)
@@ -237,6 +238,21 @@ def _explain_weave_dns_failure(
     return codes.DNS_SERVER_DOWN.finding(
         container=display_name, name=name, server=response.server, failure=response.lookup_error
     )
+
+
+def search_list_findings(display_name: str, expanded: DnsResponse, absolute: DnsResponse) -> list[Finding]:
+    """Return a warning if a search domain hides a name that also resolves as an absolute name, to other addresses."""
+    if not absolute.addresses or set(absolute.addresses) & set(expanded.addresses):
+        return []
+    return [
+        codes.DNS_SEARCH_SHADOWS_NAME.finding(
+            container=display_name,
+            name=absolute.name.rstrip("."),
+            expanded=expanded.name,
+            address=expanded.addresses[0],
+            intended=absolute.addresses[0],
+        )
+    ]
 
 
 def escalate_if_dns_down_for_all(faults_by_container: Sequence[Sequence[Finding]]) -> list[Finding]:

@@ -13,10 +13,12 @@ from weave.api import codes
 from weave.api.check import HopKind
 from weave.api.findings import BROKEN, WARNING, Finding
 from weave.features.diagnosis.facts import VipArpReplies
+from weave.features.diagnosis.findings.host import hosts_by_underlay_ip
 from weave.features.diagnosis.findings.quality import format_milliseconds
 from weave.features.diagnosis.results import HTTP_PROXY_PORT, CapturePoint, HopPacketCounts, ProbeResult
 from weave.features.diagnosis.status import RouterStatus
 from weave.features.diagnosis.trace.endpoints import TraceEndpoint, endpoint_at
+from weave.labels import pod_key_of
 
 ANSWERED, REFUSED, UNROUTABLE = "answered", "refused", "no route"
 """The outcomes of a probe that are evaluated. Any other outcome is an error message, or empty without a reply."""
@@ -139,15 +141,17 @@ def third_party_dnat_finding(
 ) -> Finding | None:
     """Return the verdict on probes that another program's NAT rule on `host` sent to `target`; None if harmless.
 
-    kube-proxy and published ports DNAT other addresses to containers, but no container's address. A REDIRECT selects
-    the bridge's address.
+    kube-proxy DNATs other addresses to pods, and a published port DNATs a host's address to a container. Neither DNATs
+    a container's address. A REDIRECT selects the bridge's address.
     """
     endpoint, name = endpoint_at(status, target), destination.display_name
     if target.is_loopback or (endpoint.is_host and endpoint.host == host):
         return codes.REDIRECTED_BY_HOST.finding(flow=flow, host=host, port=port, destination=name)
     is_container = destination.overlay_endpoint is not None and not destination.is_host
     if endpoint.overlay_endpoint is not None and not is_container:
-        return None
+        is_pod = pod_key_of(endpoint.overlay_endpoint.labels) is not None
+        if is_pod or destination.is_host or destination.address in hosts_by_underlay_ip(status):
+            return None
     return codes.DNAT_BY_HOST.finding(
         severity=BROKEN if is_container else WARNING, flow=flow, host=host, target=target, port=port, destination=name
     )

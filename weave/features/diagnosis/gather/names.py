@@ -3,6 +3,7 @@
 import errno
 import os
 import socket
+import stat
 import time
 from collections.abc import Collection, Iterator, Sequence
 from contextlib import suppress
@@ -43,6 +44,7 @@ def find_resolver_files(namespace: Path, names: Sequence[str]) -> ResolverFiles 
                 conf,
                 parse_hosts_file(read_text(root / "hosts"), names),
                 is_dns_enabled_in_nsswitch(read_text(root / "nsswitch.conf")),
+                bool((root / "resolv.conf").stat().st_mode & stat.S_IROTH),
             )
     return None
 

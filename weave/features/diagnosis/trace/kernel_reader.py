@@ -126,6 +126,8 @@ class KernelStateReader:
         """Return causes of packet loss on this host."""
         underlay_ip = underlay_ip_of(self._get_status(), dst)
         ports, addresses = ([], []) if src.is_host else ([self.bridge_port_of(src)], [src.address])
+        if dst.overlay_endpoint is None:
+            addresses.append(dst.address)
         return await trio.to_thread.run_sync(
             read_tc_and_xfrm_state, [] if underlay_ip is None else [underlay_ip], ports, addresses
         )

@@ -138,8 +138,9 @@ def _host_route_step(path: TraceContext, host: HostNetnsFacts, route: RouteLooku
     if device in host.devices_without_carrier:
         packets = "replies" if path.flow.is_return_path else "packets"
         return codes.HOST_ROUTE_DEAD.finding(packets=packets, address=address, device=device)
-    if device in host.third_party_veth_only_bridges and path.flow.is_return_path and route.gateway is None:
-        return codes.RETURN_ROUTE_OVERLAPS.finding(address=address, device=device)
+    if device in host.third_party_veth_only_bridges and route.gateway is None:
+        overlap = codes.RETURN_ROUTE_OVERLAPS if path.flow.is_return_path else codes.HOST_ROUTE_OVERLAPS
+        return overlap.finding(address=address, device=device)
     if host.devices_on_vip_subnet and device not in host.devices_on_vip_subnet:
         return codes.RETURN_ROUTE_ASYMMETRIC.finding(
             address=address, device=device, vip_device=min(host.devices_on_vip_subnet)
