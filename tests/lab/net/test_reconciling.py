@@ -155,7 +155,7 @@ async def test_firewall_is_listed_only_after_foreign_changes(net: Underlay, monk
         await path.attach(request(inside, "c1", "10.32.0.1/12"))
         await path.set_remotes([])
         with monkeypatch.context() as without:
-            without.setattr(nft, "_run_nft_in_netns", None)
+            without.setattr(nft, "_run_nft", None)
             path.counters()
             await path.reconcile(listing=False)
         host.place.run("nft", "add", "table", "inet", "foreign")
