@@ -55,6 +55,20 @@ DNS_NO_RECORD = FindingType(
     "{container} cannot resolve {name}: its nameserver {servers} has no record for {queried}",
     remedy="use the fully qualified name, or add its domain to `search` in resolv.conf",
 )
+DNS_UPSTREAM_NO_RECORD = FindingType(
+    "dns-upstream-no-record",
+    "names",
+    BROKEN,
+    "{container} cannot resolve {name}: the host's upstream DNS server {upstream} returns no address",
+    remedy="check the name, and that server's block lists and DNS rebinding protection",
+)
+DNS_SINKHOLE = FindingType(
+    "dns-sinkhole",
+    "names",
+    BROKEN,
+    "{container} resolves {name} to {address}, so a DNS filter blocks the name",
+    remedy="allow the name in the block lists of the upstream DNS server",
+)
 DNS_QUERY_DENIED = FindingType(
     "dns-query-denied", "names", BROKEN, "{container} cannot resolve {name}: {cause}", remedy="{remedy}"
 )

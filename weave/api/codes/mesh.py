@@ -138,9 +138,10 @@ LINK_NO_REPLY = FindingType(
 DNS_NO_UPSTREAM = FindingType(
     "dns-no-upstream",
     "names",
-    BROKEN,
+    WARNING,
     "this host has no upstream DNS server, so external names do not resolve",
-    remedy="add a nameserver to the host's /etc/resolv.conf, or select another file with --resolv-conf",
+    remedy="unless the network is isolated, add a nameserver to the host's /etc/resolv.conf, or select another "
+    "file with --resolv-conf",
 )
 ROUTER_UNRESPONSIVE = FindingType(
     "router-unresponsive",

@@ -309,6 +309,13 @@ DOWNLOADS_NOT_TESTED = FindingType(
     "large packets from {target} were not tested, because {target} does not answer ping",
     remedy="test a download; if it hangs, check the MTU of the path",
 )
+UDP_REPLIES_NOT_TESTED = FindingType(
+    "udp-replies-not-tested",
+    "probe",
+    WARNING,
+    "{flow}: the datagrams arrive, but the replies were not tested, because the server ignores empty datagrams",
+    remedy="test with the application's own client; if that fails, check the server's access rules",
+)
 HTTP_REQUESTS_NOT_TESTED = FindingType(
     "http-requests-not-tested",
     "probe",

@@ -180,14 +180,14 @@ def reassess_ping_findings(path: PathCheckResult) -> list[Finding]:
     ]
 
 
-def http_rule_warnings(path: PathCheckResult) -> list[Finding]:
-    """Return a warning for each port whose probes passed the HTTP proxy. The probes contain no request."""
+def untested_request_warnings(path: PathCheckResult) -> Iterator[Finding]:
+    """Yield a warning for each port that only a real request can test: HTTP rules, or a silent UDP server."""
     source, destination = path.trace.source.address, path.trace.destination.address
-    return [
-        codes.HTTP_REQUESTS_NOT_TESTED.finding(flow=probes.flow_name, source=source, destination=destination)
-        for probes in path.probe_results
-        if probes.is_answered_by_http_proxy and probes.verdict.severity == OK
-    ]
+    for probes in path.probe_results:
+        if probes.verdict.has_code(codes.UDP_ARRIVED):
+            yield codes.UDP_REPLIES_NOT_TESTED.finding(flow=probes.flow_name)
+        elif probes.is_answered_by_http_proxy and probes.verdict.severity == OK:
+            yield codes.HTTP_REQUESTS_NOT_TESTED.finding(flow=probes.flow_name, source=source, destination=destination)
 
 
 def downgrade_denials_to_warnings(result: CheckResult) -> CheckResult:

@@ -17,6 +17,7 @@ from weave.api import codes
 from weave.api.findings import BROKEN, WARNING, Finding
 from weave.controllers.rpc import LAN_PROBES_FEATURE, Body, RpcChannel
 from weave.errors import LocalError
+from weave.features.diagnosis.conclusion import untested_request_warnings
 from weave.features.diagnosis.path_check import TIMEOUT_S, PathChecker, empty_trace, is_denied_by_policy
 from weave.features.diagnosis.prober import ContainerProber
 from weave.features.diagnosis.results import OneWayTrace, PathCheckResult, ProbeResult, TwoWayTrace
@@ -86,6 +87,7 @@ class LanPathChecker:
                 path = PathCheckResult(
                     empty_trace(sender, dst, peer.nickname), packets, flows_expected_to_connect=expected_open_flows
                 )
+                path = replace(path, dns_and_quality_findings=[*untested_request_warnings(path)])
                 return await self._trace_failed_flows(sender, src, dst, ingress, backends, flows, path)
         # Probes from a bridge reach the backends even if no host announces the VIP.
         if ownerless := [

@@ -22,7 +22,7 @@ from weave.api.virtual_servers import VirtualServer
 from weave.controllers.component import ComponentRegistry
 from weave.controllers.rpc import Body, RpcChannel
 from weave.errors import WeaveError
-from weave.features.diagnosis.conclusion import QUALITY, http_rule_warnings, reassess_ping_findings
+from weave.features.diagnosis.conclusion import QUALITY, reassess_ping_findings, untested_request_warnings
 from weave.features.diagnosis.facts import ListeningSocket
 from weave.features.diagnosis.findings.names import (
     dns_resolution_findings,
@@ -133,7 +133,7 @@ class PathChecker:
             list(dict.fromkeys(step for _, steps in sent for step in steps)),
             [flow.display_name for flow in listening_flows],
         )
-        return replace(path, dns_and_quality_findings=[*reassess_ping_findings(path), *http_rule_warnings(path)])
+        return replace(path, dns_and_quality_findings=[*reassess_ping_findings(path), *untested_request_warnings(path)])
 
     async def add_failure_cause(
         self,
@@ -323,7 +323,8 @@ class PathChecker:
         )
         lost = dst.host if dst and rows and not any(record.is_peer_reachable for record in rows) else ""
         weave_dns = [*map(str, status.bridge.ips), *dns.anycast_server_ips]
-        upstream = () if dst else dns.upstream_servers
+        is_in_weave_domain = name.lower().rstrip(".").endswith(f".{dns.domain.rstrip('.')}")
+        upstream = () if dst or is_in_weave_domain else dns.upstream_servers
         has_servfail = any(response.lookup_error == "SERVFAIL" for response in responses)
         steps = dns_resolution_findings(
             src.display_name,
@@ -340,7 +341,7 @@ class PathChecker:
             else (),
             denial=await self._tracer.npc_client.find_dns_denial(status, src),
         )
-        if any(step.has_code(codes.DNS_SERVER_ORDER) for step in steps):
+        if any(step.has_code(codes.DNS_SERVER_ORDER, codes.DNS_SINKHOLE) for step in steps):
             return steps, []
         answer = next((response for response in responses if response.addresses), None)
         if answer is None:

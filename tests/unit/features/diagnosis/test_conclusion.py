@@ -19,6 +19,7 @@ from weave.features.diagnosis.conclusion import (
     build_check_result,
     downgrade_denials_to_warnings,
     reassess_ping_findings,
+    untested_request_warnings,
 )
 from weave.features.diagnosis.findings.packets import SIZE
 from weave.features.diagnosis.lan_check import unevaluated_policy_warnings
@@ -368,3 +369,10 @@ def test_a_fault_names_the_address_if_another_address_of_the_name_works(address:
 def test_a_destination_that_does_not_reply_is_reported_on_its_own_host() -> None:
     silent = replace(SHUT, verdict=codes.PROBES_UNANSWERED.finding(flow="tcp/5432", destination="c3", sent=3))
     assert [build_check_result([path(probes)]).findings[0].host for probes in (silent, SHUT)] == ["h2", "h1"]
+
+
+def test_a_silent_udp_server_and_a_port_with_http_rules_need_a_real_request() -> None:
+    silent = replace(sent("udp/53", 0), verdict=codes.UDP_ARRIVED.finding(flow="udp/53", sent=3, hop="c3"))
+    proxied = replace(sent("tcp/80", 3), hops=[HopPacketCounts("h2", HTTP_PROXY_PORT, 3, 3)])
+    warnings = untested_request_warnings(path(silent, proxied, sent("tcp/22", 3)))
+    assert [warning.code for warning in warnings] == ["udp-replies-not-tested", "http-requests-not-tested"]

@@ -231,8 +231,8 @@ PROBLEMS: list[tuple[Callable[[Report], None], str]] = [
     ),
     (
         upstream,
-        "broken names: this host has no upstream DNS server, so external names do not resolve; add a nameserver "
-        "to the host's /etc/resolv.conf, or select another file with --resolv-conf",
+        "doubt names: this host has no upstream DNS server, so external names do not resolve; unless the network is "
+        "isolated, add a nameserver to the host's /etc/resolv.conf, or select another file with --resolv-conf",
     ),
     (
         ipam(PendingAllocates=["c8 10.33.0.0/30", "c9 10.33.0.0/30"]),

@@ -246,3 +246,12 @@ def test_a_search_domain_that_hides_a_public_name_is_a_warning(absolute: tuple[s
     expanded = DnsResponse(WEAVE_DNS, "a.example.org.home.example.", ("192.0.2.9",))
     findings = search_list_findings("web", expanded, DnsResponse(WEAVE_DNS, "a.example.org.", absolute))
     assert [finding.code for finding in findings] == ["dns-search-shadows-name"] * is_shadowed
+
+
+@pytest.mark.parametrize(("addresses", "code"), [((), "dns-upstream-no-record"), (("0.0.0.0",), "dns-sinkhole")])
+def test_an_external_name_that_the_upstream_server_filters_is_broken(addresses: tuple[str, ...], code: str) -> None:
+    response = DnsResponse(WEAVE_DNS, "ads.example.org.", addresses)
+    [step] = dns_resolution_findings(
+        "web", "ads.example.org", CONF, [response], [], [WEAVE_DNS], is_requested=True, upstream=["192.0.2.53"]
+    )
+    assert (step.code, step.severity) == (code, "broken")

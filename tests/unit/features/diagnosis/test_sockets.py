@@ -6,6 +6,7 @@ import pytest
 
 from weave.features.diagnosis.facts import ListeningSocket
 from weave.features.diagnosis.gather.kernel import parse_v6_only_ports
+from weave.features.diagnosis.gather.probes import split_port_range
 
 LISTED = """udp UNCONN 0 0 *:9 *:* ino:1 sk:1 cgroup:/ v6only:0 <->
 tcp LISTEN 0 5 [::]:80 [::]:* ino:2 sk:2 cgroup:/ v6only:1 <->
@@ -41,3 +42,8 @@ def test_only_tcp_servers_of_applications_count_as_bound_elsewhere(protocol: str
         ListeningSocket(protocol, ip_address(at), 5432).is_tcp_bound_to_other_ip(ip_address("10.32.0.1"))
         == is_elsewhere
     )
+
+
+def test_the_probes_share_the_ephemeral_ports_unless_there_are_few() -> None:
+    assert split_port_range(range(30000, 60000), 3) == [range(30000, 40000), range(40000, 50000), range(50000, 60000)]
+    assert split_port_range(range(30000, 30010), 2) == [range(30000, 30010)] * 2

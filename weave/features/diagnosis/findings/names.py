@@ -208,6 +208,8 @@ def dns_resolution_findings(
                 expected=expected,
             )
         ]
+    if upstream:
+        return [codes.DNS_UPSTREAM_NO_RECORD.finding(container=display_name, name=name, upstream=", ".join(upstream))]
     return [
         codes.DNS_NO_RECORD.finding(
             severity=severity, container=display_name, name=name, servers=servers, queried=queried
@@ -331,6 +333,8 @@ def _compare_answer_to_records(
     display_name: str, name: str, response: DnsResponse, known: Collection[str]
 ) -> list[Finding]:
     """Compare a DNS answer with the addresses that are registered in weave DNS."""
+    if all(ip_address(address).is_unspecified for address in response.addresses):
+        return [codes.DNS_SINKHOLE.finding(container=display_name, name=name, address=response.addresses[0])]
     conflicting = sorted(set(response.addresses) - set(known))
     if conflicting and known:
         return [

@@ -8,8 +8,9 @@ import os
 import socket
 from dataclasses import dataclass, replace
 from functools import partial
+from pathlib import Path
 from secrets import randbelow
-from struct import Struct
+from struct import Struct, pack
 
 import trio
 
@@ -31,8 +32,11 @@ MIN_SAFE_TTL = 32
 """A TTL that outlasts paths on the internet."""
 _ECHO, _TCP = Struct("!BBHHH"), Struct("!HHIIHHHH")
 _SYN, _RST = 0x5002, 0x5004
-_IPV6_DONTFRAG = 62  # the socket module of conda's Python lacks it
 """The data offset and the flags of TCP segments without options."""
+_IPV6_DONTFRAG = 62  # the socket module of conda's Python lacks it
+_IP_LOCAL_PORT_RANGE = 51
+_EPHEMERAL_PORTS = Path("/proc/sys/net/ipv4/ip_local_port_range")
+MIN_PORTS_PER_PROBE = 1000
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,7 +55,9 @@ class ProbeOutcome:
 class ConnectivityProbe:
     """One probe: a TCP connection, an empty UDP datagram or an ICMP echo request."""
 
-    def __init__(self, protocol: str, destination: IPAddress, port: int, source: IPAddress | None = None) -> None:
+    def __init__(
+        self, protocol: str, destination: IPAddress, port: int, source: IPAddress | None, source_ports: range
+    ) -> None:
         """Open the socket. Without `source`, the kernel selects the source address, as it does for any program."""
         self._is_v4 = destination.version == 4
         kind, number = {"tcp": (socket.SOCK_STREAM, 0), "udp": (socket.SOCK_DGRAM, 0)}.get(
@@ -60,6 +66,8 @@ class ConnectivityProbe:
         self.socket = socket.socket(socket.AF_INET if self._is_v4 else socket.AF_INET6, kind, number)
         self.socket.setblocking(False)
         _set_probe_ttl(self.socket)
+        if kind != socket.SOCK_RAW:
+            _restrict_source_port(self.socket, source_ports)
         self.socket.bind((str(source or ""), 0))
         self._source = source
         self.destination = destination
@@ -164,11 +172,29 @@ def _set_probe_ttl(sock: socket.socket) -> None:
 def open_probes(
     protocol: str, destination: IPAddress, port: int, source: IPAddress | None = None, *, is_load_balanced: bool
 ) -> list[ConnectivityProbe]:
-    """Open the probe sockets to one destination, in the network namespace of the calling thread."""
-    return [
-        ConnectivityProbe(protocol, destination, port, source)
-        for _ in range(BALANCED_PROBES if is_load_balanced else PROBES)
-    ]
+    """Open the probe sockets to one destination, in the network namespace of the calling thread.
+
+    Each probe uses another part of the ephemeral port range, because a stateless ACL may allow only some ports.
+    """
+    first, last = map(int, _EPHEMERAL_PORTS.read_text().split())
+    parts = split_port_range(range(first, last + 1), BALANCED_PROBES if is_load_balanced else PROBES)
+    return [ConnectivityProbe(protocol, destination, port, source, source_ports) for source_ports in parts]
+
+
+def split_port_range(ports: range, count: int) -> list[range]:
+    """Return `count` equal parts of a port range. A small range is not split, because a part could be exhausted."""
+    size = len(ports) // count
+    if size < MIN_PORTS_PER_PROBE:
+        return [ports] * count
+    return [ports[index * size : (index + 1) * size] for index in range(count)]
+
+
+def _restrict_source_port(sock: socket.socket, ports: range) -> None:
+    try:
+        sock.setsockopt(socket.IPPROTO_IP, _IP_LOCAL_PORT_RANGE, pack("I", ports[-1] << 16 | ports[0]))
+    except OSError as exc:
+        if exc.errno != errno.ENOPROTOOPT:  # before Linux 6.3, the kernel selects from the whole range
+            raise
 
 
 def are_large_segments_answered(
