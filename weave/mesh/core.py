@@ -2,7 +2,7 @@
 
 Its methods take events: a connection, a message, a request of an application, or the time. They return effects, which
 the I/O layer (`service`) or the simulator executes. `deadline` returns when to call `tick` next. The components make
-most decisions; the core calls them in the right order. Invalid input from other peers is counted in `refused` and never
+most decisions; the core calls them in the right order. Invalid input from other peers is counted and never
 raises.
 """
 

@@ -1,7 +1,7 @@
 """Manage the devices, forwarding entries and firewall tables of one host.
 
 The FDB and neighbour entries of the previous router process keep forwarding traffic until the router has called both
-`set_remotes` and `set_endpoints`. If a change fails or is cancelled, the cached entries become stale, and the next
+`set_remote_peers` and `set_endpoints`. If a change fails or is cancelled, the cached entries become stale, and the next
 change reads the kernel's entries first.
 """
 

@@ -97,7 +97,7 @@ class TableSchema:
     rule_counts: Mapping[str, int] = field(default_factory=dict)
     """The number of rules in each chain that has rules."""
     structure_digest: str = ""
-    """The comment in the chain `structure_digest`."""
+    """The comment in the chain `revision`."""
 
     def matches(self, table: Table) -> bool:
         """Return whether the kernel's table has the set names, the rule count per chain and the digest of `table`."""

@@ -2,7 +2,7 @@
 
 at `Join`      `intercept_dns` intercepts the container's queries before its process starts
 after start    `wait_for_pid_and_fqdns` returns the names that the driver registers
-at a rename    `refresh` replaces the old names
+at a rename    `refresh_names` replaces the old names
 at `Leave`     `stop_intercepting_dns` leaves the queries to Docker's resolver
 """
 

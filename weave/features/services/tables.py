@@ -1,7 +1,7 @@
 """Keep the table `weave_services` loaded in the network namespace of each container.
 
 A notification socket would keep the namespace of a stopped container alive. So these tables are not `ManagedTable`s:
-`repair` polls the ruleset generation of each namespace, which every nftables transaction increments.
+`reload_damaged_tables` polls the ruleset generation of each namespace, which every nftables transaction increments.
 """
 
 import logging
@@ -60,7 +60,7 @@ class _ContainerTable:
     can_update_incrementally: bool = False
     """Whether `frontend_table` has had all changes of the pools."""
     ruleset_generation: int = 0
-    """The ruleset generation at which `repair` last found the table intact."""
+    """The ruleset generation at which `reload_damaged_tables` last found the table intact."""
     failing_since: float | None = None
 
     @property

@@ -1,7 +1,7 @@
 """This peer's view of the mesh graph: which peers are reachable, and through which next hop.
 
-The view comes from the records in the channel `topology` (`apply`) and from the current local links (`set_own_links`).
-`refresh` recomputes the view, in milliseconds for a thousand peers. The results depend only on the records, so
+The view comes from the records in the channel `topology` and from the current local links.
+`recompute_graph` recomputes the view, in milliseconds for a thousand peers. The results depend only on the records, so
 simulated peers share one result cache (`RouteCache`).
 """
 
@@ -46,7 +46,7 @@ class RouteCache:
 
 @dataclass(frozen=True, slots=True)
 class TopologyChange:
-    """The topology changes that `refresh` detected, such as peers that became reachable or unreachable."""
+    """The topology changes that `recompute_graph` detected, such as peers that became reachable or unreachable."""
 
     now_reachable: tuple[PeerName, ...]
     now_unreachable: tuple[PeerName, ...]

@@ -228,7 +228,7 @@ class VethPairManager:
         async with self._pooled_netlink() as socket:
             with self.registry.expect_removal((container, interface)):
                 existed = await run_in_netns_async(None, lambda _: veth.remove(name, socket))
-        # Update the registry only now: until here `scan` would find the veth pair again, and its removal may fail.
+        # Update the registry only now: until here a scan would find the veth pair again, and its removal may fail.
         known = self.registry.records_by_key.get((container, interface))
         for other in [] if known is None else self._same_subnet_attachments(known.attachment):
             self._anti_spoofing.revoke_source_ips(other.host_interface, known.attachment.addresses)  # type: ignore[union-attr]
