@@ -119,10 +119,10 @@ def round_trip_us(side: Side, count: int = 200) -> float:
         timeout=60.0,
         check=False,
     )
-    found = re.search(r"= [\d.]+/([\d.]+)/", done.stdout)
-    if found is None:
+    match = re.search(r"= [\d.]+/([\d.]+)/", done.stdout)
+    if match is None:
         raise CannotMeasure(f"no ping from {side.client} to {side.address}")
-    return float(found[1]) * 1000
+    return float(match[1]) * 1000
 
 
 def sleeve_pid(host: str) -> int:

@@ -75,7 +75,7 @@ class Host:
         return took
 
 
-def measure(given: argparse.Namespace) -> Result:
+def measure(args: argparse.Namespace) -> Result:
     """Measure the three, from the inside out."""
     import trio
 
@@ -83,18 +83,18 @@ def measure(given: argparse.Namespace) -> Result:
     plugins = plugin_directory()
     with temporary_lab(LAB) as lab, scratch(NAME) as place:
         lab.up(1)
-        containers = [namespace(lab.name, "h1", f"c{number}") for number in range(given.containers)]
+        containers = [namespace(lab.name, "h1", f"c{number}") for number in range(args.containers)]
         for container in containers:
             kernel.add_namespace(container)
         inside = trio.run(_datapath, handmade.bare_host(lab.name, 2), containers)
         router = _router(lab, containers)
         plugins_of = _plugins(lab, Host(handmade.bare_host(lab.name, 3)), plugins, place)
         processes = interleaved(
-            {side: partial(plugin.add_one, containers[0]) for side, plugin in plugins_of.items()}, given.processes
+            {side: partial(plugin.add_one, containers[0]) for side, plugin in plugins_of.items()}, args.processes
         )
         bursts = interleaved(
             {side: partial(plugins_of[side].add_all, containers[:TOGETHER]) for side in (PROGRAM, REFERENCE)},
-            given.bursts,
+            args.bursts,
         )
     return _result(inside, router, processes, bursts)
 

@@ -28,7 +28,7 @@ def _options(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--rounds", type=int, default=7, help="times that the routes are announced")
 
 
-def measure(given: argparse.Namespace) -> Result:
+def measure(args: argparse.Namespace) -> Result:
     """Announce the routes in a new session, and then one more."""
     from weave.features.bgp.messages import MessageType, OpenMessage, encode_message, encode_open
     from weave.features.bgp.prefixes import prefixes_to_advertise
@@ -56,7 +56,7 @@ def measure(given: argparse.Namespace) -> Result:
         assert made.take_output()
         return time.process_time() - start
 
-    times = interleaved({"all routes": announce, "one more": change}, given.rounds)
+    times = interleaved({"all routes": announce, "one more": change}, args.rounds)
     return Result(
         NAME,
         [Row.of(name, samples, "s") for name, samples in times.items()],

@@ -38,7 +38,7 @@ def _options(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--hosts", type=int, default=5, help="hosts in each simulated cluster")
 
 
-def measure(given: argparse.Namespace) -> Result:
+def measure(args: argparse.Namespace) -> Result:
     """Measure the lab, then the simulation."""
     need_root()
     need_program("iperf3", "iperf3")
@@ -48,10 +48,10 @@ def measure(given: argparse.Namespace) -> Result:
         paths = [Path(namespace(lab.name, "h1", "p1"), addresses[host]) for host in ("h2", "h3")]
         with servers([namespace(lab.name, "h2", "p2"), namespace(lab.name, "h3", "p3")]):
             direct, relayed = zip(
-                *([path.bits_per_second(given.seconds) / GIGA for path in paths] for _ in range(given.rounds)),
+                *([path.bits_per_second(args.seconds) / GIGA for path in paths] for _ in range(args.rounds)),
                 strict=True,
             )
-    unnamed, alone, joined, relay = idle_traffic(CLUSTERS, given.hosts)
+    unnamed, alone, joined, relay = idle_traffic(CLUSTERS, args.hosts)
     return Result(
         NAME,
         [
@@ -62,7 +62,7 @@ def measure(given: argparse.Namespace) -> Result:
                 for what, idle in (
                     ("without --cluster-name", unnamed),
                     ("of one named cluster", alone),
-                    (f"with {CLUSTERS} clusters of {given.hosts} hosts", joined),
+                    (f"with {CLUSTERS} clusters of {args.hosts} hosts", joined),
                 )
             ),
             Row("idle rendezvous relay, sleeve alone", relay, "B/s"),

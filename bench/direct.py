@@ -54,7 +54,7 @@ def _options(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--seconds", type=int, default=2, help="length of one stream")
 
 
-def measure(given: argparse.Namespace) -> Result:
+def measure(args: argparse.Namespace) -> Result:
     """Send streams in turns, over cards with and without offloads."""
     need_root()
     need_program("iperf3", "iperf3")
@@ -69,13 +69,13 @@ def measure(given: argparse.Namespace) -> Result:
                 for host in hosts:
                     _set_offloads(namespace(lab.name, host), offloads, "eth0")
                 _set_offloads(namespace(lab.name, SWITCH), offloads, *hosts)
-                found = interleaved(
-                    {name: partial(_processor_time, path, given.seconds) for name, path in pairs.items()}, given.rounds
+                costs = interleaved(
+                    {name: partial(_processor_time, path, args.seconds) for name, path in pairs.items()}, args.rounds
                 )
-                rows += [Row.of(f"{name}, {card}", samples, "s/GB") for name, samples in found.items()]
-                ratio = paired_ratio(found[DIRECT], found[VXLAN])
+                rows += [Row.of(f"{name}, {card}", samples, "s/GB") for name, samples in costs.items()]
+                ratio = paired_ratio(costs[DIRECT], costs[VXLAN])
                 verdicts.append(Verdict("offloads" if not offloads else "none", ratio, 0.8, AT_MOST))
-    return Result(NAME, rows, verdicts, [f"processor time of both ends; {given.rounds} rounds of {given.seconds} s"])
+    return Result(NAME, rows, verdicts, [f"processor time of both ends; {args.rounds} rounds of {args.seconds} s"])
 
 
 def _path(lab: Lab, number: int, mode: str) -> Path:

@@ -58,7 +58,7 @@ def _options(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--seconds", type=float, default=2.0, help="length of one round of one server")
 
 
-def measure(given: argparse.Namespace) -> Result:
+def measure(args: argparse.Namespace) -> Result:
     """Start the servers, let dnsperf ask them in turns, compare."""
     need_program("dnsperf", "dnsperf")
     with scratch(NAME, "/run") as place, ExitStack() as stack:
@@ -68,10 +68,10 @@ def measure(given: argparse.Namespace) -> Result:
         for name, command in _commands(place).items():
             process = stack.enter_context(_server(name, command))
             sides[name] = lambda name=name, pid=process.pid: _ask(  # type: ignore[misc]
-                PORTS[name], pid, queries, given.seconds
+                PORTS[name], pid, queries, args.seconds
             )
             perf(HOST, PORTS[name], queries, 0.3)
-        samples = interleaved(sides, given.rounds)
+        samples = interleaved(sides, args.rounds)
     rows, verdicts = [], []
     for name, taken in samples.items():
         rows.append(Row.of(name, [sample.rate for sample in taken], "queries/s"))
@@ -81,7 +81,7 @@ def measure(given: argparse.Namespace) -> Result:
     for name, label in (("dnsmasq", "ratio"), ("unbound", "ratio-unbound")):
         if name in samples:
             verdicts.append(Verdict(label, paired_ratio(measured, [sample.rate for sample in samples[name]]), 1.5))
-    return Result(NAME, rows, verdicts, [f"{given.rounds} rounds of {given.seconds:g} s in turns"])
+    return Result(NAME, rows, verdicts, [f"{args.rounds} rounds of {args.seconds:g} s in turns"])
 
 
 def _commands(place: Path) -> dict[str, list[str]]:
@@ -196,8 +196,8 @@ def perf(
         "latency": r"Average Latency \(s\):\s+([\d.]+)",
         "good": r"Response codes:\s+NOERROR (\d+)",
     }
-    found = {name: re.search(pattern, done.stdout) for name, pattern in patterns.items()}
-    output = {name: float(match[1]) for name, match in found.items() if match is not None}
+    matches = {name: re.search(pattern, done.stdout) for name, pattern in patterns.items()}
+    output = {name: float(match[1]) for name, match in matches.items() if match is not None}
     if output.keys() != patterns.keys() or output["good"] != output["count"]:
         raise CannotMeasure(f"dnsperf at {server}, port {port}: {done.stderr.strip() or done.stdout.strip()[-400:]}")
     return output

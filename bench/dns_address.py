@@ -38,7 +38,7 @@ def _options(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--rounds", type=int, default=9, help="times that every address is asked")
 
 
-def measure(given: argparse.Namespace) -> Result:
+def measure(args: argparse.Namespace) -> Result:
     """Ask two hosts from a container, at each address in turns."""
     need_root()
     need_program("dnsperf", "dnsperf")
@@ -64,7 +64,7 @@ def measure(given: argparse.Namespace) -> Result:
         }
         taken = {
             server: [output["latency"] * MICRO for output in rounds]
-            for server, rounds in interleaved(sides, given.rounds).items()
+            for server, rounds in interleaved(sides, args.rounds).items()
         }
     longer = median([shared - direct for shared, direct in zip(taken[FIRST], taken[own], strict=True)])
     titles = {own: "the router's own address", FIRST: "the shared address", SECOND: "the second one, another host"}
@@ -72,5 +72,5 @@ def measure(given: argparse.Namespace) -> Result:
         NAME,
         [Row.of(titles[server], rounds, "µs") for server, rounds in taken.items()],
         [Verdict("longer", longer, 200, AT_MOST, "µs")],
-        [f"{given.rounds} rounds of {ROUND_S:g} s in turns, one query at a time"],
+        [f"{args.rounds} rounds of {ROUND_S:g} s in turns, one query at a time"],
     )

@@ -35,7 +35,7 @@ def _options(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--rounds", type=int, default=15, help="containers on each network")
 
 
-def measure(given: argparse.Namespace) -> Result:
+def measure(args: argparse.Namespace) -> Result:
     """Run containers on both networks in turns."""
     need_root()
     if missing := describe_missing(["dockerd", "docker"]):
@@ -44,11 +44,11 @@ def measure(given: argparse.Namespace) -> Result:
         sides = {network: lambda network=network: _time(daemon, network) for network in NETWORKS}
         for side in sides.values():
             side()
-        samples = interleaved(sides, given.rounds)
+        samples = interleaved(sides, args.rounds)
     extra = median(measured - baseline for measured, baseline in zip(samples["weave"], samples["bridged"], strict=True))
     rows = [Row.of(f"docker run, {name}", taken, "ms") for name, taken in samples.items()]
     verdict = Verdict("extra", extra, 20, AT_MOST, "ms")
-    return Result(NAME, rows, [verdict], [f"{given.rounds} containers on each network"])
+    return Result(NAME, rows, [verdict], [f"{args.rounds} containers on each network"])
 
 
 @contextmanager

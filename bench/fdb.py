@@ -46,21 +46,21 @@ def _options(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--rounds", type=int, default=15, help="times that all are made and removed")
 
 
-def measure(given: argparse.Namespace) -> Result:
+def measure(args: argparse.Namespace) -> Result:
     """Program and clear in turns."""
     import trio
 
     need_root()
     with temporary_lab(LAB) as lab:
         _, baseline = handmade.build(lab.name, 1450)
-        samples = trio.run(_measure, handmade.bare_host(lab.name, 1), baseline.host, given.endpoints, given.rounds)
+        samples = trio.run(_measure, handmade.bare_host(lab.name, 1), baseline.host, args.endpoints, args.rounds)
     rows = [Row.of(what, [value * 1000 for value in values], "ms") for what, values in samples.items()]
     programmed = median(samples["all made"]) * 1000
     return Result(
         NAME,
         rows,
         [Verdict("programmed", programmed, 20, AT_MOST, "ms")],
-        [f"{given.endpoints} endpoints behind {PEERS} hosts, three kernel entries each"],
+        [f"{args.endpoints} endpoints behind {PEERS} hosts, three kernel entries each"],
     )
 
 
@@ -136,12 +136,13 @@ def _by_batch(namespace: str, endpoints: Sequence[Endpoint]) -> float:
     """Make the entries by the tools' batch mode; return how long both took."""
     vteps: dict[PeerName | None, IPv4Address] = {_peer(number): _vtep(number) for number in range(PEERS)}
     forwarding = "".join(
-        f"fdb replace {item.mac} dev vx0 dst {vteps[item.peer]} self permanent\n"
-        f"fdb replace {item.mac} dev vx0 master static\n"
-        for item in endpoints
+        f"fdb replace {endpoint.mac} dev vx0 dst {vteps[endpoint.peer]} self permanent\n"
+        f"fdb replace {endpoint.mac} dev vx0 master static\n"
+        for endpoint in endpoints
     )
     neighbours = "".join(
-        f"neigh replace {item.addresses[0].ip} lladdr {item.mac} dev br0 nud permanent\n" for item in endpoints
+        f"neigh replace {endpoint.addresses[0].ip} lladdr {endpoint.mac} dev br0 nud permanent\n"
+        for endpoint in endpoints
     )
     began = time.perf_counter()
     for tool, batch in (("bridge", forwarding), ("ip", neighbours)):

@@ -126,7 +126,7 @@ def _options(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--rounds", type=int, default=15, help="times that both are compared")
 
 
-def measure(given: argparse.Namespace) -> Result:
+def measure(args: argparse.Namespace) -> Result:
     """Count, and compare."""
     need_root()
     need_program("conntrack", "conntrack")
@@ -134,11 +134,11 @@ def measure(given: argparse.Namespace) -> Result:
     with scratch(NAME) as place, _side() as side:
         path = TcpPath(namespace(side.lab.name, "h1", "web"), side.address)
         side.lab.kill("h1")
-        rates = side.compare(lambda: side.connect(BURST), given.rounds * BURSTS)
+        rates = side.compare(lambda: side.connect(BURST), args.rounds * BURSTS)
         with servers([namespace(side.lab.name, "h1", "db")]):
-            speeds = side.compare(lambda: path.bits_per_second(1), given.rounds)
+            speeds = side.compare(lambda: path.bits_per_second(1), args.rounds)
         side.lab.start("h1")
-        measured, conntrack = _processor(side, given.seconds)
+        measured, conntrack = _processor(side, args.seconds)
         before = usage(side.router).own_mib
         side.connect(PAIRS, first=FIRST_PORT)
         Client(side.lab.socket("h1")).request_json("GET", "flows")
@@ -147,10 +147,10 @@ def measure(given: argparse.Namespace) -> Result:
     return Result(
         NAME,
         [
-            *(Row.of(f"connections/s, {name}", found, "/s") for name, found in rates.items()),
+            *(Row.of(f"connections/s, {name}", samples, "/s") for name, samples in rates.items()),
             *(
-                Row.of(f"one TCP stream, {name}", [speed / GIGA for speed in found], "Gb/s")
-                for name, found in speeds.items()
+                Row.of(f"one TCP stream, {name}", [speed / GIGA for speed in samples], "Gb/s")
+                for name, samples in speeds.items()
             ),
             Row.of(f"router at {RATE} connections/s", [measured], "% of a core"),
             Row.of("conntrack -E at the same", [conntrack], "% of a core"),

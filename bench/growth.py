@@ -42,10 +42,10 @@ def _options(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--rounds", type=int, default=30, help="times that one more is attached and named")
 
 
-def measure(given: argparse.Namespace) -> Result:
+def measure(args: argparse.Namespace) -> Result:
     """Fill a host to the usual size, and then to ten times that."""
     need_root()
-    sizes = given.containers, given.containers * FACTOR
+    sizes = args.containers, args.containers * FACTOR
     taken: dict[int, dict[str, list[float]]] = {}
     with temporary_lab("benchgrow") as lab:
         lab.up(1)
@@ -58,7 +58,7 @@ def measure(given: argparse.Namespace) -> Result:
                 attach(client, container)
             count = size
             time.sleep(SETTLE_S)
-            taken[size] = _one_more(lab, client, given.rounds)
+            taken[size] = _one_more(lab, client, args.rounds)
     rows = [
         Row.of(f"{what}, {size} containers", [value * MILLI for value in taken[size][what]], "ms")
         for what in BOUNDS

@@ -24,7 +24,7 @@ WINDOW = "1024"
 
 def wireguard(host: str, number: int, other: int) -> tuple[str, str]:
     """Have VXLAN travel in WireGuard."""
-    inner = [f"fd00:99::{each}" for each in (number, other)]
+    inner = [f"fd00:99::{host_number}" for host_number in (number, other)]
     for words in (
         f"link add {DEVICE} type wireguard",
         f"address add {inner[0]}/64 dev {DEVICE} nodad",

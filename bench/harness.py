@@ -40,15 +40,15 @@ def run(
     )
     parser.add_argument("--json", action="store_true", help="print data instead of a table")
     options(parser)
-    given = parser.parse_args(argv)
+    args = parser.parse_args(argv)
     signal.signal(signal.SIGTERM, _end)  # what was built for the measurement is taken down, as after an interrupt
     try:
         with exclusive(name):
-            result = measure(given)
+            result = measure(args)
     except WeaveError as exc:
         print(f"{name}: cannot measure: {exc}", file=sys.stderr)
         return 1
-    print(json.dumps(result.as_json(), indent=1, ensure_ascii=False) if given.json else result.as_text())
+    print(json.dumps(result.as_json(), indent=1, ensure_ascii=False) if args.json else result.as_text())
     return 0
 
 
@@ -92,7 +92,7 @@ def need_root() -> None:
 
 def need_program(name: str, package: str) -> str:
     """Return the path of a program; say which Debian package has it where it is not installed."""
-    found = shutil.which(name)
-    if found is None:
+    path = shutil.which(name)
+    if path is None:
         raise CannotMeasure(f"{name} is not installed (Debian package {package})")
-    return found
+    return path

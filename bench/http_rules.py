@@ -61,15 +61,15 @@ for line in sys.stdin:
     key = address, int(connections)
     if key not in kept:
         kept[key] = [socket.create_connection((address, 80), timeout=5) for _ in range(key[1])]
-        for one in kept[key]:
-            one.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        for connection in kept[key]:
+            connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     times = []
     for _ in range(int(requests) // key[1]):
         start = time.perf_counter()
-        for one in kept[key]:
-            one.sendall(next(asked))
-        for one in kept[key]:
-            assert one.recv(65536).startswith(b"HTTP/1.1 200"), "refused"
+        for connection in kept[key]:
+            connection.sendall(next(asked))
+        for connection in kept[key]:
+            assert connection.recv(65536).startswith(b"HTTP/1.1 200"), "refused"
         times.append(time.perf_counter() - start)
     print(json.dumps(statistics.median(times)), flush=True)
 """
@@ -109,7 +109,7 @@ def _options(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--requests", type=int, default=1600, help="requests of one sample")
 
 
-def measure(given: argparse.Namespace) -> Result:
+def measure(args: argparse.Namespace) -> Result:
     """Ask the servers in turns, over one connection and over many."""
     need_root()
     need_program("haproxy", "haproxy")
@@ -127,20 +127,20 @@ def measure(given: argparse.Namespace) -> Result:
         plain = int(running.enter_context(answering(lab, "h1", "plain", PLAIN, addresses["open"], threads))("start"))
 
         def latency(name: str) -> float:
-            return MILLI * ask(f"{addresses[name]} 1 {given.requests // 4}")
+            return MILLI * ask(f"{addresses[name]} 1 {args.requests // 4}")
 
         def cost(name: str) -> float:
             ask(f"{addresses[name]} {CONNECTIONS} {CONNECTIONS}")
             pid = plain if name == "plain" else _proxy_pid(lab)
             before = cpu_seconds(pid)
-            ask(f"{addresses[name]} {CONNECTIONS} {4 * given.requests}")
-            return MICRO * (cpu_seconds(pid) - before) / (4 * given.requests)
+            ask(f"{addresses[name]} {CONNECTIONS} {4 * args.requests}")
+            return MICRO * (cpu_seconds(pid) - before) / (4 * args.requests)
 
-        times = interleaved({name: lambda name=name: latency(name) for name in RULES}, given.rounds)
+        times = interleaved({name: lambda name=name: latency(name) for name in RULES}, args.rounds)
         costs = interleaved(
-            {name: lambda name=name: cost(name) for name in ("plain", "few", "many", "hosts")}, given.rounds
+            {name: lambda name=name: cost(name) for name in ("plain", "few", "many", "hosts")}, args.rounds
         )
-    added = [one - other for one, other in zip(times["few"], times["open"], strict=True)]
+    added = [proxied - direct for proxied, direct in zip(times["few"], times["open"], strict=True)]
     return Result(
         NAME,
         [

@@ -48,17 +48,17 @@ def _options(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--directory", default="/var/tmp", help="where the database is made; must be on a disk")
 
 
-def measure(given: argparse.Namespace) -> Result:
+def measure(args: argparse.Namespace) -> Result:
     """Let disk and allocator take turns."""
     import trio
 
-    with scratch(NAME, given.directory) as place:
-        rates = trio.run(_measure, given, place)
+    with scratch(NAME, args.directory) as place:
+        rates = trio.run(_measure, args, place)
     rows = [
         Row.of(f"{DISK} of {BLOCK_BYTES} bytes", rates[DISK], "/s"),
         Row.of("store: commits of one row, one after the other", rates[STORE], "/s"),
         Row.of(SERIAL, rates[SERIAL], "/s"),
-        Row.of(f"allocations, {given.callers} callers at once", rates[GROUPED], "/s"),
+        Row.of(f"allocations, {args.callers} callers at once", rates[GROUPED], "/s"),
     ]
     ratio = paired_ratio(rates[SERIAL], rates[DISK])
     rows.append(Row("one after the other ÷ fdatasync", ratio))
@@ -71,7 +71,7 @@ def measure(given: argparse.Namespace) -> Result:
     )
 
 
-async def _measure(given: argparse.Namespace, place: Path) -> dict[str, list[float]]:
+async def _measure(args: argparse.Namespace, place: Path) -> dict[str, list[float]]:
     import trio
 
     from store import open_store
@@ -95,13 +95,13 @@ async def _measure(given: argparse.Namespace, place: Path) -> dict[str, list[flo
         await trio.sleep(2 * IDLE_S)  # as a router has it soon after its start: the log gets its size
         with _flusher(place / "block") as flush:
             sides: dict[str, Callable[[], Awaitable[float]]] = {
-                DISK: lambda: _flush_rate(flush, given.seconds),
-                STORE: lambda: _rate(commit, 1, given.seconds),
-                SERIAL: lambda: _rate(allocate, 1, given.seconds),
-                GROUPED: lambda: _rate(allocate, given.callers, given.seconds),
+                DISK: lambda: _flush_rate(flush, args.seconds),
+                STORE: lambda: _rate(commit, 1, args.seconds),
+                SERIAL: lambda: _rate(allocate, 1, args.seconds),
+                GROUPED: lambda: _rate(allocate, args.callers, args.seconds),
             }
             rates: dict[str, list[float]] = {name: [] for name in sides}
-            for name in turns(list(sides), given.rounds):
+            for name in turns(list(sides), args.rounds):
                 rates[name].append(await sides[name]())
         nursery.cancel_scope.cancel()
     return rates

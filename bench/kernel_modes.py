@@ -59,22 +59,22 @@ def _options(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--congestion", default="cubic", help="TCP congestion control of every side")
 
 
-def measure(given: argparse.Namespace) -> Result:
+def measure(args: argparse.Namespace) -> Result:
     """Measure under this kernel, or in the virtual machine."""
     need_root()
     need_program("iperf3", "iperf3")
     able = probe_kernel()
     lack = able.wireguard or able.esp4
-    return _compare_inside(given, lack) if lack else _compare(given)
+    return _compare_inside(args, lack) if lack else _compare(args)
 
 
-def _compare(given: argparse.Namespace) -> Result:
+def _compare(args: argparse.Namespace) -> Result:
     """Build all networks, let the two of each mode take turns, compare."""
-    how = f"one stream of {given.seconds} s, {given.congestion}, {given.rounds} rounds in turns"
+    how = f"one stream of {args.seconds} s, {args.congestion}, {args.rounds} rounds in turns"
     result = Result(NAME, notes=[how, f"kernel {platform.release()}"])
     with temporary_lab(LAB) as lab:
         lab.up(2, options=PASSWORD)
-        measured = attach_pods(lab, given.congestion)
+        measured = attach_pods(lab, args.congestion)
         for label, below, first in MODES:
             if label == "ipsec":
                 for host in ("h1", "h2"):
@@ -82,21 +82,21 @@ def _compare(given: argparse.Namespace) -> Result:
             mtu = wait_for_mode(lab, measured, f"vxlan+{label}", SETTLE_DEADLINE_S)
             a, b = handmade.build(lab.name, mtu, first=first, below=below)
             with servers([namespace(lab.name, "h2", "p2"), b.namespace]):
-                _take_turns(result, label, measured, Path(a.namespace, b.address, given.congestion), given)
+                _take_turns(result, label, measured, Path(a.namespace, b.address, args.congestion), args)
     return result
 
 
-def _take_turns(result: Result, label: str, ours: Path, theirs: Path, given: argparse.Namespace) -> None:
+def _take_turns(result: Result, label: str, ours: Path, theirs: Path, args: argparse.Namespace) -> None:
     """Measure one mode and add what was found."""
     sides = {f"router, vxlan+{label}": ours, f"hand-made, {label}": theirs}
     for path in sides.values():
         path.bits_per_second(1)
     rates = interleaved(
         {
-            name: (lambda path=path: path.bits_per_second(given.seconds))  # type: ignore[misc]
+            name: (lambda path=path: path.bits_per_second(args.seconds))  # type: ignore[misc]
             for name, path in sides.items()
         },
-        given.rounds,
+        args.rounds,
     )
     quotients = [a / b for a, b in zip(*rates.values(), strict=True)]
     result.rows += [Row.of(name, [rate / MEGA for rate in samples], "Mb/s") for name, samples in rates.items()]
@@ -104,20 +104,20 @@ def _take_turns(result: Result, label: str, ours: Path, theirs: Path, given: arg
     result.verdicts.append(Verdict(label, median(quotients), BOUND))
 
 
-def _compare_inside(given: argparse.Namespace, lack: str) -> Result:
+def _compare_inside(args: argparse.Namespace, lack: str) -> Result:
     """Run this bench in the virtual machine and return what it found there."""
     from tests.testbed.vm import machine
 
-    argv = ["--json", f"--rounds={given.rounds}", f"--seconds={given.seconds}", f"--congestion={given.congestion}"]
+    argv = ["--json", f"--rounds={args.rounds}", f"--seconds={args.seconds}", f"--congestion={args.congestion}"]
     commands = INSIDE.format(python=shlex.quote(sys.executable), argv=json.dumps(argv))
     lines = [line.rstrip() for line in machine.run(commands, MACHINE_DEADLINE_S)]
     if "{" not in lines or "}" not in lines:
         output = [line for line in lines if line and not line.startswith((machine.STATUS, "["))]  # "[": of its kernel
         raise CannotMeasure(f"in the virtual machine: {output[-1] if output else 'it said nothing'}")
-    found = json.loads("\n".join(lines[lines.index("{") : lines.index("}") + 1]))
+    guest_result = json.loads("\n".join(lines[lines.index("{") : lines.index("}") + 1]))
     return Result(
         NAME,
-        [Row(**row) for row in found["rows"]],
-        [Verdict(item["label"], item["value"], BOUND) for item in found["verdicts"]],
-        [*found["notes"], f"in an emulator, for here {lack}"],
+        [Row(**row) for row in guest_result["rows"]],
+        [Verdict(verdict["label"], verdict["value"], BOUND) for verdict in guest_result["verdicts"]],
+        [*guest_result["notes"], f"in an emulator, for here {lack}"],
     )

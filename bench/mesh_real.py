@@ -74,17 +74,17 @@ class Rest:
     own_mib: list[float]
 
 
-def measure(given: argparse.Namespace) -> Result:
+def measure(args: argparse.Namespace) -> Result:
     """Import together, start together, rest, kill, cut."""
     need_root()
     with watched(LAB) as lab, scratch(NAME) as place:
-        imports = _import_together(lab, place, given.peers)
-        options = ("--password", PASSWORD, "--trusted-subnets=198.51.100.0/24") if given.password else ()
-        start = _start_together(lab, given.peers, options)
-        rest = _rest(lab, given.idle)
+        imports = _import_together(lab, place, args.peers)
+        options = ("--password", PASSWORD, "--trusted-subnets=198.51.100.0/24") if args.password else ()
+        start = _start_together(lab, args.peers, options)
+        rest = _rest(lab, args.idle)
         killed = _noticed(lab, host_name(2), lambda: lab.kill(host_name(2)))
         cut = _noticed(lab, host_name(3), lambda: _cut_off(lab, 3))
-    return _result(given.peers, imports, start, rest, (killed, cut))
+    return _result(args.peers, imports, start, rest, (killed, cut))
 
 
 def _import_together(lab: Lab, place: Path, count: int) -> list[float]:
@@ -95,7 +95,7 @@ def _import_together(lab: Lab, place: Path, count: int) -> list[float]:
     host = handmade.bare_host(lab.name, handmade.FIRST_NUMBER)
     modules = list_modules(host, place)
     with all_ready([import_command(modules)] * count, host) as processes:
-        return [each.cpu_s for each in processes]
+        return [process.cpu_s for process in processes]
 
 
 def _start_together(lab: Lab, count: int, options: Sequence[str]) -> Start:
@@ -150,7 +150,9 @@ def _rest(lab: Lab, seconds: float) -> Rest:
     took = time.monotonic() - began
     memory = [usage(pid) for pid in pids]
     return Rest(
-        [cpu / took * 100 for cpu in used], [each.rss_mib for each in memory], [each.own_mib for each in memory]
+        [cpu / took * 100 for cpu in used],
+        [process.rss_mib for process in memory],
+        [process.own_mib for process in memory],
     )
 
 

@@ -117,26 +117,26 @@ class Stretch:
     sent_bytes: int
 
 
-def measure(given: argparse.Namespace) -> Result:
+def measure(args: argparse.Namespace) -> Result:
     """Put together, rest, work, work while links change."""
     from tests.sim.assembled import assemble
     from tests.sim.world import World
 
-    spread = Spread(given.peers - 1)
-    world = World(given.seed)
+    spread = Spread(args.peers - 1)
+    world = World(args.seed)
     began = time.process_time()
-    cluster = (_form if given.form else assemble)(world, given.peers, lambda node: Listener(node, spread))
+    cluster = (_form if args.form else assemble)(world, args.peers, lambda node: Listener(node, spread))
     making = Stretch(world.now, world.events, time.process_time() - began, _sent(cluster))
     if not cluster.is_converged():
         raise CannotMeasure(f"the simulated mesh does not come to rest: {cluster.disagreement()}")
-    resting = _stretch(cluster, lambda: world.run(world.now + given.seconds))
+    resting = _stretch(cluster, lambda: world.run(world.now + args.seconds))
     degrees = [len(node.core.connections()) for node in cluster.nodes]
-    working = _stretch(cluster, lambda: _change(cluster, spread, b"settled", given))
+    working = _stretch(cluster, lambda: _change(cluster, spread, b"settled", args))
     settled = list(spread.took.values())
-    _break(cluster, given)
-    _change(cluster, spread, b"unsettled", given)
+    _break(cluster, args)
+    _change(cluster, spread, b"unsettled", args)
     unsettled = list(spread.took.values())[len(settled) :]
-    return _result(given, (settled, unsettled), degrees, (making, resting, working))
+    return _result(args, (settled, unsettled), degrees, (making, resting, working))
 
 
 def _form(world: World, size: int, make_app: Callable[[Node], App]) -> Cluster:
@@ -168,22 +168,22 @@ def _sent(cluster: Cluster) -> int:
     return sum(node.sent_bytes for node in cluster.nodes)
 
 
-def _change(cluster: Cluster, spread: Spread, part: bytes, given: argparse.Namespace) -> None:
+def _change(cluster: Cluster, spread: Spread, part: bytes, args: argparse.Namespace) -> None:
     world = cluster.world
     rng = world.rng(f"changes {part!r}")
-    end = world.now + given.seconds
-    for number in range(given.changes):
+    end = world.now + args.seconds
+    for number in range(args.changes):
         key = b"%s %d" % (part, number)
         world.at(rng.uniform(world.now, end), spread.publish, rng.choice(cluster.nodes), key)
     world.run(end + AFTERWARDS_S)
 
 
-def _break(cluster: Cluster, given: argparse.Namespace) -> None:
+def _break(cluster: Cluster, args: argparse.Namespace) -> None:
     """Let connections be reset during the part that follows; their peers make them again."""
     world = cluster.world
     rng = world.rng("breaks")
-    for _ in range(given.breaks):
-        world.at(rng.uniform(world.now, world.now + given.seconds), _break_one, cluster, rng)
+    for _ in range(args.breaks):
+        world.at(rng.uniform(world.now, world.now + args.seconds), _break_one, cluster, rng)
 
 
 def _break_one(cluster: Cluster, rng: Random) -> None:
@@ -193,7 +193,7 @@ def _break_one(cluster: Cluster, rng: Random) -> None:
 
 
 def _result(
-    given: argparse.Namespace,
+    args: argparse.Namespace,
     took: tuple[list[float], list[float]],
     degrees: Sequence[int],
     stretches: tuple[Stretch, Stretch, Stretch],
@@ -201,11 +201,11 @@ def _result(
     making, resting, working = stretches
     settled, unsettled = took
     everywhere = percentile([*settled, *unsettled], 99)
-    idle = resting.sent_bytes / given.peers / resting.virtual_s / 1000
+    idle = resting.sent_bytes / args.peers / resting.virtual_s / 1000
     rows = [
-        Row("peers", given.peers),
+        Row("peers", args.peers),
         Row(
-            "formed, virtual" if given.form else "put together, virtual",
+            "formed, virtual" if args.form else "put together, virtual",
             making.virtual_s,
             "s",
             note=f"{making.cpu_s:.0f} s of CPU",
@@ -215,13 +215,13 @@ def _result(
         Row("idle, per peer", idle, "kB/s"),
         Row("a change is everywhere, median", median(settled), "s"),
         Row("a change is everywhere, p99", percentile(settled, 99), "s"),
-        Row("a change costs, per peer", _cost(resting, working) / len(settled) / given.peers, "bytes"),
+        Row("a change costs, per peer", _cost(resting, working) / len(settled) / args.peers, "bytes"),
         Row("a change is everywhere, links changing, median", median(unsettled), "s"),
         Row("a change is everywhere, links changing, p99", percentile(unsettled, 99), "s"),
         Row("simulated events", (resting.events + working.events) / (resting.cpu_s + working.cpu_s), "/s"),
     ]
-    if given.form:
-        rows.append(Row("sent while forming, per peer", making.sent_bytes / given.peers / 1000, "kB"))
+    if args.form:
+        rows.append(Row("sent while forming, per peer", making.sent_bytes / args.peers / 1000, "kB"))
     verdicts = [
         Verdict("everywhere", everywhere, 2, AT_MOST, "s"),
         Verdict("idle", idle, 2, AT_MOST, "kB/s"),

@@ -102,7 +102,9 @@ async def load(names: int) -> None:
         {"default": Namespace("default", {})},
         cluster_policies={"names": ClusterPolicy("names", Tier.ADMIN, 1, everything, everything, (), rules)},
         addresses_by_domain={
-            name: frozenset(ip_address(FIRST + number * ADDRESSES_PER_NAME + one) for one in range(ADDRESSES_PER_NAME))
+            name: frozenset(
+                ip_address(FIRST + number * ADDRESSES_PER_NAME + offset) for offset in range(ADDRESSES_PER_NAME)
+            )
             for number, name in enumerate(wanted)
         },
     )

@@ -42,7 +42,7 @@ def _options(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--names", type=int, default=1000, help="names of the policy that is loaded")
 
 
-def measure(given: argparse.Namespace) -> Result:
+def measure(args: argparse.Namespace) -> Result:
     """Load, connect, count."""
     need_root()
     with temporary_lab(LAB) as lab, scratch(NAME) as directory, ExitStack() as running:
@@ -50,41 +50,41 @@ def measure(given: argparse.Namespace) -> Result:
         (directory / "policies").mkdir()
         (directory / "policies" / "names.json").write_text(json.dumps(_policy()))
         lab.up(2, options=[f"--resolv-conf={directory / 'resolv.conf'}", "--trusted-subnets", "198.51.100.0/24"])
-        load = running.enter_context(_process(lab, "h2", "load", given.names))
+        load = running.enter_context(_process(lab, "h2", "load", args.names))
         loads = [load("again") for _ in range(5)]
         start_controllers(lab, directory / "policies")
         lab.execute("h1", "ip", "route", "add", "local", OUTSIDE, "dev", "lo")
         running.enter_context(_process(lab, "h1", "serve"))
         clients = {RULE: running.enter_context(_client(lab, "web")), NONE: running.enter_context(_client(lab, "job"))}
         samples = interleaved(
-            {name: lambda client=client: client(BATCH) for name, client in clients.items()}, given.rounds
+            {name: lambda client=client: client(BATCH) for name, client in clients.items()}, args.rounds
         )
-        refused = sum(int(clients[RULE](BATCH)["refused"]) for _ in range(given.connections // BATCH))
-    return _result(given, samples, refused, loads)
+        refused = sum(int(clients[RULE](BATCH)["refused"]) for _ in range(args.connections // BATCH))
+    return _result(args, samples, refused, loads)
 
 
 def _result(
-    given: argparse.Namespace,
+    args: argparse.Namespace,
     samples: dict[str, list[dict[str, float]]],
     refused: int,
     loads: Sequence[dict[str, float]],
 ) -> Result:
-    times = {name: [sample["ms"] for sample in found] for name, found in samples.items()}
-    later = [one - other for one, other in zip(times[RULE], times[NONE], strict=True)]
+    times = {name: [sample["ms"] for sample in batch] for name, batch in samples.items()}
+    later = [with_rule - without_rule for with_rule, without_rule in zip(times[RULE], times[NONE], strict=True)]
     seconds = [load["seconds"] for load in loads]
     return Result(
         NAME,
         [
-            *(Row.of(f"resolve and connect, {name}", found, "ms") for name, found in times.items()),
+            *(Row.of(f"resolve and connect, {name}", durations, "ms") for name, durations in times.items()),
             Row.of("later by a rule, round by round", later, "ms"),
-            Row.of(f"load {given.names} names with 10 addresses each", seconds, "s"),
+            Row.of(f"load {args.names} names with 10 addresses each", seconds, "s"),
         ],
         [
             Verdict("later", median(later), 1, AT_MOST, "ms"),
             Verdict("refused", refused, 0, AT_MOST),
             Verdict("load", median(seconds), 1, AT_MOST, "s"),
         ],
-        [f"{given.connections} connections, each to a new name; samples are medians of {BATCH}"],
+        [f"{args.connections} connections, each to a new name; samples are medians of {BATCH}"],
     )
 
 
@@ -130,8 +130,8 @@ def _process(lab: Lab, place: str, *words: object) -> Iterator:  # type: ignore[
         line = process.stdout.readline() if process.stdout else ""
         if not line:
             raise CannotMeasure(f"{words[0]} on {place} ended with {process.wait()}")
-        found: dict[str, float] = json.loads(line)
-        return found
+        reply: dict[str, float] = json.loads(line)
+        return reply
 
     try:
         process.stdout.readline()  # it is ready

@@ -45,7 +45,7 @@ def main(argv: Sequence[str]) -> int:
     )
 
 
-def measure(given: argparse.Namespace) -> Result:
+def measure(args: argparse.Namespace) -> Result:
     """Measure times, then memory."""
     need_root()
     plugins = plugin_directory()
@@ -53,7 +53,7 @@ def measure(given: argparse.Namespace) -> Result:
         lab.up(1)
         runtime = _Runtime(lab, plugins, place)
         runtime.tell_pods()
-        times = interleaved(runtime.sides(), given.rounds)
+        times = interleaved(runtime.sides(), args.rounds)
         before, peak = runtime.memory_of_many()
     plain = [(a - b) * MILLI for a, b in zip(times[PLAIN], times[ALONE], strict=True)]
     added = [(a - b - c) * MILLI for a, b, c in zip(times[SELECTING], times[PLAIN], times[DIRECT], strict=True)]
@@ -113,8 +113,8 @@ class _Runtime:
         }
 
     def _add(self, program: Path, conf: dict[str, object], container: str, pod: str = "") -> float:
-        args = f"K8S_POD_NAMESPACE=bench;K8S_POD_NAME={pod};K8S_POD_UID=1-1" if pod else "IgnoreUnknown=1"
-        more = {"WEAVE_SOCKET": str(self._lab.socket("h1")), "CNI_ARGS": args}
+        cni_args = f"K8S_POD_NAMESPACE=bench;K8S_POD_NAME={pod};K8S_POD_UID=1-1" if pod else "IgnoreUnknown=1"
+        more = {"WEAVE_SOCKET": str(self._lab.socket("h1")), "CNI_ARGS": cni_args}
         took, _ = (
             self._host.seconds([str(program)], cni_environment(verb, container, self._plugins) | more, json.dumps(conf))
             for verb in ("ADD", "DEL")
@@ -144,20 +144,20 @@ class _Runtime:
 def _memory(pid: int) -> float:
     """Return the memory of a process and its descendants, each with its part of what they share."""
     total = 0.0
-    for each in [pid, *_descendants(pid)]:
+    for process in [pid, *_descendants(pid)]:
         try:
-            total += usage(each).own_mib
+            total += usage(process).own_mib
         except (CannotMeasure, KeyError, OSError):  # the process has exited
             continue
     return total
 
 
 def _descendants(pid: int) -> list[int]:
-    found: list[int] = []
+    pids: list[int] = []
     try:
         for task in Path(f"/proc/{pid}/task").glob("*/children"):
             for child in map(int, task.read_text().split()):
-                found += [child, *_descendants(child)]
+                pids += [child, *_descendants(child)]
     except OSError:  # the process has exited
-        return found
-    return found
+        return pids
+    return pids

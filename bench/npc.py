@@ -51,7 +51,7 @@ def _options(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--cpu-time", action="store_true", help=CPU_TIME_HELP)
 
 
-def measure(given: argparse.Namespace) -> Result:
+def measure(args: argparse.Namespace) -> Result:
     """Load, change, send."""
     need_root()
     need_program("iperf3", "iperf3")
@@ -59,23 +59,23 @@ def measure(given: argparse.Namespace) -> Result:
         lab.up(1, options=("--flow-cache",))
         here = {name: lab.run("h1", name)[0].partition("/")[0] for name in ("client", "server")}
         path = Path(namespace(lab.name, "h1", "client"), here["server"])
-        with _host(namespace(lab.name, "h1"), given, here) as host, servers([namespace(lab.name, "h1", "server")]):
-            loads = [host("full") for _ in range(given.loads)]
-            changes = [host("pod") for _ in range(given.changes)]
+        with _host(namespace(lab.name, "h1"), args, here) as host, servers([namespace(lab.name, "h1", "server")]):
+            loads = [host("full") for _ in range(args.loads)]
+            changes = [host("pod") for _ in range(args.changes)]
             memory = host("memory")
             path.bits_per_second(2)  # the flow cache attaches to a port within a second of its first traffic
             rates = interleaved(
                 {
-                    name: _sender(host, what, path, given.cpu_time)
+                    name: _sender(host, what, path, args.cpu_time)
                     for name, what in ((ALL, "full"), (NONE, "none"), (OFF, "off"))
                 },
-                given.rounds,
+                args.rounds,
             )
-    return _result(given, loads, changes, memory, rates)
+    return _result(args, loads, changes, memory, rates)
 
 
 def _result(
-    given: argparse.Namespace,
+    args: argparse.Namespace,
     loads: Sequence[dict[str, float]],
     changes: Sequence[dict[str, float]],
     memory: dict[str, float],
@@ -109,7 +109,7 @@ def _result(
             Verdict("memory", memory["peak"] / MEBI, 300, AT_MOST, "MiB"),
             Verdict("throughput", median(quotients), 0.98),
         ],
-        [f"{given.policies} policies, each over a pod of this host; {given.pods} pods; one TCP stream of 1 s"],
+        [f"{args.policies} policies, each over a pod of this host; {args.pods} pods; one TCP stream of 1 s"],
     )
 
 
@@ -123,9 +123,9 @@ def _sender(host, what: str, path: Path, cpu_time: bool):  # type: ignore[no-unt
 
 
 @contextmanager
-def _host(netns: str, given: argparse.Namespace, here: dict[str, str]) -> Iterator:  # type: ignore[type-arg]
+def _host(netns: str, args: argparse.Namespace, here: dict[str, str]) -> Iterator:  # type: ignore[type-arg]
     """Have a process in the host's namespace that does what it is asked."""
-    words = [sys.executable, "-m", "bench.npc_host", str(given.pods), str(given.policies), json.dumps(here)]
+    words = [sys.executable, "-m", "bench.npc_host", str(args.pods), str(args.policies), json.dumps(here)]
     process = subprocess.Popen(
         kernel.inside(netns, *words), cwd=ROOT, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
     )

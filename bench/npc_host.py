@@ -55,7 +55,7 @@ def big_cluster(pods: int, policies: int, here: dict[str, IPAddress]) -> tuple[C
     `here` are containers that really exist; each is a pod of another namespace, governed as the others are.
     """
     spaces = [f"ns-{number}" for number in range(max(1, policies // POLICIES_PER_NAMESPACE))]
-    found: dict[NamespacedName, Pod] = {}
+    pods_by_name: dict[NamespacedName, Pod] = {}
     local: dict[NamespacedName, tuple[IPAddress, ...]] = {}
     for number in range(pods):
         space, app = spaces[number % len(spaces)], number // len(spaces) % APPS
@@ -63,12 +63,12 @@ def big_cluster(pods: int, policies: int, here: dict[str, IPAddress]) -> tuple[C
             space, f"pod-{number}", {"app": f"app-{app}", "tier": f"tier-{app % 3}"}, (ip_address(FIRST + number),)
         )
         key = NamespacedName(space, pod.name)
-        found[key] = pod
+        pods_by_name[key] = pod
         if number // len(spaces) < POLICIES_PER_NAMESPACE:
             local[key] = pod.addresses
     for number, (name, address) in enumerate(here.items()):
         key = NamespacedName(spaces[number % len(spaces)], name)
-        found[key] = Pod(key.namespace, name, {"app": "app-0", "tier": "tier-0"}, (address,))
+        pods_by_name[key] = Pod(key.namespace, name, {"app": "app-0", "tier": "tier-0"}, (address,))
         local[key] = (address,)
     made = {
         NamespacedName(space, f"policy-{app}"): _policy(space, app)
@@ -76,7 +76,7 @@ def big_cluster(pods: int, policies: int, here: dict[str, IPAddress]) -> tuple[C
         for app in range(POLICIES_PER_NAMESPACE)
     }
     namespaces = {space: Namespace(space, {"team": f"team-{number % 10}"}) for number, space in enumerate(spaces)}
-    return ClusterSnapshot(found, namespaces, {}, dict(list(made.items())[:policies])), LocalPods(local)
+    return ClusterSnapshot(pods_by_name, namespaces, {}, dict(list(made.items())[:policies])), LocalPods(local)
 
 
 def _policy(space: str, app: int) -> NetworkPolicy:
@@ -127,7 +127,7 @@ class Host:
             "load": time.perf_counter() - compiled,
             "chains": len(rules.chains),
             "sets": len(rules.sets),
-            "elements": sum(len(found.elements) for found in rules.sets.values()),
+            "elements": sum(len(nft_set.elements) for nft_set in rules.sets.values()),
         }
 
     async def _pod(self) -> dict[str, float]:

@@ -98,7 +98,7 @@ def _options(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--rounds", type=int, default=3, help="times that each holder fails")
 
 
-def measure(given: argparse.Namespace) -> Result:
+def measure(args: argparse.Namespace) -> Result:
     """Fail the VIP owners in turn, and measure the time until the VIP answers again."""
     need_root()
     keepalived = shutil.which("keepalived")
@@ -117,7 +117,7 @@ def measure(given: argparse.Namespace) -> Result:
         for address in (OURS, THEIRS) if keepalived else (OURS,):
             _wait(lambda address=address: ask(f"{address} 0.3") < LONGEST_CALL_S, address)  # type: ignore[misc]
         cut, stopped, rival = [], [], []
-        for _ in range(given.rounds):
+        for _ in range(args.rounds):
             cut.append(_gap(lab, ask, _holder(lab), is_cut=True))
             stopped.append(_gap(lab, ask, _holder(lab), is_cut=False))
             if keepalived:
@@ -151,7 +151,7 @@ def _holder(lab: Lab) -> str:
     """Return the owner of the VIP, as both hosts report it."""
     deadline = time.monotonic() + SETTLE_S
     while time.monotonic() < deadline:
-        reported = {str(item["Holder"]) for host in HOSTS for item in lab.report(host)["Outside"]}
+        reported = {str(row["Holder"]) for host in HOSTS for row in lab.report(host)["Outside"]}
         if len(reported) == 1 and reported <= {*HOSTS}:
             return reported.pop()
         time.sleep(0.2)

@@ -47,7 +47,7 @@ def _options(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--views", nargs="+", choices=VIEWS, default=VIEWS)
 
 
-def measure(given: argparse.Namespace) -> Result:
+def measure(args: argparse.Namespace) -> Result:
     """Measure updates in each view."""
     from tests.lab.browser import browser
     from tests.unit.page.networks import crowded, served
@@ -61,9 +61,9 @@ def measure(given: argparse.Namespace) -> Result:
         page.shows("5,000")
         page.run(NEXT_UPDATE)
         page.call("Performance.enable", timeDomain="threadTicks")
-        for view in given.views:
+        for view in args.views:
             page.go(view=view)
-            taken[view] = [_update_ms(page, net) for _ in range(WARM_UP_ROUNDS + given.rounds)][WARM_UP_ROUNDS:]
+            taken[view] = [_update_ms(page, net) for _ in range(WARM_UP_ROUNDS + args.rounds)][WARM_UP_ROUNDS:]
     slowest = max(map(median, taken.values()))
     return Result(
         NAME,
@@ -75,9 +75,9 @@ def measure(given: argparse.Namespace) -> Result:
 def _update_ms(page: "Page", net: "Network") -> float:
     """Change all flows; return the CPU time of the page's main thread until the page has drawn the change."""
     before = _task_seconds(page)
-    net.flows.found["Flows"] = [
+    net.flows.reply["Flows"] = [
         {**flow, "Connections": flow["Connections"] + 1, "Bytes": flow["Bytes"] and flow["Bytes"] + number}
-        for number, flow in enumerate(net.flows.found["Flows"])
+        for number, flow in enumerate(net.flows.reply["Flows"])
     ]
     page.run("nextUpdate()")
     return (_task_seconds(page) - before) * 1000

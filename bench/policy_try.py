@@ -38,22 +38,22 @@ def _options(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--rounds", type=int, default=7, help="times that the preview is made")
 
 
-def measure(given: argparse.Namespace) -> Result:
+def measure(args: argparse.Namespace) -> Result:
     """Evaluate the flows against a new policy, and write them in the format of the router's history."""
     from weave.features.flows.history import HistoryEntry, encode_history
     from weave.npc.explain.replay import replay_flows
     from weave.npc.policy.manifests import build_snapshot, parse_manifest
     from weave.npc.policy.matrix import replace_policies
 
-    pods = [_pod(number) for number in range(given.pods)]
+    pods = [_pod(number) for number in range(args.pods)]
     policies = [_policy(number) for number in range(NAMESPACES * APPS)]
-    before = build_snapshot([parse_manifest(one) for one in (*pods, *policies)])
+    before = build_snapshot([parse_manifest(manifest) for manifest in (*pods, *policies)])
     changes = {
         "one policy": build_snapshot([parse_manifest(_policy(0, "app5"))]),
         "all policies": build_snapshot([parse_manifest(_policy(number, "app5")) for number in range(len(policies))]),
     }
-    flows = _flows(given, pods)
-    owners = {ip_address(_address(number)): f"{number:064x}" for number in range(given.pods)}
+    flows = _flows(args, pods)
+    owners = {ip_address(_address(number)): f"{number:064x}" for number in range(args.pods)}
 
     def preview(change: "ClusterSnapshot") -> float:
         after = replace_policies(before, replace(before, policies={**before.policies, **change.policies}))
@@ -61,7 +61,7 @@ def measure(given: argparse.Namespace) -> Result:
         assert replay_flows(before, after, flows, owners).newly_denied
         return time.process_time() - start
 
-    times = interleaved({name: partial(preview, change) for name, change in changes.items()}, given.rounds)
+    times = interleaved({name: partial(preview, change) for name, change in changes.items()}, args.rounds)
     size = sum(
         map(
             len,
@@ -80,7 +80,7 @@ def measure(given: argparse.Namespace) -> Result:
             Verdict("time", median(times["all policies"]), 1, AT_MOST, "s"),
             Verdict("size", size / MEGA, 20, AT_MOST, "MB"),
         ],
-        [f"{given.flows} flows between {given.pods} pods; {len(policies)} policies"],
+        [f"{args.flows} flows between {args.pods} pods; {len(policies)} policies"],
     )
 
 
@@ -128,7 +128,7 @@ def _policy(number: int, client: str = "") -> dict[str, object]:
     }
 
 
-def _flows(given: argparse.Namespace, pods):  # type: ignore[no-untyped-def]
+def _flows(args: argparse.Namespace, pods):  # type: ignore[no-untyped-def]
     chooser = random.Random(SEED)
 
     def end(number: int) -> dict[str, str]:
@@ -140,7 +140,7 @@ def _flows(given: argparse.Namespace, pods):  # type: ignore[no-untyped-def]
             "ContainerID": f"{number:064x}",
         }
 
-    ends = [end(number) for number in range(given.pods)]
+    ends = [end(number) for number in range(args.pods)]
     return [
         {
             "From": chooser.choice(ends),
@@ -154,5 +154,5 @@ def _flows(given: argparse.Namespace, pods):  # type: ignore[no-untyped-def]
             "Policy": "",
             "Host": "host1",
         }
-        for _ in range(given.flows)
+        for _ in range(args.flows)
     ]

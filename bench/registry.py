@@ -30,7 +30,7 @@ class Bench:
 
 def benches() -> dict[str, Bench]:
     """Return every bench by name, sorted."""
-    found = {}
+    by_name = {}
     for info in pkgutil.iter_modules(bench.__path__):
         if info.ispkg or info.name in _FRAME:
             continue
@@ -38,7 +38,7 @@ def benches() -> dict[str, Bench]:
         name = getattr(module, "NAME", None)
         if name is not None:
             measured = getattr(module, "MEASURED", "") or _first_sentence(module.__doc__ or "")
-            found[name] = Bench(
+            by_name[name] = Bench(
                 name,
                 measured,
                 str(module.GOAL),
@@ -46,7 +46,7 @@ def benches() -> dict[str, Bench]:
                 getattr(module, "IN_SUITE", ()),
                 getattr(module, "HAS_PYTHON_OPTION", False),
             )
-    return {name: found[name] for name in sorted(found)}
+    return {name: by_name[name] for name in sorted(by_name)}
 
 
 def _first_sentence(text: str) -> str:

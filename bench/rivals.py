@@ -99,9 +99,9 @@ def _mirror() -> str:
     files = [etc / "sources.list", *sorted((etc / "sources.list.d").glob("*"))]
     for path in files:
         for line in path.read_text().splitlines() if path.is_file() else []:
-            found = re.match(r"(?:URIs:|deb(?: \[[^]]*\])?) +(\S+/debian)/?(?:\s|$)", line)
-            if found is not None:
-                return found[1]
+            match = re.match(r"(?:URIs:|deb(?: \[[^]]*\])?) +(\S+/debian)/?(?:\s|$)", line)
+            if match is not None:
+                return match[1]
     raise CannotMeasure("apt knows no Debian mirror on this machine")
 
 

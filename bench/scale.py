@@ -67,7 +67,7 @@ def _options(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--rounds", type=int, default=5, help="times that the page is open, and metrics are read")
 
 
-def measure(given: argparse.Namespace) -> Result:
+def measure(args: argparse.Namespace) -> Result:
     """Measure the router with the usual number of interfaces elsewhere, and with ten times as many."""
     need_root()
     need_program("curl", "curl")
@@ -76,9 +76,9 @@ def measure(given: argparse.Namespace) -> Result:
         lab.up(2)
         lab.run("h1", CONTAINER)
         lab.kill("h2")
-        for count in (given.endpoints, given.endpoints * FACTOR):
+        for count in (args.endpoints, args.endpoints * FACTOR):
             with _crowd(lab, count):
-                taken[count] = _measure(lab, given.seconds, given.rounds)
+                taken[count] = _measure(lab, args.seconds, args.rounds)
     few, many = taken
     rows = [
         Row.of(f"{what}, {count:,} endpoints", [value * MILLI for value in taken[count][what]], "ms")
@@ -93,7 +93,7 @@ def measure(given: argparse.Namespace) -> Result:
         NAME,
         rows,
         verdicts,
-        [f"processor time: idle for {given.seconds:g} s, a page open for {PAGE_S:g} s, metrics read {READINGS} times"],
+        [f"processor time: idle for {args.seconds:g} s, a page open for {PAGE_S:g} s, metrics read {READINGS} times"],
     )
 
 

@@ -104,7 +104,7 @@ def _options(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--services", type=int, default=1000, help="services among which one is changed")
 
 
-def measure(given: argparse.Namespace) -> Result:
+def measure(args: argparse.Namespace) -> Result:
     """Use the three paths in turns, then change the tables of many clients."""
     need_root()
     haproxy = need_program("haproxy", "haproxy")
@@ -127,27 +127,27 @@ def measure(given: argparse.Namespace) -> Result:
                 name: lambda path=path: MILLI * ask(f"{path} {CONNECTIONS} 0")  # type: ignore[misc]
                 for name, path in paths.items()
             },
-            SHORT_TURNS * given.rounds,
+            SHORT_TURNS * args.rounds,
         )
         rates = interleaved(
             {
                 name: lambda path=path: 8 * CHUNK * CHUNKS / GIGA / ask(f"{path} 1 {CHUNKS}")  # type: ignore[misc]
                 for name, path in paths.items()
             },
-            SHORT_TURNS * given.rounds,
+            SHORT_TURNS * args.rounds,
         )
-        few = _change_one(lab, range(1, FEW_SERVICES), given.rounds)
-        many = _change_one(lab, range(FEW_SERVICES, given.services), given.rounds)
-    elapsed, used = trio.run(_change, given.clients)
+        few = _change_one(lab, range(1, FEW_SERVICES), args.rounds)
+        many = _change_one(lab, range(FEW_SERVICES, args.services), args.rounds)
+    elapsed, used = trio.run(_change, args.clients)
     return Result(
         NAME,
         [
-            *(Row.of(f"new connection, {name}", found, "ms") for name, found in connecting.items()),
-            *(Row.of(f"throughput, {name}", found, "Gb/s") for name, found in rates.items()),
-            Row.of(f"change in {given.clients} clients", elapsed, "ms"),
+            *(Row.of(f"new connection, {name}", samples, "ms") for name, samples in connecting.items()),
+            *(Row.of(f"throughput, {name}", samples, "Gb/s") for name, samples in rates.items()),
+            Row.of(f"change in {args.clients} clients", elapsed, "ms"),
             Row.of("its processor time", used, "ms"),
             Row.of(f"CPU time to change one of {FEW_SERVICES} services", few, "ms"),
-            Row.of(f"CPU time to change one of {given.services} services", many, "ms"),
+            Row.of(f"CPU time to change one of {args.services} services", many, "ms"),
         ],
         [
             Verdict("connections", paired_ratio(connecting["direct"], connecting["service"]), 0.95),
@@ -156,7 +156,7 @@ def measure(given: argparse.Namespace) -> Result:
             Verdict("throughput to haproxy's", paired_ratio(rates["service"], rates["haproxy"]), 1),
             Verdict("change", median(elapsed), 100, AT_MOST, "ms"),
             Verdict("its cost", median(used), 50, AT_MOST, "ms"),
-            Verdict(f"change among {given.services} to among {FEW_SERVICES}", median(many) / median(few), 2, AT_MOST),
+            Verdict(f"change among {args.services} to among {FEW_SERVICES}", median(many) / median(few), 2, AT_MOST),
         ],
         ["client and haproxy on one host, the server on another"],
     )

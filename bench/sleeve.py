@@ -27,19 +27,19 @@ def _options(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--relayed", action="store_true", help="measure also what goes through a third host")
 
 
-def measure(given: argparse.Namespace) -> Result:
+def measure(args: argparse.Namespace) -> Result:
     """Let all sides take turns; compare."""
-    found = streams.measure(given, LAB, (SLEEVE, WIREGUARD, NEBULA, RAW, *([RELAYED] if given.relayed else [])))
-    rows = [Row.of(name, [rate / streams.GIGA for rate in samples], "Gb/s") for name, samples in found.rates.items()]
-    if given.relayed:
-        rows.append(Row(f"{RELAYED} ÷ direct", paired_ratio(found.rates[RELAYED], found.rates[SLEEVE])))
+    measured = streams.measure(args, LAB, (SLEEVE, WIREGUARD, NEBULA, RAW, *([RELAYED] if args.relayed else [])))
+    rows = [Row.of(name, [rate / streams.GIGA for rate in samples], "Gb/s") for name, samples in measured.rates.items()]
+    if args.relayed:
+        rows.append(Row(f"{RELAYED} ÷ direct", paired_ratio(measured.rates[RELAYED], measured.rates[SLEEVE])))
     return Result(
         NAME,
         rows,
         [
-            Verdict("over_wireguard_go", paired_ratio(found.rates[SLEEVE], found.rates[WIREGUARD]), 2),
-            Verdict("over_nebula", paired_ratio(found.rates[SLEEVE], found.rates[NEBULA]), 7),
-            Verdict("over_raw", paired_ratio(found.rates[SLEEVE], found.rates[RAW]), 0.25),
+            Verdict("over_wireguard_go", paired_ratio(measured.rates[SLEEVE], measured.rates[WIREGUARD]), 2),
+            Verdict("over_nebula", paired_ratio(measured.rates[SLEEVE], measured.rates[NEBULA]), 7),
+            Verdict("over_raw", paired_ratio(measured.rates[SLEEVE], measured.rates[RAW]), 0.25),
         ],
-        [found.note],
+        [measured.note],
     )

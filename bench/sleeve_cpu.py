@@ -22,13 +22,13 @@ def main(argv: Sequence[str]) -> int:
     return run(NAME, measure, argv, options=streams.options)
 
 
-def measure(given: argparse.Namespace) -> Result:
+def measure(args: argparse.Namespace) -> Result:
     """Let all sides take turns; compare."""
-    found = streams.measure(given, LAB, (SLEEVE, WIREGUARD, NEBULA))
-    better = min((WIREGUARD, NEBULA), key=lambda name: median(found.costs[name]))
+    measured = streams.measure(args, LAB, (SLEEVE, WIREGUARD, NEBULA))
+    better = min((WIREGUARD, NEBULA), key=lambda name: median(measured.costs[name]))
     return Result(
         NAME,
-        [Row.of(name, samples, "s/GB") for name, samples in found.costs.items()],
-        [Verdict("cpu_over_better", paired_ratio(found.costs[SLEEVE], found.costs[better]), 0.5, AT_MOST)],
-        [found.note],
+        [Row.of(name, samples, "s/GB") for name, samples in measured.costs.items()],
+        [Verdict("cpu_over_better", paired_ratio(measured.costs[SLEEVE], measured.costs[better]), 0.5, AT_MOST)],
+        [measured.note],
     )

@@ -47,7 +47,7 @@ def _options(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--congestion", default="cubic", help="TCP congestion control of every side")
 
 
-def measure(given: argparse.Namespace) -> Result:
+def measure(args: argparse.Namespace) -> Result:
     """For each loss let all sides take turns; compare."""
     rows: list[Row] = []
     verdicts: list[Verdict] = []
@@ -57,8 +57,8 @@ def measure(given: argparse.Namespace) -> Result:
         for loss, (share, goal) in LOSSES.items():
             _lose(there, share)
             rates: dict[str, list[float]] = {}
-            for name in turns([SLEEVE, WIREGUARD, RAW], given.rounds):
-                rates.setdefault(name, []).append(_rate(there.sides[name], given))
+            for name in turns([SLEEVE, WIREGUARD, RAW], args.rounds):
+                rates.setdefault(name, []).append(_rate(there.sides[name], args))
             rows += [
                 Row.of(f"{loss} lost: {name}", [rate / GIGA for rate in samples], "Gb/s")
                 for name, samples in rates.items()
@@ -72,15 +72,12 @@ def measure(given: argparse.Namespace) -> Result:
         NAME,
         rows,
         verdicts,
-        [
-            f"one stream of {given.seconds} s, {given.congestion}, {given.rounds} rounds in turns; "
-            "no offload on the wire"
-        ],
+        [f"one stream of {args.seconds} s, {args.congestion}, {args.rounds} rounds in turns; no offload on the wire"],
     )
 
 
-def _rate(side: Side, given: argparse.Namespace) -> float:
-    return Path(side.client, side.address, given.congestion).bits_per_second(given.seconds)
+def _rate(side: Side, args: argparse.Namespace) -> float:
+    return Path(side.client, side.address, args.congestion).bits_per_second(args.seconds)
 
 
 def _lose(there: Arena, share: int) -> None:

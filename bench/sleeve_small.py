@@ -30,13 +30,13 @@ def _options(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--seconds", type=int, default=2, help="length of one stream")
 
 
-def measure(given: argparse.Namespace) -> Result:
+def measure(args: argparse.Namespace) -> Result:
     """Let all sides take turns; compare."""
     rates: dict[str, list[float]] = {}
     pings: dict[str, list[float]] = {}
     with arena(LAB) as there:
-        for name in turns(list(there.sides), given.rounds):
-            rates.setdefault(name, []).append(_packets_per_second(there.sides[name], given.seconds))
+        for name in turns(list(there.sides), args.rounds):
+            rates.setdefault(name, []).append(_packets_per_second(there.sides[name], args.seconds))
             pings.setdefault(name, []).append(round_trip_us(there.sides[name]))
     rows = [Row.of(f"{name}, arriving", [rate / 1000 for rate in samples], "kpps") for name, samples in rates.items()]
     rows += [Row.of(f"{name}, round trip", samples, "µs") for name, samples in pings.items()]
@@ -50,7 +50,7 @@ def measure(given: argparse.Namespace) -> Result:
             Verdict("ping_over_better", paired_ratio(pings[SLEEVE], pings[nearer]), 1, AT_MOST),
         ],
         [
-            f"{SIZE_BYTES}-byte datagrams for {given.seconds} s, {given.rounds} rounds in turns, all pod to pod; "
+            f"{SIZE_BYTES}-byte datagrams for {args.seconds} s, {args.rounds} rounds in turns, all pod to pod; "
             f"{RAW} is shown for orientation"
         ],
     )

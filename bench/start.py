@@ -37,7 +37,7 @@ def _options(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--rounds", type=int, default=9, help="starts of each kind")
 
 
-def measure(given: argparse.Namespace) -> Result:
+def measure(args: argparse.Namespace) -> Result:
     """Start in turns."""
     from bench.processes import import_command, list_modules, router_command
 
@@ -58,7 +58,7 @@ def measure(given: argparse.Namespace) -> Result:
 
         _start(router_command(kept), host)
         samples = interleaved(
-            {FIRST: first, AGAIN: lambda: _start(router_command(kept), host), IMPORTS: imports}, given.rounds
+            {FIRST: first, AGAIN: lambda: _start(router_command(kept), host), IMPORTS: imports}, args.rounds
         )
         memory = _memory({"router": router_command(kept), IMPORTS: import_command(modules)}, host)
         count = len(modules.read_text().split())

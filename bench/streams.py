@@ -29,20 +29,20 @@ def options(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--congestion", default="cubic", help="TCP congestion control of every side")
 
 
-def measure(given: argparse.Namespace, lab: str, names: Sequence[str]) -> Streams:
+def measure(args: argparse.Namespace, lab: str, names: Sequence[str]) -> Streams:
     """Let these sides take turns."""
-    found = Streams(
-        note=f"one stream of {given.seconds} s, {given.congestion}, {given.rounds} rounds in turns, pod to "
+    samples = Streams(
+        note=f"one stream of {args.seconds} s, {args.congestion}, {args.rounds} rounds in turns, pod to "
         "pod, the bare underlay host to host"
     )
     with arena(lab, with_relayed=RELAYED in names) as there:
         for name in names:
-            Path(there.sides[name].client, there.sides[name].address, given.congestion).bits_per_second(1)
-        for name in turns(names, given.rounds):
-            rate, cost = _stream(there.sides[name], given.seconds, given.congestion)
-            found.rates.setdefault(name, []).append(rate)
-            found.costs.setdefault(name, []).append(cost)
-    return found
+            Path(there.sides[name].client, there.sides[name].address, args.congestion).bits_per_second(1)
+        for name in turns(names, args.rounds):
+            rate, cost = _stream(there.sides[name], args.seconds, args.congestion)
+            samples.rates.setdefault(name, []).append(rate)
+            samples.costs.setdefault(name, []).append(cost)
+    return samples
 
 
 def _stream(side: Side, seconds: int, congestion: str) -> tuple[float, float]:

@@ -52,15 +52,15 @@ class Figure:
 
 def summarise(name: str, results: Sequence[Mapping[str, object]]) -> list[Figure]:
     """Return the results of one bench from the JSON of its runs."""
-    found: dict[str, Figure] = {}
+    by_label: dict[str, Figure] = {}
     for result in results:
         verdicts = result["verdicts"]
         assert isinstance(verdicts, list)
         for verdict in verdicts:
-            known = found.get(verdict["label"])
+            known = by_label.get(verdict["label"])
             values = (*(known.values if known else ()), verdict["value"])
-            found[verdict["label"]] = Figure(name, verdict["label"], verdict["unit"], verdict["goal"], values)
-    return list(found.values())
+            by_label[verdict["label"]] = Figure(name, verdict["label"], verdict["unit"], verdict["goal"], values)
+    return list(by_label.values())
 
 
 def main(argv: Sequence[str]) -> int:
@@ -71,24 +71,24 @@ def main(argv: Sequence[str]) -> int:
     )
     parser.add_argument("names", nargs="*", metavar="NAME", help="only these benches (without a name: all)")
     parser.add_argument("--runs", type=int, default=RUNS, help="runs of each bench")
-    given = parser.parse_args(argv)
-    names = given.names or list(known)
+    args = parser.parse_args(argv)
+    names = args.names or list(known)
     unknown = [name for name in names if name not in known]
     if unknown:
         parser.error(f"there is no bench {unknown[0]!r}; there are {', '.join(known)}")
     results: dict[str, list[Mapping[str, object]]] = {name: [] for name in names}
     failed: dict[str, str] = {}
-    for turn in range(given.runs):
+    for turn in range(args.runs):
         for name in names:
             options = known[name].in_suite
             if options is None and turn:
                 continue
-            print(f"run {turn + 1} of {given.runs}: {name}", file=sys.stderr, flush=True)
+            print(f"run {turn + 1} of {args.runs}: {name}", file=sys.stderr, flush=True)
             try:
                 results[name].append(run_once(name, options or ()))
             except CannotMeasure as exc:
                 failed[name] = str(exc)
-    print(f"{given.runs} runs each, {datetime.now(UTC):%Y-%m-%d}, {_machine()}")
+    print(f"{args.runs} runs each, {datetime.now(UTC):%Y-%m-%d}, {_machine()}")
     rows = [figure.row() for name in names for figure in summarise(name, results[name])]
     print("\n".join([*table([HEADINGS, *rows]), *(f"{name}: not measured: {why}" for name, why in failed.items())]))
     return 1 if failed else 0

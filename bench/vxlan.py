@@ -55,26 +55,26 @@ def _options(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--cpu-time", action="store_true", help=CPU_TIME_HELP)
 
 
-def measure(given: argparse.Namespace) -> Result:
+def measure(args: argparse.Namespace) -> Result:
     """Build the four networks, and measure their paths in turns."""
     need_root()
     need_program("iperf3", "iperf3")
     need_program("cc", "gcc")
     with temporary_lab(LAB) as lab, temporary_lab(f"{LAB}off") as uncached, ExitStack() as stack:
-        remote, local, mtu = _start(lab, "--flow-cache", given.congestion)
+        remote, local, mtu = _start(lab, "--flow-cache", args.congestion)
         if not (cache := probes.report_section(lab.report("h1"), "FlowCache"))["Enabled"]:
             raise CannotMeasure(f"the flow cache is off: {cache['Reason']}")
-        remote_uncached, local_uncached, _ = _start(uncached, "--no-flow-cache", given.congestion)
+        remote_uncached, local_uncached, _ = _start(uncached, "--no-flow-cache", args.congestion)
         stack.enter_context(without_decap_flag())
         no_flag = stack.enter_context(temporary_lab(f"{LAB}old"))
-        remote_no_flag, _, _ = _start(no_flag, "--flow-cache", given.congestion)
+        remote_no_flag, _, _ = _start(no_flag, "--flow-cache", args.congestion)
         a, b = handmade.build(lab.name, mtu)
         paths = {
             CACHED: remote,
             NO_FLAG: remote_no_flag,
-            HAND: Path(a.namespace, b.address, given.congestion),
+            HAND: Path(a.namespace, b.address, args.congestion),
             UNCACHED: remote_uncached,
-            UNDERLAY: Path(a.host, b.underlay, given.congestion),
+            UNDERLAY: Path(a.host, b.underlay, args.congestion),
             LOCAL: local,
             LOCAL_UNCACHED: local_uncached,
         }
@@ -82,21 +82,21 @@ def measure(given: argparse.Namespace) -> Result:
             b.namespace,
             b.host,
             namespace(no_flag.name, "h2", "p2"),
-            *(namespace(each.name, *pod) for each in (lab, uncached) for pod in (("h2", "p2"), ("h1", "p3"))),
+            *(namespace(pod_lab.name, *pod) for pod_lab in (lab, uncached) for pod in (("h2", "p2"), ("h1", "p3"))),
         ]
-        with servers(ends), echo_servers(ends, cpu_time=given.cpu_time) as trips:
+        with servers(ends), echo_servers(ends, cpu_time=args.cpu_time) as trips:
             for path in paths.values():  # the cache attaches to a port within a second of its first traffic
                 path.bits_per_second(1)
             rates = {
                 STREAM: interleaved(
                     {
-                        name: partial(path.bits_per_second, given.seconds, cpu_time=given.cpu_time)
+                        name: partial(path.bits_per_second, args.seconds, cpu_time=args.cpu_time)
                         for name, path in paths.items()
                     },
-                    given.rounds,
+                    args.rounds,
                 ),
                 TRIPS: interleaved(
-                    {name: partial(trips, path, given.seconds / 2) for name, path in paths.items()}, given.rounds
+                    {name: partial(trips, path, args.seconds / 2) for name, path in paths.items()}, args.rounds
                 ),
             }
     rows = [row for what, samples in rates.items() for row in _rows(what, samples)]
@@ -109,8 +109,8 @@ def measure(given: argparse.Namespace) -> Result:
         [*rows, Row("MTU of the overlays", mtu, "bytes")],
         verdicts,
         [
-            f"one stream of {given.seconds} s, {given.congestion}, {given.rounds} rounds in turns",
-            *["rates are per second of CPU time"] * given.cpu_time,
+            f"one stream of {args.seconds} s, {args.congestion}, {args.rounds} rounds in turns",
+            *["rates are per second of CPU time"] * args.cpu_time,
         ],
     )
 

@@ -78,9 +78,9 @@ def met_at(log: Path) -> dict[str, float]:
     """Return when a router first knew how traffic travels to each of its peers, by nickname."""
     met: dict[str, float] = {}
     for at, part, output in _lines(log):
-        found = _NICKNAME.search(output)
-        if part == "weave.links" and output.startswith("link ") and " mode=none " not in output and found:
-            met.setdefault(found[1], at)
+        match = _NICKNAME.search(output)
+        if part == "weave.links" and output.startswith("link ") and " mode=none " not in output and match:
+            met.setdefault(match[1], at)
     return met
 
 
@@ -104,7 +104,7 @@ def last_line(log: Path) -> str:
 
 def _lines(log: Path) -> Iterator[tuple[float, str, str]]:
     for line in log.read_text(errors="replace").splitlines():
-        found = _LINE.fullmatch(line)
-        if found is not None:
-            at = datetime.strptime(found["at"], "%Y-%m-%d %H:%M:%S,%f")
-            yield at.timestamp(), found["part"], found["said"]
+        match = _LINE.fullmatch(line)
+        if match is not None:
+            at = datetime.strptime(match["at"], "%Y-%m-%d %H:%M:%S,%f")
+            yield at.timestamp(), match["part"], match["said"]

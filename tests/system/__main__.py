@@ -66,24 +66,24 @@ def describe(command: str, scenario: Scenario) -> None:
     print(command, f"    {scenario}", *(f"    known: {name}" for name in sorted(causes)), sep="\n")
 
 
-def select(given: argparse.Namespace) -> list[tuple[str, Scenario]]:
+def select(args: argparse.Namespace) -> list[tuple[str, Scenario]]:
     """Return the scenarios that the options select, each with the command that replays it."""
-    if given.soak:
-        scenarios = {f"--soak {given.soak}": soak(given.seed, given.soak)}
-    elif given.chaos:
-        scenarios = {f"--chaos {given.chaos}": chaos(given.seed, given.chaos)}
-    elif given.setup is not None:
-        scenarios = {shlex.join(["--setup", *given.setup]): Scenario(parse_setup(given.setup), (Event.NONE,))}
+    if args.soak:
+        scenarios = {f"--soak {args.soak}": soak(args.seed, args.soak)}
+    elif args.chaos:
+        scenarios = {f"--chaos {args.chaos}": chaos(args.seed, args.chaos)}
+    elif args.setup is not None:
+        scenarios = {shlex.join(["--setup", *args.setup]): Scenario(parse_setup(args.setup), (Event.NONE,))}
     else:
-        scenarios = {f"--lab {index}": lab for index, lab in enumerate(plan(given.seed)) if given.lab in (None, index)}
-    options = ["--events", *given.events] if given.events else []
-    options += ["--cells", given.cells] if given.cells else []
-    options += ["--check-all"] if given.check_all else []
-    events = given.events and (Event.NONE, *(event for event in given.events if event is not Event.NONE))
+        scenarios = {f"--lab {index}": lab for index, lab in enumerate(plan(args.seed)) if args.lab in (None, index)}
+    options = ["--events", *args.events] if args.events else []
+    options += ["--cells", args.cells] if args.cells else []
+    options += ["--check-all"] if args.check_all else []
+    events = args.events and (Event.NONE, *(event for event in args.events if event is not Event.NONE))
     return [
         (
-            replay_command(given.seed, f"{selection} {shlex.join(options)}".strip()),
-            replace(scenario, events=events or scenario.events, only=given.cells),
+            replay_command(args.seed, f"{selection} {shlex.join(options)}".strip()),
+            replace(scenario, events=events or scenario.events, only=args.cells),
         )
         for selection, scenario in scenarios.items()
     ]
@@ -130,19 +130,19 @@ def main() -> int:
         metavar="SECONDS",
         help=f"how much later than the docs say a cell may work ({GRACE_S:g})",
     )
-    given = parser.parse_args()
-    if any(event in FINAL_EVENTS for event in (given.events or [])[:-1]):
+    args = parser.parse_args()
+    if any(event in FINAL_EVENTS for event in (args.events or [])[:-1]):
         parser.error(f"only the last event may be one of: {', '.join(FINAL_EVENTS)}")
-    jobs = select(given)
-    if given.list:
+    jobs = select(args)
+    if args.list:
         for job in jobs:
             describe(*job)
         return 0
-    with TemporaryDirectory(prefix="weave-programs-") as directory, ProcessPoolExecutor(given.jobs) as pool:
+    with TemporaryDirectory(prefix="weave-programs-") as directory, ProcessPoolExecutor(args.jobs) as pool:
         programs.link_programs(Path(directory))
         os.environ["PATH"] = directory
         longest_first = sorted(jobs, key=lambda job: -len(job[1].events))
-        passed = list(pool.map(partial(report, given.grace, given.check_all), longest_first))
+        passed = list(pool.map(partial(report, args.grace, args.check_all), longest_first))
     return 0 if all(passed) else 1
 
 

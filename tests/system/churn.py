@@ -212,8 +212,8 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--cycles", type=int, default=2000, help="how often a container is attached and detached")
     parser.add_argument("--endpoints", type=int, default=5000, help="interfaces of the crowd")
-    given = parser.parse_args()
-    churn(given.cycles, given.endpoints)
+    args = parser.parse_args()
+    churn(args.cycles, args.endpoints)
     return 0
 
 

@@ -197,14 +197,14 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--minutes", type=float, default=10.0, help="how long to wait before the second check")
     parser.add_argument("kinds", nargs="*", choices=[*KINDS, []], help="all by default")
-    given = parser.parse_args()
+    args = parser.parse_args()
     with ExitStack() as stack:
         nets, right = {}, []
-        for name in given.kinds or KINDS:
+        for name in args.kinds or KINDS:
             nets[name] = stack.enter_context(healthy(name))
             right.append(check(name, nets[name], "at once"))
-        time.sleep(given.minutes * 60)
-        right += [check(name, net, f"after {given.minutes:g} minutes") for name, net in nets.items()]
+        time.sleep(args.minutes * 60)
+        right += [check(name, net, f"after {args.minutes:g} minutes") for name, net in nets.items()]
     return 0 if all(right) else 1
 
 

@@ -179,69 +179,69 @@ def parse_settings(argv: Sequence[str], environ: Mapping[str, str]) -> Settings:
     On a usage error, print one line and exit with status 2.
     """
     _refuse_trailing_comment(argv)
-    given = build_parser().parse_args(argv)
-    ranges = _parse_ranges(DEFAULT_RANGE if given.ipalloc_range is None else given.ipalloc_range)
-    network = () if given.network_range is None else parse_network_range(given.network_range)
-    cluster = parse_cluster(given.cluster_name, ranges, network)
+    args = build_parser().parse_args(argv)
+    ranges = _parse_ranges(DEFAULT_RANGE if args.ipalloc_range is None else args.ipalloc_range)
+    network = () if args.network_range is None else parse_network_range(args.network_range)
+    cluster = parse_cluster(args.cluster_name, ranges, network)
     return Settings(
-        peers=tuple(dict.fromkeys(given.peers)),
-        nickname=_parse_nickname(given.nickname or socket.gethostname()),
-        passwords=_read_passwords(given, environ),
+        peers=tuple(dict.fromkeys(args.peers)),
+        nickname=_parse_nickname(args.nickname or socket.gethostname()),
+        passwords=_read_passwords(args, environ),
         previous_passwords=tuple(
-            _read_password_file(path) for path in given.accept_password_file if path.endswith(".previous")
+            _read_password_file(path) for path in args.accept_password_file if path.endswith(".previous")
         ),
-        trusted_subnets=_deduplicate_and_check_count(_parse_subnets(given.trusted_subnets), "--trusted-subnets"),
-        direct_subnets=_parse_direct_subnets(given.direct_subnets, ranges),
-        host=_parse_unicast_address(given.host, "--host") if given.host else None,
-        port=_check_port(given.port, "--port"),
-        vxlan_port=_check_vxlan_port(given.vxlan_port, given.port),
+        trusted_subnets=_deduplicate_and_check_count(_parse_subnets(args.trusted_subnets), "--trusted-subnets"),
+        direct_subnets=_parse_direct_subnets(args.direct_subnets, ranges),
+        host=_parse_unicast_address(args.host, "--host") if args.host else None,
+        port=_check_port(args.port, "--port"),
+        vxlan_port=_check_vxlan_port(args.vxlan_port, args.port),
         advertise_address=_deduplicate_and_check_count(
-            map(_parse_advertise_address, given.advertise_address), "--advertise-address"
+            map(_parse_advertise_address, args.advertise_address), "--advertise-address"
         ),
-        no_discovery=given.no_discovery,
-        conn_limit=_check_minimum(given.conn_limit, 2, "--conn-limit"),
-        ipalloc_init=_parse_ipalloc_init(given.ipalloc_init, len(set(given.peers))),
-        is_default_ipalloc_init=(given.ipalloc_init or "consensus") == "consensus",
+        no_discovery=args.no_discovery,
+        conn_limit=_check_minimum(args.conn_limit, 2, "--conn-limit"),
+        ipalloc_init=_parse_ipalloc_init(args.ipalloc_init, len(set(args.peers))),
+        is_default_ipalloc_init=(args.ipalloc_init or "consensus") == "consensus",
         ipalloc_range=ranges,
-        is_explicit_ipalloc_range=given.ipalloc_range is not None,
-        ipalloc_default_subnet=_parse_default_subnets(given.ipalloc_default_subnet or "", ranges),
+        is_explicit_ipalloc_range=args.ipalloc_range is not None,
+        ipalloc_default_subnet=_parse_default_subnets(args.ipalloc_default_subnet or "", ranges),
         cluster=cluster,
         is_explicit_cluster_name=cluster is not None,
         network_range=network,
-        cluster_peer=parse_cluster_peers(given.cluster_peer, cluster, given.port),
-        no_dns=given.no_dns,
-        no_dns_fallback=given.no_dns_fallback,
-        dns_domain=given.dns_domain if given.dns_domain.endswith(".") else given.dns_domain + ".",
-        dns_addresses=_parse_dns_addresses(given, (*ranges, *network)),
-        dns_cluster_domain=_parse_cluster_domain(given),
-        dns_ttl=_check_bounds(given.dns_ttl, 0, MAX_TTL_S, "--dns-ttl"),
-        resolv_conf=_check_resolv_conf(Path(given.resolv_conf)),
-        bridge=_check_bridge_name(given.bridge, given.vxlan_port),
-        mtu=None if given.mtu is None else _check_bounds(given.mtu, MIN_MTU, MAX_MTU, "--mtu"),
-        no_multicast_route=given.no_multicast_route,
-        no_source_guard=given.no_source_guard,
-        route_subnets=given.route_subnets,
-        no_masq_local=given.no_masq_local,
-        no_vxlan=given.no_vxlan,
-        standalone_sleeve=given.sleeve_apart,
-        no_host_firewall=given.no_host_firewall,
-        no_flows=given.no_flows,
-        flow_cache=_is_flow_cache_enabled(given.flow_cache, environ),
-        expect_agent=given.expect_agent,
-        expect_npc=given.expect_npc,
-        plugin_mount_namespace=Path(given.plugin_mount_namespace) if given.plugin_mount_namespace else None,
-        docker_socket=_find_docker_socket(given.docker, environ),
-        state_dir=Path(given.state_dir or environ.get("WEAVE_STATE_DIR") or DEFAULT_STATE_DIR),
-        socket=Path(given.socket or environ.get("WEAVE_SOCKET") or DEFAULT_SOCKET),
-        metrics_addr=_parse_metrics_address(given.metrics_addr, "--metrics-addr"),
-        prometheus_addr=_parse_metrics_address(given.prometheus_addr, "--prometheus-addr"),
-        ui_token=_read_ui_token(given.ui_token_file),
-        bgp_peers=_parse_bgp_peers(given.bgp),
-        bgp_asn=parse_asn(given.bgp_as, "--bgp-as"),
-        external_range=parse_ranges(given.external_range),
-        log_level=_parse_log_level(given.log_level or environ.get("WEAVE_LOG_LEVEL") or "info"),
-        log_format=given.log_format,
-        wipe=given.wipe,
+        cluster_peer=parse_cluster_peers(args.cluster_peer, cluster, args.port),
+        no_dns=args.no_dns,
+        no_dns_fallback=args.no_dns_fallback,
+        dns_domain=args.dns_domain if args.dns_domain.endswith(".") else args.dns_domain + ".",
+        dns_addresses=_parse_dns_addresses(args, (*ranges, *network)),
+        dns_cluster_domain=_parse_cluster_domain(args),
+        dns_ttl=_check_bounds(args.dns_ttl, 0, MAX_TTL_S, "--dns-ttl"),
+        resolv_conf=_check_resolv_conf(Path(args.resolv_conf)),
+        bridge=_check_bridge_name(args.bridge, args.vxlan_port),
+        mtu=None if args.mtu is None else _check_bounds(args.mtu, MIN_MTU, MAX_MTU, "--mtu"),
+        no_multicast_route=args.no_multicast_route,
+        no_source_guard=args.no_source_guard,
+        route_subnets=args.route_subnets,
+        no_masq_local=args.no_masq_local,
+        no_vxlan=args.no_vxlan,
+        standalone_sleeve=args.sleeve_apart,
+        no_host_firewall=args.no_host_firewall,
+        no_flows=args.no_flows,
+        flow_cache=_is_flow_cache_enabled(args.flow_cache, environ),
+        expect_agent=args.expect_agent,
+        expect_npc=args.expect_npc,
+        plugin_mount_namespace=Path(args.plugin_mount_namespace) if args.plugin_mount_namespace else None,
+        docker_socket=_find_docker_socket(args.docker, environ),
+        state_dir=Path(args.state_dir or environ.get("WEAVE_STATE_DIR") or DEFAULT_STATE_DIR),
+        socket=Path(args.socket or environ.get("WEAVE_SOCKET") or DEFAULT_SOCKET),
+        metrics_addr=_parse_metrics_address(args.metrics_addr, "--metrics-addr"),
+        prometheus_addr=_parse_metrics_address(args.prometheus_addr, "--prometheus-addr"),
+        ui_token=_read_ui_token(args.ui_token_file),
+        bgp_peers=_parse_bgp_peers(args.bgp),
+        bgp_asn=parse_asn(args.bgp_as, "--bgp-as"),
+        external_range=parse_ranges(args.external_range),
+        log_level=_parse_log_level(args.log_level or environ.get("WEAVE_LOG_LEVEL") or "info"),
+        log_format=args.log_format,
+        wipe=args.wipe,
     )
 
 
@@ -299,9 +299,9 @@ def _find_docker_socket(text: str, environ: Mapping[str, str]) -> Path | None:
     return path if path.is_absolute() else Path(DOCKER_SOCKET)
 
 
-def _is_flow_cache_enabled(given: bool | None, environ: Mapping[str, str]) -> bool:
-    if given is not None:
-        return given
+def _is_flow_cache_enabled(option: bool | None, environ: Mapping[str, str]) -> bool:
+    if option is not None:
+        return option
     text = environ.get("WEAVE_FLOW_CACHE", "").strip().lower() or DEFAULT_FLOW_CACHE
     if text not in _SWITCH:
         raise LocalError(f"WEAVE_FLOW_CACHE={text} should be on or off")
@@ -534,7 +534,7 @@ def strip_password_argument(argv: Sequence[str]) -> tuple[list[str], str | None]
     """Remove `--password` from the arguments, so that the password does not appear in the process list.
 
     The option parser never sees the password, so this function raises `LocalError` if the password is empty or
-    `--password-file` is also given. A `--password` without a value stays, so that the parser reports the error.
+    `--password-file` is also args. A `--password` without a value stays, so that the parser reports the error.
     """
     kept: list[str] = []
     secret: str | None = None

@@ -33,11 +33,11 @@ def main(words: Sequence[str]) -> int:
     )
     parser.add_argument("--kernel", action="store_true", help="send every probe between containers too (as root)")
     parser.add_argument("engines", nargs="*", metavar="ENGINE", help=f"of {', '.join(ENGINES)}; default: all of them")
-    given = parser.parse_args(words)
-    if unknown := [name for name in given.engines if name not in ENGINES]:
+    args = parser.parse_args(words)
+    if unknown := [name for name in args.engines if name not in ENGINES]:
         parser.error(f"there is no engine {unknown[0]!r}; there are {', '.join(ENGINES)}")
-    engines = {name: ENGINES[name] for name in given.engines or ENGINES}
-    if not given.kernel:
+    engines = {name: ENGINES[name] for name in args.engines or ENGINES}
+    if not args.kernel:
         return show(engines)
     with kernel_engine() as engine:
         return show({**engines, "kernel": engine})

@@ -73,10 +73,10 @@ class Network(FakeControl):
 
     class Flows:
         def __init__(self) -> None:
-            self.found: Row = {"Flows": [], "Missing": {}, "LeftOut": 0, "Requests": []}
+            self.reply: Row = {"Flows": [], "Missing": {}, "LeftOut": 0, "Requests": []}
 
         async def report(self, query: object) -> Row:
-            return self.found
+            return self.reply
 
     def add(self, workload: str, replicas: int, labels: Mapping[str, str] | None = None) -> list[Row]:
         """Add the containers WORKLOAD-1, WORKLOAD-2 and so on, and return their flow ends."""
@@ -119,8 +119,8 @@ class Network(FakeControl):
         self, clients: Sequence[Row], servers: Sequence[Row], port: int, size: int | None = 50_000, policy: str = ""
     ) -> None:
         """Add a flow from each client to one of the servers; `policy` denies the flows."""
-        self.flows.found["Flows"] = [
-            *self.flows.found["Flows"],
+        self.flows.reply["Flows"] = [
+            *self.flows.reply["Flows"],
             *(
                 {
                     "From": client,
@@ -184,7 +184,7 @@ class Network(FakeControl):
                 "Attrs": {},
             }
         )
-        self.flows.found["Missing"][host] = "is not reachable"
+        self.flows.reply["Missing"][host] = "is not reachable"
 
     async def check(self, source, destination, port, *, repair=True):
         known = self.the_report
@@ -192,7 +192,7 @@ class Network(FakeControl):
             found = [
                 *mesh_findings(parse_status(known)),
                 *service_findings(known["Services"]),
-                *policy_denial_findings(self.flows.found["Flows"]),
+                *policy_denial_findings(self.flows.reply["Flows"]),
             ]
             return check_report(
                 found,

@@ -65,7 +65,7 @@ def showing(page: Page, net: Network) -> Iterator[None]:
         page.open(url)
         page.screen(1440, 900)
         page.until("document.querySelector('.verdict:not(.quiet)')")
-        page.until(f"document.querySelector('.tile:last-child b').textContent === '{len(net.flows.found['Flows']):,}'")
+        page.until(f"document.querySelector('.tile:last-child b').textContent === '{len(net.flows.reply['Flows']):,}'")
         yield
 
 
@@ -197,7 +197,7 @@ def test_tables_are_sorted_searched_and_stable(page):
         assert page.cells()[0][2::3] == ["tcp/5432", "2.0 MB"]
         page.run("document.querySelector('tbody a').focus(); window.focused = document.activeElement")
         order = [row[:3] for row in page.cells()]
-        net.flows.found["Flows"] = [{**flow, "Bytes": 10**9 * flow["Port"]} for flow in net.flows.found["Flows"]]
+        net.flows.reply["Flows"] = [{**flow, "Bytes": 10**9 * flow["Port"]} for flow in net.flows.reply["Flows"]]
         page.shows("TB", "tbody")
         assert [row[:3] for row in page.cells()] == order
         assert page.run("focused === document.activeElement")
@@ -239,7 +239,7 @@ def test_denied_http_requests_are_listed_and_only_harmless_paths_reach_a_command
     clients, api = net.add("agent", 3), net.add("api", 1)
     for client, request in zip(clients, ("(egress): POST /a/1", "(ingress): GET /$(id)", "(egress)"), strict=True):
         net.connect([client], api, 80, policy=f"x/api {request}")
-    net.flows.found["Requests"] = [{"Policy": "x/api", "Host": "h1", "Allowed": 7, "Refused": 1}]
+    net.flows.reply["Requests"] = [{"Policy": "x/api", "Host": "h1", "Allowed": 7, "Refused": 1}]
     with showing(page, net):
         for client, request in zip(clients, (" POST /a/1", "", ""), strict=True):
             page.go(view="connections", select=f"container:{client['Address']}", to="workload:api")

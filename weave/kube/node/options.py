@@ -80,19 +80,19 @@ def read_dns_options(
 
     `version` is the IP version (4 or 6) of the first pod range; it selects the default DNS server addresses.
     """
-    given = environ.get("DNS_ADDRESS", "").strip()
+    args = environ.get("DNS_ADDRESS", "").strip()
     addresses: tuple[str, ...]
-    if not given:
+    if not args:
         addresses = ADDRESSES[version]
-    elif given.lower() == OFF:
+    elif args.lower() == OFF:
         addresses = ()
     else:
-        addresses = tuple(argument.strip() for argument in given.split(","))
+        addresses = tuple(argument.strip() for argument in args.split(","))
     try:
         for address in addresses:
             parse_address(address)
     except LocalError as exc:
-        raise LocalError(f"DNS_ADDRESS={given} is invalid; use one or two addresses, or none: {exc}") from exc
+        raise LocalError(f"DNS_ADDRESS={args} is invalid; use one or two addresses, or none: {exc}") from exc
     return DnsOptions(
         is_enabled="--no-dns" not in extra_arguments,
         addresses=addresses,
@@ -299,43 +299,43 @@ def build_parser() -> argparse.ArgumentParser:
 
 def parse_options(argv: Sequence[str], environ: Mapping[str, str]) -> NodeOptions:
     """Return the options from these arguments and this environment; raise `LocalError` if they are invalid."""
-    given, rest = build_parser().parse_known_args(argv)
-    if rest and given.command != "router":
+    args, rest = build_parser().parse_known_args(argv)
+    if rest and args.command != "router":
         raise LocalError(f"unknown argument {rest[0]!r}; see `weave-kube --help`")
-    node = given.node_name or environ.get("NODE_NAME", "")
+    node = args.node_name or environ.get("NODE_NAME", "")
     if not node:
         raise LocalError("the name of this node is missing; set NODE_NAME or use --node-name")
-    level = (given.log_level or environ.get("WEAVE_LOG_LEVEL") or "info").lower()
+    level = (args.log_level or environ.get("WEAVE_LOG_LEVEL") or "info").lower()
     if level not in LOG_LEVELS:
         raise LocalError(f"the log level {level!r} is invalid; use one of {', '.join(LOG_LEVELS)}")
     extra_arguments = _extra_router_arguments(rest, environ)
     range_ = environ.get("IPALLOC_RANGE") or DEFAULT_RANGE
     return NodeOptions(
-        command=given.command,
+        command=args.command,
         node=node,
-        namespace=given.namespace or environ.get("POD_NAMESPACE") or DEFAULT_NAMESPACE,
-        kubeconfig=given.kubeconfig,
+        namespace=args.namespace or environ.get("POD_NAMESPACE") or DEFAULT_NAMESPACE,
+        kubeconfig=args.kubeconfig,
         ipam_range=range_,
-        state_dir=Path(given.state_dir or environ.get("WEAVE_STATE_DIR") or DEFAULT_STATE_DIR),
-        socket=Path(given.socket or environ.get("WEAVE_SOCKET") or DEFAULT_SOCKET),
-        ready_file=given.ready_file,
+        state_dir=Path(args.state_dir or environ.get("WEAVE_STATE_DIR") or DEFAULT_STATE_DIR),
+        socket=Path(args.socket or environ.get("WEAVE_SOCKET") or DEFAULT_SOCKET),
+        ready_file=args.ready_file,
         expects_npc=is_env_enabled(environ, "EXPECT_NPC", default=True),
-        npc_socket=given.npc_socket,
-        second_password_file=given.accept_file,
-        secret_file=given.secret_file,
-        requires_secret=given.require_secret,
-        cni_source=given.cni_source,
-        cni_bin=given.cni_bin,
-        cni_conf=given.cni_conf,
+        npc_socket=args.npc_socket,
+        second_password_file=args.accept_file,
+        secret_file=args.secret_file,
+        requires_secret=args.require_secret,
+        cni_source=args.cni_source,
+        cni_bin=args.cni_bin,
+        cni_conf=args.cni_conf,
         hairpin=is_env_enabled(environ, "HAIRPIN_MODE", default=True),
         has_secondary_networks=is_env_enabled(environ, "NETWORKS", default=True),
         shared_k8s_namespaces=tuple(environ.get("NETWORK_NAMESPACES", "").replace(",", " ").split()),
         api_server_cluster_ip=environ.get("KUBERNETES_SERVICE_HOST", ""),
         has_uninstall_hook=is_env_enabled(environ, "UNINSTALL_HOOK", default=False),
-        purge=given.purge,
-        clears_external_ips=given.external_ips,
+        purge=args.purge,
+        clears_external_ips=args.external_ips,
         log_level=level,
-        log_format=given.log_format,
+        log_format=args.log_format,
         external_ip_pools=pool_config_from_environment(
             environ,
             _parse_subnets(range_) + _parse_subnets(environ.get("NETWORK_RANGE", "")),
@@ -347,7 +347,7 @@ def parse_options(argv: Sequence[str], environ: Mapping[str, str]) -> NodeOption
             6 if ":" in range_.partition(",")[0] else 4,
             has_stub_zone=is_env_enabled(environ, "DNS_STUB_ZONE", default=True),
         ),
-        extra_arguments=extra_arguments if given.command != "agent" else (),
+        extra_arguments=extra_arguments if args.command != "agent" else (),
     )
 
 
