@@ -4,7 +4,7 @@ import json
 import subprocess
 import sys
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
@@ -101,7 +101,10 @@ class Controllers:
         mark = {"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": f"revision-{self.revision}"}}
         (self.directory / "next").write_text(json.dumps({"items": [*policies, mark]}))
         (self.directory / "next").rename(self.directory / "policies.json")
+        written = {"files": str((self.directory / "policies.json").resolve())}
         for host in self.processes:
+            with suppress(WeaveError):  # the request only skips the debounce
+                Client(self.socket(host)).request_json("POST", "policy", "reload", query=written)
             probes.wait_for(
                 partial(self.revisions, host),
                 lambda seen: seen == [f"revision-{self.revision}"],

@@ -208,6 +208,10 @@ class PolicyController:
             "external; upgrade the router."
         )
 
+    def reload_policy_files(self, paths: Sequence[str]) -> None:
+        """Load these policy files without a debounce, because their writer has finished."""
+        self._apply_source_changes(self.policy_source.reload_files(paths))
+
     def _apply_source_changes(self, changes: Sequence[SourceChange]) -> None:
         if self.policy_store.apply(changes):
             self._trigger_reconcile()

@@ -2,11 +2,12 @@
 
     unix socket (root only)   GET /policy/status · /policy/state · /policy/kernel?src=&dst=&proto=&port= ·
                               /policy/denials?since= · /policy/unmatched?near= · /policy/selecting?address= ·
-                              /metrics
+                              /metrics · POST /policy/reload?files=
     TCP, read-only            GET /metrics · /ready · /live
 
 `/policy/state` lets a client evaluate policies itself: the key `manifests` lists the original policies, and the pods
-with their actual addresses. All routes are read-only.
+with their actual addresses. `/policy/reload` makes the listed policy files, one per line, skip the debounce. All other
+routes are read-only.
 """
 
 import logging
@@ -128,6 +129,7 @@ def _build_unix_socket_app(controller: PolicyController) -> Starlette:
             Route("/policy/denials", denials),
             Route("/policy/unmatched", _json_handler(partial(_get_unmatched_selectors, controller))),
             Route("/policy/selecting", _json_handler(partial(_get_selecting_policies, controller))),
+            Route("/policy/reload", _json_handler(partial(_reload_files, controller)), methods=["POST"]),
             *_build_metrics_app(controller).routes,
         ]
     )
@@ -179,6 +181,11 @@ async def _read_drop_counters() -> Mapping[str, int]:
         return {}
 
 
+def _reload_files(controller: PolicyController, request: Request) -> object:
+    controller.reload_policy_files(request.query_params.get("files", "").split("\n"))
+    return {}
+
+
 def _get_status(controller: PolicyController, _: Request) -> object:
     rules = controller.enforcer.loaded_ruleset
     placed = controller.compiler_input
@@ -195,6 +202,8 @@ def _get_status(controller: PolicyController, _: Request) -> object:
             "well": controller.policy_store.source_health.is_healthy,
             "state": controller.policy_store.source_health.message,
             "directory": None if directory is None else str(directory.resolve()),
+            "held_removals": list(map(str, controller.policy_store.source_health.held_removals)),
+            "skipped_paths": list(controller.policy_store.source_health.skipped_paths),
         },
         "router": {"socket": str(controller.router_socket), "trouble": controller.router_watcher.error},
         "reports": controller.denial_logging_error,
@@ -212,6 +221,7 @@ def _get_status(controller: PolicyController, _: Request) -> object:
             )
             if problem
         ],
+        "policies_with_problems": sorted({str(identity) for identity, _ in controller.policy_store.policy_problems()}),
         "kernel": {
             "stands": None not in controller.netlink.table_fingerprints(),
             "intact": controller.enforcer.are_tables_intact(),

@@ -210,7 +210,9 @@ class RouterFeatures(RouterControllers):
     def _build_policy_features(self) -> None:
         settings = self.settings
         self.policy_guard = PolicyFailClosedGuard(settings.database_path)
-        self.policy_changes = PolicyRollbackController(journal_path_for(settings.database_path))
+        self.policy_changes = PolicyRollbackController(
+            journal_path_for(settings.database_path), settings.socket.with_name(NPC_SOCKET_NAME)
+        )
         self.hosts = HostAddressController(
             self.mesh,
             self.local_peer,

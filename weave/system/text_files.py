@@ -2,8 +2,10 @@
 
 import codecs
 import errno
+import fcntl
 import os
 import select
+import signal
 import stat
 import time
 from collections.abc import Iterable
@@ -15,6 +17,7 @@ WRITER_WAIT_S = 2.0
 PIPE_DEADLINE_S = 30.0
 """The timeout for the contents of a pipe. The writer may be `kubectl`, or a program that asks for a passphrase."""
 _CHUNK_BYTES = 1 << 16
+_NETWORK_FILESYSTEMS = ("nfs", "nfs4", "cifs", "smb3")
 _MARKS = (
     (codecs.BOM_UTF8, "utf-8-sig"),
     (codecs.BOM_UTF32_LE, "utf-32"),
@@ -55,6 +58,34 @@ def _read_to_end(file: FileIO, max_bytes: int, timeout_s: float) -> bytes:
         if (timeout_s or not chunk) and time.monotonic() >= deadline:
             raise FileReadLimitError(errno.ETIMEDOUT, f"its contents did not arrive within {timeout_s:g} s")
     raise FileReadLimitError(errno.EFBIG, f"it is larger than {max_bytes} bytes, which is the limit")
+
+
+def is_open_for_writing(path: Path) -> bool:
+    """Return whether a process has a regular file open for writing; False if that is unknown.
+
+    The kernel refuses a read lease on such a file. A lease on another user's file needs CAP_LEASE.
+    """
+    try:
+        with FileIO(path, opener=lambda name, flags: os.open(name, flags | os.O_NONBLOCK | os.O_NOCTTY)) as file:
+            fcntl.fcntl(file, fcntl.F_SETSIG, signal.SIGURG)  # a lease break sends SIGIO by default, which is fatal
+            try:
+                fcntl.fcntl(file, fcntl.F_SETLEASE, fcntl.F_RDLCK)
+            except BlockingIOError:
+                return not _is_network_filesystem(os.fstat(file.fileno()).st_dev)
+            fcntl.fcntl(file, fcntl.F_SETLEASE, fcntl.F_UNLCK)
+    except OSError:
+        return False
+    return False
+
+
+def _is_network_filesystem(device: int) -> bool:
+    """Return whether a device is NFS or SMB, which refuse every lease that the server has not delegated."""
+    number = f"{os.major(device)}:{os.minor(device)}"
+    return any(
+        line.split()[2] == number and line.partition(" - ")[2].split()[0] in _NETWORK_FILESYSTEMS
+        for line in Path("/proc/self/mountinfo").read_text(encoding="latin-1").split("\n")
+        if line
+    )
 
 
 def decode_text(data: bytes) -> str:

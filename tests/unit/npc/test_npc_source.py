@@ -1,5 +1,6 @@
 """Updates from policy sources, and the state that they add up to."""
 
+import itertools
 import json
 from collections.abc import Mapping
 from pathlib import Path
@@ -128,6 +129,14 @@ def test_policy_is_in_the_namespace_in_which_others_read_it(namespace: str | Non
 # A directory
 
 
+CLOCK = itertools.count(step=2)
+
+
+def settle(source: DirectorySource) -> list[Any]:
+    """Return the changes of two polls that are further apart than the debounce."""
+    return [*source.poll(next(CLOCK)), *source.poll(next(CLOCK))]
+
+
 def names(changes: list[Any]) -> list[str]:
     return [
         f"{type(change).__name__} {getattr(change, 'key', '')}".strip()
@@ -139,32 +148,32 @@ def names(changes: list[Any]) -> list[str]:
 def test_directory_syncs_once_then_reports_changes(tmp_path: Path) -> None:
     source = DirectorySource(tmp_path)
     (tmp_path / "one.json").write_text(json.dumps(policy("one")))
-    assert names(source.poll()) == ["ObjectChanged NetworkPolicy x/one", "SourceSynced"]
-    assert source.poll() == []
+    assert names(settle(source)) == ["ObjectChanged NetworkPolicy x/one", "SourceSynced"]
+    assert settle(source) == []
     (tmp_path / "below").mkdir()
     (tmp_path / "below" / "two.yaml").write_text(f"{json.dumps(policy('two'))}\n---\n{json.dumps(policy('three'))}\n")
-    assert names(source.poll()) == ["ObjectChanged NetworkPolicy x/two", "ObjectChanged NetworkPolicy x/three"]
+    assert names(settle(source)) == ["ObjectChanged NetworkPolicy x/two", "ObjectChanged NetworkPolicy x/three"]
     (tmp_path / "one.json").unlink()
-    assert names(source.poll()) == ["ObjectRemoved NetworkPolicy x/one"]
+    assert names(settle(source)) == ["ObjectRemoved NetworkPolicy x/one"]
 
 
 def test_directory_does_not_sync_while_a_file_is_unreadable(tmp_path: Path) -> None:
     source = DirectorySource(tmp_path)
     (tmp_path / "one.json").write_text(json.dumps(policy("one")))
     (tmp_path / "two.json").write_text('{"kind": "NetworkPolicy"')
-    [state] = source.poll()
+    [state] = settle(source)
     assert isinstance(state, SourceHealth)
     assert "two.json" in state.message
     (tmp_path / "two.json").write_text(json.dumps(policy("two")))
-    assert names(source.poll())[-1] == "SourceSynced"
+    assert names(settle(source))[-1] == "SourceSynced"
 
 
 def test_broken_file_keeps_its_previous_objects(tmp_path: Path) -> None:
     source = DirectorySource(tmp_path)
     (tmp_path / "one.json").write_text(json.dumps(policy("one")))
-    source.poll()
+    settle(source)
     (tmp_path / "one.json").write_text("broken, and longer than before" * 100)
-    [state] = source.poll()
+    [state] = settle(source)
     assert isinstance(state, SourceHealth)
     assert not state.is_healthy
 
@@ -172,9 +181,9 @@ def test_broken_file_keeps_its_previous_objects(tmp_path: Path) -> None:
 def test_file_with_an_invalid_namespace_keeps_its_previous_objects(tmp_path: Path) -> None:
     source = DirectorySource(tmp_path)
     (tmp_path / "one.json").write_text(json.dumps(policy("one")))
-    source.poll()
+    settle(source)
     (tmp_path / "one.json").write_text(json.dumps({**policy("one"), "metadata": {"name": "one", "namespace": 2024}}))
-    [state] = source.poll()
+    [state] = settle(source)
     assert isinstance(state, SourceHealth)
     assert "metadata.namespace" in state.message
 
@@ -185,15 +194,15 @@ def test_file_with_an_invalid_namespace_keeps_its_previous_objects(tmp_path: Pat
 def test_a_mistyped_policy_stays_what_it_was_and_is_a_problem(tmp_path: Path, mistyped: Mapping[str, Any]) -> None:
     source, store = DirectorySource(tmp_path), PolicyStore()
     (tmp_path / "one.json").write_text(json.dumps(policy("one")))
-    store.apply(source.poll())
+    store.apply(settle(source))
     before = store.snapshot
     (tmp_path / "one.json").write_text(json.dumps({**policy("one"), **mistyped}))
-    store.apply(source.poll())
+    store.apply(settle(source))
     assert store.snapshot is before
     assert not store.source_health.is_healthy
     assert [str(identity) for identity, _ in store.problems()] == ["file one.json"]
     (tmp_path / "one.json").write_text(json.dumps(policy("one")))
-    store.apply(source.poll())
+    store.apply(settle(source))
     assert not list(store.problems())
 
 
@@ -204,7 +213,7 @@ def test_labels_that_break_stay_what_they_were(tmp_path: Path, kind: str) -> Non
         (tmp_path / "one.json").write_text(
             json.dumps({"apiVersion": "v1", "kind": kind, "metadata": {"name": "shop", "labels": {"team": team}}})
         )
-        store.apply(source.poll())
+        store.apply(settle(source))
     [value] = [*store.snapshot.namespaces.values(), *store.snapshot.nodes.values()]
     assert value.labels["team"] == "red"
     assert not store.source_health.is_healthy
@@ -216,17 +225,17 @@ def test_a_file_that_is_no_policy_closes_nothing(tmp_path: Path) -> None:
     (tmp_path / "values.yaml").write_text("{{ broken")
     (tmp_path / "job.yaml").write_text("{apiVersion: batch/v1, kind: Job, metadata: {generateName: a-}}")
     store = PolicyStore()
-    store.apply(DirectorySource(tmp_path).poll())
+    store.apply(settle(DirectorySource(tmp_path)))
     assert (store.is_synced, store.source_health.is_healthy, len(store.snapshot.policies)) == (True, True, 1)
 
 
 def test_a_directory_that_is_away_changes_nothing(tmp_path: Path) -> None:
     source = DirectorySource(tmp_path / "later")
-    [state] = source.poll()
+    [state] = settle(source)
     assert isinstance(state, SourceHealth)
     assert "is not a directory" in state.message
     (tmp_path / "later").mkdir()
-    assert names(source.poll()) == ["SourceSynced"]
+    assert names(settle(source)) == ["SourceSynced"]
 
 
 # Kubernetes

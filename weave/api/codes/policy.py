@@ -42,3 +42,24 @@ NPC_TIMED_OUT = FindingType(
     "network policy was not checked, because weave-npc did not respond in time",
     remedy="try again; if the timeout repeats, check the load of this host and the log of weave-npc",
 )
+POLICIES_NOT_READ = FindingType(
+    "policies-not-read",
+    "policy",
+    WARNING,
+    "weave-npc cannot read all policies, so the rules in force may be out of date: {error}",
+    remedy="fix what `weave policy status` reports",
+)
+POLICY_REMOVAL_HELD = FindingType(
+    "policy-removal-held",
+    "policy",
+    WARNING,
+    "the removal of {objects} is held back, because the policy directory is changing or has a rejected file",
+    remedy="finish the deployment, and fix what `weave policy status` reports",
+)
+POLICY_HAS_PROBLEMS = FindingType(
+    "policy-has-problems",
+    "policy",
+    WARNING,
+    "parts of {policies} are invalid, or may not match as intended",
+    remedy="fix what `weave policy status` reports",
+)

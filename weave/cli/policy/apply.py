@@ -258,4 +258,4 @@ def _print_policy_change_result(
             "in the last hour"
         )
     if report["State"] != "kept":
-        raise LocalError(f"{report['State']} after {age_s:.1f} s: {'; '.join(lines) or report['Reason']}")
+        raise LocalError(f"rolled back after {age_s:.1f} s: {'; '.join(lines) or report['Reason']}")

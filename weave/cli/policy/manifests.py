@@ -166,13 +166,14 @@ def warn(message: str) -> None:
 
 
 def _list_manifest_files(paths: Iterable[Path]) -> Iterable[Path]:
-    from weave.npc.source.files import SUFFIXES
+    from weave.npc.source.tree import list_directory
 
     for path in paths:
         if path.is_dir():
-            yield from sorted(
-                inner for inner in path.rglob("*") if inner.suffix.lower() in SUFFIXES and inner.is_file()
-            )
+            listing = list_directory(path)
+            for name, reason in listing.unreadable_directories.items():
+                warn(f"{path / name} cannot be read: {reason}")
+            yield from (path / name for name in listing.manifests)
         else:
             yield path
 

@@ -11,6 +11,7 @@ import time
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field, replace
+from functools import partial
 from importlib import import_module
 from pathlib import Path
 from typing import Final, Protocol
@@ -44,6 +45,8 @@ MAX_BACKOFF_S = 1.0
 ROLLED_BACK: Final = "taken back"
 """The API state value of a rolled-back change. The string is kept for compatibility."""
 RESTORE_DEADLINE_S = 30.0
+RELOAD_TIMEOUT_S = 1.0
+"""The timeout for weave-npc to reload policy files. Without a reload, a change takes effect after the debounce."""
 NAME_BYTES = 8
 JOURNAL_MODE = 0o600
 """The file mode of the journal, which may contain Kubernetes credentials."""
@@ -118,8 +121,9 @@ class _TrackedPolicyChange:
 class PolicyRollbackController:
     """Owns the unconfirmed policy change, and the journal on disk from which that change is rolled back."""
 
-    def __init__(self, file: Path) -> None:
+    def __init__(self, file: Path, npc_socket: Path | None = None) -> None:
         self._journal_path = file
+        self._npc_socket = npc_socket
         self._latest_change: _TrackedPolicyChange | None = None
         """The latest policy change, retained after completion so that the client can fetch the outcome."""
         self._lock = trio.Lock()
@@ -185,6 +189,7 @@ class PolicyRollbackController:
                         journal, undo_records=[replace(entry, written_content=stored[entry.path]) for entry in written]
                     )
                     await self._save_journal(pending.journal)
+                    await self._reload_files(journal)
                     pending.lease.renewal_deadline = trio.current_time() + RENEW_S
                 finally:  # after a failure the change is due at once
                     self._reconciler.trigger()
@@ -241,11 +246,25 @@ class PolicyRollbackController:
 
     async def _roll_back(self, change: _TrackedPolicyChange, reason: str) -> None:
         skipped = await restore_policies(change.journal)
+        await self._reload_files(change.journal)
         await trio.to_thread.run_sync(remove_file, self._journal_path)
         if skipped:
             reason += f"; not restored, because modified since by another writer: {', '.join(skipped)}"
         log.warning("rolled back a policy change", extra=fields(reason=reason))
         change.set_outcome({"State": ROLLED_BACK, "Reason": reason})
+
+    async def _reload_files(self, journal: RollbackJournal) -> None:
+        """Ask weave-npc to load the files of a change at once, without its debounce."""
+        if self._npc_socket is None or journal.kubernetes_credentials is not None:
+            return
+        from weave.api.client import Client  # most routers never need the client
+
+        query = {"files": "\n".join(record.path for record in journal.undo_records)}
+        client = Client(self._npc_socket)
+        with suppress(WeaveError):  # weave-npc also polls the files
+            await trio.to_thread.run_sync(
+                partial(client.request_json, "POST", "policy", "reload", query=query, timeout_s=RELOAD_TIMEOUT_S)
+            )
 
     async def _save_journal(self, journal: RollbackJournal) -> None:
         await trio.to_thread.run_sync(write_file, self._journal_path, encode_journal(journal).encode(), JOURNAL_MODE)

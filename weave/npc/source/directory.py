@@ -1,14 +1,14 @@
 """Read policies from a directory of YAML and JSON files, for hosts without Kubernetes.
 
-The files are polled twice a second and parsed when they change. A file that becomes unreadable keeps its previous
-objects, and the source's state reports the error. At start-up the source does not sync while a file that could contain
-a policy is unreadable, because omitting a policy would allow traffic that it denies. Errors in other files do not block
-the sync.
+The files are polled twice a second and parsed when they change; `debounce` decides when a change takes effect. At
+start-up the source does not sync while a file that could contain a policy is unreadable, because omitting a policy
+would allow traffic that it denies. Errors in other files do not block the sync.
 """
 
 import logging
-from collections.abc import Mapping
-from dataclasses import dataclass, field, replace
+import os
+from collections.abc import Mapping, Sequence, Set
+from dataclasses import dataclass, field
 from pathlib import Path
 
 import trio
@@ -16,15 +16,8 @@ import trio
 from weave.errors import EnvironmentFailure
 from weave.logs import fields
 from weave.npc.policy.fields import ManifestError
-from weave.npc.source.files import (
-    IGNORED,
-    NEEDED_KINDS,
-    SUFFIXES,
-    FileContents,
-    ParsedManifest,
-    merge_file_contents,
-    read_objects,
-)
+from weave.npc.source.debounce import DirectoryDebouncer, DirectoryScan, DirectoryState, ManifestFile
+from weave.npc.source.files import NEEDED_KINDS, FileContents, ParsedManifest, read_objects
 from weave.npc.source.store import (
     Deliver,
     ObjectChanged,
@@ -34,7 +27,8 @@ from weave.npc.source.store import (
     SourceHealth,
     SourceSynced,
 )
-from weave.system.text_files import read_file
+from weave.npc.source.tree import list_directory
+from weave.system.text_files import is_open_for_writing, read_file
 
 log = logging.getLogger("weave.npc")
 
@@ -43,17 +37,7 @@ MAX_FILES = 10_000
 MAX_FILE_BYTES = 4 << 20
 """The size limit of a manifest file; larger than the largest object that the API server accepts (1.5 MiB)."""
 
-Stamp = tuple[int, int, int]
-
-
-@dataclass(slots=True)
-class _ParsedFile:
-    """The last parsed state of one file."""
-
-    stat_signature: Stamp
-    contents: FileContents = field(default_factory=FileContents)
-    error: str = ""
-    """The error, if the file is unreadable and could contain a policy."""
+Stamp = tuple[int, int, int, int]
 
 
 @dataclass(slots=True)
@@ -61,7 +45,10 @@ class DirectorySource:
     """The policy source that polls a directory tree of manifests."""
 
     directory: Path
-    _files: dict[Path, _ParsedFile] = field(default_factory=dict)
+    _files: dict[str, tuple[Stamp | None, ManifestFile]] = field(default_factory=dict)
+    _debouncer: DirectoryDebouncer = field(default_factory=DirectoryDebouncer)
+    _names_before_change: Set[str] | None = None
+    """The files of all types that existed at the last poll without a pending change."""
     _last_delivered_objects: dict[ObjectKey, ParsedManifest] = field(default_factory=dict)
     _health: SourceHealth | None = None
     _is_synced: bool = False
@@ -69,44 +56,56 @@ class DirectorySource:
     async def run(self, deliver: Deliver) -> None:
         """Report all objects, then every change; never returns."""
         while True:
-            changes = self.poll()
+            changes = self.poll(trio.current_time())
             if changes:
                 deliver(changes)
             await trio.sleep(POLL_INTERVAL_S)
 
-    def poll(self) -> list[SourceChange]:
-        """Return the changes since the last poll."""
+    def reload_files(self, paths: Sequence[str]) -> list[SourceChange]:
+        """Return the changes of these files without a debounce."""
+        return self.poll(trio.current_time(), paths)
+
+    def poll(self, now: float, committed_paths: Sequence[str] = ()) -> list[SourceChange]:
+        """Return the changes that take effect. `committed_paths` are resolved paths that skip the debounce."""
         try:
-            self._read_changed_files()
+            scan, names = self._scan()
         except EnvironmentFailure as exc:
+            self._debouncer.restart_debounce()
             return self._update_health(SourceHealth(is_healthy=False, message=str(exc)))
-        merged = merge_file_contents(
-            {self._display_name(path): file.contents for path, file in sorted(self._files.items())}
-        )
-        refused = [
-            (ObjectKey("file", "", self._display_name(path)), file.error)
-            for path, file in sorted(self._files.items())
-            if file.error
-        ]
-        unread = (
-            *refused,
-            *merged.faults.items(),
-            *((ObjectKey("files", "", "in general"), note) for note in merged.warnings),
-        )
-        broken = [f"{identity.name}: {problem}" for identity, problem in refused]
-        if broken and not self._is_synced:
-            return self._update_health(
-                SourceHealth(
-                    is_healthy=False,
-                    message=f"fix these files to start enforcing: {'; '.join(broken)}",
-                    parse_errors=unread,
-                )
+        committed = {
+            name
+            for name in (*self._debouncer.applied_names, *scan.files)
+            if committed_paths and os.path.realpath(self.directory / name) in committed_paths
+        }
+        state = self._debouncer.update(scan, now, committed)
+        if state.contents is not None and not state.is_pending:
+            self._names_before_change = names
+        changes = [] if state.contents is None else self._diff_objects(state.contents.objects)
+        return changes + self._update_health(self._describe_health(scan, state))
+
+    def _describe_health(self, scan: DirectoryScan, state: DirectoryState) -> SourceHealth:
+        contents = state.contents or FileContents()
+        broken = [f"{name}: {error}" for name, error in state.rejected_files.items()]
+        broken += [fault for identity, fault in contents.faults.items() if identity.kind in NEEDED_KINDS]
+        skipped = {name: f"cannot be read: {error}" for name, error in scan.unreadable_directories.items()}
+        skipped |= dict.fromkeys(state.open_files, "is open for writing; changes wait until it is closed")
+        notes = [f"{name} {reason}" for name, reason in skipped.items()]
+        if state.contents is None:
+            message = f"fix these files to start enforcing: {'; '.join(broken + notes)}"
+        else:
+            message = (
+                "; ".join(broken) or f"{len(contents.objects)} objects in {len(scan.files)} files of {self.directory}"
             )
-        broken += [fault for identity, fault in merged.faults.items() if identity.kind in NEEDED_KINDS]
-        changes = self._diff_objects(merged.objects)
-        well = f"{len(merged.objects)} objects in {len(self._files)} files of {self.directory}"
-        return changes + self._update_health(
-            SourceHealth(is_healthy=not broken, message="; ".join(broken) or well, parse_errors=unread)
+        return SourceHealth(
+            is_healthy=state.contents is not None and not broken,
+            message=message,
+            parse_errors=(
+                *((ObjectKey("file", "", name), error) for name, error in state.rejected_files.items()),
+                *contents.faults.items(),
+                *((ObjectKey("files", "", "in general"), note) for note in (*contents.warnings, *notes)),
+            ),
+            held_removals=tuple(state.held_removals),
+            skipped_paths=tuple(notes),
         )
 
     def _diff_objects(self, objects: Mapping[ObjectKey, ParsedManifest]) -> list[SourceChange]:
@@ -123,54 +122,56 @@ class DirectorySource:
             changes.append(SourceSynced())
         return changes
 
-    def _display_name(self, path: Path) -> str:
-        return str(path.relative_to(self.directory))
-
     def _update_health(self, state: SourceHealth) -> list[SourceChange]:
         if state == self._health:
             return []
+        if self._health is None or state.message != self._health.message:
+            level = logging.INFO if state.is_healthy else logging.WARNING
+            log.log(level, "policy directory", extra=fields(state=state.message))
         self._health = state
-        log.log(
-            logging.INFO if state.is_healthy else logging.WARNING, "policy directory", extra=fields(state=state.message)
-        )
         return [state]
 
-    def _read_changed_files(self) -> None:
-        stamps = self._stat_files()
-        for deleted in self._files.keys() - stamps.keys():
-            del self._files[deleted]
-        for path, stamp in stamps.items():
-            known = self._files.get(path)
-            if known is None or known.stat_signature != stamp:
-                self._files[path] = _parse_file(path, stamp, known)
+    def _scan(self) -> tuple[DirectoryScan, Set[str]]:
+        """Read the directory; also return the names of its files of all types."""
+        if not os.path.isdir(self.directory):  # Path.is_dir raises PermissionError
+            raise EnvironmentFailure(f"{self.directory} is not a directory; create it, or use another --policy-dir")
+        listing = list_directory(self.directory)
+        if len(listing.manifests) > MAX_FILES:
+            raise EnvironmentFailure(f"{self.directory} has more than {MAX_FILES} files, which is the limit")
+        self._files = {name: self._read_if_changed(name) for name in listing.manifests}
+        names = {*listing.manifests, *listing.other_files}
+        new = [] if self._names_before_change is None else sorted(names - self._names_before_change)
+        new = [name for name in new if not name.endswith(".swp")]  # Vim keeps its swap file open
+        scan = DirectoryScan(
+            {name: file for name, (_, file) in self._files.items()},
+            listing.unreadable_directories,
+            {name: _stat_signature(self.directory / name) for name in new},
+            [name for name in new if is_open_for_writing(self.directory / name)],
+        )
+        return scan, names
 
-    def _stat_files(self) -> dict[Path, Stamp]:
+    def _read_if_changed(self, name: str) -> tuple[Stamp | None, ManifestFile]:
+        """Return a file and its stat signature. The signature is None if the next poll must read the file again."""
+        path = self.directory / name
+        stamp = _stat_signature(path)
+        if stamp is not None and name in self._files and self._files[name][0] == stamp:
+            return self._files[name]
+        is_being_written = is_open_for_writing(path)
+        contents, error = FileContents(), ""
         try:
-            if not self.directory.is_dir():
-                raise EnvironmentFailure(f"{self.directory} is not a directory; create it, or use another --policy-dir")
-            stamps: dict[Path, Stamp] = {}
-            for path in self.directory.rglob("*"):
-                if path.suffix.lower() in SUFFIXES and path.is_file():
-                    status = path.stat()
-                    stamps[path] = (status.st_mtime_ns, status.st_size, status.st_ino)
-                if len(stamps) > MAX_FILES:
-                    raise EnvironmentFailure(f"{self.directory} has more than {MAX_FILES} files, which is the limit")
+            contents = read_objects(read_file(path, MAX_FILE_BYTES), is_json=path.suffix.lower() == ".json")
         except OSError as exc:
-            raise EnvironmentFailure(f"cannot read {exc.filename}: {exc.strerror}") from exc
-        return stamps
+            stamp, error = None, exc.strerror or str(exc)
+        except ManifestError as exc:
+            error = str(exc)
+        is_being_written |= stamp is not None and stamp != _stat_signature(path)
+        return None if is_being_written else stamp, ManifestFile(contents, error, is_being_written)
 
 
-def _parse_file(path: Path, stamp: Stamp, known: _ParsedFile | None) -> _ParsedFile:
-    """Parse a file; if an object has become invalid, keep its last valid version."""
-    before = FileContents() if known is None else known.contents
+def _stat_signature(path: Path) -> Stamp | None:
+    """Return values that change with a file's content. The ctime reveals a copy that preserves the mtime."""
     try:
-        contents = read_objects(read_file(path, MAX_FILE_BYTES), is_json=path.suffix.lower() == ".json")
-    except OSError as exc:
-        return _ParsedFile(stamp, before, exc.strerror or str(exc))
-    except ManifestError as exc:
-        return _ParsedFile(stamp, before, str(exc))
-    unreadable = next((fault for identity, fault in contents.faults.items() if identity.kind in ("file", IGNORED)), "")
-    if unreadable and before.objects:
-        return _ParsedFile(stamp, before, unreadable)
-    kept = {identity: before.objects[identity] for identity in contents.faults if identity in before.objects}
-    return _ParsedFile(stamp, replace(contents, objects={**contents.objects, **kept}))
+        status = path.stat()
+    except OSError:
+        return None
+    return status.st_mtime_ns, status.st_ctime_ns, status.st_size, status.st_ino

@@ -84,6 +84,10 @@ class FileContents:
     faults: Mapping[ObjectKey, str] = field(default_factory=dict)
     """Invalid objects other than policies, and the reasons."""
     warnings: Sequence[str] = ()
+    is_empty: bool = False
+    """The file has only white space. A file with comments is not empty."""
+    is_unrelated: bool = False
+    """The file has data, such as an HTTP error page, but neither a Kubernetes object nor a list of objects."""
 
 
 def read_objects(data: bytes, *, is_json: bool, namespace: str = DEFAULT_NAMESPACE) -> FileContents:
@@ -91,6 +95,8 @@ def read_objects(data: bytes, *, is_json: bool, namespace: str = DEFAULT_NAMESPA
 
     `namespace` is the default for objects without `metadata.namespace`.
     """
+    if not data.strip():
+        return FileContents(warnings=["the file is empty"], is_empty=True)
     try:
         documents = list(read_documents(decode_manifest_text(data), is_json=is_json))
     except ManifestError as exc:
@@ -102,7 +108,16 @@ def read_objects(data: bytes, *, is_json: bool, namespace: str = DEFAULT_NAMESPA
     for document in documents:
         for value in _expand_list_objects(document):
             reader.add_object(value)
-    return FileContents(reader.objects, reader.faults, reader.warnings)
+    values = [document for document in documents if document is not None]
+    is_unrelated = bool(values) and not reader.objects and not any(map(_is_object_or_list, values))
+    return FileContents(reader.objects, reader.faults, reader.warnings, is_unrelated=is_unrelated)
+
+
+def _is_object_or_list(document: object) -> bool:
+    """Return whether a document is a Kubernetes object or a list of objects. A Status is the API server's error."""
+    if document == [] or (isinstance(document, Mapping) and document.get("items") == []):
+        return True
+    return any(value.get("kind") not in (None, "Status") for value in _expand_list_objects(document))
 
 
 class _ObjectCollector:
@@ -154,6 +169,11 @@ class _ObjectCollector:
         ):
             return value
         return {**value, "metadata": {**metadata, "namespace": self._default_namespace}}
+
+
+def path_order(name: str) -> list[str]:
+    """Return the sort key of a file's relative name. The order decides between two definitions of an object."""
+    return name.split("/")
 
 
 def merge_file_contents(files: Mapping[str, FileContents]) -> FileContents:

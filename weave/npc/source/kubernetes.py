@@ -139,6 +139,10 @@ class KubernetesPolicySource:
     """The node name that appears as the source of events."""
     directory: None = None
 
+    def reload_files(self, paths: Sequence[str]) -> Sequence[SourceChange]:  # noqa: ARG002
+        """Return no changes, because this source reads no files."""
+        return ()
+
     async def run(self, deliver: Deliver) -> None:
         """Watch every resource kind that policies depend on, and pass the changes to `deliver`; never returns."""
         progress = WatchHealthTracker({kind.plural for kind in KINDS})

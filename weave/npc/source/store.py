@@ -66,6 +66,10 @@ class SourceHealth:
     """The files and objects that cannot be parsed, with the reasons."""
     can_list_services: bool = True
     """False if the source cannot list services or their endpoints."""
+    held_removals: Sequence[ObjectKey] = ()
+    """The objects that are still enforced, although no policy file defines them."""
+    skipped_paths: Sequence[str] = ()
+    """A message for each unreadable subdirectory, and for each file that is being written."""
 
 
 SourceChange: TypeAlias = ObjectChanged | ObjectRemoved | SourceSynced | SourceHealth
@@ -81,6 +85,9 @@ class PolicySource(Protocol):
 
     async def run(self, deliver: Deliver) -> None:
         """Report all objects, then every change. Never return, and retry transient errors instead of raising."""
+
+    def reload_files(self, paths: Sequence[str]) -> Sequence[SourceChange]:
+        """Return the changes of these policy files without a debounce. The paths are absolute and resolved."""
 
 
 _CLUSTER_WIDE = ("Namespace", "Node", CLUSTERWIDE_KIND)
@@ -161,11 +168,17 @@ class PolicyStore:
     def problems(self) -> Iterator[tuple[ObjectKey, str]]:
         """Yield the errors of all objects and files."""
         yield from self.source_health.parse_errors
+        for identity in self.source_health.held_removals:
+            yield identity, "its removal is held back until the policy directory is unchanged and has no rejected file"
+        yield from self.policy_problems()
+        yield from self.invalid_objects.items()
+
+    def policy_problems(self) -> Iterator[tuple[ObjectKey, str]]:
+        """Yield the errors in the policies that are in force."""
         for identity, value in self.objects.items():
             if isinstance(value, _POLICY):
                 for problem in value.problems:
                     yield identity, problem
-        yield from self.invalid_objects.items()
 
     def _apply_change(self, change: ObjectChanged) -> bool:
         identity = change.key

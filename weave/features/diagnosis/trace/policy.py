@@ -1,6 +1,6 @@
 """Query the local weave-npc for its verdict on a packet, and convert the verdict to trace steps."""
 
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -22,6 +22,8 @@ from weave.nft.admission import has_policy_admission_table
 TIMEOUT_S = 1.0
 MAX_UNMATCHED = 3
 """The maximum number of unmatched selectors that are listed. A cluster may have many on purpose."""
+MAX_LISTED = 3
+"""The maximum number of objects or files that one finding names."""
 
 
 class NpcClient:
@@ -83,11 +85,12 @@ class NpcClient:
         return read_process_facts(pid).state in ("T", "t")
 
     async def list_policy_findings(self) -> list[Finding]:
-        """Return the unmatched selectors, or a warning if weave-npc runs but does not respond."""
+        """Return the policy errors and the unmatched selectors, or a warning if weave-npc runs but does not respond."""
         is_running = await trio.to_thread.run_sync(_has_policy_rules) and not await self.has_rules_but_is_stopped()
-        if is_running and await self._query("status") is None:
+        status = await self._query("status")
+        if is_running and status is None:
             return [codes.NPC_TIMED_OUT.finding()]
-        return await self.find_unmatched_selectors()
+        return [*npc_status_findings(status or {}), *await self.find_unmatched_selectors()]
 
     async def find_unmatched_selectors(self, *pod_ips: IPAddress) -> list[Finding]:
         """Return a warning for each policy selector that matches no container or node.
@@ -130,6 +133,28 @@ class NpcClient:
             response = await trio.to_thread.run_sync(request)
             return response if isinstance(response, dict) else None
         return None
+
+
+def npc_status_findings(status: Mapping[str, object]) -> Iterator[Finding]:
+    """Yield a warning for each reason why the rules in force differ from the policies as they are written."""
+    source = status.get("source")
+    if not isinstance(source, dict):
+        return
+    if not source.get("well"):
+        yield codes.POLICIES_NOT_READ.finding(error=source.get("state"))
+    elif skipped := _abbreviate(source.get("skipped_paths")):
+        yield codes.POLICIES_NOT_READ.finding(error=skipped)
+    if held := _abbreviate(source.get("held_removals")):
+        yield codes.POLICY_REMOVAL_HELD.finding(objects=held)
+    if policies := _abbreviate(status.get("policies_with_problems")):
+        yield codes.POLICY_HAS_PROBLEMS.finding(policies=policies)
+
+
+def _abbreviate(names: object) -> str:
+    if not isinstance(names, list):
+        return ""
+    more = f" and {len(names) - MAX_LISTED} more" if len(names) > MAX_LISTED else ""
+    return ", ".join(map(str, names[:MAX_LISTED])) + more
 
 
 def _has_policy_rules() -> bool:

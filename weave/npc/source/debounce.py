@@ -1,0 +1,199 @@
+"""Decide when the contents of a policy directory take effect. No I/O.
+
+One poll may catch a deployment half done, and any part of a deployment can allow traffic that the whole denies: a
+deleted file whose successor has not arrived, a truncated rule, an allow rule without its deny rule. So:
+
+* All changes take effect together, once the directory has been unchanged for a debounce and no file is being written.
+* A rejected file keeps its previous version. It may be the successor of any other file, so no object is removed while
+  a file is rejected. Additions and edits still take effect, because they may revoke access.
+* A directory that keeps changing is treated like one with a rejected file, after `MAX_DELAY_S`.
+"""
+
+from collections.abc import Iterator, Mapping, Sequence, Set
+from dataclasses import dataclass, field, replace
+
+from weave.npc.source.files import IGNORED, NEEDED_KINDS, FileContents, merge_file_contents, path_order
+from weave.npc.source.store import ObjectKey
+
+DEBOUNCE_S = 0.5
+"""The debounce of additions and edits: two consecutive polls must agree."""
+REMOVAL_DEBOUNCE_S = 1.5
+"""The debounce of a change that removes an object. It covers the gap between a deletion and the next transfer."""
+MAX_DELAY_S = 30.0
+"""The longest that a changing directory delays additions and edits, and that an empty open file delays the start."""
+_RETAINED = ""
+"""The pseudo-file of the objects whose removal is held back. It sorts first, so every real file overrides it."""
+
+
+@dataclass(frozen=True, slots=True)
+class ManifestFile:
+    """One manifest file, as a poll read it."""
+
+    contents: FileContents = field(default_factory=FileContents)
+    error: str = ""
+    """The error, if the file is unreadable and could contain a policy."""
+    is_being_written: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class DirectoryScan:
+    """The result of one poll. All names are relative to the policy directory."""
+
+    files: Mapping[str, ManifestFile]
+    unreadable_directories: Mapping[str, str] = field(default_factory=dict)
+    """The subdirectories and symlinks that cannot be listed, with the reasons."""
+    new_files: Mapping[str, object] = field(default_factory=dict)
+    """The stat signatures of the files of any type that appeared with the pending change, such as temporary files."""
+    open_new_files: Sequence[str] = ()
+    """The `new_files` that are open for writing."""
+
+
+@dataclass(frozen=True, slots=True)
+class DirectoryState:
+    """The objects to enforce after a poll, and what keeps them from matching the directory."""
+
+    contents: FileContents | None
+    """None until the directory has been loaded for the first time."""
+    rejected_files: Mapping[str, str]
+    open_files: Sequence[str] = ()
+    held_removals: Sequence[ObjectKey] = ()
+    is_pending: bool = False
+    """A change waits for the debounce."""
+
+
+@dataclass(slots=True)
+class DirectoryDebouncer:
+    """Turns the polls of a policy directory into the objects to enforce."""
+
+    _applied: dict[str, FileContents] | None = None
+    _last_activity: object = None
+    _changed_at: float = 0.0
+    _pending_since: float | None = None
+
+    @property
+    def applied_names(self) -> list[str]:
+        """Return the names of the files whose objects are in force."""
+        return list(self._applied or ())
+
+    def restart_debounce(self) -> None:
+        """Record a poll that could not read the directory."""
+        self._last_activity = None
+
+    def update(self, scan: DirectoryScan, now: float, committed: Set[str] = frozenset()) -> DirectoryState:
+        """Process a poll. The writer of the `committed` files has declared them complete, so they skip the debounce."""
+        previous = self._applied or {}
+        rejected = dict(sorted(_find_rejected_files(scan, previous)))
+        desired = _desired_files(scan, previous, rejected)
+        open_files = _find_open_files(scan, previous)
+        self._record_activity(scan, now, open_files)
+        if self._pending_since is None:
+            self._pending_since = now
+        is_overdue = now - self._pending_since >= MAX_DELAY_S
+        if self._applied is None:
+            is_partial = any(_may_define_objects(scan.files[name]) for name in open_files if name in scan.files)
+            if rejected or is_partial or (open_files and not is_overdue):
+                return DirectoryState(None, rejected, open_files)
+            previous = desired
+        files = {name: contents for name, contents in previous.items() if name not in committed}
+        files |= {name: desired[name] for name in committed if name in desired}
+        removed = _find_removed_objects(files, desired)
+        is_settled = not open_files and now - self._changed_at >= (
+            REMOVAL_DEBOUNCE_S if removed.objects else DEBOUNCE_S
+        )
+        if is_settled and not rejected and not _has_invalid_objects(desired):
+            files, removed = desired, FileContents()
+        elif is_settled or is_overdue:
+            files = {_RETAINED: removed, **desired}
+        self._applied = {name: files[name] for name in sorted(files, key=path_order)}
+        is_pending = not is_settled and _objects_by_file(files) != _objects_by_file(desired)
+        if not is_pending:
+            self._pending_since = None
+        contents = replace(merge_file_contents(desired), objects=merge_file_contents(self._applied).objects)
+        return DirectoryState(contents, rejected, open_files, sorted(removed.objects, key=str), is_pending)
+
+    def _record_activity(self, scan: DirectoryScan, now: float, open_files: Sequence[str]) -> None:
+        """Restart the debounce if the directory has changed. Changes of existing unrelated files do not count."""
+        relevant = {name: file for name, file in scan.files.items() if _may_define_objects(file)}
+        activity = (relevant, scan.unreadable_directories, scan.new_files, open_files)
+        if activity != self._last_activity:
+            self._last_activity = activity
+            self._changed_at = now
+
+
+def _may_define_objects(file: ManifestFile) -> bool:
+    return bool(file.error or file.contents.objects)
+
+
+def _defined_objects(files: Mapping[str, FileContents], name: str) -> bool:
+    return name in files and bool(files[name].objects)
+
+
+def _objects_by_file(files: Mapping[str, FileContents]) -> Mapping[str, object]:
+    return {name: contents.objects for name, contents in files.items() if contents.objects}
+
+
+def _has_invalid_objects(files: Mapping[str, FileContents]) -> bool:
+    return any(key.kind in NEEDED_KINDS for contents in files.values() for key in contents.faults)
+
+
+def _find_open_files(scan: DirectoryScan, previous: Mapping[str, FileContents]) -> list[str]:
+    """Return the files that are being written, except existing unrelated files such as a log."""
+    manifests = {
+        name
+        for name, file in scan.files.items()
+        if file.is_being_written
+        and (_may_define_objects(file) or file.contents.is_empty or _defined_objects(previous, name))
+    }
+    return sorted({*manifests, *scan.open_new_files})
+
+
+def _find_rejected_files(scan: DirectoryScan, previous: Mapping[str, FileContents]) -> Iterator[tuple[str, str]]:
+    """Yield the files that keep their previous version because of an error, with the reasons."""
+    for name, file in scan.files.items():
+        if file.is_being_written:
+            continue
+        reason = file.error or (_describe_lost_contents(file.contents) if _defined_objects(previous, name) else "")
+        if reason:
+            yield name, reason
+    for directory, reason in scan.unreadable_directories.items():
+        for name in _objects_by_file(previous):
+            if name.startswith(f"{directory}/"):
+                yield name, f"cannot read {directory}: {reason}"
+
+
+def _describe_lost_contents(contents: FileContents) -> str:
+    """Return why these contents cannot replace a file that defined objects; empty if they can."""
+    advice = "restore the file, or delete it to remove its objects"
+    if contents.is_empty:
+        return f"the file has become empty; {advice}"
+    if contents.is_unrelated:
+        return f"the file no longer contains a Kubernetes object; {advice}"
+    return next((fault for key, fault in contents.faults.items() if key.kind in ("file", IGNORED)), "")
+
+
+def _desired_files(
+    scan: DirectoryScan, previous: Mapping[str, FileContents], rejected: Mapping[str, str]
+) -> dict[str, FileContents]:
+    """Return the directory's files, with the previous version of each unusable file and of each invalid object."""
+    desired = {}
+    for name in sorted({*scan.files, *rejected}, key=path_order):
+        before = previous.get(name, FileContents())
+        if name in rejected or scan.files[name].is_being_written:
+            desired[name] = before
+            continue
+        contents = scan.files[name].contents
+        kept = {key: before.objects[key] for key in contents.faults if key in before.objects}
+        desired[name] = replace(contents, objects={**contents.objects, **kept}) if kept else contents
+    return desired
+
+
+def _find_removed_objects(applied: Mapping[str, FileContents], desired: Mapping[str, FileContents]) -> FileContents:
+    remaining = {key for contents in desired.values() for key in contents.objects}
+    return FileContents(
+        {
+            key: manifest
+            for name in sorted(applied, key=path_order)
+            for key, manifest in applied[name].objects.items()
+            if key not in remaining
+        }
+    )
