@@ -290,3 +290,11 @@ def test_duplicate_name_in_two_files_is_reported():
 
 def test_kustomization_that_modifies_other_files_is_reported():
     assert "kustomize build" in read("kind: Kustomization\nnamespace: shop\nresources: [db.yaml]").warnings[0]
+
+
+def test_an_unknown_metadata_field_rejects_a_policy_only_if_it_may_be_the_namespace() -> None:
+    text = b"{apiVersion: networking.k8s.io/v1, kind: NetworkPolicy, metadata: {name: db, %s}, spec: {podSelector: {}}}"
+    with pytest.raises(ManifestError, match="namepsace"):
+        read_objects(text % b"namepsace: shop", is_json=False)
+    contents = read_objects(text % b"namespace: shop, lables: {}", is_json=False)
+    assert (len(contents.objects), "lables" in contents.warnings[0]) == (1, True)

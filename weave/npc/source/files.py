@@ -33,6 +33,12 @@ _POLICY_TEXT = re.compile(
 _OBJECT_TEXT = re.compile(
     r"\bkind[\"']?\s*:\s*[\"']?(Pod|Namespace|Node|Service|Deployment|\w+Set|ReplicationController|(Cron)?Job)\b"
 )
+_METADATA_FIELDS = frozenset(
+    {"name", "generateName", "namespace", "labels", "annotations", "uid", "resourceVersion", "generation", "selfLink"}
+    | {"creationTimestamp", "deletionTimestamp", "deletionGracePeriodSeconds", "clusterName"}
+    | {"ownerReferences", "finalizers", "managedFields"}
+)
+"""The fields of Kubernetes' ObjectMeta. Only files are checked, because a newer API server may add fields."""
 _CHANGES_OTHERS = (
     "namespace",
     "namePrefix",
@@ -150,6 +156,7 @@ class _ObjectCollector:
         read = find_manifest_parser(value)
         if read is None:
             return
+        self._check_metadata_fields(value)
         value = self._apply_default_namespace(value)
         identity = read_object_key(value)
         check_nested_value_limit(value, str(identity))
@@ -157,6 +164,19 @@ class _ObjectCollector:
         if identity in self.objects and self.objects[identity].raw_manifest != value:
             self.warnings.append(f"{identity} is defined twice; the last definition is used")
         self.objects[identity] = ParsedManifest(value, read(value))
+
+    def _check_metadata_fields(self, value: Mapping[str, object]) -> None:
+        """Warn about unknown metadata fields. Raise `ManifestError` if one may be a policy's misspelled namespace."""
+        metadata = value.get("metadata")
+        if not isinstance(metadata, Mapping):
+            return
+        unknown = next((key for key in metadata if key not in _METADATA_FIELDS), None)
+        if unknown is None:
+            return
+        message = f"metadata has the unknown field {quote(unknown)}; correct or remove it"
+        if could_be_policy(value) and value.get("kind") in NAMESPACED and not metadata.get("namespace"):
+            raise ManifestError(message)
+        self.warnings.append(f"{_describe_object(value)}: {message}")
 
     def _apply_default_namespace(self, value: Mapping[str, object]) -> Mapping[str, object]:
         """Return the object with the reader's default namespace, if the object is namespaced and sets no namespace."""
