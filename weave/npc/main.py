@@ -126,6 +126,13 @@ async def wipe(settings: ControllerSettings) -> None:
             f"cannot remove the policy rules: weave-npc is running (it listens on {settings.status_socket}) and would "
             "restore them. Stop it first, for example with `systemctl disable --now weave-npc`"
         )
+    if is_socket_listening(settings.socket):  # first, or the router would block containers as after a flush
+        await report_policy_required(settings.socket, is_required=False)
+    else:
+        log.warning(
+            "the router is not running. No action is needed after `weave reset`, or if this host had no policies. "
+            "Otherwise containers are blocked after the next boot: start the router, and run `weave-npc --wipe` again"
+        )
     await nft.load(render_table_deletion())
     await remove((STEERING, UNSTEERED, OWN))
     await delete_proxy_bridge_port()
@@ -133,13 +140,6 @@ async def wipe(settings: ControllerSettings) -> None:
         learned_domain_ips_path(settings).unlink(missing_ok=True)
     except OSError as exc:
         raise EnvironmentFailure(f"cannot remove {exc.filename}: {exc.strerror}") from exc
-    if is_socket_listening(settings.socket):
-        await report_policy_required(settings.socket, is_required=False)
-    else:
-        log.warning(
-            "the router is not running. No action is needed after `weave reset`, or if this host had no policies. "
-            "Otherwise containers are blocked after the next boot: start the router, and run `weave-npc --wipe` again"
-        )
 
 
 def learned_domain_ips_path(settings: ControllerSettings) -> Path:

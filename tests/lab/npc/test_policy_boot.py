@@ -1,4 +1,4 @@
-"""After a reboot, containers are blocked until the policy controller has loaded its rules."""
+"""After a reboot or a flush, containers are blocked until the policy controller has loaded its rules."""
 
 from pathlib import Path
 
@@ -18,7 +18,7 @@ def is_blocked(running: Controllers) -> bool:
     return any(BLOCKED in warning for warning in running.world.report("h1")["Router"]["Warnings"])
 
 
-def test_a_reboot_blocks_containers_until_policy_is_loaded_or_wiped(tmp_path: Path) -> None:
+def test_a_reboot_or_flush_blocks_containers_until_policy_is_loaded_or_wiped(tmp_path: Path) -> None:
     with controllers("boot", 1, tmp_path) as running:
         hosts = running.world
         running.set(policy("web", "web", ingress=[from_app("shop")]))
@@ -31,6 +31,10 @@ def test_a_reboot_blocks_containers_until_policy_is_loaded_or_wiped(tmp_path: Pa
         running.start("h1")
         hosts.until(lambda: hosts.reaches("shop", web), bool, "the allowed client stays blocked")
         assert not is_blocked(running)
+        running.stop()
+        hosts.inside("h1", "nft", "flush", "ruleset")
+        hosts.until(lambda: is_blocked(running), bool, "a flush leaves the containers without policy")
+        assert not hosts.reaches("shop", web)
         reboot(running)
         sockets = (f"--socket={hosts.lab.socket('h1')}", f"--status-socket={running.socket('h1')}")
         hosts.inside("h1", "weave-npc", "--wipe", *sockets)

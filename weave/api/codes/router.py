@@ -49,7 +49,7 @@ POLICY_NOT_LOADED = FindingType(
     "policy-not-loaded",
     "router",
     BROKEN,
-    "all containers on this host are blocked, because weave-npc has not loaded its rules since the boot",
+    "all containers on this host are blocked, because weave-npc has not loaded its rules since the boot or a flush",
     remedy="start weave-npc, and fix what `weave policy status` reports; to stop using policy, run `weave-npc --wipe`",
 )
 TOO_MANY_HOST_ADDRESSES = FindingType(

@@ -1,8 +1,9 @@
-"""Keep a reboot from opening network policy.
+"""Keep a reboot or `nft flush ruleset` from opening network policy.
 
 A reboot clears the rules of `weave-npc`, and runtimes can start containers before `weave-npc` has loaded them again. So
 `weave-npc` reports whether it has policies, and the router stores that in a marker file. After a boot, the router then
 loads the controller's admission table itself, with no address admitted. The controller's first ruleset replaces it.
+The router does the same after a flush, if `weave-npc` does not restore its rules.
 """
 
 import logging
@@ -18,10 +19,15 @@ from weave.errors import EnvironmentFailure
 from weave.features.policy_guard.ruleset import blocking_ruleset
 from weave.net.naming import HOST_PREFIX
 from weave.nft.admission import has_policy_admission_table, has_policy_table
+from weave.nft.kernel import host_nftables
 from weave.nft.runner import load
+from weave.system.reconciler import Reconciler
 from weave.system.text_files import replace_file, sync_directory
 
 log = logging.getLogger("weave.policy")
+
+FLUSH_DEBOUNCE_S = 0.5
+"""The time that a running `weave-npc` has to restore its rules, before the router blocks the containers."""
 
 
 class PolicyFailClosedGuard:
@@ -32,11 +38,26 @@ class PolicyFailClosedGuard:
         self._npc_required_flag_file = database.with_name(f"{database.name}.policy")
         self._lock = trio.Lock()
         self._is_blocking_traffic = False
+        self._reconciler = Reconciler(
+            "policy_guard",
+            self._block_if_rules_are_missing,
+            impact="network policy is not enforced, and containers are not blocked",
+            debounce_s=FLUSH_DEBOUNCE_S,
+        )
 
     @property
     def component(self) -> Component:
-        """Return the start-up step, which must precede the first attachment."""
-        return Component(name="policy guard", restore_state=self._restore_blocking_state, warnings=self._warnings)
+        """Return the start-up step, which must precede the first attachment, and the task that detects a flush."""
+        return Component(
+            name="policy guard", restore_state=self._restore_blocking_state, tasks=(self._run,), warnings=self._warnings
+        )
+
+    async def _run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+        nftables = host_nftables()
+        with nftables.subscribe(lambda _notifications: self._reconciler.trigger()):
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(nftables.dispatch_notifications)
+                await self._reconciler.run(task_status)
 
     async def set_npc_required(self, *, is_required: bool) -> None:
         """Store whether containers must wait for `weave-npc` after a boot."""
@@ -64,6 +85,12 @@ class PolicyFailClosedGuard:
             # This is no boot: the rules were removed from running containers while the router was stopped.
             await self.set_npc_required(is_required=False)
         else:
+            await self._block_if_rules_are_missing()
+
+    async def _block_if_rules_are_missing(self) -> None:
+        async with self._lock:
+            if not self._npc_required_flag_file.exists() or has_policy_admission_table():
+                return
             await load(
                 blocking_ruleset(HOST_PREFIX),
                 None,

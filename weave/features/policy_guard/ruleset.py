@@ -6,9 +6,9 @@ from weave.nft.hooks import ADMISSION, hook_declaration
 def blocking_ruleset(port_prefix: str) -> str:
     """Return the transaction that creates the admission table of `weave-npc`, with no admitted address.
 
-    `weave-npc` cannot load the table at the same time, because it waits for the router's API.
+    The transaction fails if `weave-npc` has loaded the table in the meantime.
     """
-    lines = [f"add table {ADMISSION}"]
+    lines = [f"create table {ADMISSION}"]
     for chain, interface in (("sending", "iifname"), ("receiving", "oifname")):
         lines += [
             f"add chain {ADMISSION} {chain} {{ {hook_declaration(ADMISSION, chain)} }}",
