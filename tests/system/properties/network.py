@@ -209,7 +209,7 @@ class Network:
     def _write_policies(self, previous: Configuration) -> None:
         policies = manifests(self.configuration)
         if policies != manifests(previous):
-            text = "\n---\n".join(map(json.dumps, policies))
+            text = "\n---\n".join(map(json.dumps, policies)) or "# no policies\n"
             replace_file(self.hosts.policy_dir / "policies.yaml", [text], 0o644)
 
     def _add_machine(self, name: str, netns: str, resolver: str = "") -> None:
