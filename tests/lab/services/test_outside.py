@@ -514,6 +514,42 @@ def test_the_operator_chooses_the_owner_and_drains_it(lan: Outside) -> None:
     lan.net.until(backends, lambda seen: len(seen) == len(HOSTS), "the backend is still draining")
 
 
+@contextmanager
+def second_lan(lan: Outside) -> Iterator[None]:
+    """Connect eth1 of each host to a bridge of the client, whose ports are named after the hosts."""
+    run_ip(lan.netns, "link add lan2 up type bridge", "address add 203.0.113.254/24 dev lan2")
+    try:
+        for number, host in enumerate(HOSTS, 1):
+            run_ip(
+                namespace(lan.net.lab.name, host),
+                f"link add eth1 up type veth peer name {host} netns {lan.netns}",
+                f"address add 203.0.113.{number}/24 dev eth1",
+            )
+            run_ip(lan.netns, f"link set {host} master lan2 up")
+        yield
+    finally:
+        run_ip(lan.netns, "link delete lan2", *(f"link delete {host}" for host in HOSTS))
+
+
+def test_a_vip_leaves_a_second_nic_that_loses_the_lan_but_keeps_its_carrier(lan: Outside) -> None:
+    def wait_for_owner(hosts: set[str]) -> None:
+        lan.net.until(lambda: lan.holder(SECOND_NIC_VIP, "h1"), hosts.__contains__, f"the owner is not in {hosts}")
+
+    with second_lan(lan):
+        options = ("--of", "label:app=web", "--external-ip", SECOND_NIC_VIP, "--prefer-host", "h3")
+        lan.net.weave("h1", "service", "add", "second", "80", *options)
+        try:
+            wait_for_owner({"h3"})
+            run_ip(lan.netns, "link set h3 nomaster")
+            wait_for_owner({"h1", "h2"})
+            assert lan.ask(SECOND_NIC_VIP)
+            assert "eth1 has a carrier, but no neighbour answers" in lan.net.weave("h1", "service", "ls")
+            run_ip(lan.netns, "link set h3 master lan2")
+            wait_for_owner({"h3"})
+        finally:
+            lan.net.weave("h1", "service", "rm", "second")
+
+
 def test_vip_fails_over_and_never_has_two_owners(lan: Outside) -> None:
     address, rng, returns = ADDRESSES[4], Random(ROUNDS), list[Callable[[], None]]()
     owner = lan.net.until(lambda: lan.holder(address, "h1"), bool, "the VIP has no owner")

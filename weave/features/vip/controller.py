@@ -41,7 +41,6 @@ from weave.features.vip.election import (
 from weave.features.vip.eligibility import (
     HostEligibilityState,
     LanSnapshot,
-    Nic,
     forwarding_ineligibility_reason,
     missing_default_route_reason,
 )
@@ -49,6 +48,7 @@ from weave.features.vip.failover import MonitoredVipGroup, VipOwnerFailureDetect
 from weave.features.vip.gossip import CHANNEL, MAX_MACS, HostGossipEntry
 from weave.features.vip.handover import ConnectionHandover, Receivers
 from weave.features.vip.interfaces import PROBE_TIMEOUT_S, RENEWAL_S, VipLanManager
+from weave.features.vip.nic_health import NicHealthMonitor
 from weave.features.vip.reasons import (
     BY_BGP,
     DRAINED,
@@ -98,10 +98,10 @@ class VipController:
         self.handover = ConnectionHandover(mesh, me, settings.container_ranges)
         self._interfaces = VipLanManager(settings.bridge, self._handle_dad_probe)
         self.on_lan_changed = self._interfaces.on_lan_changed
-        self._failure_detector = VipOwnerFailureDetector(
-            mesh, me, self._interfaces, self._is_vip_claimed_or_answered, self._take_over_vips
-        )
         self._claims = VipClaimTable(mesh, me, self._notify_subscribers)
+        self._failure_detector = detector = VipOwnerFailureDetector(
+            mesh, me, self._interfaces, self._claims, self._is_vip_claimed_or_answered, self._take_over_vips
+        )
         self._requests_by_feature: dict[str, Mapping[IPAddress, VipRequest]] = {}
         self._merged_requests: dict[IPAddress, VipRequest] = {}
         """The combined request of all features for each VIP, sorted by VIP."""
@@ -136,6 +136,14 @@ class VipController:
         self._renewal_reconciler = Reconciler(
             "vip-renewal", self._renew_vip_lease, impact="the VIPs of this host may expire", max_backoff_s=RENEWAL_S
         )
+        self._nic_health = NicHealthMonitor(
+            self._interfaces,
+            self._claims,
+            detector.other_reachable_peers,
+            detector.request_probe,
+            self._election_reconciler.trigger,
+        )
+        detector.on_probe_requested.subscribe(self._nic_health.suspect)
         exposure.on_bridge_addresses_published.subscribe(lambda _addresses: self._election_reconciler.trigger())
 
     @property
@@ -416,6 +424,7 @@ class VipController:
         return (
             forwarding_ineligibility_reason(vip, request, host, self._settings.ipalloc_default_subnet)
             or (IneligibilityReason(IneligibilityCode.OTHER, (errors[0],)) if errors else None)
+            or self._nic_health.ineligibility_reason(nic)
             or self._backoff_reason(vip)
             or missing_default_route_reason(
                 vip, host, (claim for peer, claim in claims.items() if peer != self._local_peer)
@@ -468,6 +477,7 @@ class VipController:
                     self._election_reconciler,
                     self._renewal_reconciler,
                     self._failure_detector.reconciler,
+                    self._nic_health.reconciler,
                 ):
                     self._nursery.start_soon(reconciler.run)
                 task_status.started()
@@ -529,7 +539,7 @@ class VipController:
         actions = {vip: self._elect_vip_owner(vip, host, is_owned=vip in owned) for vip in requested}
         self._release_vips({vip for vip, action in actions.items() if action is ElectionAction.RELEASE})
         self._failure_detector.set_monitored_vips(
-            self._group_monitored_vips(vip for vip, action in actions.items() if action is ElectionAction.MONITOR)
+            (vip for vip, action in actions.items() if action is ElectionAction.MONITOR), self._are_backends_unreachable
         )
         self._update_last_owners()
         before = self._vips_with_stale_claims
@@ -738,22 +748,6 @@ class VipController:
             self._interfaces.announce(vip)
 
     # --- failover ------------------------------------------------------------------------------------------------
-
-    def _group_monitored_vips(self, vips: Iterable[IPAddress]) -> list[MonitoredVipGroup]:
-        """Group the monitored VIPs by owner and NIC, so that one probe covers each group."""
-        groups = dict[tuple[PeerName, Nic, IPAddress | None], list[IPAddress]]()
-        reachable = self._reachable_peers()
-        for vip in vips:
-            owner = highest_term_claimant(vip, self._claims.claims_for(vip))
-            nic = self._interfaces.nic(vip)
-            if owner is not None and nic is not None:
-                groups.setdefault((owner, nic, None if owner in reachable else vip), []).append(vip)
-        return [
-            MonitoredVipGroup(
-                owner, nic, tuple(members), single is not None and not self._are_backends_unreachable(single)
-            )
-            for (owner, nic, single), members in groups.items()
-        ]
 
     def _take_over_vips(self, group: MonitoredVipGroup) -> None:
         log.warning(

@@ -7,10 +7,12 @@ detection is not enough: it takes 8 s, and cannot see that a kernel still answer
 If the mesh is partitioned but the LAN is not, a standby that reaches a backend signals this to the owner by adding
 duplicate address detection (DAD) queries to its probes. An owner that reaches no backend then releases the VIP, and the
 standby takes over as after a failure.
+
+An owner that the mesh reaches vetoes the failover, and tests its own NIC instead (`nic_health`).
 """
 
 import logging
-from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass
 
 import trio
@@ -18,11 +20,14 @@ import trio
 from weave.addresses import IPAddress
 from weave.controllers.rpc import Body, RpcChannel, call_all_hosts
 from weave.errors import WeaveError
+from weave.features.vip.claims import VipClaimTable
+from weave.features.vip.election import highest_term_claimant
 from weave.features.vip.eligibility import Nic
 from weave.features.vip.gossip import CHANNEL, decode_vip
 from weave.features.vip.interfaces import PROBE_TIMEOUT_S, VipLanManager
 from weave.features.vip.lan import LEASE_S
 from weave.features.vip.reasons import NO_INTERFACE
+from weave.hooks import Hook
 from weave.logs import fields
 from weave.mesh.service import MeshService
 from weave.names import PeerName
@@ -53,6 +58,16 @@ class MonitoredVipGroup:
     """Whether the standby asks a partitioned owner to release the VIP."""
 
 
+@dataclass(frozen=True, slots=True)
+class ProbeResponse:
+    """The result of a peer's ARP or NDP probe."""
+
+    is_answered: bool
+    """Whether the peer got a reply, or claims the address as a VIP."""
+    nic_address: IPAddress | None
+    """The peer's own address in the subnet. Older routers do not report it."""
+
+
 @dataclass(slots=True)
 class _ProbeState:
     last_probe_seq: int = 0
@@ -80,6 +95,7 @@ class VipOwnerFailureDetector:
         mesh: MeshService,
         me: PeerName,
         interfaces: VipLanManager,
+        claims: VipClaimTable,
         is_answered: Callable[[IPAddress], Awaitable[bool]],
         on_failed: Callable[[MonitoredVipGroup], None],
     ) -> None:
@@ -90,14 +106,30 @@ class VipOwnerFailureDetector:
         self._mesh = mesh
         self._local_peer = me
         self._interfaces = interfaces
+        self._claims = claims
+        self.on_probe_requested = Hook[[IPAddress]]()
+        """Called with each address that a peer asks this host to probe."""
         self._is_vip_claimed_or_answered = is_answered
         self._on_failed = on_failed
         self._probe_states: dict[MonitoredVipGroup, _ProbeState] = {}
         self.rpc = RpcChannel(mesh, CHANNEL, self._answer_probe_request)
         self.reconciler = Reconciler("vip-monitor", self._monitor_owners, impact="VIPs may not fail over to this host")
 
-    def set_monitored_vips(self, groups: Sequence[MonitoredVipGroup]) -> None:
-        """Replace the groups of VIPs whose owners this host monitors."""
+    def set_monitored_vips(
+        self, vips: Iterable[IPAddress], are_backends_unreachable: Callable[[IPAddress], bool]
+    ) -> None:
+        """Replace the VIPs whose owners this host monitors. One probe covers the VIPs with the same owner and NIC."""
+        vips_by_key = dict[tuple[PeerName, Nic, IPAddress | None], list[IPAddress]]()
+        reachable = self.other_reachable_peers()
+        for vip in vips:
+            owner = highest_term_claimant(vip, self._claims.claims_for(vip))
+            nic = self._interfaces.nic(vip)
+            if owner is not None and nic is not None:
+                vips_by_key.setdefault((owner, nic, None if owner in reachable else vip), []).append(vip)
+        groups = [
+            MonitoredVipGroup(owner, nic, tuple(members), single is not None and not are_backends_unreachable(single))
+            for (owner, nic, single), members in vips_by_key.items()
+        ]
         self._probe_states = {group: self._probe_states.get(group) or _ProbeState() for group in groups}
         if groups:
             self.reconciler.trigger_at(trio.current_time() + MONITOR_INTERVAL_S)
@@ -105,13 +137,14 @@ class VipOwnerFailureDetector:
     async def may_be_in_peer_subnet(self, address: IPAddress) -> bool:
         """Return whether any peer may have an interface in the subnet of an address."""
         results, failures = await call_all_hosts(
-            {peer: peer for peer in self._reachable_peers()},
+            {peer: peer for peer in self.other_reachable_peers()},
             lambda peer, _: self.rpc.call(peer, {"address": address.packed}),
             SURVEY_TIMEOUT_S,
         )
         return bool(failures) or any(reply.get("lan") is not False for reply in results.values())
 
-    def _reachable_peers(self) -> frozenset[PeerName]:
+    def other_reachable_peers(self) -> frozenset[PeerName]:
+        """Return the peers that this host can ask for a probe."""
         return frozenset(self._mesh.core.reachable_peers()) - {self._local_peer}
 
     async def _monitor_owners(self) -> None:
@@ -145,15 +178,16 @@ class VipOwnerFailureDetector:
 
     async def _confirm_failure(self, group: MonitoredVipGroup, probes: _ProbeState) -> None:
         """Ask the other peers to probe the VIP, and report the owner as failed if they also get no reply."""
-        peers = self._reachable_peers()
+        peers = self.other_reachable_peers()
         witnesses = sorted(peers - {group.owner})[:MAX_WITNESSES]
         if group.owner in peers and await self._is_owner_slow_but_alive(group, probes):
             return
-        results, _ = await call_all_hosts(
+        responses, _ = await call_all_hosts(
             {peer: peer for peer in (*witnesses, group.owner) if peer in peers},
-            lambda peer, _: self._request_probe(peer, group.vips[0]),
+            lambda peer, _: self.request_probe(peer, group.vips[0]),
             CONFIRM_TIMEOUT_S,
         )
+        results = {peer: response.is_answered for peer, response in responses.items()}
         if is_failure_confirmed(witnesses, results) and group in self._probe_states:
             self._on_failed(group)
 
@@ -171,13 +205,21 @@ class VipOwnerFailureDetector:
         await trio.sleep(PROBE_TIMEOUT_S)
         return self._interfaces.prober.read_reply(group.nic, probes.owner_address, number) is not None
 
-    async def _request_probe(self, peer: PeerName, vip: IPAddress) -> bool:
-        reply = await self.rpc.call(peer, {"address": vip.packed})
-        return expect_bool(reply.get("sees"), "the result of a VIP probe")
+    async def request_probe(self, peer: PeerName, address: IPAddress) -> ProbeResponse:
+        """Have a peer probe an address by ARP or NDP. The caller sets the timeout."""
+        reply = await self.rpc.call(peer, {"address": address.packed})
+        return ProbeResponse(
+            expect_bool(reply.get("sees"), "the result of a VIP probe"),
+            decode_vip(expect_bytes(reply["ip"], "the address of a NIC", max_len=16)) if "ip" in reply else None,
+        )
 
     async def _answer_probe_request(self, request: Body) -> Mapping[str, Plain]:
         vip = decode_vip(expect_bytes(request.get("address"), "a VIP", max_len=16))
-        return {
+        self.on_probe_requested(vip)
+        response: dict[str, Plain] = {
             "sees": await self._is_vip_claimed_or_answered(vip),
             "lan": self._interfaces.nic_or_reason(vip) != NO_INTERFACE,
         }
+        if (nic := self._interfaces.nic(vip)) is not None:
+            response["ip"] = nic.address.packed
+        return response

@@ -7,7 +7,7 @@ rest: DAD queries, which proxy ARP ignores; neighbour solicitations; and ARP req
 
 import logging
 import socket
-from collections.abc import Callable, Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from math import inf
 
@@ -40,6 +40,8 @@ PROBE_TIMEOUT_S = 0.1
 LOCAL_ROUTE_POLL_S = 0.005
 ADMISSION_PROBES = 3
 """The number of address conflict probes before a command accepts an address as a VIP."""
+NEIGHBOUR_PROBES = 3
+"""The number of probes without a reply after which a neighbour counts as unreachable."""
 PROBES_PER_RENEWAL = 8
 """The number of owned VIPs that each renewal probes for an address conflict, round-robin."""
 
@@ -143,6 +145,21 @@ class VipLanManager:
         await trio.sleep(PROBE_TIMEOUT_S)
         reply = self.prober.read_reply(nic, vip, number)
         return None if reply is None else reply.sender_mac
+
+    def list_neighbours(self, nic: Nic) -> list[IPAddress]:
+        """Return the addresses in the kernel's neighbour table of a NIC."""
+        return lan.list_neighbours(self._netlink, nic)
+
+    async def is_any_address_answered(self, nic: Nic, addresses: Sequence[IPAddress]) -> bool:
+        """Return whether any of these addresses answers ARP or NDP on a NIC."""
+        first_probes: dict[IPAddress, int] = {}
+        for _ in range(NEIGHBOUR_PROBES):
+            for address in addresses:
+                first_probes.setdefault(address, self.prober.send_probe(nic, address))
+            await trio.sleep(PROBE_TIMEOUT_S)
+            if any(self.prober.read_reply(nic, address, number) for address, number in first_probes.items()):
+                return True
+        return False
 
     async def find_address_conflict(self, address: IPAddress) -> str:
         """Return who already uses an IP: an interface of this host, or another machine's MAC; empty if unused."""

@@ -60,6 +60,18 @@ def read_lan(netlink: Netlink, bridge: str) -> LanSnapshot:
     )
 
 
+def list_neighbours(netlink: Netlink, nic: Nic) -> list[IPAddress]:
+    """Return the unicast addresses in a NIC's neighbour table. Resolved entries come first."""
+    bodies = netlink.dump(messages.dump_neighbours(nic.address.version), "list neighbours")
+    entries = [
+        entry
+        for entry in filter(None, map(read_neighbour, bodies))
+        if entry.ifindex == nic.ifindex and not entry.state & nl.NUD_NOARP
+    ]
+    entries.sort(key=lambda entry: (bool(entry.state & (nl.NUD_INCOMPLETE | nl.NUD_FAILED)), entry.address.packed))
+    return [entry.address for entry in entries]
+
+
 def has_default_route(netlink: Netlink, version: int) -> bool:
     """Return whether the kernel finds a route to the Internet."""
     try:

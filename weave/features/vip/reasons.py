@@ -20,6 +20,7 @@ class IneligibilityCode(StrEnum):
     IPV4_FORWARDING_OFF = "ipv4-forwarding-off"
     IPV6_FORWARDING_OFF = "ipv6-forwarding-off"
     NEEDS_STRICT_ARP = "needs-strict-arp"
+    NIC_DISCONNECTED = "nic-disconnected"
     NO_ARP = "no-arp"
     NO_CARRIER = "no-carrier"
     NO_CLAIM = "no-claim"
@@ -49,6 +50,9 @@ TEMPLATES = {
     ),
     IneligibilityCode.NEEDS_STRICT_ARP: (
         "kube-proxy makes every node answer ARP for the address; set `ipvs.strictARP: true` in kube-proxy"
+    ),
+    IneligibilityCode.NIC_DISCONNECTED: (
+        "{} has a carrier, but no neighbour answers ARP or NDP; check its switch port and VLAN"
     ),
     IneligibilityCode.NO_ARP: "{} does not use ARP or NDP",
     IneligibilityCode.NO_CARRIER: "{} has no carrier",
