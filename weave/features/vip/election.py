@@ -28,7 +28,7 @@ class VipRequest:
     display_name: str
     """The purpose of the VIP as shown in reports, such as `service shop`."""
     preferred_owners: frozenset[PeerName] = frozenset()
-    """The preferred owners. If any of these hosts is eligible, only these hosts are candidates."""
+    """The preferred owners. If any of these hosts is eligible, only these hosts may own the VIP."""
     backend_hosts: frozenset[PeerName] = frozenset()
     """The hosts with a ready backend or an egress client, whether they are reachable or not."""
     backend_subnets: frozenset[IPNetwork] = frozenset()
@@ -93,13 +93,24 @@ def decide_election_action(
     preferred: frozenset[PeerName] = frozenset(),
 ) -> ElectionAction:
     """Return this host's next action in the election for a requested VIP."""
-    order = rank_candidates(vip, claims, reachable | {me}, preferred)
     claimant = highest_term_claimant(vip, claims)
     if claims.get(me, VipClaim()).term:
+        order = rank_candidates(vip, claims, reachable | {me}, preferred)
         return ElectionAction.KEEP if claimant == me and me in order else ElectionAction.RELEASE
-    if next((peer for peer in order if peer != claimant), None) != me:
+    if select_successor(vip, claims, reachable | {me}, preferred, claimant) != me:
         return ElectionAction.NONE
     return ElectionAction.ACQUIRE if claimant is None else ElectionAction.MONITOR
+
+
+def select_successor(
+    vip: IPAddress,
+    claims: Mapping[PeerName, VipClaim],
+    reachable: frozenset[PeerName],
+    preferred: frozenset[PeerName],
+    owner: PeerName | None,
+) -> PeerName | None:
+    """Return the host that would own a VIP without `owner`. So the only preferred host has a standby too."""
+    return next(iter(rank_candidates(vip, claims, reachable.difference({owner}), preferred)), None)
 
 
 def rank_candidates(
@@ -108,7 +119,13 @@ def rank_candidates(
     reachable: frozenset[PeerName],
     preferred: frozenset[PeerName] = frozenset(),
 ) -> list[PeerName]:
-    """Return the hosts eligible to own a VIP, best first. If any preferred host is eligible, omit all other hosts."""
+    """Return the hosts eligible to own a VIP, best first. If any preferred host is eligible, omit all other hosts.
+
+    A host whose claim is superseded is not preferred until it has released the VIP. It has probably failed, and the
+    mesh lists a failed host as reachable for several seconds.
+    """
+    claimant = highest_term_claimant(vip, claims) if preferred else None
+    preferred -= {peer for peer, claim in claims.items() if claim.term and peer != claimant}
     eligible = {peer for peer, claim in claims.items() if peer in reachable and claim.ineligibility_reason is None}
     return sorted(eligible & preferred or eligible, key=lambda peer: _rendezvous_hash(vip, peer), reverse=True)
 

@@ -6,7 +6,7 @@ from weave.addresses import IPAddress
 from weave.api import codes
 from weave.api.findings import Finding
 from weave.api.vip import ANY_OWNER, VipCandidateReport, VipOwnerPolicy, VipReport, format_ineligibility_reasons
-from weave.features.vip.election import VipClaim, highest_term_claimant, owner_of, rank_candidates
+from weave.features.vip.election import VipClaim, highest_term_claimant, owner_of, select_successor
 from weave.features.vip.reasons import BY_BGP, NO_CLAIM, IneligibilityReason
 from weave.names import PeerName
 
@@ -22,8 +22,7 @@ def vip_report(
 ) -> VipReport:
     """Report the owner of a VIP, and the state of every other host."""
     owner = owner_of(address, claims)
-    order = rank_candidates(address, claims, reachable, preferred)
-    standby = next((peer for peer in order if peer != owner), None)
+    standby = select_successor(address, claims, reachable, preferred, owner)
 
     def state_of(peer: PeerName) -> tuple[str, IneligibilityReason | None]:
         claim = claims.get(peer, VipClaim(ineligibility_reason=NO_CLAIM))

@@ -95,6 +95,24 @@ def test_address_moves_to_a_preferred_host_only_if_one_is_eligible():
     assert decide_election_action(ADDRESS, owner, claims, HOSTS, frozenset({other})) is ElectionAction.KEEP
 
 
+@pytest.mark.parametrize("preferred_count", range(4))
+def test_one_standby_takes_over_before_the_mesh_notices_the_failure(preferred_count):
+    preferred = frozenset(sorted(HOSTS)[:preferred_count])
+    owner = rank_candidates(ADDRESS, ready(), HOSTS, preferred)[0]
+    claims = ready() | {owner: VipClaim(1, is_owner=True)}
+
+    def action(peer):
+        return decide_election_action(ADDRESS, peer, claims, HOSTS, preferred)
+
+    [standby] = (peer for peer in HOSTS if action(peer) is ElectionAction.MONITOR)
+    report = vip_report(ADDRESS, [], claims, HOSTS, preferred, {})
+    assert [host["NickName"] for host in report["Hosts"] if host["State"] == "next"] == [standby]
+    claims[standby] = VipClaim(2, is_owner=True)
+    assert (action(standby), action(owner)) == (ElectionAction.KEEP, ElectionAction.RELEASE)
+    claims[owner] = READY
+    assert action(standby) is (ElectionAction.RELEASE if preferred_count == 1 else ElectionAction.KEEP)
+
+
 @pytest.mark.parametrize("seed", range(50))
 def test_two_hosts_never_keep_an_address_with_the_same_knowledge(seed):
     rng = Random(seed)
