@@ -44,6 +44,7 @@ class LinkCondition(StrEnum):
     LARGE_PROBES_LOST = "large-probes-lost"
     NOT_DIRECT = "not-direct"
     RELAYED = "relayed"
+    KERNEL_PATH_KEPT = "kernel-path-kept"
 
 
 class ConnectionFailureReport(TypedDict):

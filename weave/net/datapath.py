@@ -220,13 +220,16 @@ class Datapath:
         """Wait until another program may have changed weave's kernel state. The caller then runs `reconcile`."""
         await self._drift_monitor.wait_for_drift()
 
-    async def set_remotes(self, remotes: Sequence[Remote], accepted: Collection[IPAddress] = ()) -> None:
+    async def set_remotes(
+        self, remotes: Sequence[Remote], accepted: Collection[IPAddress] = (), *, needs_sleeve: bool = False
+    ) -> None:
         """Replace the set of peers. Broadcasts are flooded to these peers, and VXLAN from other hosts is dropped.
 
         Peers with a VTEP address get plain VXLAN; the other peers are reached through the sleeve. VXLAN from the
-        `accepted` addresses is also accepted, because a peer may switch to VXLAN before this host does.
+        `accepted` addresses is also accepted, because a peer may switch to VXLAN before this host does. `needs_sleeve`
+        creates the sleeve's TAP device even if every peer has a VTEP.
         """
-        await self._overlay.set_remote_peers(remotes, accepted)
+        await self._overlay.set_remote_peers(remotes, accepted, needs_sleeve=needs_sleeve)
 
     async def remove_sleeve(self) -> None:
         """Remove the sleeve's TAP device, once no peer is reached through the sleeve."""

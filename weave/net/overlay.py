@@ -236,7 +236,9 @@ class Overlay:
             None if neighbour is None else neighbour.hex(":"), device, ip_address(vtep) if vtep and any(vtep) else None
         )
 
-    async def set_remote_peers(self, remotes: Sequence[Remote], accepted: Collection[IPAddress] = ()) -> None:
+    async def set_remote_peers(
+        self, remotes: Sequence[Remote], accepted: Collection[IPAddress] = (), *, needs_sleeve: bool = False
+    ) -> None:
         """Replace the set of peers. Peers with a VTEP address exchange plain VXLAN with this host.
 
         The firewall accepts VXLAN from these VTEPs and from the additional source IPs in `accepted`. If a peer is
@@ -247,6 +249,8 @@ class Overlay:
         vteps = frozenset(remote.vtep for remote in self._remote_peers if remote.vtep is not None)
         async with self._lock:
             needed = set(map(_tunnel_ip_version, self._remote_peers)) | {address.version for address in accepted}
+            if needs_sleeve:
+                needed.add(SLEEVE_VERSION)
             self._underlay_ip_versions = needed | {
                 version
                 for version in self._underlay_ip_versions

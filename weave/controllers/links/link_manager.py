@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, TypeVar
 import trio
 
 from weave.addresses import IPAddress, IPNetwork, ip_address, ip_network, mac_bytes, parse_host_ip
-from weave.api.report import BEHIND_NAT, MODE_NONE, MODE_SLEEVE, MODE_VXLAN
+from weave.api.report import BEHIND_NAT, MODE_NONE, MODE_SLEEVE, MODE_VXLAN, LinkCondition
 from weave.config.settings import Settings
 from weave.controllers.component import Component
 from weave.controllers.containers.endpoint_table import EndpointTable
@@ -36,6 +36,7 @@ from weave.controllers.links.underlay import (
     degrade_to_sleeve,
     has_nat_on_path,
     is_in_subnets,
+    keep_kernel_path,
     sleeve_candidate_addresses,
     upgrade_to_tunnel,
     wants_encrypted_tunnel,
@@ -311,9 +312,11 @@ class LinkManager:
                     [remote.peer for remote in remotes if remote.vtep is not None], self._mesh.peers()
                 )
             )
-            await self._datapath.set_remotes(remotes, accepted)
+            standby = self._choose_standby_peers()
+            # A peer moves its traffic to a standby session without notice, so the TAP device must be in the bridge.
+            await self._datapath.set_remotes(remotes, accepted, needs_sleeve=bool(standby))
             await self._datapath.set_endpoints(endpoints)
-            has_peers = self._configure_sleeve(remotes, endpoints)
+            has_peers = self._configure_sleeve(remotes, endpoints, standby)
             await self._stop_idle_sleeve(is_needed=has_peers or any(remote.vtep is None for remote in remotes))
             self._vxlan_prober.set_paths(self._vxlan_paths_to_probe, self._datapath.mtu)
             if self.direct_routing is not None:
@@ -373,11 +376,17 @@ class LinkManager:
         await self._encrypted_tunnels.reconcile([*plain, *self._vxlan_unreachable_peers.values()])
         return self._encrypted_tunnels.accepted_vxlan_sources()
 
-    def _configure_sleeve(self, remotes: Sequence[Remote], endpoints: Sequence[Endpoint]) -> bool:
+    def _choose_standby_peers(self) -> frozenset[PeerName]:
+        """Return the peers that need a sleeve session without traffic: for relaying, or for a pending fallback."""
+        falling_back = {link.peer for link in self.links if LinkCondition.KERNEL_PATH_KEPT in link.reason_codes}
+        return (self._request_standby_relays() | falling_back).intersection(self._sleeve_peer_configs)
+
+    def _configure_sleeve(
+        self, remotes: Sequence[Remote], endpoints: Sequence[Endpoint], standby: frozenset[PeerName]
+    ) -> bool:
         """Send the sleeve process its peers and the MACs reachable through each peer; return whether it has peers."""
         peers = {remote.peer for remote in remotes if remote.vtep is None and remote.peer in self._sleeve_peer_configs}
         macs = {mac_bytes(endpoint.mac): str(endpoint.peer) for endpoint in endpoints if endpoint.peer in peers}
-        standby = self._request_standby_relays() & self._sleeve_peer_configs.keys()
         on_demand = self._mesh.on_demand_link_peers - standby
         desired = [
             replace(
@@ -478,7 +487,7 @@ class LinkManager:
                 for peer in peers
             ],
         )
-        links = self._fall_back_from_broken_vxlan(peers, links)
+        links = self._keep_kernel_paths(self._fall_back_from_broken_vxlan(peers, links))
         self._record_mode_changes(links)
         if links != self.links:
             before = {link.peer: link for link in self.links}
@@ -563,6 +572,23 @@ class LinkManager:
             degrade_to_sleeve(link, BEHIND_NAT if link.peer in translated else broken[link.peer])
             if link.peer in self._vxlan_unreachable_peers
             else link
+            for link in links
+        ]
+
+    def _keep_kernel_paths(self, links: Sequence[LinkDecision]) -> list[LinkDecision]:
+        """Keep each link that falls back to the sleeve on its kernel path until the sleeve has a session."""
+        previous_vteps = {link.peer: link.vtep for link in self.links}
+        tunnels = {} if self._encrypted_tunnels is None else self._encrypted_tunnels.links()
+        permitted_vteps = {peer: tunnel.installed_vteps for peer, tunnel in tunnels.items()}
+        permitted_vteps |= {peer: (address,) for peer, address in self._vxlan_unreachable_peers.items()}
+        sessions = {peer for peer, status in self._sleeve.statuses.items() if status.established}
+        return [
+            keep_kernel_path(
+                link,
+                previous_vteps.get(link.peer),
+                permitted_vteps.get(link.peer, ()),
+                has_sleeve_session=link.peer in sessions,
+            )
             for link in links
         ]
 

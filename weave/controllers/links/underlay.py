@@ -4,10 +4,11 @@ If either host has a password, unencrypted VXLAN is used only if each host trust
 encryption, or if VXLAN is unavailable, the link uses the sleeve, an encrypted user-space tunnel. `upgrade_to_tunnel`
 upgrades the link to an encrypted kernel tunnel if both kernels support one and a probe has succeeded. If the link needs
 the sleeve and either host does not support the sleeve, the mode is `none`. Each decision includes the reason why no
-faster mode is used.
+faster mode is used. A link that falls back to the sleeve keeps its VTEP until the sleeve has a session
+(`keep_kernel_path`).
 """
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 
@@ -112,6 +113,29 @@ def degrade_to_sleeve(decision: LinkDecision, reason: str) -> LinkDecision:
     }
     codes = (LinkCondition.VXLAN_FAILED, *causes.get(reason, ()))
     return replace(decision, mode=MODE_SLEEVE, vtep=None, reason=f"{VXLAN_FAILED}: {reason}", reason_codes=codes)
+
+
+def keep_kernel_path(
+    decision: LinkDecision,
+    previous_vtep: IPAddress | None,
+    permitted_vteps: Collection[IPAddress],
+    *,
+    has_sleeve_session: bool,
+) -> LinkDecision:
+    """Keep the traffic of a link that falls back to the sleeve on its previous VTEP until the sleeve has a session.
+
+    Routers answer the probes, so a hung or crashed router fails them although its kernel still forwards. That router
+    never starts its sleeve. `permitted_vteps` are the peer's installed encrypted tunnels, or its underlay address if
+    the link may be unencrypted.
+    """
+    if decision.mode != MODE_SLEEVE or has_sleeve_session or previous_vtep not in permitted_vteps:
+        return decision
+    return replace(
+        decision,
+        vtep=previous_vtep,
+        reason=f"{decision.reason}; traffic stays on the kernel path until the sleeve answers",
+        reason_codes=(*decision.reason_codes, LinkCondition.KERNEL_PATH_KEPT),
+    )
 
 
 def wants_encrypted_tunnel(

@@ -358,4 +358,4 @@ class EncryptedTunnelCore:
 
 def _link_status_without_rtt(link: SecureLink) -> tuple[object, ...]:
     """Return the link status fields whose change triggers `LinkStatusChanged`. The RTT is not among these fields."""
-    return link.mode, link.vtep, link.reasons
+    return link.mode, link.vtep, link.reasons, link.installed_vteps

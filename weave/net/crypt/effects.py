@@ -85,6 +85,8 @@ class SecureLink:
     rtt_s: float | None
     reasons: tuple[tuple[KernelTunnel, str], ...]
     """The reason why each more preferred tunnel is unused; lists all tunnels if no tunnel is in use."""
+    installed_vteps: tuple[IPAddress, ...] = ()
+    """If no tunnel is verified, the VTEPs of the tunnels for which the kernel still has keys."""
 
     def describe(self) -> str:
         """Return why each tunnel type that ranks above the peer's current tunnel is not in use, as one string."""

@@ -169,7 +169,7 @@ class PeerTunnels:
                     tuple(reasons),
                 )
             reasons.append((tunnel, self._tunnel_unused_reason(tunnel, monitor)))
-        return SecureLink(self.peer_config.peer, None, None, None, tuple(reasons))
+        return SecureLink(self.peer_config.peer, None, None, None, tuple(reasons), self._installed_vteps())
 
     def rtt_loss_and_probe_bytes(self, tunnel: KernelTunnel) -> tuple[float | None, float, int]:
         """Return the RTT, the packet loss and the datagram size of a tunnel."""
@@ -276,6 +276,13 @@ class PeerTunnels:
         return [*self._translate_key_effects(self.key_exchange.close(), 0.0), ReconcileKernelTunnels()]
 
     # -- work -----------------------------------------------------------------------------------------------------
+
+    def _installed_vteps(self) -> tuple[IPAddress, ...]:
+        """Return the VTEPs of the tunnels that encrypt outbound traffic, whether or not their probes succeed."""
+        vteps = [] if self.desired_wireguard() is None else [self.vtep_address(KernelTunnel.WIREGUARD)]
+        if self.esp_ips_and_outbound_spi is not None:
+            vteps.append(self.esp_ips_and_outbound_spi[0].other)
+        return tuple(vteps)
 
     def _is_usable_or_adopted(self, tunnel: KernelTunnel, now: float) -> bool:
         """Return whether a tunnel may carry traffic, because it is verified or was in use before the router restart."""

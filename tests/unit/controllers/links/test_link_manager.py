@@ -26,6 +26,7 @@ from weave.names import PeerName
 from weave.net import Endpoint, Remote
 from weave.net.limits import MTU_RAISE_S
 from weave.net.sleeve.control.client import RunningSleeveConfig
+from weave.net.sleeve.model import PeerStatus
 
 ME = PeerName("02:00:00:00:00:01")
 IDENTITY = Identity.from_seed(bytes(32)).public
@@ -88,6 +89,7 @@ class FakeDatapath:
         self.endpoints: list[Endpoint] = []
         self.accepted: frozenset[object] = frozenset()
         self.error: str | None = None
+        self.needs_sleeve = False
         self.passes = 0
         self.sleeve_removals = 0
 
@@ -103,11 +105,12 @@ class FakeDatapath:
     def underlay_addresses(self, seen: object) -> tuple[object, ...]:
         return self.underlay
 
-    async def set_remotes(self, remotes: Sequence[Remote], accepted: frozenset[object]) -> None:
+    async def set_remotes(self, remotes: Sequence[Remote], accepted: frozenset[object], *, needs_sleeve: bool) -> None:
         if self.error is not None:
             raise EnvironmentFailure(self.error)
         self.remotes = list(remotes)
         self.accepted = accepted
+        self.needs_sleeve = needs_sleeve
 
     async def set_endpoints(self, endpoints: Sequence[Endpoint]) -> None:
         self.endpoints = list(endpoints)
@@ -264,6 +267,32 @@ async def test_a_link_uses_the_sleeve_while_its_vxlan_probes_fail(autojump_clock
         assert (host.modes, host.sleeve.peers) == ([MODE_VXLAN], [])
 
 
+async def test_traffic_leaves_vxlan_only_for_a_sleeve_with_a_session(autojump_clock: MockClock) -> None:
+    async with Host().running() as host:
+        await host.set_peers(h2())
+        host.prober.failures[H2] = "no answer"
+        for view in (h2(), replace(h2(), reachable=False), h2()):
+            await host.set_peers(view)
+            assert (host.datapath.remotes, host.datapath.needs_sleeve) == ([Remote(H2, H2_ADDRESS)], True)
+            assert [(peer.name, peer.standby) for peer in host.sleeve.peers] == [(H2, True)]
+        for is_established in (True, False):
+            host.sleeve.statuses[H2] = PeerStatus(H2, is_established, None, None, 0.0, 1232, 0, 0)
+            await host.set_peers(h2())
+            assert (host.datapath.remotes, host.sleeve.peers[0].standby) == ([Remote(H2, None)], False)
+
+
+@pytest.mark.parametrize("failures", [{}, {H2: "no answer"}])
+async def test_a_link_that_needs_encryption_leaves_plain_vxlan_at_once(
+    autojump_clock: MockClock, failures: dict[PeerName, str]
+) -> None:
+    async with Host().running() as host:
+        await host.set_peers(h2())
+        host.prober.failures = failures
+        await host.set_peers(h2())
+        await host.set_peers(h2(encrypted=True))
+        assert (host.datapath.remotes, host.datapath.accepted) == ([Remote(H2, None)], frozenset())
+
+
 async def test_the_sleeve_is_removed_only_after_a_time_without_peers(autojump_clock: MockClock) -> None:
     async with Host().running() as host:
         host.prober.failures[H2] = "no answer"
@@ -290,6 +319,7 @@ async def test_a_relay_request_opens_a_standby_session(autojump_clock: MockClock
         host.manager.accept_relay_request(H2)
         await host.set_peers(h2())
         assert [(peer.name, peer.standby) for peer in host.sleeve.peers] == [(H2, True)]
+        assert host.datapath.needs_sleeve
 
 
 async def test_the_mtu_is_lowered_at_once_and_raised_after_a_delay(autojump_clock: MockClock) -> None:

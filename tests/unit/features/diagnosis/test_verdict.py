@@ -127,3 +127,9 @@ def test_reports_of_older_routers_are_completed() -> None:
     }
     assert upgrade_legacy_check_report(old)["Findings"] == [finding_to_json(found)]
     assert upgrade_legacy_check_report(old)["Verdict"]["State"] == "broken"
+
+
+def test_a_hung_router_explains_why_its_sleeve_does_not_reply() -> None:
+    hung = codes.ROUTER_UNRESPONSIVE.finding("h2", other_host="h1", host="h2")
+    no_reply = [codes.LINK_NO_REPLY.finding("h3", other_host=peer, peer=peer, port=6783) for peer in ("h2", "h4")]
+    assert merge_findings([hung, *no_reply]) == [no_reply[1], hung]

@@ -70,6 +70,24 @@ def test_blocked_wireguard_port_falls_back_to_ipsec() -> None:
     assert "no vxlan+wireguard" in hosts.reason(A)
 
 
+@pytest.mark.parametrize("ability", [NO_ESP, NO_WIREGUARD, ABLE])
+def test_the_tunnel_to_a_hung_router_stays_installed(ability: KernelCapabilities) -> None:
+    hosts = settled(a=ability)
+    before = hosts.nodes[A].core.link_status_by_peer()[B]
+    hosts.away = {B}
+    hosts.run(60.0)
+    link = hosts.nodes[A].core.link_status_by_peer()[B]
+    assert (link.mode, link.installed_vteps) == (None, (before.vtep,))
+    assert before.mode is not None
+    assert hosts.passes(A, before.mode)
+
+
+def test_a_rejected_tunnel_is_not_installed() -> None:
+    hosts = settled(a=NO_WIREGUARD)
+    hosts.perform(A, hosts.nodes[A].core.disable_tunnel(B, KernelTunnel.IPSEC, "rejected", hosts.now))
+    assert hosts.nodes[A].core.link_status_by_peer()[B].installed_vteps == ()
+
+
 def test_both_ends_fail_over_from_a_dead_tunnel_within_seconds() -> None:
     hosts = settled(a=NO_ESP)
     hosts.cut = {KernelTunnel.WIREGUARD}

@@ -40,6 +40,10 @@ def merge_findings(findings: Iterable[Finding]) -> list[Finding]:
 
 def _is_symptom_of_other_finding(finding: Finding, findings: Sequence[Finding]) -> bool:
     """Return whether a finding about two hosts is a symptom of another finding."""
+    if finding.has_code(codes.LINK_NO_REPLY) and any(
+        cause.has_code(codes.ROUTER_UNRESPONSIVE) and cause.host == finding.other_host for cause in findings
+    ):
+        return True  # a hung router does not start its sleeve
     pair = {finding.host, finding.other_host}
     return finding.other_host != "" and any(
         _RANKS.get(finding.subject, 9) < _RANKS.get(cause.subject, -1)

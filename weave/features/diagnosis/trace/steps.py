@@ -176,7 +176,9 @@ def _fdb_step(path: TraceContext, entries: NextHop, mac: str) -> Finding:
     link, expected = path.peer_link, underlay_ip_of(path.status, path.dst)
     if entries.device is None:
         return codes.FDB_ENTRY_MISSING.finding(mac=mac)
-    by_sleeve = link is not None and link.mode == MODE_SLEEVE
+    by_sleeve = (
+        link is not None and link.mode == MODE_SLEEVE and LinkCondition.KERNEL_PATH_KEPT not in link.condition_codes
+    )
     if (entries.vtep is None) != by_sleeve:
         mode = "unknown" if link is None else link.mode
         return codes.FDB_MODE_MISMATCH.finding(mac=mac, device=entries.device, mode=mode)
