@@ -6,6 +6,8 @@ names that users and containers choose, and explains what is wrong.
 """
 
 import re
+from collections.abc import Iterable
+from contextlib import suppress
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network
 from typing import TypeAlias
 
@@ -58,6 +60,20 @@ def qualify_name(text: str, domain: str) -> str:
     if len(name) + 1 > MAX_NAME_BYTES:
         raise LocalError(f"the name {name[:40]}... has {len(name)} characters; the limit is {MAX_NAME_BYTES - 1}")
     return name
+
+
+def move_to_domain(text: str, domain: str, former_domains: Iterable[str]) -> str:
+    """Return a name that was registered in one of `former_domains` as a name in `domain`.
+
+    A name that is valid in `domain` is returned unchanged. Raise `LocalError` if the name is in none of the domains,
+    or becomes too long.
+    """
+    with suppress(LocalError):
+        qualify_name(text, domain)
+        return text
+    name = text.strip().lower().removesuffix(".") + "."
+    former = max((former for former in former_domains if name.endswith("." + former)), key=len, default=None)
+    return qualify_name(text if former is None else name.removesuffix(former) + domain, domain)
 
 
 def _check_host_label(part: str, text: str) -> None:

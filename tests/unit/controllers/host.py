@@ -257,6 +257,7 @@ async def fake_router(
     *,
     has_bridge: bool = True,
     is_restored: bool = False,
+    domain: str = "weave.local.",
 ) -> AsyncIterator[FakeHost]:
     """Start a router on the state file, the kernel and the runtime directory that an earlier router has left."""
     remote: list[Endpoint] = []
@@ -277,7 +278,7 @@ async def fake_router(
         [RANGE],  # type: ignore[arg-type]
         RemoteConflictChecker(lambda: remote),
     )
-    record_store = RecordStore(me=ME, ranges=[RANGE])
+    record_store = RecordStore(me=ME, domain=domain, ranges=[RANGE])
     names = NameRegistrar(
         store=store,
         mesh=mesh,  # type: ignore[arg-type]

@@ -288,6 +288,10 @@ class AttachmentManager:
         if spec.mac is not None:
             self._conflict_checker.check_mac_unused(mac)
 
+    def move_names_to_current_domain(self, spec: AttachSpec) -> AttachSpec:
+        """Return a stored attach request with its DNS names in the current domain, which may have changed."""
+        return replace(spec, fqdns=self._name_registrar.move_to_current_domain(spec.fqdns))
+
     def _prepare_dns_registration(self, attachment: ContainerAttachment) -> list[Change]:
         return (
             []

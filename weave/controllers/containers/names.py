@@ -1,26 +1,37 @@
 """Register the DNS names of local containers: add them to the DNS record store, gossip them, and persist them.
 
 A name exists until its container is detached or a user removes it. A name without a container (`weave dns-add` for an
-external host) survives restarts.
+external host) survives restarts. After a change of `--dns-domain`, the stored names move to the new domain.
 """
 
+import logging
 from collections import Counter
 from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import replace
 
 from store import Store
 from store.changes import Change, Delete, Put
 from weave.addresses import IPAddress
 from weave.api.errors import FeatureDisabled
+from weave.config.options import DEFAULT_DNS_DOMAIN
 from weave.controllers.component import Component
 from weave.controllers.containers.removed_names import DnsNameTombstones
 from weave.dns import RecordStore
-from weave.dns.labels import qualify_name
+from weave.dns.entry import decode_name_entry, encode_name_entry
+from weave.dns.labels import move_to_domain, qualify_name
+from weave.errors import LocalError, WeaveError
+from weave.logs import fields
 from weave.mesh.gossip.entries import ChannelChange
 from weave.mesh.service import MeshService
 from weave.names import PeerName
 
+log = logging.getLogger("weave.dns")
+
 CHANNEL = "dns"
 TABLE = "router.names"
+DOMAINS_TABLE = "router.dns_domains"
+"""The keys are the domains, other than the default, with which this router has run."""
 SHARED_SUFFIX = ":pod"
 """Suffix of the container id for names that the Kubernetes agent registers. They are removed with the container."""
 
@@ -47,6 +58,8 @@ class NameRegistrar:
         self._local_peer = local_peer
         self._local_record_keys: set[bytes] = set()
         """The keys of the local entries."""
+        self._known_domains = {DEFAULT_DNS_DOMAIN}
+        """The domains in which stored names may have been registered."""
 
     @property
     def is_enabled(self) -> bool:
@@ -78,8 +91,38 @@ class NameRegistrar:
         """Publish the stored names again after a restart."""
         if self._is_restored_from_backup and self._tombstones.removed_record_keys:
             await self._store.commit([Delete(TABLE, key) for key in self._tombstones.removed_record_keys])
+        if self._record_store is not None:
+            await self._move_stored_names(self._record_store.domain)
         for key, value in sorted((await self._store.read(TABLE)).items()):
             self._publish(key, value)
+
+    async def _move_stored_names(self, domain: str) -> None:
+        """Record the current domain in the state file, and move the names of former domains to it."""
+        self._known_domains |= {key.decode(errors="replace") for key in await self._store.read(DOMAINS_TABLE)}
+        changes: list[Change] = [] if domain in self._known_domains else [Put(DOMAINS_TABLE, domain.encode(), b"")]
+        removed_keys = set(self._tombstones.removed_record_keys if self._is_restored_from_backup else ())
+        for key, value in sorted((await self._store.read(TABLE)).items()):
+            try:
+                entry = decode_name_entry(key, value)
+                fqdn = move_to_domain(entry.fqdn, domain, self._known_domains)
+            except WeaveError as exc:
+                log.warning("cannot serve a stored DNS name; register it again", extra=fields(reason=exc))
+                continue
+            if fqdn != entry.fqdn:
+                moved = Put(TABLE, *encode_name_entry(replace(entry, fqdn=fqdn)))
+                changes += [Delete(TABLE, key)] if moved.key in removed_keys else [Delete(TABLE, key), moved]
+        if changes:
+            await self._store.commit(changes)
+
+    def move_to_current_domain(self, fqdns: tuple[str, ...]) -> tuple[str, ...]:
+        """Return a container's stored names in the current domain. Omit the names that cannot be moved."""
+        if self._record_store is None:
+            return fqdns
+        moved = []
+        for fqdn in fqdns:
+            with suppress(LocalError):  # `_move_stored_names` has logged the name
+                moved.append(move_to_domain(fqdn, self._record_store.domain, self._known_domains))
+        return tuple(dict.fromkeys(moved))
 
     async def add(self, container: str, fqdn: str, address: IPAddress) -> None:
         """Register a DNS name for one address. The call is idempotent."""

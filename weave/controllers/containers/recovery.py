@@ -26,6 +26,7 @@ from weave.controllers.containers.names import NameRegistrar
 from weave.controllers.containers.records import (
     AttachmentRecords,
     ContainerLocks,
+    Key,
     attachment_key,
     attachment_to_endpoint,
     ipam_owner_id,
@@ -73,8 +74,8 @@ class ContainerRecovery:
 
         The state file is updated for each running container that it lacks, or of which it has an outdated record.
         """
-        stored = await self._attachment_records.read_from_state_file()
-        latest = await self._attachment_records.read_latest_records()
+        stored = self._move_to_current_domain(await self._attachment_records.read_from_state_file())
+        latest = self._move_to_current_domain(await self._attachment_records.read_latest_records())
         running = {(veth.container, veth.interface): veth for veth in await self._datapath.attachments()}
         current = {key: latest.get(key) or _veth_to_attachment(veth) for key, veth in sorted(running.items())}
         self._attachment_records.attachments.update(stored)
@@ -97,6 +98,11 @@ class ContainerRecovery:
             if LABELS_UNKNOWN in attachment.labels:
                 addresses = ", ".join(str(address.ip) for address in attachment.addresses)
                 yield codes.LABELS_UNKNOWN.finding(container=short_id(attachment.container), addresses=addresses)
+
+    def _move_to_current_domain(self, records: dict[Key, ContainerAttachment]) -> dict[Key, ContainerAttachment]:
+        """Return the records with their DNS names in the current domain, which may have changed."""
+        move = self._name_registrar.move_to_current_domain
+        return {key: replace(record, fqdns=move(record.fqdns)) for key, record in records.items()}
 
     async def _release_outdated_addresses(self, stored: ContainerAttachment, current: ContainerAttachment) -> None:
         """Release the IPs and DNS names that a container has only in the state file's outdated record."""
@@ -152,7 +158,7 @@ class ContainerRecovery:
         addresses = [address.ip for address in attachment.addresses]
         try:
             return self._name_registrar.prepare_registration(attachment.container, attachment.fqdns, addresses)
-        except LocalError as exc:  # the DNS domain has changed
+        except LocalError as exc:
             log.warning(
                 "cannot recover the DNS names of a container", extra=fields(container=attachment.container, reason=exc)
             )

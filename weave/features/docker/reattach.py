@@ -123,8 +123,9 @@ class ContainerReattacher:
             with translate_parse_errors(f"container {container[:12]}"):
                 process = int(description["State"]["Pid"])
             if process:
+                current = self._attachment_manager.move_names_to_current_domain(spec)
                 await self._reattach_interface(
-                    replace(spec, netns=Path(f"/proc/{process}/ns/net"), fail_if_exists=True),
+                    replace(current, netns=Path(f"/proc/{process}/ns/net"), fail_if_exists=True),
                     container_display_name(description, container),
                 )
 

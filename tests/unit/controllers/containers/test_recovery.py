@@ -158,3 +158,37 @@ async def test_a_restore_revives_no_removed_name(start, is_added_again):
             await host.name_registrar.add("weave:extern", "printer", address)
     async with start(backup, is_restored=True) as host:
         assert host.name_registrar.resolve("printer") == ([address] if is_added_again else [])
+
+
+@pytest.mark.parametrize(
+    "domains",
+    [
+        ("weave.local.", "weave.internal."),
+        ("a.example.", "b.example.", "weave.local."),
+        ("weave.local.", "a.weave.local."),
+    ],
+)
+async def test_names_move_to_a_new_domain(start, domains):
+    store = SlowStore()
+    async with start(store, domain=domains[0]) as host:
+        await host.containers.attach(spec("blue", fqdns=[f"db.prod.{domains[0]}"]))
+        await host.name_registrar.add("weave:extern", "printer", ip_address("192.0.2.1"))
+    for domain in domains[1:]:
+        async with start(store, domain=domain) as host:
+            assert [entry.fqdn for entry in host.record_store.entries()] == [f"db.prod.{domain}", f"printer.{domain}"]
+            assert [row.fqdns for row in await records.read_attachments(store)] == [(f"db.prod.{domain}",)]
+    async with start(store, domain=domains[-1]) as host:
+        request = host.containers.move_names_to_current_domain(spec("blue", fqdns=[f"db.prod.{domains[0]}"]))
+        assert (await host.containers.attach(request)).fqdns == (f"db.prod.{domains[-1]}",)
+        await host.containers.detach(DetachSpec("blue"))
+        assert len(await store.read(names.TABLE)) == 1
+
+
+async def test_a_restore_after_a_change_of_the_domain_revives_no_removed_name(start):
+    async with start(SlowStore()) as host:
+        await host.name_registrar.add("weave:extern", "printer", ip_address("192.0.2.1"))
+        backup = await backup_of(host.store)
+    async with start(host.store, domain="weave.internal.") as host:
+        await host.name_registrar.remove(None, "printer", None)
+    async with start(backup, is_restored=True, domain="weave.internal.") as host:
+        assert host.record_store.entries() == []

@@ -37,6 +37,9 @@ class FakeHost:
     def attachments(self) -> list[ContainerAttachment]:
         return self.attached
 
+    def move_names_to_current_domain(self, spec: AttachSpec) -> AttachSpec:
+        return spec
+
     async def inspect(self, kind_or_container: str, *_arguments: object) -> object:
         if kind_or_container != "containers":  # the datapath inspects an interface
             return next(iter(self.attached), None)
