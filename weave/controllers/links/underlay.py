@@ -157,14 +157,15 @@ def sleeve_candidate_addresses(
 ) -> tuple[tuple[str, int], ...]:
     """Return the UDP addresses at which the sleeve tries a peer that listens on `port`, the most likely one first.
 
-    The port of an outbound control connection differs from `port` if a gateway forwards another public port.
+    The port of an outbound control connection differs from `port` if a gateway forwards another public port. `port`
+    is 0 while the peer has no topology record; the sleeve rejects a configuration with that port.
     """
     addresses = [(str(address), port) for address in advertised]
     if connection is not None and (host := parse_host_ip(connection.address)) is not None:
         addresses.insert(0, (str(host), port))
         if connection.outbound:
             addresses.insert(0, (str(host), int(connection.address.rpartition(":")[2])))
-    return tuple(dict.fromkeys(addresses))
+    return tuple(dict.fromkeys(address for address in addresses if address[1]))
 
 
 def has_nat_on_path(peer: PeerUnderlay, own_addresses: Sequence[IPAddress]) -> bool:

@@ -174,3 +174,9 @@ def test_the_sleeve_tries_the_public_port_that_the_control_connection_has_dialle
     connection = ConnectionView(1, PeerName("h2"), "h2", f"{GATEWAY}:7000", outbound, True, 0.0, None, False, {})
     expected = (*((str(GATEWAY), port) for port in ports), (str(THERE), 6783))
     assert sleeve_candidate_addresses(connection, [THERE], 6783) == expected
+
+
+@pytest.mark.parametrize(("outbound", "expected"), [(True, ((str(GATEWAY), 7000),)), (False, ())])
+def test_the_sleeve_gets_no_address_with_an_unknown_port(outbound, expected):
+    connection = ConnectionView(1, PeerName("h2"), "h2", f"{GATEWAY}:7000", outbound, True, 0.0, None, False, {})
+    assert sleeve_candidate_addresses(connection, [THERE], 0) == expected
