@@ -457,3 +457,10 @@ def test_attach_by_another_plugin(router: FakeControl, run: Run, tmp_path: Path)
     assert "put other settings in" in run(*words, "--mtu", "1400").stderr
     conf.write_text("{")
     assert f"{conf} is not JSON" in run(*words).stderr
+
+
+def test_dns_rm_warns_of_a_name_of_another_host(router: FakeControl, run: Run) -> None:
+    record = router.report()["DNS"]["Entries"][0]
+    result = run("dns", "rm", record["Address"], record["ContainerID"], "-h", record["Hostname"])
+    assert (result.exit_code, f"is registered by the peer {record['Origin']}" in result.stderr) == (0, True)
+    assert not run("dns", "rm", "192.0.2.9", "-h", record["Hostname"]).stderr

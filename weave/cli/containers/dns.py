@@ -2,6 +2,7 @@
 
 import re
 from collections.abc import Sequence
+from contextlib import suppress
 
 import click
 
@@ -74,6 +75,23 @@ def dns_remove(words: Sequence[str], fqdn: str | None) -> None:
         router.request_or_raise("DELETE", "name", owner_id, query=query)
     for address in addresses:
         router.request_or_raise("DELETE", "name", owner_id, address, query=query)
+    with suppress(Refused):  # a router without DNS has no names
+        _warn_of_remote_names(router, owner_id, addresses, query.get("fqdn"))
+
+
+def _warn_of_remote_names(router: Client, owner_id: str, addresses: Sequence[str], fqdn: str | None) -> None:
+    """Warn of each matching DNS record that remains, because a router removes only its own records."""
+    records = router.request_json("GET", "name")
+    assert isinstance(records, list)
+    for record in records:
+        name, address = record["Hostname"], record["Address"]
+        is_same_name = fqdn is None or name.rstrip(".") == fqdn.lower().rstrip(".")
+        if record["ContainerID"] == owner_id and is_same_name and (not addresses or address in addresses):
+            click.echo(
+                f"weave: {name} ({address}) is registered by the peer {record['Origin']}; "
+                "to remove the name, run this command on that host",
+                err=True,
+            )
 
 
 @dns.command(name="lookup", epilog="Example: weave dns lookup c1")
