@@ -108,6 +108,12 @@ class RouterControl:
         dead = [name for name in matches if name in {owner.peer for owner in view if not owner.reachable}]
         if len(dead) == 1:
             matches = dead  # a host that was reinstalled has its old nickname and a new peer name
+        unnamed = sorted({owner.peer for owner in view if not owner.reachable and not known.get(owner.peer)})
+        if unnamed and matches == [self.components.local_peer]:
+            raise Conflict(
+                f"{peer} is this host; if it has lost its state file, specify its old peer name. "
+                f"Unreachable peers without a known nickname: {', '.join(unnamed)}"
+            )
         if len(matches) > 1:
             raise Conflict(
                 f"{len(matches)} peers are called {peer}: {', '.join(matches)}; specify one of these peer names"

@@ -40,6 +40,15 @@ async def test_a_duplicate_nickname_selects_a_peer_only_if_exactly_one_is_dead(c
     ipam.take_over_ranges.assert_awaited_once_with("old")
 
 
+async def test_rmpeer_of_the_local_nickname_lists_the_dead_peers_without_a_nickname(components: Any) -> None:
+    components.local_peer = "new"
+    components.mesh.core.nicknames = Mock(return_value={"new": "h1"})
+    owners = [SimpleNamespace(peer="old", nickname="", reachable=False)]
+    components.address_manager.ipam.views.return_value = [SimpleNamespace(owners=owners)]
+    with pytest.raises(Conflict, match="without a known nickname: old"):
+        await RouterControl(components, Mock()).take_over_ranges("h1")
+
+
 async def test_a_router_without_ipam_refuses_a_handover_only_while_a_clone_runs(components: Any) -> None:
     components.ipam = None
     control = RouterControl(components, Mock())
