@@ -343,9 +343,7 @@ def test_the_printed_command_repairs_the_fault(shop: Network, fault: Fault) -> N
 
     net = shop.net
     suspension = net.suspended(fault.place) if fault.suspends_router else nullcontext()
-    # A running router would fall back from VXLAN, because the suspended router does not answer its probes.
-    peer_suspension = net.suspended("h1") if fault.suspends_router else nullcontext()
-    with peer_suspension, suspension, shop.changed(fault.place, fault.inject, fault.clean_up):
+    with suspension, shop.changed(fault.place, fault.inject, fault.clean_up):
         if fault.stops_traffic:
             net.until(has_traffic, lambda passes: not passes, "the fault does not stop the traffic")
         finding, *_ = net.until(lambda: shop.findings_of(fault), bool, "the check does not report the fault")
