@@ -28,8 +28,9 @@ POLL_INTERVAL_S = 1.0
 def drain(undo: bool, wait: bool, timeout: int | None, as_json: bool) -> None:
     """Move service traffic off this host before maintenance.
 
-    The host's VIPs move to other hosts with their open connections, its BGP routes are withdrawn, and its backends get
-    no new connections. Containers keep running. The host stays drained until --undo, also across a reboot.
+    The host's VIPs move to other hosts with their open connections, and its backends get no new connections. Its BGP
+    routes are withdrawn, except the last route to a service. Containers keep running. The host stays drained until
+    --undo, also across a reboot.
     """
     if undo and wait:
         raise click.UsageError("--wait cannot be combined with --undo")

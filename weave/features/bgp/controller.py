@@ -43,7 +43,10 @@ READ_BYTES = 1 << 16
 WARNING_DELAY_S = 10.0
 """How long a session may be down before `weave status` warns. Either speaker may be restarting."""
 NOT_EXPOSED = codes.BGP_NOT_EXPOSED.finding().text
-DRAINED = "nothing is announced by BGP, because this host is drained; after the maintenance, run `weave drain --undo`"
+DRAINED = (
+    "this host is drained, so it keeps only the routes to its backends that no other host announces; "
+    "after the maintenance, run `weave drain --undo`"
+)
 NEXT_HOP_CHECK_S = 10.0
 """How often a session checks that its next hops are still addresses of this host."""
 
@@ -142,7 +145,10 @@ class BgpSpeaker:
         await self._flush_updates()
 
     def set_host_drained(self, is_drained: bool) -> None:
-        """Withdraw all routes while this host is drained, or advertise them again. The sessions stay up."""
+        """Withdraw the routes while this host is drained, or advertise them again. The sessions stay up.
+
+        The route to a local backend stays until another host advertises it, so that open connections can finish.
+        """
         self._is_host_drained = is_drained
         self._route_reconciler.trigger()
 
@@ -208,11 +214,9 @@ class BgpSpeaker:
     async def _reconcile_advertised_routes(self) -> None:
         """Pass changed routes on to the sessions, and publish the advertised anycast addresses."""
         self._prefixes_to_advertise = self._read_prefixes()
-        selected = (
-            AdvertisedPrefixes(frozenset())
-            if self._prefixes_to_advertise is None or self._is_host_drained
-            else self._prefixes_to_advertise
-        )
+        selected = self._prefixes_to_advertise or AdvertisedPrefixes(frozenset())
+        if self._is_host_drained:
+            selected = selected.for_drained_host()
         # No other host may rely on the routes of a host that shuts down.
         is_stopping = self._routes_withdrawn_at_stop is not None and not self._is_graceful_restart_planned
         families = {

@@ -29,6 +29,10 @@ class AdvertisedPrefixes:
     draining_addresses: frozenset[IPAddress] = frozenset()
     """The service IPs and VIPs that have a draining backend on this host."""
 
+    def for_drained_host(self) -> "AdvertisedPrefixes":
+        """Return no prefixes. Every local backend counts as draining, even if it is still published as up."""
+        return AdvertisedPrefixes(frozenset(), draining_addresses=self.anycast_addresses | self.draining_addresses)
+
 
 def prefixes_to_advertise(
     blocks: Iterable[IPNetwork],

@@ -35,6 +35,9 @@ class VipSource(Protocol):
     def advertised_vips(self, local_containers: Collection[IPAddress]) -> Collection[IPAddress]:
         """Return the VIPs that are outside every host's LAN and have a backend in `local_containers`."""
 
+    def draining_vips(self, local_containers: Collection[IPAddress]) -> Collection[IPAddress]:
+        """Return the VIPs that have a local backend while this host is drained."""
+
     async def wait_until_ready(self) -> None:
         """Wait until the result of `advertised_vips` is complete after a router start."""
 
@@ -63,7 +66,8 @@ class RouteSources:
             {*service_ips, *self.vip_source.advertised_vips({*containers})},
             idle,
         )
-        return replace(routes, draining_addresses=self.service_ip_source.draining_addresses())
+        draining = self.service_ip_source.draining_addresses().union(self.vip_source.draining_vips({*containers}))
+        return replace(routes, draining_addresses=draining)
 
     async def wait_until_ready(self) -> None:
         """Wait until the result of `prefixes_to_advertise` is complete after a router start."""

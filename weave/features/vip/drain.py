@@ -1,8 +1,8 @@
 """`weave drain`: take this host out of service for maintenance, until `weave drain --undo`.
 
-A drained host owns no VIP, advertises no BGP route, and its backends get no new connections. Its containers keep
-running, and its open connections continue. The setting is stored, so the host stays drained across a reboot. It is
-also gossiped, so every host can show it.
+A drained host owns no VIP, and its backends get no new connections. It withdraws its BGP routes, except the last route
+to a service. Its containers keep running, and its open connections continue. The setting is stored, so the host stays
+drained across a reboot. It is also gossiped, so every host can show it.
 """
 
 import logging
@@ -51,6 +51,11 @@ class HostDrainController:
     def component(self) -> Component:
         """Return the tasks and handlers that the router runs for `weave drain`."""
         return Component(name="drain", restore_state=self._restore_drain_state)
+
+    @property
+    def is_drained(self) -> bool:
+        """Return whether this host is drained."""
+        return self._is_drained
 
     async def set_drained(self, *, is_drained: bool) -> DrainReport:
         """Drain or undrain this host. Wait until the setting is stored and the host's VIPs have failed over."""

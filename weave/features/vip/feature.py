@@ -75,9 +75,14 @@ class VipFeature:
 
     def advertised_vips(self, local_containers: Collection[IPAddress]) -> frozenset[IPAddress]:
         """Return the VIPs to advertise by BGP: VIPs that have a local backend and no eligible owner."""
-        return self.controller.bgp_eligible_vips() & (
-            self.load_balancers.vips_with_local_pod | self.dnat.vips_with_backend(local_containers)
-        )
+        return self.controller.bgp_eligible_vips() & self._vips_with_local_backend(local_containers)
+
+    def draining_vips(self, local_containers: Collection[IPAddress]) -> frozenset[IPAddress]:
+        """Return the VIPs that have a local backend while this host is drained, and so is not eligible for them."""
+        return self._vips_with_local_backend(local_containers) if self.drain.is_drained else frozenset()
+
+    def _vips_with_local_backend(self, local_containers: Collection[IPAddress]) -> frozenset[IPAddress]:
+        return self.load_balancers.vips_with_local_pod | self.dnat.vips_with_backend(local_containers)
 
     async def wait_until_ready(self) -> None:
         """Wait until `advertised_vips` reflects all currently requested VIPs."""

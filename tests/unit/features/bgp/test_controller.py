@@ -251,16 +251,22 @@ async def test_connections_are_handed_over_before_and_after_a_withdrawal(
     ]
 
 
+@pytest.mark.parametrize(("is_host_drained", "is_backend_draining"), [(False, True), (True, True), (True, False)])
 async def test_the_route_to_a_draining_backend_stays_until_another_host_advertises_it(
-    nursery: trio.Nursery, mock_clock: MockClock
+    is_host_drained: bool, is_backend_draining: bool, nursery: trio.Nursery, mock_clock: MockClock
 ) -> None:
     vip = ip_address("203.0.113.1")
     selected = [prefixes_to_advertise(ROUTES.prefixes, [], [vip])]
     speaker = await start(nursery, accept, lambda: selected[-1])
     await until(speaker, "established")
-    selected.append(AdvertisedPrefixes(frozenset(), draining_addresses=frozenset({vip})))
-    mock_clock.jump(POLL_INTERVAL_S)
-    await until_routes(speaker, [f"{vip}/32"])
+    speaker.component.gossip_handlers[ADVERTISED.channel](
+        [ChannelChange(owner=UNREACHABLE, key=vip.packed, value=ADVERTISED.encode(True))]
+    )  # a router that restarts cannot receive the connections
+    speaker.set_host_drained(is_host_drained)
+    if is_backend_draining:
+        selected.append(AdvertisedPrefixes(frozenset(), draining_addresses=frozenset({vip})))
+    await speaker.reconcile_routes_now()
+    assert speaker.session_reports()[0]["Routes"] == [f"{vip}/32"]
     speaker.component.gossip_handlers[ADVERTISED.channel](
         [ChannelChange(owner=REACHABLE, key=vip.packed, value=ADVERTISED.encode(True))]
     )
@@ -268,7 +274,9 @@ async def test_the_route_to_a_draining_backend_stays_until_another_host_advertis
     await until_routes(speaker, [])
 
 
-async def test_a_drained_host_advertises_nothing(nursery: trio.Nursery, mock_clock: MockClock) -> None:
+async def test_a_drained_host_withdraws_the_routes_to_its_containers(
+    nursery: trio.Nursery, mock_clock: MockClock
+) -> None:
     speaker = await start(nursery, accept)
     await until(speaker, "established")
     for is_drained, routes in ((True, []), (False, ["10.32.0.0/13"])):
