@@ -65,6 +65,13 @@ VIP_NO_ARP_REPLY = FindingType(
     "{flow}: {host} gets no ARP or NDP reply for {address} from its owner {owner}",
     remedy="check the LAN, and the ARP and NDP filters of {owner}",
 )
+REJECTED_UPSTREAM = FindingType(
+    "rejected-upstream",
+    "packets",
+    BROKEN,
+    "{flow}: the packets to {address} leave {host}, and a router or firewall on the path rejects them",
+    remedy="check that the upstream router has a route to {address}; for the BGP sessions, see `weave status routes`",
+)
 VIP_ANSWERED_BY_OTHER = FindingType(
     "vip-answered-by-other",
     "packets",

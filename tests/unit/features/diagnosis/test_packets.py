@@ -107,6 +107,15 @@ def test_probes_from_the_lan_must_pass_the_owner(
     assert (text in found.text and text) if found else not text
 
 
+def test_lan_probes_that_are_rejected_upstream_do_not_blame_the_firewall_of_their_sender() -> None:
+    seen = [HopPacketCounts("h3", CapturePoint(HopKind.LAN), 3, 0)]
+    verdict = verdict_from_probe_outcomes("tcp/80", ENDS, ["no route"], None, seen, "")
+    packets = ProbeResult("tcp/80", 1, 0, None, seen, verdict)
+    fault = explain_lan_probe_loss(packets, ip_address("203.0.113.80"), "", is_overlay=False)
+    assert fault is not None
+    assert fault.has_code(codes.REJECTED_UPSTREAM)
+
+
 @pytest.mark.parametrize(
     ("there", "back", "error"),
     [

@@ -117,6 +117,8 @@ def explain_lan_probe_loss(packets: ProbeResult, address: IPAddress, owner: str,
         return codes.VIP_ANSWERED_BY_OTHER.finding(flow=flow, address=address, owner=owner, host=local.host)
     if is_overlay and not packets.answered_count:
         return codes.NOT_AN_EXTERNAL_IP.finding(flow=flow, address=address)
+    if not owner and packets.verdict.has_code(codes.PROBES_REJECTED):  # they passed the sender's firewall
+        return codes.REJECTED_UPSTREAM.finding(flow=flow, address=address, host=local.host)
     return None
 
 
