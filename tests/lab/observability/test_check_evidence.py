@@ -107,6 +107,9 @@ def test_a_redirect_on_the_host_is_not_taken_for_the_server(network: Network) ->
         run_in_background(network.net.lab, "h1", *ECHO),
     ):
         network.net.until(lambda: network.connects(SERVER), bool, "the host does not answer")
+        assert network.problems("web", SERVER, "tcp/80") == [("redirected-by-host", "doubt")]
+    closed = f"{redirect} --to-ports 81"
+    with network.changed("h1", f"iptables -t nat -A {closed}", f"iptables -t nat -D {closed}"):
         assert network.problems("web", SERVER, "tcp/80") == [("redirected-by-host", "broken")]
 
 
@@ -133,6 +136,13 @@ def test_names_are_resolved_with_the_options_of_the_container(network: Network) 
             assert network.problems() == [("dns-server-tcp-down", "doubt")]
     finally:
         conf.write_text(original)
+
+
+def test_the_address_in_the_hosts_file_is_probed(network: Network) -> None:
+    hosts = Path("/etc/netns") / namespace(network.net.lab.name, "h1", "web") / "hosts"
+    with network.changed("h1", f"echo '<db> spare' > {hosts}; echo '<spare> db' >> {hosts}", f"rm {hosts}"):
+        assert network.problems("web", "spare", "tcp/80") == [("hosts-file-conflict", "doubt")]
+        assert ("hosts-file-conflict", "broken") in network.problems("web", "db", "tcp/80")
 
 
 def test_the_firewall_that_drops_dns_queries_is_named(network: Network) -> None:
@@ -304,8 +314,8 @@ def test_a_service_in_a_subnet_inside_the_bridge_s_subnet_is_not_broken(network:
 @pytest.mark.parametrize(
     ("place", "chain", "expected"),
     [
-        ("h1", "PREROUTING", ("dnat-by-host", "broken")),
-        ("h2", "PREROUTING", ("dnat-by-host", "broken")),
+        ("h1", "PREROUTING", ("dnat-by-host", "doubt")),
+        ("h2", "PREROUTING", ("dnat-by-host", "doubt")),
         ("web", "OUTPUT", ("dnat-in-container", "doubt")),
     ],
 )

@@ -77,7 +77,7 @@ ADDRESS_MISSING = FindingType(
 TEMPORARY_ADDRESS = FindingType(
     "temporary-address",
     "container",
-    BROKEN,
+    WARNING,
     "{container} sends from the temporary (privacy) IPv6 address {ip}, so the source guard drops its packets",
     remedy="disable temporary addresses",
     fix_command="{nsenter}sysctl -w net.ipv6.conf.{interface}.use_tempaddr=0",
@@ -86,7 +86,7 @@ TEMPORARY_ADDRESS = FindingType(
 ADDRESS_OF_OTHER_CONTAINER = FindingType(
     "address-of-other-container",
     "container",
-    BROKEN,
+    WARNING,
     "{container} uses {ip}, which is assigned to {owner}, so the source guard drops packets from this address",
     remedy="detach {cidr} from {owner}, then assign it to {container}",
     fix_command="weave attach {cidr} {container_id}",

@@ -5,9 +5,9 @@ from weave.api.findings import BROKEN, WARNING, FindingType
 HOSTS_FILE_CONFLICT = FindingType(
     "hosts-file-conflict",
     "names",
-    BROKEN,
+    WARNING,
     "/etc/hosts of {container} maps {name} to {conflicting}, but its address is {known}",
-    remedy="remove the entry for {entry} from that file",
+    remedy="unless that is intended, remove the entry for {entry} from that file",
 )
 HOSTS_FILE_OK = FindingType("hosts-file-ok", "names", "ok", "/etc/hosts of {container} maps {name} to {listed}")
 DNS_DISABLED = FindingType(
@@ -141,8 +141,9 @@ DNS_UPSTREAM_DOWN = FindingType(
     "dns-upstream-down",
     "names",
     BROKEN,
-    "the upstream DNS server {dead} of {host} does not respond, so {effect}",
-    remedy="correct the host's /etc/resolv.conf, or select another file with --resolv-conf",
+    "the upstream DNS server {dead} of {host} does not respond to a test query, so {effect}",
+    remedy="unless the server answers only allowed domains, correct the host's /etc/resolv.conf, or select another "
+    "file with --resolv-conf",
     evidence="weave DNS has forwarded client queries upstream, and a test query got no response",
 )
 DNS_UPSTREAM_SLOW = FindingType(
@@ -155,9 +156,9 @@ DNS_UPSTREAM_SLOW = FindingType(
 DNS_WRONG_ANSWER = FindingType(
     "dns-wrong-answer",
     "names",
-    BROKEN,
+    WARNING,
     "{container} resolves {name} to {conflicting} via {server}, but its address on the weave network is {known}",
-    remedy="remove the conflicting record, or use the fully qualified name",
+    remedy="unless that is intended, remove the conflicting record, or use the fully qualified name",
 )
 DNS_OK = FindingType("dns-ok", "names", "ok", "{container} resolves {name} to {addresses} via {server}")
 DOMAIN_RULES_UNTRUSTED_DNS = FindingType(

@@ -216,7 +216,7 @@ UNDERLAY_MAC_DUPLICATE = FindingType(
 VXLAN_PORT_MISMATCH = FindingType(
     "vxlan-port-mismatch",
     "underlay",
-    BROKEN,
+    WARNING,
     "{peer} uses UDP {remote_port} for VXLAN, but {host} uses UDP {local_port}, so their traffic uses the "
     "slower sleeve tunnel or is lost",
     remedy="start both routers with the same --vxlan-port, such as {local_port}",
@@ -224,7 +224,7 @@ VXLAN_PORT_MISMATCH = FindingType(
 DNS_DOMAIN_MISMATCH = FindingType(
     "dns-domain-mismatch",
     "names",
-    BROKEN,
+    WARNING,
     "{peer} uses the DNS domain {remote_domain}, but {host} uses {local_domain}, so they cannot resolve each "
     "other's containers",
     remedy="start both routers with the same --dns-domain",

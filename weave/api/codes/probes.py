@@ -275,9 +275,11 @@ MTU_BLACK_HOLE = FindingType(
 REDIRECTED_BY_HOST = FindingType(
     "redirected-by-host",
     "packets",
-    BROKEN,
-    "{flow}: a NAT rule on {host} redirects the connections to its own port {port}, so they do not reach {destination}",
-    remedy="restrict the REDIRECT or DNAT rule to an interface or a destination. To list the rules, run",
+    WARNING,
+    "{flow}: a NAT rule on {host} redirects the connections to its own port {port}, so the path to {destination} "
+    "was not tested",
+    remedy="unless that is a transparent proxy, exclude this traffic from the REDIRECT or DNAT rule. To list the "
+    "rules, run",
     fix_command="iptables-save -t nat; nft list ruleset",
 )
 DNAT_BY_HOST = FindingType(
@@ -353,4 +355,11 @@ VIP_PROBES_NOT_SEEN = FindingType(
     WARNING,
     "{flow}: the backends of {address} were not tested: the probes were answered, but not seen on {owner}",
     remedy="test from an external machine, and check the NAT rules of {owner}",
+)
+PORT_UNKNOWN = FindingType(
+    "port-unknown",
+    "probe",
+    WARNING,
+    "{destination} was not tested: it answers neither ping nor the default port, and its open ports are unknown",
+    remedy="specify a port",
 )

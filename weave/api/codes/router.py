@@ -34,10 +34,10 @@ LABELS_UNKNOWN = FindingType(
     remedy="if `weave attach` attached it, repeat that command with every --label (if it has none, run `weave detach` "
     "first); otherwise restart the container",
 )
-RANGE_OVERLAPS_ROUTE = FindingType("range-overlaps-route", "router", BROKEN, "{message}")
-SLEEVE_FAILED = FindingType("sleeve-failed", "router", BROKEN, "{message}")
-DIRECT_ROUTING_FAILED = FindingType("direct-routing-failed", "router", BROKEN, "{message}")
-DNS_NOT_LISTENING = FindingType("dns-not-listening", "router", BROKEN, "{message}")
+RANGE_OVERLAPS_ROUTE = FindingType("range-overlaps-route", "router", WARNING, "{message}")
+SLEEVE_FAILED = FindingType("sleeve-failed", "router", WARNING, "{message}")
+DIRECT_ROUTING_FAILED = FindingType("direct-routing-failed", "router", WARNING, "{message}")
+DNS_NOT_LISTENING = FindingType("dns-not-listening", "router", WARNING, "{message}")
 SECOND_ROUTER = FindingType(
     "second-router",
     "router",
@@ -118,7 +118,7 @@ EGRESS_FAULT = FindingType("egress-fault", "router", BROKEN, "{message}")
 BGP_NOT_EXPOSED = FindingType(
     "bgp-not-exposed",
     "router",
-    BROKEN,
+    WARNING,
     "nothing is announced by BGP, because this host is not exposed",
     remedy="run `weave expose`",
 )

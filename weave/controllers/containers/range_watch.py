@@ -6,6 +6,8 @@ The host misroutes packets for the overlapping addresses, so it cannot reach tho
 import logging
 from collections.abc import Callable, Collection, Sequence
 
+import trio
+
 from weave.addresses import IPAddress, IPNetwork, is_subnet_of
 from weave.net import Datapath, ForeignRoute
 from weave.system.reconciler import Reconciler
@@ -14,6 +16,8 @@ log = logging.getLogger("weave.router")
 
 INTERVAL_S = 30.0
 """A route dump is slow on a host with many routes."""
+RECHECK_S, MAX_LOAD = 1.0, 0.01
+"""The interval while there is a warning, so that a repair shows at once; the share of the time that dumps may take."""
 
 
 class RouteOverlapMonitor:
@@ -35,17 +39,19 @@ class RouteOverlapMonitor:
         )
 
     async def _poll(self) -> None:
-        held = frozenset(self._allocated_addresses())
+        started, allocated = trio.current_time(), frozenset(self._allocated_addresses())
         warnings = [
             format_route_overlap_warning(route, range_)
             for range_ in self._ranges
             for route in self._datapath.overlapping_routes(range_)
-            if diverts_container_traffic(route, range_, held)
+            if diverts_container_traffic(route, range_, allocated)
         ]
         for text in warnings:
             if text not in self.warnings:
                 log.warning(text)
         self.warnings = warnings
+        if warnings:
+            self.reconciler.trigger_at(started + max(RECHECK_S, (trio.current_time() - started) / MAX_LOAD))
 
 
 def is_route_inside_range(route: ForeignRoute, range_: IPNetwork) -> bool:
@@ -66,5 +72,5 @@ def format_route_overlap_warning(route: ForeignRoute, range_: IPNetwork) -> str:
     """Return the warning about a host route that overlaps the container range."""
     return (
         f"this host sends packets for {route.destination} to {route.device}, not to containers: the route overlaps "
-        f"--ipalloc-range {range_}; remove the route, or move that device to another subnet"
+        f"--ipalloc-range {range_}; remove the route, or choose another range"
     )

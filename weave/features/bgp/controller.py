@@ -16,7 +16,7 @@ import trio
 
 from weave.addresses import IPAddress, IPNetwork, ip_network, join_host_port, mac_bytes
 from weave.api import codes
-from weave.api.findings import Finding
+from weave.api.findings import BROKEN, WARNING, Finding
 from weave.api.report import BgpReport
 from weave.api.samples import Metric, Sample, SampleKind
 from weave.config.bgp import BgpPeerConfig
@@ -367,8 +367,13 @@ class BgpSpeaker:
         if self._neighbours and self._prefixes_to_advertise is None:
             return [codes.BGP_NOT_EXPOSED.finding()]
         due = trio.current_time() - WARNING_DELAY_S
+        has_session = any(neighbour.session is not None for neighbour in self._neighbours)
         return [
-            codes.BGP_SESSION_DOWN.finding(neighbour=neighbour.peer_config.address, error=neighbour.last_error)
+            codes.BGP_SESSION_DOWN.finding(
+                severity=WARNING if has_session else BROKEN,
+                neighbour=neighbour.peer_config.address,
+                error=neighbour.last_error,
+            )
             for neighbour in self._neighbours
             if neighbour.last_error and neighbour.state_changed_at <= due
         ]

@@ -21,7 +21,7 @@ import trio
 from weave.addresses import IPAddress, is_address
 from weave.api import codes
 from weave.api.errors import NotFound
-from weave.api.findings import BROKEN, NOTE, Finding
+from weave.api.findings import BROKEN, NOTE, WARNING, Finding
 from weave.api.flows import FlowQuery, FlowReport
 from weave.api.report import Report
 from weave.api.virtual_servers import VirtualServer
@@ -34,6 +34,7 @@ from weave.features.diagnosis.bundles import BundleCollector
 from weave.features.diagnosis.conclusion import (
     build_check_result,
     downgrade_denials_to_warnings,
+    downgrade_loss_at_guessed_port,
     failed_flow_names,
     has_mixed_port_results,
     has_unexplained_loss,
@@ -112,6 +113,8 @@ QUICK_RETRY_DEADLINE_S = 10.0
 """When plain `weave check` abandons a repeated check of a VIP or a service IP."""
 STRUCTURED = 2
 """The format version in which a finding has separate fields for cause, fix and evidence."""
+NAME_OVERRIDES = (codes.HOSTS_FILE_CONFLICT, codes.DNS_WRONG_ANSWER)
+"""The findings that a client resolves a weave name to another address, such as that of a proxy."""
 Flows = Callable[[FlowQuery], Awaitable[Sequence[FlowReport]]]
 
 
@@ -206,8 +209,27 @@ class NetworkChecker:
         ]
         if (lost := await self._diagnose_detached_containers(gone)) is not None:
             return lost
+        if flow.should_resolve_dns_name and any(finding.has_code(*NAME_OVERRIDES) for finding in result.findings):
+            result = await self._check_overridden_name(status, pairs[0][0], destination, flow) or result
+        if flow.is_explicit_port:
+            return result
         is_open = all(is_path_working(path) or has_mixed_port_results(path) for path in result.path_results)
-        return downgrade_denials_to_warnings(result) if is_open and not flow.is_explicit_port else result
+        return downgrade_denials_to_warnings(result) if is_open else downgrade_loss_at_guessed_port(result)
+
+    async def _check_overridden_name(
+        self, status: RouterStatus, src: TraceEndpoint, name: str, flow: TracedFlow
+    ) -> CheckResult | None:
+        """Check the address that a local container's hosts file or nameserver gives for a weave name, if possible."""
+        if not src.is_local:
+            return None
+        steps, addresses = await self._path_checker.resolve_name_as_container(status, src, name)
+        overrides = [step for step in steps if step.has_code(*NAME_OVERRIDES)]
+        if not overrides or not addresses or addresses[0] == src.address:
+            return None
+        flow = replace(flow, should_resolve_dns_name=False)
+        result = await self.check_connectivity(src.user_argument, str(addresses[0]), flow)
+        override = replace(overrides[0], host=src.host, severity=BROKEN if result.errors else WARNING)
+        return replace(result, findings=[override, *result.findings])
 
     async def _check_paths_with_retry(
         self, pairs: Sequence[tuple[TraceEndpoint, TraceEndpoint]], flow: TracedFlow, *, is_thorough: bool

@@ -27,6 +27,7 @@ DISPROVED_BY_REPLY = frozenset(
 
 LISTENER_FAULTS = (codes.LISTENER_MISSING, codes.LISTENER_WRONG_ADDRESS)
 MTU_FAULTS = (codes.MTU_TOO_LARGE, codes.VETH_MTU_TOO_SMALL)
+THIRD_PARTY_DNAT = (codes.REDIRECTED_BY_HOST, codes.DNAT_BY_HOST, codes.DNAT_IN_CONTAINER)
 DESTINATION_FAULTS = (codes.PROBES_UNANSWERED, codes.ONLY_PROXY_ANSWERED, codes.CONNECTION_REFUSED)
 """The verdicts on probes whose fix is on the destination's host."""
 
@@ -198,6 +199,23 @@ def downgrade_denials_to_warnings(result: CheckResult) -> CheckResult:
     return replace(result, findings=findings)
 
 
+def downgrade_loss_at_guessed_port(result: CheckResult) -> CheckResult:
+    """Turn the errors into a warning if an external server, whose ports are unknown, only ignores the probes."""
+    if not result.errors or not all(error.has_code(codes.PROBES_LOST_OUTSIDE) for error in result.errors):
+        return result
+    if any(path.flows_expected_to_connect for path in result.path_results):
+        return result
+    path = result.path_results[0]
+    destination = _describe_destination(path)
+    untested = codes.PORT_UNKNOWN.finding(result.errors[0].host, destination=destination)
+    return replace(
+        result,
+        findings=[untested, *(finding for finding in result.findings if not finding.is_broken)],
+        summary=f"{path.trace.source.user_argument} may reach {destination}",
+        has_failed_path=False,
+    )
+
+
 def has_unexplained_loss(result: CheckResult) -> bool:
     """Return whether probes were lost without a known cause."""
     return bool(result.errors) and all(error.subject in (PACKETS, QUALITY) for error in result.errors)
@@ -236,7 +254,7 @@ def is_path_working(path: PathCheckResult) -> bool:
     Unanswered UDP probes, or a single lost probe, count as a failure only if the trace found a fault or a dead host.
     """
     deciding = _probes_that_decide_verdict(path)
-    answered = {probes.flow_name for probes in deciding if probes.is_answered}
+    answered = {probes.flow_name for probes in deciding if probes.is_answered or _is_answered_by_nat_target(probes)}
     if answered and answered.issuperset(path.flows_expected_to_connect):
         return True
     steps = [step for step in path.trace.all_steps() if not step.has_code(codes.CONNTRACK_TIMEOUT_SHORT)]
@@ -244,6 +262,11 @@ def is_path_working(path: PathCheckResult) -> bool:
     return (
         len(deciding) >= max(1, len(path.flows_expected_to_connect)) and not failed_flow_names(path) and not has_fault
     )
+
+
+def _is_answered_by_nat_target(probes: ProbeResult) -> bool:
+    """Return whether the target of another program's NAT rule answered. The direct path may be closed on purpose."""
+    return probes.verdict.has_code(*THIRD_PARTY_DNAT) and not probes.verdict.is_broken
 
 
 def _path_findings(path: PathCheckResult) -> list[Finding]:
@@ -255,7 +278,11 @@ def _path_findings(path: PathCheckResult) -> list[Finding]:
     tests = list(_dns_and_quality_findings(path, causes))
     quality = [finding for finding in tests if finding.subject == QUALITY]
     # The probe bursts measure loss more accurately than the few probes of a port.
-    lost = [] if has_passed and quality else _lost_probe_findings(path, has_passed=has_passed)
+    lost = [
+        verdict
+        for verdict in _lost_probe_findings(path, has_passed=has_passed)
+        if not (has_passed and quality) or verdict.has_code(*THIRD_PARTY_DNAT)
+    ]
     symptoms = quality if has_passed else [*lost, *quality]
     if not symptoms:
         return [*(cause for cause in causes if cause.subject not in (LIMIT, QUEUE)), *lost, *tests]

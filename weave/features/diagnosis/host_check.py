@@ -93,7 +93,9 @@ class HostChecker:
                 containers.extend(await self._kernel_reader.read_all_container_facts())
             except WeaveError as exc:
                 findings.append(codes.HOST_NOT_CHECKED.finding(host, error=exc))
-            findings.extend(upstream_dns_findings(host, await _probe_upstream_servers(status.dns)))
+            responses = await _probe_upstream_servers(status.dns)
+            are_clients_failing = status.dns is not None and status.dns.has_only_upstream_failures
+            findings.extend(upstream_dns_findings(host, responses, are_clients_failing=are_clients_failing))
 
         async def find_spoofing() -> None:
             spoofed.extend(await self._find_spoofed_sources())

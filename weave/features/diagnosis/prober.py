@@ -22,7 +22,7 @@ import trio
 from weave.addresses import IPAddress, is_address
 from weave.api import codes
 from weave.api.check import HopKind
-from weave.api.findings import Finding
+from weave.api.findings import BROKEN, Finding
 from weave.clock import sleep_aligned_to_second
 from weave.controllers.component import ComponentRegistry
 from weave.controllers.links.linked_peers import MultiClusterMeshView
@@ -241,9 +241,11 @@ class ContainerProber:
         names = src.display_name, dst.display_name
         result = _summarise_probes(flow, names, sent.outcomes, sent.hops, src.host if dst.virtual_server else dst.host)
         if result.answered_count and dst.virtual_server is None and not result.is_answered_by_http_proxy:
-            result = replace(
-                result, verdict=await self._detect_third_party_dnat(status, src, dst, flow, sent) or result.verdict
-            )
+            dnat = await self._detect_third_party_dnat(status, src, dst, flow, sent)
+            if dnat is not None:  # a target that accepts the connections may be a working proxy
+                is_failing = result.verdict.is_broken and flow.is_explicit_port
+                failure = replace(dnat, severity=BROKEN, evidence=result.verdict.cause)
+                result = replace(result, verdict=failure if is_failing else dnat)
         is_ping = flow.protocol == "icmp" and flow.is_explicit_port and result.answered_count
         if not (is_ping or (flow.protocol == "tcp" and dst.virtual_server is None and result.is_answered)):
             return result, []

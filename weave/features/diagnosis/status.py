@@ -164,6 +164,8 @@ class DnsStatus:
     records: Sequence[DnsRecord]
     is_upstream_in_use: bool
     """Clients depend on the upstream servers. A health check, such as CoreDNS's query for `. NS`, does not count."""
+    has_only_upstream_failures: bool = False
+    """Forwarded queries have failed, and no upstream server has ever answered a forwarded query."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -369,4 +371,5 @@ def _parse_dns(dns: DnsReport) -> DnsStatus:
             for row in dns["Entries"]
         ],
         bool(dns["Counters"].get("upstream_address_queries", 0)),
+        bool(dns["Counters"].get("upstream_failed")) and not dns["Counters"].get("upstream_answered"),
     )

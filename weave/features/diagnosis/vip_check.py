@@ -84,6 +84,9 @@ def first_unintended_path_fault(result: CheckResult, target: str) -> list[Findin
             continue
         if fault.has_code(*ALLOW_LISTS) or (fault.subject in ("firewall", PACKETS) and _is_dropped_at_source(result)):
             return [codes.PROBES_NOT_ALLOWED.finding(fault.host, target=target).with_root_cause(fault)]
+        if fault.has_code(codes.PROBES_LOST_OUTSIDE) and not result.path_results[0].trace.destination.virtual_server:
+            # The gateway may forward the packets of an egress IP, but answer only the hosts.
+            return [codes.PROBES_NOT_ALLOWED.finding(fault.host, target=target).with_root_cause(fault)]
         severity: Severity = BROKEN if is_complete else WARNING
         symptom = Finding(fault.code, severity, fault.subject, f"{target} does not work", host=fault.host)
         return [symptom.with_root_cause(fault)]

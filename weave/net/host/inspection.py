@@ -163,7 +163,7 @@ def overlapping_routes(netlink: Netlink, network: IPNetwork, bridge: str) -> lis
     return [
         ForeignRoute(
             destination,
-            names.get(device, "another device"),
+            names.get(device, "a blackhole or multipath route"),
             tuple(address.cidr.ip for address in assigned if address.ifindex == device),
         )
         for destination, device in sorted(overlapping, key=str)

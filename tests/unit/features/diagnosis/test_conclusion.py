@@ -18,6 +18,7 @@ from weave.api.text.check import format_probe_results
 from weave.features.diagnosis.conclusion import (
     build_check_result,
     downgrade_denials_to_warnings,
+    downgrade_loss_at_guessed_port,
     reassess_ping_findings,
     untested_request_warnings,
 )
@@ -376,3 +377,18 @@ def test_a_silent_udp_server_and_a_port_with_http_rules_need_a_real_request() ->
     proxied = replace(sent("tcp/80", 3), hops=[HopPacketCounts("h2", HTTP_PROXY_PORT, 3, 3)])
     warnings = untested_request_warnings(path(silent, proxied, sent("tcp/22", 3)))
     assert [warning.code for warning in warnings] == ["udp-replies-not-tested", "http-requests-not-tested"]
+
+
+def test_a_transparent_proxy_is_named_although_the_direct_path_is_closed() -> None:
+    redirected = replace(OPEN, verdict=step("packets", "doubt", "redirected", code="redirected-by-host"))
+    result = build_check_result([path(redirected, at_source=DROP)])
+    assert verdict_of(result)[0] == "doubt"
+    assert any(finding.has_code(codes.REDIRECTED_BY_HOST) for finding in result.findings)
+
+
+@pytest.mark.parametrize(("services", "state"), [((), "doubt"), (("tcp/5432",), "broken")])
+def test_a_silent_external_server_is_broken_only_at_a_known_port(services: tuple[str, ...], state: str) -> None:
+    lost = replace(SHUT, verdict=step("packets", "broken", "no reply", code="probes-lost-outside"))
+    result = build_check_result([path(lost, services=services)])
+    assert verdict_of(downgrade_loss_at_guessed_port(result))[0] == state
+    assert [fault.severity for fault in first_unintended_path_fault(result, "the egress IP")] == ["doubt"]

@@ -62,7 +62,7 @@ CASES = [
     ),
     (
         inside("10.32.0.7/32"),
-        "broken",
+        "doubt",
         "web uses 10.32.0.7, which is assigned to db on h2",
         "weave attach 10.32.0.7/12 c0ffee",
     ),
@@ -74,7 +74,7 @@ CASES = [
     ),
     (
         inside("fd00::abc/64", uses_temporary_addresses=True),
-        "broken",
+        "doubt",
         "web sends from the temporary (privacy) IPv6 address fd00::abc",
         f"{ENTER} sysctl -w net.ipv6.conf.ethwe.use_tempaddr=0",
     ),

@@ -105,11 +105,10 @@ BROKEN = [
     (with_rule("prerouting", "notrack"), "disables connection tracking, and thus masquerading, for outbound"),
     (dropping("input"), "firewall: a rule in chain x (inet fw) drops UDP 6784 (vxlan) from h2"),
     (dropping("output"), "firewall: a rule in chain x (inet fw) drops UDP 6784 (vxlan) to h2"),
-    (dropping("input", "bridge"), "drops DNS queries from containers (udp/53)"),
     (filtered(dropping("forward")), "drops packets between containers: `drop`, and bridge-nf-call-iptables is 1"),
     (
-        replace(FINE, router_process=ProcessFacts(7, "S", 1000, 1024)),
-        "router: the router process 7 has 1000 of at most 1024",
+        replace(FINE, router_process=ProcessFacts(7, "S", 1020, 1024)),
+        "router: the router process 7 has 1020 of at most 1024",
     ),
     (replace(FINE, sleeve_process=ProcessFacts(8, "T")), "sleeve: the sleeve process 8 is stopped (state T)"),
     (replace(FINE, disk=DiskFacts("/x", 1 << 10, is_read_only=False)), "disk: the disk of /x has 0 MiB free"),
@@ -123,6 +122,30 @@ def test_each_fault_is_found_with_a_remedy(facts: HostFacts, text: str) -> None:
     [line] = [line for line in found(facts) if text in line]
     assert line.startswith("broken ")
     assert "; " in line
+
+
+def forwarding_with(*rules: list[Any]) -> HostFacts:
+    chain = FirewallChain("inet", "fw", "x", rules, "forward")
+    ruleset = FirewallRuleset({("inet", "fw", "x"): chain})
+    return filtered(replace(FINE, host_netns=replace(FINE.host_netns, firewall_ruleset=ruleset)))
+
+
+def tcp_port(port: int) -> Any:
+    return {"match": {"op": "==", "left": {"payload": {"protocol": "tcp", "field": "dport"}}, "right": port}}
+
+
+@pytest.mark.parametrize(
+    "facts",
+    [
+        forwarding_with([tcp_port(80), {"drop": None}]),
+        forwarding_with([tcp_port(5432), {"accept": None}], [{"drop": None}]),
+        dropping("input", "bridge"),
+        replace(FINE, router_process=ProcessFacts(7, "S", 950, 1024)),
+    ],
+    ids=["one port", "allow list", "unused DNS", "many descriptors"],
+)
+def test_a_setting_that_may_spare_real_traffic_is_a_warning(facts: HostFacts) -> None:
+    assert {line.split()[0] for line in found(facts)} == {"doubt"}
 
 
 def test_a_healthy_host_has_no_findings() -> None:

@@ -91,7 +91,7 @@ FOREIGN = ResolvConf(("192.0.2.53",))
         (
             CONF,
             [DnsResponse(WEAVE_DNS, "db.", ("203.0.113.7",))],
-            "broken",
+            "doubt",
             "but its address on the weave network is 10.40.0.1",
         ),
     ],
@@ -255,3 +255,18 @@ def test_an_external_name_that_the_upstream_server_filters_is_broken(addresses: 
         "web", "ads.example.org", CONF, [response], [], [WEAVE_DNS], is_requested=True, upstream=["192.0.2.53"]
     )
     assert (step.code, step.severity) == (code, "broken")
+
+
+@pytest.mark.parametrize(
+    ("counters", "severity"),
+    [({"upstream_failed": 2}, "broken"), ({"upstream_failed": 2, "upstream_answered": 1}, "doubt"), ({}, "doubt")],
+)
+def test_an_ignored_test_query_is_an_error_only_if_clients_fail_too(counters: dict[str, int], severity: str) -> None:
+    reported = report()
+    assert reported["DNS"] is not None
+    reported["DNS"]["Counters"] = counters
+    dns = parse_status(reported).dns
+    assert dns is not None
+    timeout = DnsResponse("192.0.2.53", "example.com.", lookup_error="timed out")
+    [down] = upstream_dns_findings("h1", [timeout], are_clients_failing=dns.has_only_upstream_failures)
+    assert down.severity == severity

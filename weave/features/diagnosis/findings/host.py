@@ -29,7 +29,7 @@ from weave.features.diagnosis.status import PeerLink, RouterStatus
 
 MAX_USAGE = 0.9
 FULL_USAGE = 0.99
-"""The usage of the conntrack table from which new connections are dropped in practice. Less is only a warning."""
+"""The usage of the conntrack table or of file descriptors from which connections fail. Less is only a warning."""
 BROKEN_IDLE_TIMEOUT_S, SHORT_IDLE_TIMEOUT_S = 60, 300
 """The conntrack timeouts below which even connections with keepalives break, and below which connection pools do."""
 FULL_FREE_BYTES = 1 << 20
@@ -45,6 +45,8 @@ VXLAN_BYTES = {4: 50, 6: 70}
 """The VXLAN overhead in bytes, by the IP version of the underlay."""
 EXTERNAL = {4: ip_address("192.0.2.1"), 6: ip_address("2001:db8::1")}
 """Documentation addresses (RFC 5737, RFC 3849) that stand for any external address. No packet is sent to them."""
+UNUSUAL_PORT = 29_173
+"""A port that no firewall rule is likely to name."""
 LOCAL_TABLE = 255
 """The number of the kernel's `local` routing table."""
 MAX_PEERS = 64
@@ -144,12 +146,14 @@ def _required_container_flows(status: RouterStatus, facts: HostFacts, is_gateway
     for address in status.bridge.addresses:
         local, remote = address.network[1], address.network[2]
         between = TracedPacket("tcp", 80, local, remote)
+        second_sample = TracedPacket("tcp", UNUSUAL_PORT, address.network[-3], address.network[-2])
         for packet in (between, between.reply_packet):
             yield RequiredFlow(
                 packet,
                 (HookPoint(("bridge",), "prerouting"), HookPoint(("bridge",), "forward")),
                 "packets between containers",
                 bridged_subnet=address.network,
+                second_sample=second_sample,
             )
             if facts.host_netns.is_sysctl_enabled(BRIDGE_NF_CALL[address.version]):
                 yield RequiredFlow(
@@ -160,12 +164,14 @@ def _required_container_flows(status: RouterStatus, facts: HostFacts, is_gateway
                     iif=bridge,
                     oif=bridge,
                     bridged_subnet=address.network,
+                    second_sample=second_sample,
                 )
         if is_gateway:
             yield RequiredFlow(
                 TracedPacket("tcp", 80, local, EXTERNAL[address.version], is_masqueraded=True),
                 forward_hooks(address.version, bridge, "")[:1],
                 "outbound container traffic",
+                second_sample=replace(second_sample, destination=EXTERNAL[address.version], is_masqueraded=True),
                 iif=bridge,
             )
         if status.dns is not None:
@@ -174,6 +180,7 @@ def _required_container_flows(status: RouterStatus, facts: HostFacts, is_gateway
                 query,
                 (HookPoint(("bridge",), "input"), *input_hooks(address.version, bridge)),
                 "DNS queries from containers (udp/53)",
+                is_needed_for_connectivity=False,  # real queries show whether containers depend on weave DNS
                 iif=bridge,
             )
 
@@ -360,5 +367,10 @@ def _process_findings(name: str, process: ProcessFacts) -> Iterator[Finding]:
         yield codes.PROCESS_BLOCKED.finding(subject=name, name=name, pid=process.pid)
     if process.open_file_limit and process.open_files >= MAX_USAGE * process.open_file_limit:
         yield codes.FILE_LIMIT_REACHED.finding(
-            subject=name, name=name, pid=process.pid, open_files=process.open_files, file_limit=process.open_file_limit
+            severity=BROKEN if process.open_files >= FULL_USAGE * process.open_file_limit else WARNING,
+            subject=name,
+            name=name,
+            pid=process.pid,
+            open_files=process.open_files,
+            file_limit=process.open_file_limit,
         )

@@ -110,7 +110,6 @@ def resolver_file_findings(
     if conflicting and known:
         return [
             codes.HOSTS_FILE_CONFLICT.finding(
-                severity=BROKEN if is_requested else WARNING,
                 container=display_name,
                 name=name,
                 conflicting=", ".join(conflicting),
@@ -121,7 +120,7 @@ def resolver_file_findings(
     if files.hosts_file_ips:
         return [codes.HOSTS_FILE_OK.finding(container=display_name, name=name, listed=", ".join(files.hosts_file_ips))]
     if not files.nsswitch_enables_dns:
-        return [codes.DNS_DISABLED.finding(container=display_name)]
+        return [codes.DNS_DISABLED.finding(severity=BROKEN if is_requested else WARNING, container=display_name)]
     return []
 
 
@@ -296,8 +295,13 @@ def fqdn_policy_resolver_findings(status: RouterStatus, display_name: str, conf:
     return [codes.DOMAIN_RULES_UNTRUSTED_DNS.finding(container=display_name, server=server)]
 
 
-def upstream_dns_findings(host: str, responses: Sequence[DnsResponse]) -> Iterator[Finding]:
-    """Yield a finding for each upstream DNS server that is down or slow, or if none resolves public names."""
+def upstream_dns_findings(
+    host: str, responses: Sequence[DnsResponse], *, are_clients_failing: bool = False
+) -> Iterator[Finding]:
+    """Yield a finding for each upstream DNS server that is down or slow, or if none resolves public names.
+
+    A server with an allow list drops the test query, so no response is an error only if `are_clients_failing`.
+    """
     dead = [response.server for response in responses if response.lookup_error not in ("", *REFUSALS)]
     if not any(response.lookup_error == "" for response in responses):
         yield from (
@@ -306,10 +310,12 @@ def upstream_dns_findings(host: str, responses: Sequence[DnsResponse]) -> Iterat
             if response.lookup_error in REFUSALS
         )
     if dead:
-        what = "external names do not resolve" if len(dead) == len(responses) else "some lookups take seconds"
+        what = "some lookups may take seconds"
+        if len(dead) == len(responses):
+            what = f"external names {'do' if are_clients_failing else 'may'} not resolve"
         yield codes.DNS_UPSTREAM_DOWN.finding(
             host,
-            severity=BROKEN if len(dead) == len(responses) else WARNING,
+            severity=BROKEN if len(dead) == len(responses) and are_clients_failing else WARNING,
             dead=", ".join(dead),
             host=host,
             effect=what,

@@ -154,9 +154,7 @@ def third_party_dnat_finding(
         is_pod = pod_key_of(endpoint.overlay_endpoint.labels) is not None
         if is_pod or destination.is_host or destination.address in hosts_by_underlay_ip(status):
             return None
-    return codes.DNAT_BY_HOST.finding(
-        severity=BROKEN if is_container else WARNING, flow=flow, host=host, target=target, port=port, destination=name
-    )
+    return codes.DNAT_BY_HOST.finding(flow=flow, host=host, target=target, port=port, destination=name)
 
 
 def large_segment_loss_finding(flow: str, names: tuple[str, str], size: int) -> Finding:

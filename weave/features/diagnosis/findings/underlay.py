@@ -34,7 +34,7 @@ def duplicate_address_findings(
     """Yield a finding for each host with a duplicate MAC or IP address.
 
     `settings` has the settings of all hosts, including this host. `failing` hosts are unreachable, or have a degraded
-    link. Without such a symptom, equal MACs are on different LANs or on ipvlan, and a proxy for ARP forwards.
+    link. Without such a symptom, equal MACs are on different LANs or on ipvlan, and a second MAC may forward.
     """
     macs = {name: frozenset(reported.underlay_macs) for name, reported in settings.items() if reported is not None}
     for first, second in combinations(sorted(macs), 2):
@@ -49,7 +49,7 @@ def duplicate_address_findings(
         if len(replies.macs) > 1 and unknown:
             yield codes.UNDERLAY_ADDRESS_CONFLICT.finding(
                 host,
-                severity=WARNING if unknown <= set(replies.proxy_arp_macs) and name not in failing else BROKEN,
+                severity=BROKEN if name in failing else WARNING,
                 other_host="" if name == host else name,
                 count=len(replies.macs),
                 address=replies.address,

@@ -2,6 +2,7 @@
 
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
+from itertools import takewhile
 
 from weave.addresses import IPAddress, IPNetwork, int_to_address
 from weave.api import codes
@@ -24,6 +25,7 @@ LIMIT = "limit"
 MAX_COMMANDS = 4
 """The maximum number of commands in one fix, which must fit into a message between routers."""
 IP = {4: ("ip", "inet"), 6: ("ip6", "inet")}
+_EXCEPTION_VERBS = ("accept", "return", "jump", "goto", "vmap")
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,6 +55,8 @@ class RequiredFlow:
     """The host routes the packet between the bridge and its uplink."""
     is_observed_to_pass: bool = False
     """The router sees this traffic pass, which refutes a drop that depends on rules that cannot be evaluated."""
+    second_sample: TracedPacket | None = None
+    """Set if `packet` is only a sample of the traffic: a packet with another port and other addresses."""
 
 
 def firewall_findings(rules: FirewallRuleset, flows: Iterable[RequiredFlow]) -> Iterator[Finding]:
@@ -95,7 +99,7 @@ def _drop_to_finding(
         return codes.FIREWALL_MAY_DROP.finding(
             subject=LIMIT if flow.is_observed_to_pass else "", other_host=flow.other_host, cause=cause, command=command
         )
-    state: Severity = BROKEN if flow.is_needed_for_connectivity else WARNING
+    state: Severity = BROKEN if flow.is_needed_for_connectivity and not _may_be_intended(rules, drop, flow) else WARNING
     if drop.verdict == "notrack":
         return codes.FIREWALL_NOTRACK.finding(severity=state, cause=cause)
     if drop.verdict in ("snat", "masquerade"):
@@ -113,6 +117,21 @@ def _drop_to_finding(
     if flow.is_routed_via_uplink:
         return codes.FIREWALL_DROPS_ROUTED.finding(severity=state, cause=cause, command=command)
     return codes.FIREWALL_DROPS.finding(severity=state, other_host=flow.other_host, cause=cause, command=command)
+
+
+def _may_be_intended(rules: FirewallRuleset, drop: FirewallDrop, flow: RequiredFlow) -> bool:
+    """Return whether a rule that drops a sample packet may spare the real traffic.
+
+    Examples are an air gap, a rule for one port or one container, and the last rule of an allow list.
+    """
+    if flow.second_sample is None:
+        return False
+    if flow.packet.is_masqueraded and drop.verdict != "notrack":
+        return True
+    earlier = takewhile(lambda rule: rule is not drop.rule, drop.chain.rules)
+    has_exceptions = any(verb in expression for rule in earlier for expression in rule for verb in _EXCEPTION_VERBS)
+    _, second_drop = find_partial_and_full_drops(rules, flow.second_sample, flow.hooks)
+    return has_exceptions or not drop.chain.hook or second_drop is None
 
 
 def _may_accept_other_source(rules: FirewallRuleset, flow: RequiredFlow) -> bool:
