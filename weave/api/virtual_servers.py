@@ -1,6 +1,6 @@
 """`VirtualServer`, the description of a service IP or VIP that `weave check` needs to probe that address."""
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
 from weave.addresses import IPAddress, IPNetwork
@@ -52,3 +52,18 @@ class VirtualServer:
             for backend in self.backends
             if backend != client and (self.is_clusterset_ip or backend in (subnet or ()))
         ]
+
+
+def vip_without_backends_warnings(servers: Sequence[VirtualServer]) -> list[Finding]:
+    """Return a warning for each VIP whose service has healthy backends only in the other address family."""
+    served = {(server.name, server.address.version) for server in servers if server.backends}
+    names = {name for name, _ in served}
+    unserved = dict.fromkeys(
+        (server.name, server.address)
+        for server in servers
+        if server.is_external_ip and server.name in names and (server.name, server.address.version) not in served
+    )
+    return [
+        codes.VIP_WITHOUT_BACKENDS.finding(address=address, service=name, version=address.version)
+        for name, address in unserved
+    ]

@@ -342,6 +342,8 @@ def test_a_masquerade_rule_that_precedes_the_egress_ip_is_a_fault(network: Netwo
         assert network.problems("web", SERVER, "tcp/80") == []
         with network.changed("h1", masquerade, NO_TABLE):
             assert network.problems("web", SERVER, "tcp/80") == [("egress-foreign-snat", "broken")]
+        with network.changed("h1", rule("forward", "meta mark set 0"), NO_TABLE):
+            assert network.problems("web", SERVER, "tcp/80") == [("egress-ip-bypassed", "broken")]
     finally:
         network.net.weave("h1", "egress", "rm", egress_ip)
 

@@ -200,3 +200,11 @@ DNS_SERVER_TCP_DOWN = FindingType(
     "({failure})",
     remedy="allow tcp/53 in network policy, and in the firewalls of the container and its host",
 )
+DNS_SERVERS_DISAGREE = FindingType(
+    "dns-servers-disagree",
+    "names",
+    WARNING,
+    "{container} may fail to resolve {name}: its nameserver {other} answers that the name does not exist, and musl "
+    "(Alpine) uses the fastest answer",
+    remedy="remove {other} from the container's resolv.conf",
+)

@@ -158,3 +158,27 @@ RETURN_PATH_FULL = FindingType(
     "fail",
     remedy="run backends on more hosts, or add the service with --near",
 )
+EGRESS_IP_BYPASSED = FindingType(
+    "egress-ip-bypassed",
+    "egress",
+    BROKEN,
+    "the egress IP {address} is not used: {host} SNATs the connections of {source} to {actual}",
+    remedy="check for a firewall rule that overwrites the packet mark (weave needs the bit {mark:#x}), and for "
+    "another SNAT rule",
+)
+EGRESS_IP_NOT_SEEN = FindingType(
+    "egress-ip-not-seen",
+    "egress",
+    WARNING,
+    "the egress IP {address} may not be used: the probes of {source} were answered, but not seen with that source "
+    "on {owner}",
+    remedy="check which source a server sees; if it is another, check for a firewall rule that overwrites the packet "
+    "mark (weave needs the bit {mark:#x}), and for another SNAT rule",
+)
+VIP_WITHOUT_BACKENDS = FindingType(
+    "vip-without-backends",
+    "service",
+    WARNING,
+    "the external IP {address} of {service} refuses connections, because no backend is healthy over IPv{version}",
+    remedy="make the backends listen on IPv{version}, or remove that external IP",
+)

@@ -24,7 +24,7 @@ from weave.api.errors import NotFound
 from weave.api.findings import BROKEN, NOTE, WARNING, Finding
 from weave.api.flows import FlowQuery, FlowReport
 from weave.api.report import Report
-from weave.api.virtual_servers import VirtualServer
+from weave.api.virtual_servers import VirtualServer, vip_without_backends_warnings
 from weave.config.settings import Settings
 from weave.controllers.component import ComponentRegistry
 from weave.controllers.links.linked_peers import MultiClusterMeshView
@@ -194,6 +194,7 @@ class NetworkChecker:
                 for src, dst in pairs
                 if dst.virtual_server and dst.virtual_server.target_port(flow.protocol, flow.port)
             ] or pairs[:1]
+        unserved = vip_without_backends_warnings([dst.virtual_server for _, dst in pairs if dst.virtual_server])
         pairs = [
             (src, dst)
             for src, dst in pairs
@@ -202,6 +203,7 @@ class NetworkChecker:
             or (dst.virtual_server.target_ports and dst.address.version == pairs[0][1].address.version)
         ] or pairs
         result = await self._check_paths_with_retry(pairs[:MAX_ADDRESSES], flow, is_thorough=True)
+        result = replace(result, findings=[*result.findings, *unserved])
         gone = [
             arg
             for arg in (source, destination)
@@ -395,7 +397,7 @@ class NetworkChecker:
         """
         if dst.virtual_server is not None and (flows := flows_for_service_ports(dst.virtual_server)):
             return flows, []
-        flows, warnings = await self._path_checker.flows_for_listening_ports(dst)
+        flows, warnings = await self._path_checker.flows_for_listening_ports(src, dst)
         if not flows and not any(warning.has_code(codes.PORTS_NOT_LISTED) for warning in warnings):
             with trio.move_on_after(FLOWS_S):
                 query = FlowQuery(source=str(src.address), destination=str(dst.address))

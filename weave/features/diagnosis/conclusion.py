@@ -319,7 +319,11 @@ def _dns_and_quality_findings(path: PathCheckResult, causes: Sequence[Finding]) 
         for cause in causes
         if cause.is_broken
     )
+    has_foreign_snat = any(cause.has_code(codes.EGRESS_FOREIGN_SNAT) for cause in causes)
+    is_bypass_proven = any(step.has_code(codes.EGRESS_IP_BYPASSED) for step in path.dns_and_quality_findings)
     for step in path.dns_and_quality_findings:
+        if step.subject == "egress" and (has_foreign_snat or (is_bypass_proven and not step.is_broken)):
+            continue
         if step.severity != OK and not (is_isolated and step.subject == "names"):
             severity = WARNING if step.subject == "router" and is_path_working(path) else step.severity
             yield replace(step, host=step.host or source_host, severity=severity)

@@ -23,7 +23,7 @@ from weave.controllers.component import ComponentRegistry
 from weave.controllers.rpc import Body, RpcChannel
 from weave.errors import WeaveError
 from weave.features.diagnosis.conclusion import QUALITY, reassess_ping_findings, untested_request_warnings
-from weave.features.diagnosis.facts import ListeningSocket
+from weave.features.diagnosis.facts import FIRST_EPHEMERAL_PORT, ListeningSocket
 from weave.features.diagnosis.findings.names import (
     dns_resolution_findings,
     escalate_if_dns_down_for_all,
@@ -67,6 +67,7 @@ RESOLVER_FAULTS = (
     codes.DNS_SERVER_TCP_DOWN,
     codes.DNS_BLOCKED_IN_CONTAINER,
     codes.DNS_SERVER_ORDER,
+    codes.DNS_SERVERS_DISAGREE,
     codes.DNS_FIRST_SERVER_DOWN,
     codes.DNS_DISABLED,
     codes.RESOLV_CONF_UNREADABLE,
@@ -179,8 +180,29 @@ class PathChecker:
             None if src.overlay_endpoint is None else src.overlay_endpoint.to_json(), dst.address
         )
 
-    async def flows_for_listening_ports(self, endpoint: TraceEndpoint) -> tuple[list[TracedFlow], list[Finding]]:
-        """Return an endpoint's listening TCP ports, or else its UDP ports. Also warn if no server can be probed."""
+    async def flows_for_listening_ports(
+        self, src: TraceEndpoint, dst: TraceEndpoint
+    ) -> tuple[list[TracedFlow], list[Finding]]:
+        """Return the listening TCP ports of `dst`, or else its UDP ports, and warnings about the other ports."""
+        ports, warnings = await self._list_listening_ports(dst)
+        flows = _ports_to_flows(ports)
+        if src.overlay_endpoint is None:
+            return flows, warnings
+        status = self._get_status()
+        traces = await gather(
+            lambda flow: self._tracer.trace_both_directions(status, src, dst, flow), unprobed_server_flows(ports)
+        )
+        denials = [
+            replace(step, severity=WARNING, host=direction.host)
+            for trace in traces
+            for direction in trace.directions
+            for step in direction.steps
+            if step.has_code(codes.POLICY_DENIES)
+        ]
+        return flows, [*warnings, *denials]
+
+    async def _list_listening_ports(self, endpoint: TraceEndpoint) -> tuple[Sequence[tuple[str, int]], list[Finding]]:
+        """Return the protocol and port of an endpoint's servers. Also warn if no server can be probed."""
         if endpoint.overlay_endpoint is None:
             return [], []
         request: Mapping[str, Plain] = {"o": "ports", "t": endpoint.address.packed}
@@ -189,10 +211,10 @@ class PathChecker:
             response = await (
                 self.handle_listening_ports_request(request) if endpoint.is_local else self._rpc.call(peer, request)
             )
-            flows = _ports_to_flows(messages.decode_listening_ports(response.get("l")))
+            ports = messages.decode_listening_ports(response.get("l"))
             bound_elsewhere = _ports_to_flows(messages.decode_listening_ports(response.get("b", [])))
-            if flows or not bound_elsewhere:
-                return flows, []
+            if ports or not bound_elsewhere:
+                return ports, []
             warning = codes.LISTENERS_ON_OTHER_ADDRESSES.finding(
                 endpoint.host,
                 destination=endpoint.display_name,
@@ -396,6 +418,16 @@ def _ports_to_flows(ports: Sequence[tuple[str, int]]) -> list[TracedFlow]:
     """Return a flow to probe for each open port. Skip UDP if a TCP port is open: UDP servers may ignore probes."""
     flows = [TracedFlow(protocol, port, is_explicit_port=True) for protocol, port in ports]
     return ([flow for flow in flows if flow.protocol == "tcp"] or flows)[:MAX_SERVICES]
+
+
+def unprobed_server_flows(ports: Sequence[tuple[str, int]]) -> list[TracedFlow]:
+    """Return the open ports for which only policy is evaluated. An ephemeral UDP port belongs to a client."""
+    probed = {(flow.protocol, flow.port) for flow in _ports_to_flows(ports)}
+    return [
+        TracedFlow(protocol, port, all_probes_succeeded=True)
+        for protocol, port in ports
+        if (protocol, port) not in probed and (protocol == "tcp" or port < FIRST_EPHEMERAL_PORT)
+    ][:MAX_SERVICES]
 
 
 def flows_for_service_ports(server: VirtualServer) -> list[TracedFlow]:

@@ -37,6 +37,7 @@ from weave.features.diagnosis.findings.packets import (
     REFUSED,
     SIZE,
     confirm_vip_fault_by_arp,
+    egress_ip_findings,
     explain_lan_probe_loss,
     large_segment_loss_finding,
     third_party_dnat_finding,
@@ -68,7 +69,7 @@ from weave.features.diagnosis.trace.kernel_reader import KernelStateReader
 from weave.features.diagnosis.trace.messages import decode_address, decode_hop, encode_hop_counters
 from weave.features.diagnosis.trace.path import TracedFlow
 from weave.names import PeerName
-from weave.netlink.conntrack import FiveTuple
+from weave.netlink.conntrack import FiveTuple, NatEntry
 from weave.nft.hooks import HTTP_PROXY, LAN_PROBE
 from weave.system.concurrency import gather
 from weave.wire import Plain, WireError, expect_int, expect_list
@@ -246,15 +247,20 @@ class ContainerProber:
                 is_failing = result.verdict.is_broken and flow.is_explicit_port
                 failure = replace(dnat, severity=BROKEN, evidence=result.verdict.cause)
                 result = replace(result, verdict=failure if is_failing else dnat)
+        egress: list[Finding] = []
+        if watched is not None and dst.overlay_endpoint is None and not dst.address.is_link_local:
+            entry = _find_conntrack_entry(sent.outcomes)
+            if entry is None or entry.server_address == dst.address:  # kube-proxy may DNAT the probes to a pod
+                egress = egress_ip_findings(result, src, watched.address, entry.snat_address if entry else None)
         is_ping = flow.protocol == "icmp" and flow.is_explicit_port and result.answered_count
         if not (is_ping or (flow.protocol == "tcp" and dst.virtual_server is None and result.is_answered)):
-            return result, []
+            return result, egress
         mtus = kernel.device_mtus()  # a container may be attached with a smaller MTU
         mtu = min(filter(None, (status.bridge.mtu, sent.destination_veth_mtu, *map(mtus.get, hop_devices.values()))))
         if is_ping:
-            return result, await self._measure_path_quality(src, dst, source, mtu, send)
+            return result, [*egress, *await self._measure_path_quality(src, dst, source, mtu, send)]
         mss = min(outcome.mss for outcome in sent.outcomes)
-        return result, await self._probe_full_size_segments(src, dst, flow, source, mss=mss, mtu=mtu)
+        return result, [*egress, *await self._probe_full_size_segments(src, dst, flow, source, mss=mss, mtu=mtu)]
 
     async def _choose_capture_points(
         self, status: RouterStatus, src: TraceEndpoint, dst: TraceEndpoint
@@ -529,6 +535,12 @@ async def _explain_large_ping_loss(
 def _find_dnat_target(connections: Sequence[FiveTuple | None]) -> NatTarget | None:
     """Return the address and port to which this network namespace has DNATed a probe, according to conntrack."""
     return next(filter(None, map(kernel.dnat_target, filter(None, connections))), None)
+
+
+def _find_conntrack_entry(outcomes: Sequence[ProbeOutcome]) -> NatEntry | None:
+    """Return the conntrack entry of the first probe that this network namespace tracks."""
+    connections = (outcome.five_tuple for outcome in outcomes if outcome.five_tuple)
+    return next(filter(None, map(kernel.find_conntrack_entry, connections)), None)
 
 
 def _egress_ip_owner(status: RouterStatus, src: TraceEndpoint) -> TraceEndpoint | None:

@@ -9,7 +9,7 @@ from weave.addresses import ip_address
 from weave.api import codes
 from weave.api.check import PACKETS
 from weave.api.findings import BROKEN, WARNING, Finding, Severity
-from weave.api.virtual_servers import VirtualServer
+from weave.api.virtual_servers import VirtualServer, vip_without_backends_warnings
 from weave.errors import WeaveError
 from weave.features.diagnosis.findings.host import EXTERNAL
 from weave.features.diagnosis.gather import kernel
@@ -34,7 +34,7 @@ INTENDED_BLOCKS = (codes.POLICY_DENIES, codes.NETWORKS_ISOLATED, codes.SERVICE_I
 """The faults that apply only to the sender of the probes, and that weave enforces on purpose."""
 ALLOW_LISTS = (codes.FIREWALL_DROPS_SOURCE, codes.FIREWALL_DROPS_ROUTED_SOURCE, codes.FIREWALL_MAY_DROP)
 """The firewall rules that drop the probes, but may accept real clients."""
-INCONCLUSIVE = (codes.VIP_ARP_NOT_TESTED, codes.VIP_PROBES_NOT_SEEN)
+INCONCLUSIVE = (codes.VIP_ARP_NOT_TESTED, codes.VIP_PROBES_NOT_SEEN, codes.EGRESS_IP_NOT_SEEN)
 STOPPED_IN_SENDER = (codes.PROBES_LOST_IN_SENDER, codes.PROBES_NOT_SENT, codes.PROBES_REJECTED_IN_SENDER)
 
 Check = Callable[[TraceEndpoint, TraceEndpoint, TracedFlow], Awaitable[CheckResult]]
@@ -73,7 +73,7 @@ async def probe_vips_and_egress_ips(
     findings = [finding for some in await gather(probe, jobs[:MAX_ADDRESSES]) for finding in some]
     if len(jobs) > MAX_ADDRESSES:
         findings.append(codes.TOO_MANY_ADDRESSES.finding(host, max_addresses=MAX_ADDRESSES, count=len(jobs)))
-    return findings
+    return [*findings, *vip_without_backends_warnings(servers)]
 
 
 def first_unintended_path_fault(result: CheckResult, target: str) -> list[Finding]:

@@ -207,14 +207,15 @@ DENIED = DnsResponse("192.0.2.53", "db.", lookup_error="SERVFAIL", search_names_
     ("options", "responses", "code"),
     [
         ("", [DENIED, FOUND], "dns-server-order"),
-        ("", [FOUND, DENIED], "dns-ok"),
+        ("", [FOUND, DENIED], "dns-servers-disagree"),
+        ("", [FOUND, FOUND], "dns-ok"),
         ("rotate", [FOUND, DENIED], "dns-server-order"),
         ("rotate", [FOUND, DnsResponse("192.0.2.53", FOUND.name, ("203.0.113.7",))], "dns-wrong-answer"),
     ],
 )
 def test_the_first_answer_is_final(options: str, responses: list[DnsResponse], code: str) -> None:
     conf = parse_resolv_conf(f"{TEXT}options {options}")
-    [step] = dns_resolution_findings("web", "db", conf, responses, ["10.40.0.1"], [WEAVE_DNS], is_requested=True)
+    *_, step = dns_resolution_findings("web", "db", conf, responses, ["10.40.0.1"], [WEAVE_DNS], is_requested=True)
     assert step.code == code
 
 

@@ -8,18 +8,22 @@ from unittest.mock import patch
 
 import pytest
 
+from tests.unit.features.diagnosis.builders import step
 from weave.api import codes
 from weave.api.check import HopKind
+from weave.api.virtual_servers import VirtualServer, vip_without_backends_warnings
 from weave.features.diagnosis.facts import VipArpReplies
 from weave.features.diagnosis.findings.packets import (
     confirm_vip_fault_by_arp,
+    egress_ip_findings,
     explain_lan_probe_loss,
     verdict_from_probe_outcomes,
 )
 from weave.features.diagnosis.gather.frames import ProbeCaptureFilter, ProbePacketCounter, parse_source_port_or_echo_id
 from weave.features.diagnosis.gather.probes import build_echo_request
-from weave.features.diagnosis.path_check import recently_used_flows
+from weave.features.diagnosis.path_check import recently_used_flows, unprobed_server_flows
 from weave.features.diagnosis.results import HTTP_PROXY_PORT, CapturePoint, HopPacketCounts, ProbeResult
+from weave.features.diagnosis.trace.endpoints import TraceEndpoint
 
 ENDS = ("web", "db")
 TUNNEL = CapturePoint(HopKind.TUNNEL, "vxlan-6784")
@@ -309,3 +313,34 @@ def test_a_vip_fault_needs_evidence_from_the_lan(is_answered: bool, vip_macs: st
     fault = kind.finding(flow="tcp/80", host="h1", address=A, owner="h2")
     neighbours = VipArpReplies(A, "eth0", frozenset(vip_macs), frozenset(owner_macs), bool(owner_macs))
     assert confirm_vip_fault_by_arp(fault, "tcp/80", "h1", "h2", neighbours).code == code
+
+
+@pytest.mark.parametrize(
+    ("seen", "snat", "expected"),
+    [
+        (3, None, []),
+        (0, "192.0.2.60", []),
+        (0, None, ["egress-ip-not-seen"]),
+        (0, "10.32.0.9", ["egress-ip-not-seen"]),
+        (0, "192.0.2.1", ["egress-ip-bypassed"]),
+    ],
+)
+def test_a_reply_does_not_prove_that_the_egress_ip_is_used(seen: int, snat: str | None, expected: list[str]) -> None:
+    owner = HopPacketCounts("h2", CapturePoint(HopKind.EGRESS_IP, "192.0.2.60"), seen, seen)
+    probes = ProbeResult("tcp/80", 3, 3, 1.0, [owner], step("packets", "ok", "answered"))
+    source = TraceEndpoint("web", ip_address("10.32.0.9"), None)
+    findings = egress_ip_findings(probes, source, ip_address("192.0.2.60"), ip_address(snat) if snat else None)
+    assert [finding.code for finding in findings] == expected
+
+
+def test_policy_is_evaluated_for_server_ports_that_are_not_probed() -> None:
+    ports = [*(("tcp", port) for port in range(80, 85)), ("udp", 5000), ("udp", 40000)]
+    assert [flow.display_name for flow in unprobed_server_flows(ports)] == ["tcp/84", "udp/5000"]
+
+
+def test_a_vip_whose_backends_listen_only_in_the_other_family_is_a_warning() -> None:
+    ipv4 = VirtualServer("shop", ip_address("192.0.2.50"), backends=(ip_address("10.32.0.9"),), is_external_ip=True)
+    ipv6 = VirtualServer("shop", ip_address("2001:db8::50"), is_external_ip=True)
+    assert [warning.code for warning in vip_without_backends_warnings([ipv4, ipv6])] == ["vip-without-backends"]
+    assert not vip_without_backends_warnings([ipv6])
+    assert not vip_without_backends_warnings([ipv4, VirtualServer("shop", ip_address("fd00::50"))])

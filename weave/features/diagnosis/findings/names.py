@@ -174,6 +174,11 @@ def dns_resolution_findings(
         return [
             *_slow_lookup_findings(display_name, responses, failed, answer),
             *_compare_answer_to_records(display_name, name, wrong, known),
+            *(
+                codes.DNS_SERVERS_DISAGREE.finding(container=display_name, name=name, other=response.server)
+                for response in responses
+                if answer.name in response.search_names_without_address
+            ),
         ]
     is_foreign = not set(conf.servers) & set(weave_dns)
     expected = ", ".join(weave_dns) or "disabled on this host"

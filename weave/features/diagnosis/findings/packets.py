@@ -19,6 +19,7 @@ from weave.features.diagnosis.results import HTTP_PROXY_PORT, CapturePoint, HopP
 from weave.features.diagnosis.status import RouterStatus
 from weave.features.diagnosis.trace.endpoints import TraceEndpoint, endpoint_at
 from weave.labels import pod_key_of
+from weave.nft.hooks import VIA_EGRESS_IP
 
 ANSWERED, REFUSED, UNROUTABLE = "answered", "refused", "no route"
 """The outcomes of a probe that are evaluated. Any other outcome is an error message, or empty without a reply."""
@@ -155,6 +156,30 @@ def third_party_dnat_finding(
         if is_pod or destination.is_host or destination.address in hosts_by_underlay_ip(status):
             return None
     return codes.DNAT_BY_HOST.finding(flow=flow, host=host, target=target, port=port, destination=name)
+
+
+def egress_ip_findings(
+    probes: ProbeResult, source: TraceEndpoint, egress_ip: IPAddress, snat_address: IPAddress | None
+) -> list[Finding]:
+    """Return a finding if answered probes were not seen with the egress IP as their source.
+
+    `snat_address` is their source according to conntrack on the host of `source`; None if it is unknown.
+    """
+    owner_hop = next((hop for hop in probes.hops if hop.capture_point.kind is HopKind.EGRESS_IP), None)
+    if not probes.is_answered or probes.is_answered_by_http_proxy or owner_hop is None or owner_hop.probe_count:
+        return []
+    if snat_address == egress_ip:  # SNAT has changed the source ports, by which the capture recognises probes
+        return []
+    name = source.display_name
+    if snat_address in (None, source.address):
+        return [
+            codes.EGRESS_IP_NOT_SEEN.finding(address=egress_ip, source=name, owner=owner_hop.host, mark=VIA_EGRESS_IP)
+        ]
+    return [
+        codes.EGRESS_IP_BYPASSED.finding(
+            address=egress_ip, host=source.host, source=name, actual=snat_address, mark=VIA_EGRESS_IP
+        )
+    ]
 
 
 def large_segment_loss_finding(flow: str, names: tuple[str, str], size: int) -> Finding:

@@ -114,13 +114,18 @@ def path_mtu(destination: IPAddress) -> int:
         return sock.getsockopt(socket.IPPROTO_IP, _IP_MTU) if is_v4 else sock.getsockopt(socket.IPPROTO_IPV6, _IPV6_MTU)
 
 
-def dnat_target(connection: conntrack.FiveTuple) -> tuple[IPAddress, int] | None:
-    """Return the address and port to which conntrack has translated a connection; None if it has the same address."""
+def find_conntrack_entry(connection: conntrack.FiveTuple) -> conntrack.NatEntry | None:
+    """Return the conntrack entry of a connection; None if it is not tracked, or if the kernel lacks ctnetlink."""
     try:
         with Netlink(NETLINK_NETFILTER) as netfilter:
-            entry = conntrack.read_entry(netfilter.query(conntrack.get_entry(connection), "look up a connection"))
-    except NetlinkFailure:  # the connection is not tracked, or the kernel lacks ctnetlink: there is no evidence
+            return conntrack.read_entry(netfilter.query(conntrack.get_entry(connection), "look up a connection"))
+    except NetlinkFailure:
         return None
+
+
+def dnat_target(connection: conntrack.FiveTuple) -> tuple[IPAddress, int] | None:
+    """Return the address and port to which conntrack has translated a connection; None if it has the same address."""
+    entry = find_conntrack_entry(connection)
     _, destination, *_ = connection
     return (
         None
