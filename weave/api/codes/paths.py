@@ -239,7 +239,8 @@ ADDRESS_UNKNOWN = FindingType(
     "address",
     BROKEN,
     "no container or host has {address}{owner}",
-    remedy="check that the container is running, and attach it on its host",
+    remedy="if that is an external machine, its network overlaps --ipalloc-range, so choose another range. Otherwise "
+    "check that the container is running, and attach it on its host",
     fix_command="weave attach CONTAINER",
 )
 TRACE_HOST_UNREACHABLE = FindingType(

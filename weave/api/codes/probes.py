@@ -363,3 +363,25 @@ PORT_UNKNOWN = FindingType(
     "{destination} was not tested: it answers neither ping nor the default port, and its open ports are unknown",
     remedy="specify a port",
 )
+NEIGHBOUR_UNRESOLVED = FindingType(
+    "neighbour-unresolved",
+    "packets",
+    BROKEN,
+    "{flow}: {source} gets no ARP or NDP reply for {address}",
+    remedy="check for ebtables, ip6tables or nftables rules that drop ARP or NDP, on {host} and in both endpoints",
+)
+SNAT_TO_FOREIGN_ADDRESS = FindingType(
+    "snat-to-foreign-address",
+    "packets",
+    BROKEN,
+    "{flow}: the packets were not answered, and a NAT rule on {host} SNATs them to {address}, which that host does "
+    "not have",
+    remedy="remove or correct the SNAT rule on {host}, unless the network routes {address} to that host",
+)
+REPLIES_FROM_OTHER_ADDRESS = FindingType(
+    "replies-from-other-address",
+    "packets",
+    BROKEN,
+    "{flow}: the replies come from {actual} instead of {address}, so a connected socket ignores them",
+    remedy="bind the server to {address}, or use {actual} as the destination",
+)

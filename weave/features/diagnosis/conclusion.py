@@ -304,7 +304,7 @@ def _lost_probe_findings(path: PathCheckResult, *, has_passed: bool) -> list[Fin
             probes.verdict,
             host=(probes.verdict.has_code(*DESTINATION_FAULTS) and path.trace.destination.host) or forward.host,
             severity=WARNING if has_passed else probes.verdict.severity,
-            evidence=probes.verdict.evidence + egress_path,
+            evidence="; ".join(filter(None, (probes.verdict.evidence, egress_path))),
         )
         for probes in _probes_that_decide_verdict(path)
         if probes.verdict.severity != OK

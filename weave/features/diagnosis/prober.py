@@ -39,6 +39,7 @@ from weave.features.diagnosis.findings.packets import (
     confirm_vip_fault_by_arp,
     egress_ip_findings,
     explain_lan_probe_loss,
+    explain_loss_by_snat,
     large_segment_loss_finding,
     third_party_dnat_finding,
     verdict_from_probe_outcomes,
@@ -112,6 +113,7 @@ class ProbeOutcomesAndHops(NamedTuple):
     destination_veth_mtu: int
     """The MTU of the destination's veth; 0 if unknown."""
     remote_dnat_target: NatTarget | None
+    other_reply_source: IPAddress | None
 
 
 class CaptureServer:
@@ -247,6 +249,8 @@ class ContainerProber:
                 is_failing = result.verdict.is_broken and flow.is_explicit_port
                 failure = replace(dnat, severity=BROKEN, evidence=result.verdict.cause)
                 result = replace(result, verdict=failure if is_failing else dnat)
+        if not result.answered_count and dst.virtual_server is None:
+            result = replace(result, verdict=await self._explain_loss(status, src, dst, result, sent))
         egress: list[Finding] = []
         if watched is not None and dst.overlay_endpoint is None and not dst.address.is_link_local:
             entry = _find_conntrack_entry(sent.outcomes)
@@ -278,6 +282,33 @@ class ContainerProber:
         is_host = dst.address in hosts_by_underlay_ip(status)  # hosts are exempt from egress rules
         uses_egress_rules = dst.virtual_server is None and is_external(status, dst) and not is_host
         return hop_devices, _egress_ip_owner(status, src) if uses_egress_rules else None
+
+    async def _explain_loss(
+        self,
+        status: RouterStatus,
+        src: TraceEndpoint,
+        dst: TraceEndpoint,
+        probes: ProbeResult,
+        sent: ProbeOutcomesAndHops,
+    ) -> Finding:
+        """Refine the verdict on unanswered probes with the replies' source, the neighbour table and conntrack."""
+        verdict, flow = probes.verdict, probes.flow_name
+        if verdict.has_code(codes.REPLIES_DROPPED_BY_CLIENT) and sent.other_reply_source is not None:
+            return codes.REPLIES_FROM_OTHER_ADDRESS.finding(
+                flow=flow, actual=sent.other_reply_source, address=dst.address
+            )
+        if verdict.has_code(codes.PROBES_LOST_IN_SENDER) and await self._reader.run_in_endpoint_netns(
+            src, partial(kernel.is_neighbour_unresolved, dst.address)
+        ):
+            return codes.NEIGHBOUR_UNRESOLVED.finding(
+                flow=flow, source=src.display_name, address=dst.address, host=src.host
+            )
+        if verdict.has_code(codes.PROBES_LOST_OUTSIDE) and not src.is_host and egress_ip_of(status, src) is None:
+            entry = _find_conntrack_entry(sent.outcomes)
+            if entry is not None and entry.server_address == dst.address:
+                is_host_address = kernel.find_route(entry.snat_address).device == "lo"
+                return explain_loss_by_snat(probes, src, entry.snat_address, is_host_address=is_host_address)
+        return verdict
 
     async def _detect_third_party_dnat(
         self, status: RouterStatus, src: TraceEndpoint, dst: TraceEndpoint, flow: TracedFlow, sent: ProbeOutcomesAndHops
@@ -471,7 +502,7 @@ class ContainerProber:
         remote, target = (
             ([], None) if watched is None or capture is None else await self._finish_capture(watched, capture)
         )
-        return ProbeOutcomesAndHops(outcomes, [*here, *remote], mtu, target)
+        return ProbeOutcomesAndHops(outcomes, [*here, *remote], mtu, target, counter.other_reply_source)
 
     async def _start_capture(self, dst: TraceEndpoint, probe: ProbeCaptureFilter, port: int) -> tuple[int | None, int]:
         """Ask `dst`'s router to count probes. Return (capture id, `dst`'s bridge port MTU); (None, 0) on error."""

@@ -17,6 +17,7 @@ from weave.features.diagnosis.findings.packets import (
     confirm_vip_fault_by_arp,
     egress_ip_findings,
     explain_lan_probe_loss,
+    explain_loss_by_snat,
     verdict_from_probe_outcomes,
 )
 from weave.features.diagnosis.gather.frames import ProbeCaptureFilter, ProbePacketCounter, parse_source_port_or_echo_id
@@ -344,3 +345,24 @@ def test_a_vip_whose_backends_listen_only_in_the_other_family_is_a_warning() -> 
     assert [warning.code for warning in vip_without_backends_warnings([ipv4, ipv6])] == ["vip-without-backends"]
     assert not vip_without_backends_warnings([ipv6])
     assert not vip_without_backends_warnings([ipv4, VirtualServer("shop", ip_address("fd00::50"))])
+
+
+@pytest.mark.parametrize(
+    ("snat", "is_host_address", "code"),
+    [
+        ("10.32.0.9", False, "probes-lost-outside"),
+        ("192.0.2.1", True, "probes-lost-outside"),
+        ("192.0.2.77", False, "snat-to-foreign-address"),
+    ],
+)
+def test_a_loss_outside_shows_the_source_after_snat(snat: str, is_host_address: bool, code: str) -> None:
+    probes = ProbeResult("tcp/80", 3, 0, None, [], step("packets", "broken", "lost", code="probes-lost-outside"))
+    source = TraceEndpoint("web", ip_address("10.32.0.9"), None)
+    verdict = explain_loss_by_snat(probes, source, ip_address(snat), is_host_address=is_host_address)
+    assert (verdict.code, snat in verdict.cause + verdict.evidence) == (code, True)
+
+
+def test_a_stalled_handshake_from_the_lan_is_not_blamed_on_a_missing_route() -> None:
+    lan = HopPacketCounts("h2", CapturePoint(HopKind.LAN), 3, 3)
+    probes = ProbeResult("tcp/80", 3, 0, None, [lan], step("packets", "broken", "stalled", code="handshake-incomplete"))
+    assert explain_lan_probe_loss(probes, ip_address("10.32.0.9"), "", is_overlay=True) is None

@@ -7,6 +7,7 @@ other host:  tunnel -> destination's veth -> destination
 import errno
 from collections import Counter
 from collections.abc import Sequence
+from dataclasses import replace
 
 from weave.addresses import IPAddress
 from weave.api import codes
@@ -116,7 +117,7 @@ def explain_lan_probe_loss(packets: ProbeResult, address: IPAddress, owner: str,
         return codes.VIP_NO_ARP_REPLY.finding(flow=flow, host=local.host, address=address, owner=owner)
     if owner and remote and packets.verdict.severity == "ok":
         return codes.VIP_ANSWERED_BY_OTHER.finding(flow=flow, address=address, owner=owner, host=local.host)
-    if is_overlay and not packets.answered_count:
+    if is_overlay and not packets.answered_count and not packets.verdict.has_code(codes.HANDSHAKE_INCOMPLETE):
         return codes.NOT_AN_EXTERNAL_IP.finding(flow=flow, address=address)
     if not owner and packets.verdict.has_code(codes.PROBES_REJECTED):  # they passed the sender's firewall
         return codes.REJECTED_UPSTREAM.finding(flow=flow, address=address, host=local.host)
@@ -156,6 +157,18 @@ def third_party_dnat_finding(
         if is_pod or destination.is_host or destination.address in hosts_by_underlay_ip(status):
             return None
     return codes.DNAT_BY_HOST.finding(flow=flow, host=host, target=target, port=port, destination=name)
+
+
+def explain_loss_by_snat(
+    probes: ProbeResult, source: TraceEndpoint, snat_address: IPAddress, *, is_host_address: bool
+) -> Finding:
+    """Return the verdict on probes that an external server did not answer, given their source after SNAT."""
+    if snat_address == source.address:
+        evidence = f"{source.host} does not masquerade the packets, so the server needs a route to {snat_address}"
+        return replace(probes.verdict, evidence=evidence)
+    if is_host_address:
+        return replace(probes.verdict, evidence=f"{source.host} SNATs the packets to {snat_address}")
+    return codes.SNAT_TO_FOREIGN_ADDRESS.finding(flow=probes.flow_name, host=source.host, address=snat_address)
 
 
 def egress_ip_findings(

@@ -53,6 +53,8 @@ class ProbePacketCounter:
         self._probe_filter = probe
         self.probe_outcomes: dict[int, str] = {}
         """After `counts_per_hop`: the outcome of each answered probe, by mark. A TCP reset is `refused`."""
+        self.other_reply_source: IPAddress | None = None
+        """After `counts_per_hop`: the source of a reply that did not come from the destination of the probes."""
         self._sockets: dict[CapturePoint, socket.socket] = {}
         for point, device in devices.items():
             with suppress(OSError):  # the device does not exist
@@ -84,6 +86,8 @@ class ProbePacketCounter:
                 # The LAN's capture is on all interfaces, so it also sees a local backend's replies to the VIP's owner.
                 elif point.kind is not HopKind.LAN or _is_from_destination(frame, self._probe_filter):
                     replies.add(probe_id)
+                    if not _is_from_destination(frame, self._probe_filter):
+                        self.other_reply_source = _source_ip(frame, self._probe_filter.source.version)
                     self.probe_outcomes.setdefault(
                         probe_id, REFUSED if _is_tcp_reset(frame, self._probe_filter) else ANSWERED
                     )
@@ -129,8 +133,12 @@ def _build_bpf_filter(probe: ProbeCaptureFilter) -> list[Instruction]:
 
 
 def _is_from_destination(frame: bytes, probe: ProbeCaptureFilter) -> bool:
-    source_at = ETHERNET_BYTES + (12 if probe.source.version == 4 else 8)
-    return frame.startswith(probe.destination.packed, source_at)
+    return _source_ip(frame, probe.source.version) == probe.destination
+
+
+def _source_ip(frame: bytes, version: int) -> IPAddress:
+    packet = frame[ETHERNET_BYTES:]
+    return ip_address(packet[12:16] if version == 4 else packet[8:24])
 
 
 def _is_tcp_reset(frame: bytes, probe: ProbeCaptureFilter) -> bool:

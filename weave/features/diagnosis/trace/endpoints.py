@@ -154,8 +154,8 @@ def _find_source_endpoints(status: RouterStatus, source: str) -> list[TraceEndpo
         ]
     ):
         raise NotFound(
-            f"no container or host has the source address {source}; to list the addresses, run: `weave "
-            "status endpoints`"
+            f"no container or host has the source address {source}; an external client must not be in "
+            "--ipalloc-range. To list the addresses, run: `weave status endpoints`"
         )
     return senders
 
