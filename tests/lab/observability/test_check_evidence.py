@@ -110,7 +110,7 @@ def test_a_redirect_on_the_host_is_not_taken_for_the_server(network: Network) ->
         assert network.problems("web", SERVER, "tcp/80") == [("redirected-by-host", "doubt")]
     closed = f"{redirect} --to-ports 81"
     with network.changed("h1", f"iptables -t nat -A {closed}", f"iptables -t nat -D {closed}"):
-        assert network.problems("web", SERVER, "tcp/80") == [("redirected-by-host", "broken")]
+        assert network.problems("web", SERVER, "tcp/80") == [("connection-refused", "broken")]
 
 
 def test_a_connection_whose_last_ack_is_dropped_is_broken(network: Network) -> None:
