@@ -257,6 +257,8 @@ class RouterFeatures(RouterControllers):
         if loses_sleeve and any(link.mode == MODE_SLEEVE for link in self.link_manager.links):
             return
         self.vips.prepare_stop(is_restart=is_restart)
+        if is_restart:
+            self.services.announce_graceful_restart()
         if is_restart and self.bgp is not None:
             self.bgp.prepare_graceful_restart()
 

@@ -11,8 +11,14 @@ from struct import Struct
 
 from weave.addresses import IPAddress, ip_address
 from weave.features.balancing.pools import PROTOCOL_NUMBERS, PROTOCOLS, Frontend
-from weave.features.balancing.ruleset import RANGE_PREFIX, Assignments, needs_dedicated_rules, port_range_map_name
-from weave.features.balancing.slots import HashSlotAssignment
+from weave.features.balancing.ruleset import (
+    RANGE_PREFIX,
+    Assignments,
+    backend_id_map_name,
+    needs_dedicated_rules,
+    port_range_map_name,
+)
+from weave.features.balancing.slots import HashSlotAssignment, restore_assignment
 from weave.netlink.codec import Message
 from weave.netlink.nftables import NFPROTO_INET, NftSetElement, add_elements, delete_elements, wrap_in_batch
 from weave.nft.hooks import TableName
@@ -41,6 +47,7 @@ class FrontendTable:
         self._table_name = name.name
         self.frontends = dict(frontends or {})
         self._frontend_count_by_vip = Counter(frontend.address for frontend in self.frontends)
+        self._sticky_count = _count_sticky(self.frontends.values())
 
     def changes_to_replace_all(self, frontends: Changes) -> Changes:
         """Return the changes that replace the table's content: set the given frontends, and remove all others."""
@@ -56,11 +63,14 @@ class FrontendTable:
                 else None
             )
 
+        if bool(self._sticky_count) != bool(self._sticky_count_after(changes)):
+            return True
         return any(rules(key, new) != rules(key, self.frontends.get(key)) for key, new in changes.items())
 
     def apply(self, changes: Changes) -> Iterator[list[Message]]:
         """Update the in-memory frontends, and return the netlink transactions that update the kernel."""
         had_vip = {frontend.address: frontend.address in self._frontend_count_by_vip for frontend in changes}
+        self._sticky_count = self._sticky_count_after(changes)
         updates = []
         for frontend, new in changes.items():
             old = self.frontends.pop(frontend, None)
@@ -84,6 +94,9 @@ class FrontendTable:
             )
         )
 
+    def _sticky_count_after(self, changes: Changes) -> int:
+        return self._sticky_count + _count_sticky(changes.values()) - _count_sticky(map(self.frontends.get, changes))
+
     def _build_netlink_steps(
         self,
         updates: Iterable[tuple[Frontend, HashSlotAssignment, HashSlotAssignment]],
@@ -97,6 +110,10 @@ class FrontendTable:
             yield from (
                 [message] for message in change([NftSetElement(NFPROTO_INET, self._table_name, *key) for key in keys])
             )
+
+
+def _count_sticky(assignments: Iterable[HashSlotAssignment | None]) -> int:
+    return sum(assignment is not None and assignment.is_sticky for assignment in assignments)
 
 
 def _batch_into_transactions(steps: Iterable[Step]) -> Iterator[list[Message]]:
@@ -138,22 +155,36 @@ def _build_update_steps(
 
 def _build_map_elements(frontend: Frontend, assignment: HashSlotAssignment) -> dict[tuple[str, bytes], bytes]:
     """Return a frontend's nftables map elements as {(map name, key): value}. Key fields are padded to four bytes."""
-    slots = {
-        number.to_bytes(4, sys.byteorder): slot
-        for number, slot in enumerate(assignment.backend_by_slot, assignment.first_slot_number)
-    }
+    slots = {_pack_slot_number(number): slot for number, slot in assignment.backend_by_number.items()}
     if frontend.last_port:
         name = port_range_map_name(frontend)
-        return {(name, number): slot[:-2] for number, slot in slots.items()}
+        return {(name, number): slot[:-2] for number, slot in slots.items()} | _build_id_elements(
+            frontend, b"", assignment
+        )
     version = frontend.address.version
-    ports = {slot[-2:] for slot in assignment.backend_by_slot}
+    ports = {slot[-2:] for slot in slots.values()}
     key = frontend.address.packed + _PROTOCOL_AND_PORT.pack(PROTOCOL_NUMBERS[frontend.protocol], frontend.port)
     elements = (
         {(f"ports{version}", key): ports.pop()}
         if len(ports) == 1
         else {(f"slot_ports{version}", key + number): slot[-2:] for number, slot in slots.items()}
     )
-    return elements | {(f"slots{version}", key + number): slot[:-2] for number, slot in slots.items()}
+    elements |= {(f"slots{version}", key + number): slot[:-2] for number, slot in slots.items()}
+    return elements | _build_id_elements(frontend, key, assignment)
+
+
+def _build_id_elements(
+    frontend: Frontend, key: bytes, assignment: HashSlotAssignment
+) -> dict[tuple[str, bytes], bytes]:
+    name = backend_id_map_name(frontend)
+    return {
+        (name, key + _pack_slot_number(number)): _pack_slot_number(backend_id)
+        for number, backend_id in assignment.backend_id_by_slot.items()
+    }
+
+
+def _pack_slot_number(number: int) -> bytes:
+    return number.to_bytes(4, sys.byteorder)
 
 
 def decode_frontends(sets: Collection[str], read: ReadSet) -> Assignments | None:
@@ -165,12 +196,11 @@ def decode_frontends(sets: Collection[str], read: ReadSet) -> Assignments | None
         by_frontend = _read_backend_hash_tables(sets, read)
     except (KeyError, ValueError):
         return None
-    if any(slots and max(slots) - min(slots) >= len(slots) for slots in by_frontend.values()):
-        return None
-    frontends = {
-        frontend: HashSlotAssignment(tuple(slots[number] for number in sorted(slots)), min(slots, default=0))
-        for frontend, slots in by_frontend.items()
-    }
+    frontends: dict[Frontend, HashSlotAssignment] = {}
+    for frontend, slots in by_frontend.items():
+        if (assignment := restore_assignment(slots) if slots else EMPTY) is None:
+            return None
+        frontends[frontend] = assignment
     vips = {ip_address(key) for version in IP for key, _ in read(f"vips{version}")}
     return frontends | {Frontend(vip, "tcp", 0): EMPTY for vip in vips - {frontend.address for frontend in frontends}}
 

@@ -1,7 +1,7 @@
 """Frontends and their backend pools: the input of the load balancer. No I/O."""
 
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import NamedTuple
 
 from weave.addresses import IPAddress, IPNetwork
@@ -53,6 +53,10 @@ class Pool:
     """The backends whose replies would bypass weave. The ingress host masquerades connections to them."""
     source_ranges: tuple[IPNetwork, ...] | None = None
     """The only clients that may connect; None allows all clients."""
+    sticky_standby_backends: frozenset[BackendAddress] = frozenset()
+    """The standby backends of a sticky pool that keep their clients, although they get no new clients."""
+    service: str = ""
+    """The service of a sticky pool, which `PoolRegistry` sets. The ports of one service share their affinity."""
 
     @property
     def all_backends(self) -> frozenset[BackendAddress]:
@@ -91,7 +95,8 @@ class PoolRegistry:
             claims = self._service_pools_by_frontend.pop(frontend, {})
             claims.pop(service, None)
             if frontend in pools:
-                claims[service] = pools[frontend]
+                pool = pools[frontend]
+                claims[service] = replace(pool, service=service) if pool.is_sticky else pool
             old = self.pools.pop(frontend, None)
             if claims:
                 self._service_pools_by_frontend[frontend] = claims

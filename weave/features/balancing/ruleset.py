@@ -12,6 +12,8 @@
     ports4, ports6            address . protocol . port : backend port
     slot_ports4, slot_ports6  address . protocol . port . slot : backend port, if the backends' ports differ
     range_*                   slot : backend address, for one port range
+    ids4, ids6, ids_range_*   the keys of `slots` or `range_*` : backend ID, only for sticky pools
+    affinity                  hash of client, frontend address and affinity group : backend ID; the rules fill this map
 
 The chain `balance` tries a slot number for each pool size and selection method (see `slots`), until a map matches. The
 number is passed in the packet's priority, because nft before 1.0.3 cannot concatenate a hash or a random number. nft
@@ -21,14 +23,29 @@ If a backend refuses a connection and the pool has other backends, the backend's
 already deleted its entry because of the RST, so the retransmitted SYN is balanced again, among the backends that have
 not refused the connection. The client is refused when no such backend is left, or after `RETRY_TIMEOUT`.
 
-Only port ranges and source restrictions add rules. Other changes only update elements (see `frontend_table`).
+A sticky pool has one more slot for each backend that keeps its clients, whose number is the backend ID. The map
+`affinity` remembers the ID that a client's first connection got from the hash. If that ID has no slot any more, the
+client's next connection deletes the entry and is hashed again. So the router never edits the entries. The key is a
+hash, because nft 1.0.6 aborts on a dynamic map with IPv6 addresses as keys.
+
+Only port ranges, source restrictions and a table's first sticky pool add rules. Other changes only update elements
+(see `frontend_table`).
 """
 
 from collections.abc import Iterator, Mapping
 
 from weave.addresses import ip_address
 from weave.features.balancing.pools import Frontend
-from weave.features.balancing.slots import ONLY, PINNED, SIZES, SPREAD, STICKY, HashSlotAssignment
+from weave.features.balancing.slots import (
+    GROUP_MASK,
+    ONLY,
+    PINNED,
+    SIZES,
+    SPREAD,
+    STICKY,
+    STICKY_ONLY,
+    HashSlotAssignment,
+)
 from weave.nft.hooks import HANDOVER_ZONE, INBOUND, LAN_PROBE, MAY_RETRY, SERVICES, VIP_DNAT, TableName
 from weave.nft.table import IP, Chain, NftSet, SetUpdateMethod, Table, anonymous_set, base_chain
 
@@ -43,7 +60,18 @@ RETRY_ROUNDS = 5
 """A retry draws up to the square of this number of random slots, to find a backend that has not refused."""
 INCOMING_TIMEOUT = "3s"
 """How long a host waits for the last conntrack entries of a VIP that moves to it. It drops their packets until then."""
+AFFINITY_TIMEOUT = "3h"
+"""How long after its last new connection a client keeps its backend. This is the default of Kubernetes."""
+MAX_AFFINITY_ENTRIES = 1 << 16
+"""The clients that one table remembers; further clients are placed by the hash alone. The kernel preallocates buckets
+for the low 16 bits of this number, so a multiple of 65,536 takes memory only for the entries in use."""
 RANGE_PREFIX = "range_"
+AFFINITY = NftSet(
+    "affinity",
+    f"typeof ct id : meta priority; flags dynamic,timeout; size {MAX_AFFINITY_ENTRIES}; timeout {AFFINITY_TIMEOUT};",
+    update_method=SetUpdateMethod.DYNAMIC,
+)
+"""`ct id` stands for any big-endian integer. nft 0.9.8 swaps the bytes of a host-endian key when a reload copies it."""
 
 Assignments = Mapping[Frontend, HashSlotAssignment]
 
@@ -56,6 +84,11 @@ def needs_dedicated_rules(frontend: Frontend, assignment: HashSlotAssignment) ->
 def port_range_map_name(frontend: Frontend) -> str:
     """Return the name of the nftables map that holds the backends of a frontend with a port range."""
     return f"{RANGE_PREFIX}{frontend.address.packed.hex()}_{frontend.protocol}_{frontend.port}_{frontend.last_port}"
+
+
+def backend_id_map_name(frontend: Frontend) -> str:
+    """Return the name of the nftables map that holds the backend ID for each slot of a sticky frontend."""
+    return f"ids_{port_range_map_name(frontend)}" if frontend.last_port else f"ids{frontend.address.version}"
 
 
 def build_table(
@@ -78,15 +111,16 @@ def build_table(
         if needs_dedicated_rules(frontend, assignment)
     }
     special = {frontend: special[frontend] for frontend in sorted(special, key=port_range_map_name)}
+    has_affinity = any(assignment.is_sticky for assignment in frontends.values())
     elements: dict[str, list[str]] = {}
     for frontend, assignment in frontends.items() if is_filled else ():
         for set_name, text in _format_set_elements(frontend, assignment):
             elements.setdefault(set_name, []).append(text)
     sets = [
         NftSet(set_name, f"type {kind};", frozenset(elements.get(set_name, ())), SetUpdateMethod.NETLINK)
-        for set_name, kind in _nft_set_types(special)
+        for set_name, kind in (*_nft_set_types(special), *(_backend_id_map_types(special) if has_affinity else ()))
     ]
-    sets += _refused_connection_sets()
+    sets += [*_refused_connection_sets(), *([AFFINITY] if has_affinity else [])]
     waiting = []
     if name != SERVICES:
         waiting = _expand_for_ip_versions("{ip} daddr @incoming{v} tcp flags & syn == 0 drop")
@@ -102,14 +136,16 @@ def build_table(
     chains = [
         Chain("translate", [*_dnat_rules(special)]),
         Chain("translate_unless_refused", [*([] if is_rootless else _SKIP_REFUSED), "goto translate"]),
+        *(_affinity_chains(special, is_local=name == SERVICES) if has_affinity else ()),
         *_RETRY_CHAINS,
+        Chain("balance_again", [*["jump retry_round"] * RETRY_ROUNDS, *([_BALANCE_STICKY] if has_affinity else [])]),
         Chain(
             "balance",
             [
                 _SKIP_PROBE,
                 *waiting,
                 *_source_range_rules(special),
-                *_backend_selection_rules(is_local=name == SERVICES),
+                *_backend_selection_rules(is_local=name == SERVICES, has_affinity=has_affinity),
             ],
         ),
         Chain("no_backend", [_SKIP_PROBE, *_NO_BACKEND[name]]),
@@ -150,6 +186,21 @@ _SKIP_REFUSED = _expand_for_ip_versions(
     "{ip} saddr . th sport . {ip} daddr @refused_by{v} {ip} daddr set ct original {ip} daddr return",
     "{ip} daddr set ct original {ip} daddr",
 )
+_CLIENT = f"jhash {{ip}} saddr . {{ip}} daddr . meta priority & {GROUP_MASK:#x} mod 4294967295 seed {SEED}"
+_AFFINITY_ENTRY = "@affinity {{ " + _CLIENT + " : meta priority }}"
+_USE_AFFINITY_ENTRY = f"meta priority set {_CLIENT} map @affinity"
+_AFFINITY_CHAIN = Chain(
+    "translate_with_affinity",
+    [
+        # An update renews an entry, but keeps its value. If the map is full, the ID from the hash stays in effect.
+        *_expand_for_ip_versions(f"update {_AFFINITY_ENTRY} {_USE_AFFINITY_ENTRY}"),
+        "jump translate",
+        *_expand_for_ip_versions(f"delete {_AFFINITY_ENTRY}"),
+    ],
+)
+_ALLOW_RETRY = f"ct mark set ct mark | {MAY_RETRY}"
+_BALANCE_STICKY = "jump balance_sticky"
+"""Each path has this rule twice. The second rule places a client whose stale entry the first rule has deleted."""
 _RETRY_CHAINS = [
     Chain(
         "retry_refused",
@@ -171,7 +222,6 @@ _RETRY_CHAINS = [
         ],
     ),
     Chain("retry_round", ["jump retry_slot"] * RETRY_ROUNDS),
-    Chain("balance_again", ["jump retry_round"] * RETRY_ROUNDS),
 ]
 _RESET = "meta l4proto tcp reject with tcp reset"
 _NO_BACKEND = {
@@ -228,6 +278,12 @@ def _nft_set_types(special: Assignments) -> Iterator[tuple[str, str]]:
     )
 
 
+def _backend_id_map_types(special: Assignments) -> Iterator[tuple[str, str]]:
+    for version in IP:
+        yield f"ids{version}", f"ipv{version}_addr . inet_proto . inet_service . classid : classid"
+    yield from ((backend_id_map_name(frontend), "classid : classid") for frontend in special if frontend.last_port)
+
+
 def _frontend_match(frontend: Frontend) -> str:
     return (
         f"{IP[frontend.address.version]} daddr {frontend.address} {frontend.protocol} dport {frontend.port_range_text}"
@@ -242,17 +298,13 @@ def _source_range_rules(special: Assignments) -> Iterator[str]:
             yield f"{_frontend_match(frontend)}{source} drop"
 
 
-def _backend_selection_rules(*, is_local: bool) -> Iterator[str]:
+def _backend_selection_rules(*, is_local: bool, has_affinity: bool) -> Iterator[str]:
     """Yield the nftables rules that select a slot in a frontend's hash table of backends.
 
     For a forwarded connection, the rules hash the packet's source, so that all hosts select the same backend.
     """
     yield f"meta priority set {_format_hash_slot_as_classid(ONLY)} jump translate"
-    yield f"ct mark set ct mark | {MAY_RETRY}"
-    if is_local:
-        yield f"meta priority set {_format_hash_slot_as_classid(PINNED)} jump translate"
-    else:
-        yield from _jhash_backend_selection_rules("{ip} saddr", STICKY)
+    yield _BALANCE_STICKY if has_affinity else _ALLOW_RETRY
     yield from _expand_for_ip_versions("{ip} saddr . tcp sport @retrying{v} goto balance_again")
     if is_local:
         yield from (
@@ -260,13 +312,45 @@ def _backend_selection_rules(*, is_local: bool) -> Iterator[str]:
             for size, first in SPREAD.items()
         )
     else:
-        yield from _jhash_backend_selection_rules("{ip} saddr . th sport", SPREAD)
+        yield from _jhash_backend_selection_rules("{ip} saddr . th sport", SPREAD, "translate")
+    if has_affinity:
+        yield _BALANCE_STICKY
 
 
-def _jhash_backend_selection_rules(fields: str, first_slots: Mapping[int, int]) -> list[str]:
+def _affinity_chains(special: Assignments, *, is_local: bool) -> list[Chain]:
+    return [
+        _AFFINITY_CHAIN,
+        Chain("find_backend_id", [*_backend_id_rules(special)]),
+        Chain("balance_sticky", [*_sticky_selection_rules(is_local=is_local)]),
+    ]
+
+
+def _sticky_selection_rules(*, is_local: bool) -> Iterator[str]:
+    """Yield the rules that select a slot of a sticky pool, and that allow a retry if a pool has several backends."""
+    yield f"meta priority set {_format_hash_slot_as_classid(STICKY_ONLY)} jump find_backend_id"
+    yield _ALLOW_RETRY
+    if is_local:
+        yield f"meta priority set {_format_hash_slot_as_classid(PINNED)} jump find_backend_id"
+    else:
+        yield from _jhash_backend_selection_rules("{ip} saddr", STICKY, "find_backend_id")
+
+
+def _backend_id_rules(special: Assignments) -> Iterator[str]:
+    found = f"goto {_AFFINITY_CHAIN.name}"
+    yield from _expand_for_ip_versions(
+        "meta priority set {ip} daddr . meta l4proto . th dport . meta priority map @ids{v} " + found
+    )
+    yield from (
+        f"{_frontend_match(port_range)} meta priority set meta priority map @{backend_id_map_name(port_range)} {found}"
+        for port_range in special
+        if port_range.last_port
+    )
+
+
+def _jhash_backend_selection_rules(fields: str, first_slots: Mapping[int, int], chain: str) -> list[str]:
     return _expand_for_ip_versions(
         *(
-            f"meta priority set jhash {fields} mod {size} seed {SEED} offset {first} jump translate"
+            f"meta priority set jhash {fields} mod {size} seed {SEED} offset {first} jump {chain}"
             for size, first in first_slots.items()
         )
     )
@@ -289,12 +373,16 @@ def _dnat_rules(special: Assignments) -> Iterator[str]:
 def _format_set_elements(frontend: Frontend, assignment: HashSlotAssignment) -> Iterator[tuple[str, str]]:
     version = frontend.address.version
     key = f"{frontend.address} . {frontend.protocol} . {frontend.port}"
-    addresses = {slot: str(ip_address(slot[:-2])) for slot in {*assignment.backend_by_slot}}
+    backends = assignment.backend_by_number
+    addresses = {slot: str(ip_address(slot[:-2])) for slot in {*backends.values()}}
     ports = {int.from_bytes(slot[-2:]) for slot in addresses}
     yield f"vips{version}", str(frontend.address)
     if len(ports) == 1 and not frontend.last_port:
         yield f"ports{version}", f"{key} : {min(ports)}"
-    for number, slot in enumerate(assignment.backend_by_slot, assignment.first_slot_number):
+    for number, backend_id in assignment.backend_id_by_slot.items():
+        element = f"{_format_hash_slot_as_classid(number)} : {_format_hash_slot_as_classid(backend_id)}"
+        yield backend_id_map_name(frontend), element if frontend.last_port else f"{key} . {element}"
+    for number, slot in backends.items():
         if frontend.last_port:
             yield port_range_map_name(frontend), f"{_format_hash_slot_as_classid(number)} : {addresses[slot]}"
             continue
@@ -308,4 +396,4 @@ def _format_set_elements(frontend: Frontend, assignment: HashSlotAssignment) -> 
 
 def _format_hash_slot_as_classid(number: int) -> str:
     """Format a backend slot number as a `meta priority` value, in nft's tc class id syntax."""
-    return f'"0:{number:x}"'
+    return f'"{number >> 16:x}:{number & 0xFFFF:x}"'

@@ -23,12 +23,7 @@ from weave.features.balancing.frontend_table import EMPTY, Changes
 from weave.features.balancing.host_table import LoadBalancerTable
 from weave.features.balancing.pools import Frontend, Pool, PoolChanges, PoolRegistry
 from weave.features.balancing.ruleset import Assignments
-from weave.features.balancing.slots import (
-    HashSlotAssignment,
-    assign_hash_slots,
-    assign_hash_slots_for_changes,
-    assign_pre_restart_backends,
-)
+from weave.features.balancing.slots import HashSlotAssignment, assign_hash_slots, assign_pre_restart_backends
 from weave.features.services.balancing import (
     UsableBackendHosts,
     external_ip_pools,
@@ -99,18 +94,22 @@ class ClientSideLoadBalancer:
         for name in names:
             self._update_service_pools(name, inputs)
         changes = self._host_client_pools.take_changes()
+        routed_changes = self._routed_client_pools.take_changes()
         if before is not None and (before.host_as_client, before.has_backends_from_all_hosts) != (
             inputs.host_as_client,
             inputs.has_backends_from_all_hosts,
         ):
             changes = {**changes, **self._host_client_pools.pools}
+            routed_changes = {**routed_changes, **self._routed_client_pools.pools}
         self.backend_tracker.update(self._all_pools.take_changes())
         try:
             self.host_client_table.update(
                 self._assign_hash_slots(inputs.host_as_client, changes, self.host_client_table.frontends)
             )
         finally:
-            self.routed_client_table.update(assign_hash_slots_for_changes(self._routed_client_pools.take_changes()))
+            self.routed_client_table.update(
+                self._assign_hash_slots(None, routed_changes, self.routed_client_table.frontends)
+            )
         if inputs.has_backends_from_all_hosts and before is not None and not before.has_backends_from_all_hosts:
             self.container_tables.require_full_reload()
             self._backends_seen_since_start.clear()
@@ -152,6 +151,13 @@ class ClientSideLoadBalancer:
         hosts = inputs.backend_hosts
         if service is None:
             imported = self._state.imported_backend_pools.get(name, {})
+            if not inputs.has_backends_from_all_hosts:
+                self._backends_seen_since_start.update(
+                    backend.address.packed
+                    for pool in imported.values()
+                    if pool.is_sticky
+                    for backend in pool.all_backends
+                )
             self._all_pools.set_pools(name, imported)
             self._routed_client_pools.set_pools(name, {})
             for subnets, registry in (
@@ -210,15 +216,16 @@ class ClientSideLoadBalancer:
             self._assign_hash_slots(client, self._pools_for_subnets(client.subnets).pools, content.frontends)
         )
 
-    def _assign_hash_slots(self, client: ServiceClient, changes: PoolChanges, before: Assignments) -> Changes:
+    def _assign_hash_slots(self, client: ServiceClient | None, changes: PoolChanges, before: Assignments) -> Changes:
+        """Assign the slots for the table of one client, or of the routed clients if `client` is None."""
+        is_complete = self._pool_inputs is None or self._pool_inputs.has_backends_from_all_hosts
+
         def assignment(frontend: Frontend, pool: Pool) -> HashSlotAssignment:
-            if pool.active_backends or self._pool_inputs is None or self._pool_inputs.has_backends_from_all_hosts:
-                return assign_hash_slots(pool, client.source_address(frontend.address))
+            source = None if client is None else client.source_address(frontend.address)
+            if is_complete or (client is None and not pool.is_sticky):
+                return assign_hash_slots(pool, source)
             return assign_pre_restart_backends(
-                pool,
-                client.source_address(frontend.address),
-                before.get(frontend, EMPTY),
-                self._backends_seen_since_start,
+                pool, source, before.get(frontend, EMPTY), self._backends_seen_since_start
             )
 
         return {frontend: None if pool is None else assignment(frontend, pool) for frontend, pool in changes.items()}

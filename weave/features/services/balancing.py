@@ -21,6 +21,8 @@ class UsableBackendHosts:
     recently_reachable: frozenset[PeerName] = frozenset()
     """The hosts that became unreachable a moment ago. Their backends are used only if there are no other backends:
     the router on such a host is probably restarting, and its containers still run."""
+    restarting: frozenset[PeerName] = frozenset()
+    """The recently reachable hosts that have announced a router restart. Their backends keep their sticky clients."""
 
 
 def eligible_backends(
@@ -67,6 +69,12 @@ def build_pools(
         if any(backend.address in network for network in networks)
     ]
     standby = {backend.address for backend in known if backend.state == BackendState.UP}.difference(ready)
+    sticky_standby = standby.intersection(
+        backend.address
+        for peer, host_backends in backends.items()
+        if spec.is_sticky and (peer in hosts.reachable or peer in hosts.restarting)
+        for backend in host_backends
+    )
     draining = [backend.address for backend in known if backend.state != BackendState.UP]
     masqueraded = frozenset(backend.address for backend in known if backend.needs_masquerade)
 
@@ -80,6 +88,7 @@ def build_pools(
             frozenset(targets(standby, port.target_port)),
             frozenset(targets(draining, port.target_port)),
             masqueraded,
+            sticky_standby_backends=frozenset(targets(sticky_standby, port.target_port)),
         )
         for port in spec.ports
     }

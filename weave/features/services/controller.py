@@ -65,6 +65,8 @@ RESYNC_S = 30.0
 MIN_REPAIR_INTERVAL_S = 2.0
 REPAIR_INTERVAL_PER_CONTAINER_S = 0.2
 """The tables of many containers are checked less often, up to `RESYNC_S`, which bounds the CPU time of an idle host."""
+RESTART_MESSAGE = "services-restart"
+"""The kind of the message by which a stopping router announces that its backends keep running."""
 FIRST_REPORT_S = 5.0
 """The time that a newly reachable peer needs to health-check and publish its backends."""
 ATTACH_TIMEOUT_S = 5.0
@@ -129,6 +131,7 @@ class ServiceController:
         self._is_first_health_round_done = False
         """Whether the first round of health checks is over. No backend is published before."""
         self._peer_reachability = RecentlyReachablePeers()
+        self._restarting_peers: set[PeerName] = set()
         self._service_down_since: dict[str, float] = {}
         self._last_peer_joined_at = -inf
         self._initial_sync_done_at = inf
@@ -192,6 +195,7 @@ class ServiceController:
                 DRAINS.channel: self._drains.replicated_drains.receive,
                 ENDPOINTS: self.endpoints_changed,
             },
+            message_handlers={RESTART_MESSAGE: lambda peer, _payload: self._restarting_peers.add(peer)},
             capabilities={HAS_SERVICES: True, HAS_SERVICES_V2: True},
             on_peers_changed=self._peers_changed,
             on_containers_changed=self.containers_changed,
@@ -385,8 +389,15 @@ class ServiceController:
         self._balancer.backend_tracker.request_conntrack_scan()
         self._sync.trigger_at(trio.current_time() + REBALANCE_DELAY_S)
 
+    def announce_graceful_restart(self) -> None:
+        """Make other hosts keep the sticky clients of this host's backends for `RESTART_S` after the router stops."""
+        if any(service.spec.is_sticky for service in self._state.services_by_name(self._published_backends).values()):
+            for peer in sorted(self._peer_reachability.currently_reachable - {self._local_peer}):
+                self._mesh.send(peer, RESTART_MESSAGE, b"")
+
     def _peers_changed(self, reachable: frozenset[PeerName]) -> None:
-        if reachable - self._peer_reachability.currently_reachable:
+        if joined := reachable - self._peer_reachability.currently_reachable:
+            self._restarting_peers -= joined
             self._last_peer_joined_at = trio.current_time()
         self._peer_reachability.update(reachable, trio.current_time())
         self._sync.trigger()
@@ -459,6 +470,8 @@ class ServiceController:
         hosts = self._usable_backend_hosts()
         failed = self._vip_feature.controller.recently_failed_owners()
         now = trio.current_time()
+        if hosts.restarting:
+            self._sync.trigger_at(self._peer_reachability.next_expiry_time(now))
         routed = (
             hosts
             if self._host_exposure.is_masquerading
@@ -511,10 +524,9 @@ class ServiceController:
 
     def _usable_backend_hosts(self) -> UsableBackendHosts:
         reachable = self._peer_reachability.currently_reachable
+        recent = self._peer_reachability.update(reachable, trio.current_time())
         return UsableBackendHosts(
-            self._local_peer,
-            reachable | {self._local_peer},
-            self._peer_reachability.update(reachable, trio.current_time()),
+            self._local_peer, reachable | {self._local_peer}, recent, recent & self._restarting_peers
         )
 
     def _have_all_hosts_reported_backends(self) -> bool:

@@ -59,7 +59,10 @@ class ExternalIpController:
     ) -> None:
         """Update the backend pools and VIP requests of these services, excluding backends on `failed` hosts."""
         hosts = UsableBackendHosts(
-            hosts.local_peer, hosts.reachable - failed, hosts.recently_reachable | (hosts.reachable & failed)
+            hosts.local_peer,
+            hosts.reachable - failed,
+            hosts.recently_reachable | (hosts.reachable & failed),
+            hosts.restarting - failed,
         )
         services = {
             name: service for name, service in self._state.services_by_name(names).items() if service.external_ips

@@ -18,10 +18,10 @@ from weave.features.balancing.conntrack import missing_dnat_filter
 from weave.features.balancing.frontend_table import Changes, FrontendTable
 from weave.features.balancing.host_table import read_frontends
 from weave.features.balancing.pools import Frontend
-from weave.features.balancing.ruleset import Assignments, build_table
+from weave.features.balancing.ruleset import AFFINITY, Assignments, build_table
 from weave.features.services.namespaces import ServiceClient, run_in_client_namespaces
 from weave.logs import fields
-from weave.net.host.namespace import namespace
+from weave.net.host.namespace import namespace, run_in_netns
 from weave.netlink.codec import Message
 from weave.netlink.connection import Netlink
 from weave.netlink.nftables import get_generation, read_generation
@@ -30,7 +30,7 @@ from weave.nft.conntrack import delete_stale
 from weave.nft.hooks import SERVICES
 from weave.nft.kernel import Nftables
 from weave.nft.managed import ADVICE
-from weave.nft.table import Table, table_deletion_script, table_replacement_script
+from weave.nft.table import Table, element_command, table_deletion_script, table_replacement_script
 from weave.system.reconciler import Reconciler
 
 log = logging.getLogger("weave.services")
@@ -271,13 +271,24 @@ class ContainerServiceTables:
 
 
 async def load_services_table(descriptor: int, content: Assignments, *, is_filled: bool = True) -> None:
-    """Create or replace the table `weave_services` in a network namespace, in one transaction."""
-    await nft.load(
-        table_replacement_script(_build_table(content, is_filled=is_filled)),
-        descriptor,
-        f"load the nftables table {SERVICES} in a container",
-        ADVICE,
-    )
+    """Create or replace the table `weave_services` in a network namespace, in one transaction.
+
+    The entries for session affinity are copied from the previous table.
+    """
+    script = table_replacement_script(_build_table(content, is_filled=is_filled))
+    purpose = f"load the nftables table {SERVICES} in a container"
+    if is_filled and any(assignment.is_sticky for assignment in content.values()):
+        kernel = Nftables(descriptor, partial(run_in_netns, descriptor))
+        try:
+            entries = await kernel.elements(SERVICES, AFFINITY, AFFINITY.name)
+            await nft.load(
+                script + element_command("add", SERVICES, AFFINITY.name, entries), descriptor, purpose, ADVICE
+            )
+        except EnvironmentFailure as exc:
+            log.warning("cannot preserve a container's session affinity", extra=fields(table=SERVICES, reason=exc))
+        else:
+            return
+    await nft.load(script, descriptor, purpose, ADVICE)
 
 
 async def _delete_table(descriptor: int) -> None:

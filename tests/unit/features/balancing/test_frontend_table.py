@@ -38,6 +38,16 @@ def test_only_port_ranges_and_source_restrictions_change_the_rules() -> None:
     assert content.needs_rule_reload({FRONTENDS[1]: TWO._replace(source_ranges=(parse_network("10.0.0.0/8"),))})
 
 
+def test_only_the_first_and_the_last_sticky_frontend_change_the_rules() -> None:
+    sticky, empty = (assign_hash_slots(Pool(webs, is_sticky=True)) for webs in (WEBS[:2], ()))
+    content = FrontendTable(SERVICES, {FRONTENDS[0]: TWO})
+    assert content.needs_rule_reload({FRONTENDS[1]: sticky})
+    content.apply({FRONTENDS[1]: sticky})
+    assert not content.needs_rule_reload({FRONTENDS[1]: empty})
+    assert not content.needs_rule_reload({FRONTENDS[2]: sticky})
+    assert content.needs_rule_reload({FRONTENDS[1]: TWO})
+
+
 def test_the_table_of_an_older_release_is_decoded() -> None:
     key = FRONTENDS[0].address.packed + bytes((6, 0, 0, 0, 0, 80, 0, 0)) + bytes(4)
     found = decode_frontends({"slots4"}, lambda name: [(key, WEBS[0].packed + bytes(2))] if name == "slots4" else [])

@@ -7,7 +7,15 @@ import pytest
 
 from weave.addresses import parse_address
 from weave.features.balancing.pools import BackendAddress, Pool
-from weave.features.balancing.slots import ONLY, PINNED, SPREAD, STICKY, assign_hash_slots, assign_pre_restart_backends
+from weave.features.balancing.slots import (
+    ONLY,
+    PINNED,
+    SPREAD,
+    STICKY,
+    assign_hash_slots,
+    assign_pre_restart_backends,
+    restore_assignment,
+)
 
 WEBS = tuple(BackendAddress(parse_address("10.32.0.0") + number, 8080) for number in range(1, 1001))
 CLIENTS = [parse_address(f"10.33.0.{number}") for number in range(1, 60)]
@@ -60,6 +68,23 @@ def test_a_sticky_client_moves_only_when_its_backend_fails() -> None:
             (WEBS[0].packed,),
             assign_hash_slots(Pool(WEBS[1:5], is_sticky=True), client).backend_by_slot,
         )
+
+
+@pytest.mark.parametrize("count", [1, 2, 100])
+def test_a_sticky_backend_keeps_its_id_when_backends_are_added_and_across_a_restart(count: int) -> None:
+    before, after = (
+        assign_hash_slots(Pool(webs, is_sticky=True, service="shop")) for webs in (WEBS[5 : 5 + count], WEBS[:200])
+    )
+    for backend_id in before.backend_id_by_slot.values():
+        assert after.backend_by_number[backend_id] == before.backend_by_number[backend_id]
+    assert restore_assignment(before.backend_by_number) == before
+
+
+def test_sticky_backends_keep_their_clients_until_their_hosts_have_reported() -> None:
+    before = assign_hash_slots(Pool(WEBS[:3], is_sticky=True), CLIENTS[0])
+    reported = {web.address.packed for web in WEBS[:2]}
+    kept = assign_pre_restart_backends(Pool(WEBS[:1], is_sticky=True), CLIENTS[0], before, reported)
+    assert (kept.backend_by_slot, kept.sticky_backends) == ((WEBS[0].packed,), (WEBS[0].packed, WEBS[2].packed))
 
 
 def test_backends_of_hosts_that_have_not_reported_yet_are_kept() -> None:

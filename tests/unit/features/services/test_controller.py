@@ -7,7 +7,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from tests.unit.features.services.host import Host
+from tests.unit.features.services.host import PEER, Host
 from weave.addresses import parse_address, parse_ip_interface
 from weave.api.address_request import StaticIpRequest
 from weave.api.errors import Conflict, NotFound
@@ -17,7 +17,7 @@ from weave.errors import EnvironmentFailure, LocalError
 from weave.features.balancing.frontend_table import EMPTY
 from weave.features.balancing.pools import Frontend
 from weave.features.services import balancer, registry
-from weave.features.services.controller import RESYNC_S
+from weave.features.services.controller import RESTART_MESSAGE, RESYNC_S
 from weave.features.services.gossip import Backend, BackendState
 from weave.nft.hooks import SERVICES
 from weave.nft.table import TableSchema, table_deletion_script
@@ -69,6 +69,25 @@ async def test_the_backends_of_an_unreachable_host_are_a_last_resort_while_its_r
     assert await host.backends_in("client") == {HTTP: {REMOTE}}
     await trio.sleep(RESTART_S + RESYNC_S)
     assert await host.backends_in("client") == {HTTP: set()}
+
+
+@pytest.mark.parametrize("is_announced", [False, True])
+async def test_sticky_backends_keep_their_clients_only_during_an_announced_restart(
+    host: Host, autojump_clock: MockClock, is_announced: bool
+) -> None:
+    async def count_sticky_backends() -> int:
+        assert await host.backends_in("client") == {HTTP: {LOCAL}}
+        tables = host.services._balancer.container_tables
+        return len(tables.frontend_table(tables.clients[0]).frontends[HTTP].sticky_backends)
+
+    await host.services.add(replace(SHOP, is_sticky=True))
+    await trio.sleep(RESTART_S)
+    if is_announced:
+        host.services.component.message_handlers[RESTART_MESSAGE](PEER, b"")
+    host.reach()
+    assert await count_sticky_backends() == (2 if is_announced else 1)
+    await trio.sleep(RESTART_S - 5)
+    assert await count_sticky_backends() == 1
 
 
 async def test_a_new_container_has_its_table_before_it_is_used(host: Host, autojump_clock: MockClock) -> None:
