@@ -16,6 +16,7 @@ from random import Random, SystemRandom
 import trio
 
 from weave.addresses import IPAddress, IPNetwork
+from weave.dns.labels import is_valid_fqdn
 from weave.dns.limits import MAX_FORWARDED
 from weave.dns.listen_address import DnsListener, ListenSockets
 from weave.dns.record_store import RecordStore
@@ -112,6 +113,12 @@ class DnsServer:
     def upstreams(self) -> tuple[str, ...]:
         """Return the addresses of the upstream servers."""
         return self._forwarder.servers
+
+    @property
+    def last_answered_name(self) -> str:
+        """Return the last host name for which an upstream server responded; empty if there is none."""
+        name = b".".join((*self._forwarder.last_answered_name, b"")).decode("ascii", "replace")
+        return name if is_valid_fqdn(name) else ""
 
     def counters(self) -> dict[str, int]:
         """Map the name of each DNS counter to its value."""

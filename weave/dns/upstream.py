@@ -17,6 +17,7 @@ from random import Random
 import trio
 
 from weave.clock import sleep_aligned_to_second
+from weave.dns.labels import Labels
 from weave.dns.limits import (
     MAX_FORWARDED,
     MAX_RESOLV_CONF_BYTES,
@@ -66,6 +67,8 @@ class Forwarder:
         self.query_counts_by_metric: Counter[str] = Counter()
         self.total_latency_s = 0.0
         """The total latency of all answered upstream queries."""
+        self.last_answered_name: Labels = ()
+        """The name in the last address query that an upstream server answered."""
         self._resolv_conf_path = resolv_conf
         self._rng = rng
         self._port = port
@@ -121,7 +124,11 @@ class Forwarder:
         else:
             self.query_counts_by_metric["upstream_coalesced"] += 1
         await pending.done.wait()
-        return build_servfail(query) if pending.reply is None else build_client_reply(query, pending.reply, max_bytes)
+        if pending.reply is None:
+            return build_servfail(query)
+        if query.qtype in (A, AAAA):
+            self.last_answered_name = query.lower_case_name
+        return build_client_reply(query, pending.reply, max_bytes)
 
     def _max_pending_queries(self) -> int:
         """Return how many queries may be in flight. If no server answers, each attempt of a query keeps its socket."""

@@ -346,6 +346,7 @@ class RouterFeatures(RouterControllers):
             self.containers,
             self.report,
             lambda: self.exposure.is_masquerading,
+            lambda: "" if self.name_servers is None else self.name_servers.server.last_answered_name,
             self._current_flows,
             self.secondary_interfaces.attachments,
             self.component_registry,

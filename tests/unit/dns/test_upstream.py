@@ -68,6 +68,7 @@ async def test_only_address_queries_count_as_lookups_of_external_names(
         await served.ask(make_query(name, qtype))
         counters = served.server.counters()
         assert (counters["upstream_asked"], counters.get("upstream_address_queries", 0)) == (1, expected)
+        assert served.server.last_answered_name == (name if expected else "")
 
 
 async def test_our_query_is_our_own(tmp_path: Path) -> None:

@@ -26,7 +26,7 @@ from weave.features.diagnosis.findings.host import (
     peer_nicknames_by_underlay_ip,
 )
 from weave.features.diagnosis.findings.mesh import mesh_findings
-from weave.features.diagnosis.findings.names import DnsResponse, upstream_dns_findings
+from weave.features.diagnosis.findings.names import DnsResponse, are_all_unresponsive, upstream_dns_findings
 from weave.features.diagnosis.findings.quality import link_quality_findings
 from weave.features.diagnosis.findings.underlay import tc_and_xfrm_findings
 from weave.features.diagnosis.gather import frames, kernel
@@ -63,11 +63,13 @@ class HostChecker:
         policy: NpcClient,
         status: Callable[[], RouterStatus],
         is_gateway: Callable[[], bool],
+        last_answered_name: Callable[[], str],
     ) -> None:
         self._settings = settings
         self._kernel_reader = reader
         self._npc_client = policy
         self._is_gateway = is_gateway
+        self._last_answered_name = last_answered_name
         self._link_quality_meter = LinkQualityMeter(status)
         self._last_spoofed_drop_count = 0
         """The drop counter of the source guard at the last check."""
@@ -93,9 +95,7 @@ class HostChecker:
                 containers.extend(await self._kernel_reader.read_all_container_facts())
             except WeaveError as exc:
                 findings.append(codes.HOST_NOT_CHECKED.finding(host, error=exc))
-            responses = await _probe_upstream_servers(status.dns)
-            are_clients_failing = status.dns is not None and status.dns.has_only_upstream_failures
-            findings.extend(upstream_dns_findings(host, responses, are_clients_failing=are_clients_failing))
+            findings.extend(await check_upstream_servers(host, status.dns, self._last_answered_name()))
 
         async def find_spoofing() -> None:
             spoofed.extend(await self._find_spoofed_sources())
@@ -178,14 +178,25 @@ class HostChecker:
         return list(host_findings(status, facts, vxlan_port=self._settings.vxlan_port, is_gateway=self._is_gateway()))
 
 
-async def _probe_upstream_servers(dns: DnsStatus | None) -> list[DnsResponse]:
-    """Probe this host's upstream DNS servers. Skip the probes if no client has looked up an external name."""
+async def check_upstream_servers(host: str, dns: DnsStatus | None, last_answered_name: str) -> list[Finding]:
+    """Probe this host's upstream DNS servers. Skip the probes if no client has looked up an external name.
+
+    A server with an allow list drops the query for the public name. So the servers count as down only if they also
+    ignore a name for which they have responded, or if they have never responded to a client.
+    """
     if dns is None or not dns.is_upstream_in_use:
         return []
-    responses = await gather(
-        lambda server: trio.to_thread.run_sync(probe_upstream, server, PUBLIC_NAME), dns.upstream_servers
-    )
-    return [response for response in responses if response is not None]
+    servers = dns.upstream_servers
+
+    async def probe(name: str) -> list[DnsResponse]:
+        responses = await gather(lambda server: trio.to_thread.run_sync(probe_upstream, server, name), servers)
+        return [response for response in responses if response is not None]
+
+    responses = await probe(PUBLIC_NAME)
+    are_clients_failing = dns.has_only_upstream_failures
+    if last_answered_name and are_all_unresponsive(responses):
+        are_clients_failing = are_all_unresponsive(await probe(last_answered_name))
+    return list(upstream_dns_findings(host, responses, are_clients_failing=are_clients_failing))
 
 
 def _read_host_facts(settings: Settings, bridge: str, addresses: list[IPAddress]) -> HostFacts:

@@ -10,6 +10,7 @@ from tests.unit.api.fake import report
 from tests.unit.features.diagnosis.builders import finding
 from weave.api import codes
 from weave.dns.limits import UPSTREAM_DEADLINE_S
+from weave.features.diagnosis import host_check
 from weave.features.diagnosis.findings.names import (
     DnsResponse,
     ResolvConf,
@@ -259,15 +260,24 @@ def test_an_external_name_that_the_upstream_server_filters_is_broken(addresses: 
 
 
 @pytest.mark.parametrize(
-    ("counters", "severity"),
-    [({"upstream_failed": 2}, "broken"), ({"upstream_failed": 2, "upstream_answered": 1}, "doubt"), ({}, "doubt")],
+    ("answered", "failed", "last_answered_name", "severity"),
+    [
+        (0, 2, "", "broken"),
+        (0, 0, "", "doubt"),
+        (1, 2, "allowed.example.", "doubt"),
+        (1, 0, "no-longer-answered.example.", "broken"),
+    ],
 )
-def test_an_ignored_test_query_is_an_error_only_if_clients_fail_too(counters: dict[str, int], severity: str) -> None:
+async def test_an_ignored_test_query_is_an_error_only_if_clients_fail_too(
+    monkeypatch: pytest.MonkeyPatch, answered: int, failed: int, last_answered_name: str, severity: str
+) -> None:
+    def probe(server: str, name: str) -> DnsResponse:
+        return DnsResponse(server, name, lookup_error="" if name == "allowed.example." else "timed out")
+
+    monkeypatch.setattr(host_check, "probe_upstream", probe)
     reported = report()
     assert reported["DNS"] is not None
-    reported["DNS"]["Counters"] = counters
-    dns = parse_status(reported).dns
-    assert dns is not None
-    timeout = DnsResponse("192.0.2.53", "example.com.", lookup_error="timed out")
-    [down] = upstream_dns_findings("h1", [timeout], are_clients_failing=dns.has_only_upstream_failures)
+    counters = {"upstream_address_queries": 2, "upstream_answered": answered, "upstream_failed": failed}
+    reported["DNS"] |= {"Upstream": ["192.0.2.53"], "Counters": counters}
+    [down] = await host_check.check_upstream_servers("h1", parse_status(reported).dns, last_answered_name)
     assert down.severity == severity

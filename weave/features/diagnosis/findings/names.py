@@ -300,6 +300,11 @@ def fqdn_policy_resolver_findings(status: RouterStatus, display_name: str, conf:
     return [codes.DOMAIN_RULES_UNTRUSTED_DNS.finding(container=display_name, server=server)]
 
 
+def are_all_unresponsive(responses: Sequence[DnsResponse]) -> bool:
+    """Return whether servers were queried, and none responded."""
+    return bool(responses) and all(response.lookup_error not in ("", *REFUSALS) for response in responses)
+
+
 def upstream_dns_findings(
     host: str, responses: Sequence[DnsResponse], *, are_clients_failing: bool = False
 ) -> Iterator[Finding]:
