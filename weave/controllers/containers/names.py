@@ -21,6 +21,7 @@ from weave.dns import RecordStore
 from weave.dns.entry import decode_name_entry, encode_name_entry
 from weave.dns.labels import move_to_domain, qualify_name
 from weave.errors import LocalError, WeaveError
+from weave.hooks import Hook
 from weave.logs import fields
 from weave.mesh.gossip.entries import ChannelChange
 from weave.mesh.service import MeshService
@@ -56,6 +57,8 @@ class NameRegistrar:
         self._mesh = mesh
         self._record_store = record_store
         self._local_peer = local_peer
+        self.on_local_names_changed = Hook[[]]()
+        """Called after a DNS name of this host is registered or removed."""
         self._local_record_keys: set[bytes] = set()
         """The keys of the local entries."""
         self._known_domains = {DEFAULT_DNS_DOMAIN}
@@ -208,3 +211,4 @@ class NameRegistrar:
         if self._record_store is not None:
             self._record_store.entries_changed([(self._local_peer, key, value)])
         self._mesh.publish(CHANNEL, key, value)
+        self.on_local_names_changed()

@@ -182,6 +182,7 @@ class ServiceController:
         )
         vips.controller.handover.on_udp_flows_imported.subscribe(self._schedule_conntrack_rebalance)
         exposure.on_bridge_addresses_published.subscribe(lambda _addresses: self.containers_changed())
+        self._name_registrar.on_local_names_changed.subscribe(self._reselect_all_backends)
 
     @property
     def component(self) -> Component:
@@ -517,7 +518,7 @@ class ServiceController:
         await self._drains.collect_garbage()
 
     async def _resync_all(self) -> None:
-        """Run a full resync, to catch renamed containers, expired peers and missed conntrack entries."""
+        """Run a full resync, to catch expired peers and missed conntrack entries."""
         self._balancer.backend_tracker.request_conntrack_scan()
         self._reselect_all_backends()
         self._sync.trigger()

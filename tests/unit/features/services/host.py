@@ -10,12 +10,15 @@ import pytest
 import trio
 
 from store.memory import MemoryStore
+from tests.unit.controllers.host import FakeMesh
 from tests.unit.nft.test_managed import FakeKernel
 from weave.address_ranges import AddressRanges
 from weave.addresses import IPAddress, IPInterface, ip_network, parse_ip_interface
 from weave.api.address_request import AddressRequest, StaticIpRequest
 from weave.api.control import ContainerAttachment
+from weave.controllers.containers.names import NameRegistrar
 from weave.controllers.synced import InitialGossipSync
+from weave.dns import RecordStore
 from weave.errors import EnvironmentFailure, WeaveError
 from weave.features.balancing.pools import Frontend
 from weave.features.balancing.ruleset import Assignments
@@ -88,6 +91,14 @@ class Host:
         )
         exposure: Any = SimpleNamespace(on_bridge_addresses_published=Hook(), is_masquerading=False, is_exposed=False)
         store = MemoryStore()
+        self.name_registrar = NameRegistrar(
+            store=store,
+            mesh=FakeMesh(),
+            record_store=RecordStore(me=ME, ranges=settings.container_ranges),
+            local_peer=ME,
+            removed=SimpleNamespace(add=lambda _keys: None, discard=lambda _key: None),
+            is_restored=False,
+        )
         synced = InitialGossipSync(ME, expects_peers=False)
         self.services = ServiceController(
             settings,
@@ -99,7 +110,7 @@ class Host:
             ipam=None,
             address_manager=self.addresses,
             reserve=self.reserved.update,
-            name_registrar=SimpleNamespace(is_enabled=False),
+            name_registrar=self.name_registrar,
             exposure=exposure,
             containers=SimpleNamespace(attachments=lambda: self.attachments),
             endpoints=self._endpoints,

@@ -96,6 +96,15 @@ async def test_a_new_container_has_its_table_before_it_is_used(host: Host, autoj
     assert host.loads == loads + 1
 
 
+async def test_a_name_selector_follows_dns_names_without_a_resync(host: Host, autojump_clock: MockClock) -> None:
+    await host.services.add(replace(SHOP, selector="api"))
+    await trio.sleep(RESYNC_S + 6 - trio.current_time() % RESYNC_S)
+    await host.name_registrar.add("web", "api", parse_address(LOCAL))
+    assert await host.backends_in("client") == {HTTP: {LOCAL, REMOTE}}
+    await host.name_registrar.remove("web", "api", None)
+    assert await host.backends_in("client") == {HTTP: {REMOTE}}
+
+
 async def test_a_flushed_table_is_restored(host: Host, autojump_clock: MockClock) -> None:
     host.flushed.add("client")
     assert (await host.backends_in("client"), host.flushed) == ({HTTP: {LOCAL, REMOTE}}, set())
