@@ -9,21 +9,21 @@ A container's workload name comes from the first matching row:
 """
 
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
 from weave.api.flows import FlowEndpointReport, FlowReport, FlowsReport
 from weave.api.report import EndpointReport, Report
 from weave.api.text.hosts import EXPOSE
-from weave.labels import NAMESPACE, Labels, pod_key_of, workload_name_of
+from weave.labels import NAMESPACE, POD_NAMESPACE, Labels, pod_key_of, workload_name_of
 
 SHORT_ID = 12
 _NUMBER = re.compile(r"(?<=.)[-_.][0-9]{1,9}\Z|(?<=[a-z]{2})[0-9]{1,9}\Z")
 _SEPARATOR = re.compile("[-_]")
 _COMPOSE_PROJECT = "com.docker.compose.project"
 _COMPOSE_SERVICE = "com.docker.compose.service"
-WORKLOAD_LABELS = (_COMPOSE_PROJECT, _COMPOSE_SERVICE, NAMESPACE, "app")
-"""The labels from which a workload's name is derived."""
+WORKLOAD_LABEL_PAIRS = ((_COMPOSE_PROJECT, _COMPOSE_SERVICE), (POD_NAMESPACE, "app"), (NAMESPACE, "app"))
+"""The pairs of labels that identify both a project and a workload in that project."""
 
 
 class ContainerWorkload(NamedTuple):
@@ -47,7 +47,13 @@ def identify_workload(container: str, names: Sequence[str], labels: Labels) -> C
     return ContainerWorkload(name, f"{namespace}/{workload}" if namespace else workload, namespace)
 
 
-def _compose_project_and_service(names: Sequence[str], labels: Labels) -> tuple[str, str] | None:
+def with_compose_labels(names: Collection[str], labels: Labels) -> Labels:
+    """Return a container's labels, plus its Compose project and service if its DNS names identify them."""
+    compose = _compose_project_and_service(names, labels)
+    return labels if compose is None else {**labels, _COMPOSE_PROJECT: compose[0], _COMPOSE_SERVICE: compose[1]}
+
+
+def _compose_project_and_service(names: Collection[str], labels: Labels) -> tuple[str, str] | None:
     """Return the Compose project and service of a container, or None.
 
     A container attached by weave's Docker driver has no Compose labels in gossip. Its project and service are derived
@@ -55,7 +61,7 @@ def _compose_project_and_service(names: Sequence[str], labels: Labels) -> tuple[
     """
     if labels.get(_COMPOSE_PROJECT) and labels.get(_COMPOSE_SERVICE):
         return labels[_COMPOSE_PROJECT], labels[_COMPOSE_SERVICE]
-    stems = [stem for name in names if (stem := _NUMBER.sub("", name)) != name]
+    stems = [stem for name in sorted(names) if (stem := _NUMBER.sub("", name)) != name]
     known = set(names)
     return next(
         (
@@ -76,6 +82,12 @@ def _strip_pod_suffix(name: str) -> str:
 
 def endpoints_with_workloads(report: Report) -> Iterator[tuple[EndpointReport, ContainerWorkload]]:
     """Yield each container interface of a report with its workload."""
+    for row, names in endpoints_with_names(report):
+        yield row, identify_workload(row["ContainerID"], names, row["Labels"])
+
+
+def endpoints_with_names(report: Report) -> Iterator[tuple[EndpointReport, list[str]]]:
+    """Yield each container interface of a report with its DNS names, without the domain."""
     names: dict[str, list[str]] = {}
     if (dns := report["DNS"]) is not None:
         for entry in dns["Entries"]:
@@ -83,8 +95,7 @@ def endpoints_with_workloads(report: Report) -> Iterator[tuple[EndpointReport, C
             names.setdefault(entry["Address"], []).append(name)
     for row in report["Endpoints"]:
         if row["ContainerID"] != EXPOSE:
-            own = next((names[address] for address in endpoint_ips(row) if address in names), [])
-            yield row, identify_workload(row["ContainerID"], own, row["Labels"])
+            yield row, next((names[address] for address in endpoint_ips(row) if address in names), [])
 
 
 def find_endpoints_by_name(report: Report, name: str) -> list[EndpointReport]:

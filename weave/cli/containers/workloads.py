@@ -1,6 +1,7 @@
 """Resolve the names that the web UI shows, such as `shop/web`, for commands whose API call does not know them."""
 
 from collections.abc import Iterator
+from itertools import product
 from typing import TYPE_CHECKING
 
 from weave.api.client import Unreachable
@@ -49,20 +50,27 @@ def workload_to_selector(argument: str) -> str:
     if not members:
         raise LocalError(f"no host has a container {argument}; `weave ps --all` lists the containers")
     wanted = {row["ContainerID"] for row in members}
-    for selector, selected in _candidate_selectors(router_client().report(), members[0], argument.partition("/")[2]):
+    for selector, selected in _candidate_selectors(router_client().report(), members[0]):
         if selected == wanted:
             return selector
-    raise LocalError(f"no name or label selects only {argument}; label its containers, and use --of label:KEY=VALUE")
+    raise LocalError(f"no labels select only {argument}; label its containers, and use --of label:KEY=VALUE")
 
 
-def _candidate_selectors(report: "Report", member: "EndpointReport", name: str) -> Iterator[tuple[str, set[str]]]:
-    """Yield a label selector and a name selector that may match `member`, each with the containers that it selects."""
-    from weave.api.workloads import WORKLOAD_LABELS
+def _candidate_selectors(report: "Report", member: "EndpointReport") -> Iterator[tuple[str, set[str]]]:
+    """Yield the selectors for the project and workload of `member`, each with the containers that it selects.
 
-    if labels := {key: value for key, value in member["Labels"].items() if key in WORKLOAD_LABELS}:
-        yield (
-            "label:" + ",".join(f"{key}={value}" for key, value in labels.items()),
-            {row["ContainerID"] for row in report["Endpoints"] if labels.items() <= row["Labels"].items()},
-        )
-    if (dns := report["DNS"]) is not None:
-        yield name, {row["ContainerID"] for row in dns["Entries"] if row["Hostname"] == f"{name}.{dns['Domain']}"}
+    A DNS name or a single label is no candidate, because it would also select a later container of another workload.
+    """
+    from weave.api.workloads import WORKLOAD_LABEL_PAIRS, endpoints_with_names, with_compose_labels
+
+    containers = [
+        (row["ContainerID"], with_compose_labels(names, row["Labels"])) for row, names in endpoints_with_names(report)
+    ]
+    member_label_sets = [labels for container, labels in containers if container == member["ContainerID"]]
+    for keys, member_labels in product(WORKLOAD_LABEL_PAIRS, member_label_sets):
+        if all(key in member_labels for key in keys):
+            required = {key: member_labels[key] for key in keys}
+            yield (
+                "label:" + ",".join(f"{key}={value}" for key, value in required.items()),
+                {container for container, labels in containers if required.items() <= labels.items()},
+            )

@@ -14,6 +14,7 @@ import trio
 from weave.addresses import IPAddress
 from weave.api.control import ContainerAttachment
 from weave.api.services import CHECK_TIMEOUT_S
+from weave.api.workloads import with_compose_labels
 from weave.features.services.gossip import Backend, BackendState, Service
 from weave.features.services.health import RECHECK_S, BackendHealth
 from weave.features.services.health_checks import run_health_check
@@ -87,8 +88,9 @@ class LocalBackendTracker:
         self._changed_services.update(changed)
         for attachment in attachments:
             names = names_of(attachment)
+            labels = with_compose_labels(names, attachment.labels)
             for name, service in services.items():
-                if not service.spec.selects_container(names, attachment.labels):
+                if not service.spec.selects_container(names, labels):
                     continue
                 networks = [address.network for address in service.addresses]
                 for ip in [address.ip for address in attachment.addresses if address.network in networks]:

@@ -31,26 +31,38 @@ def test_a_compose_service_is_selected_by_its_labels(router: FakeControl, run: R
     )
 
 
-def test_a_workload_without_labels_is_selected_by_its_dns_name(router: FakeControl, run: Run) -> None:
+@pytest.mark.parametrize("other_names", [(), ("web", "blog-web-1")])
+def test_a_compose_service_without_labels_is_selected_by_project_and_service(
+    router: FakeControl, run: Run, other_names: tuple[str, ...]
+) -> None:
     name_container(router, 0, "web", "shop-web-1")
+    name_container(router, 1, *other_names)
     assert run("service", "add", "front", "80", "--of", "shop/web").exit_code == 0
-    assert router.services.made["front"]["Of"] == "web"
+    assert router.services.made["front"]["Of"] == (
+        "label:com.docker.compose.project=shop,com.docker.compose.service=web"
+    )
 
 
-def test_a_dns_name_that_another_project_shares_is_refused(router: FakeControl, run: Run) -> None:
-    name_container(router, 0, "web", "shop-web-1")
-    name_container(router, 1, "web", "blog-web-1")
+def test_the_selector_of_a_pod_includes_its_namespace(router: FakeControl, run: Run) -> None:
+    router.the_report["Endpoints"][0]["Labels"] = {POD_NAMESPACE: "shop", POD_NAME: "web-0", "app": "web"}
+    assert run("service", "add", "front", "80", "--of", "shop/web").exit_code == 0
+    assert router.services.made["front"]["Of"] == f"label:{POD_NAMESPACE}=shop,app=web"
+
+
+def test_a_workload_that_only_its_namespace_identifies_is_refused(router: FakeControl, run: Run) -> None:
+    router.the_report["Endpoints"][0]["Labels"] = {POD_NAMESPACE: "shop", POD_NAME: "web-0"}
+    name_container(router, 0, "web")
     done = run("service", "add", "front", "80", "--of", "shop/web")
-    assert ("no name or label selects only shop/web" in done.stderr, router.services.made) == (True, {})
+    assert ("no labels select only shop/web" in done.stderr, router.services.made) == (True, {})
 
 
 def test_labels_that_select_more_than_the_workload_are_refused(router: FakeControl, run: Run) -> None:
     router.the_report["DNS"] = None
     first, second = router.the_report["Endpoints"]
     first["Labels"] = {POD_NAMESPACE: "shop", POD_NAME: "web-0", "app": "web"}
-    second["Labels"] = {"app": "web"}
+    second["Labels"] = {POD_NAMESPACE: "shop", POD_NAME: "canary-0", "app": "web"}
     done = run("service", "add", "front", "80", "--of", "shop/web")
-    assert ("no name or label selects only shop/web" in done.stderr, router.services.made) == (True, {})
+    assert ("no labels select only shop/web" in done.stderr, router.services.made) == (True, {})
 
 
 def test_an_unknown_workload_is_refused(router: FakeControl, run: Run) -> None:

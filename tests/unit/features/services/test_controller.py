@@ -105,6 +105,19 @@ async def test_a_name_selector_follows_dns_names_without_a_resync(host: Host, au
     assert await host.backends_in("client") == {HTTP: {REMOTE}}
 
 
+@pytest.mark.parametrize("separator", ["-", "_"], ids=["Docker", "Podman"])
+async def test_a_compose_selector_omits_the_same_service_of_another_project(
+    host: Host, separator: str, autojump_clock: MockClock
+) -> None:
+    selector = "label:com.docker.compose.project=store,com.docker.compose.service=www"
+    await host.services.add(replace(SHOP, selector=selector))
+    for project, address in (("store", "10.32.0.4"), ("blog", "10.32.0.5")):
+        host.attach(project, address)
+        for name in ("www", separator.join([project, "www", "1"])):
+            await host.name_registrar.add(project, name, parse_address(address))
+    assert await host.backends_in("client") == {HTTP: {"10.32.0.4", REMOTE}}
+
+
 async def test_a_flushed_table_is_restored(host: Host, autojump_clock: MockClock) -> None:
     host.flushed.add("client")
     assert (await host.backends_in("client"), host.flushed) == ({HTTP: {LOCAL, REMOTE}}, set())
