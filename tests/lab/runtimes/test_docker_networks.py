@@ -143,6 +143,23 @@ def test_a_container_gets_its_last_address_again(hosts: DockerHosts) -> None:
     assert address_of(docker, "proxied") == before
 
 
+def test_containers_that_start_together_keep_their_previous_ip_in_each_network(hosts: DockerHosts) -> None:
+    docker, names = hosts.docker["h1"], ("dual1", "dual2")
+
+    def list_ips(name: str) -> set[str]:
+        return set(re.findall(r"inet (10\.\S+)", docker.run("exec", name, "ip", "address")))
+
+    for name in names:
+        docker.run("run", "-d", f"--name={name}", "--network=app", *SLEEP)
+        docker.run("network", "connect", "one_default", name)
+    before = {name: list_ips(name) for name in names}
+    docker.run("stop", "-t0", *names)
+    with ThreadPoolExecutor() as pool:
+        list(pool.map(lambda name: docker.run("start", name), names))
+    probes.wait_for(lambda: all(before[name] <= list_ips(name) for name in names), bool, "a previous IP is lost", 15.0)
+    docker.run("rm", "-f", *names)
+
+
 def test_a_container_joins_the_default_network_and_an_isolated_network(hosts: DockerHosts) -> None:
     docker = hosts.docker["h1"]
     docker.run("run", "-d", "--name=behind", "--network=app", *SLEEP)

@@ -1,17 +1,20 @@
 """Which address a Docker container gets: its previous address, its static IP, or a free address."""
 
+import os
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import replace
 
+import pytest
 import trio
 from trio.testing import MockClock, wait_all_tasks_blocked
 
 from tests.unit.controllers.host import FakeHost, fake_host
 from tests.unit.features.docker.test_driver import ENDPOINT, POOL, FakeEngine, call, join, made
-from weave.addresses import parse_ip_interface
+from weave.addresses import parse_ip_interface, parse_network
 from weave.controllers.containers.addresses import AddressManager
 from weave.controllers.containers.remote_endpoints import RemoteConflictChecker
+from weave.features.docker.driver import sandboxes
 from weave.features.docker.driver.ipam import DEFERRED, UNUSED_S
 from weave.features.docker.driver.network import DockerDriver
 from weave.features.docker.driver.sandboxes import PROVISIONAL
@@ -62,6 +65,39 @@ async def test_a_container_that_starts_again_gets_its_last_address_and_a_new_one
         assert (await join(driver))[0] != "10.32.0.5/24"
         engine.locked = {"web"}
         assert (await join(driver, OTHER))[0] == "10.32.0.5/24"
+
+
+async def test_a_container_with_new_primary_ips_keeps_its_previous_ip_in_each_network(
+    monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock
+) -> None:
+    previous = {"10.32.0.64/26": "10.32.0.100/26", "10.32.0.128/26": "10.32.0.150/26"}
+    start_delays_s = [2, 1]
+
+    async def skip_netns_job(*_args: object) -> None:
+        await trio.lowlevel.checkpoint()
+
+    async def inspect_once_started(*_segments: str, **_options: object) -> dict[str, object]:
+        await trio.sleep(start_delays_s.pop())
+        return {"Id": "c0ffee", "Name": "/web", "State": {"Pid": os.getpid()}, "NetworkSettings": {}}
+
+    async with running_driver() as (home, engine, driver):
+        engine.containers = [listed("web", networks=2)]
+        engine.networks[""] = {}
+        monkeypatch.setattr(sandboxes, "_run_in_netns", skip_netns_job)
+        monkeypatch.setattr(engine, "inspect", inspect_once_started)
+        monkeypatch.setattr(
+            driver._network_controller.registry, "isolated_subnets", lambda: [*map(parse_network, previous)]
+        )
+        await driver._ipam_driver.save_addresses_for_restart(
+            "web", [[parse_ip_interface(address)] for address in previous.values()]
+        )
+        await join(driver, ENDPOINT, "10.32.0.64/26", Address="10.32.0.70")
+        await join(driver, ENDPOINT[:9] + OTHER[9:], "10.32.0.128/26", Address="10.32.0.130")  # the same sandbox
+        await trio.sleep(3)
+        assigned = {str(address) for row in home.containers.attachments() for address in row.addresses}
+        assert assigned == {"10.32.0.70/26", "10.32.0.130/26", *previous.values()}
+        reserved = driver._network_controller.previous_addresses.reserved_ips_by_name["web"]
+        assert {f"{address}/26" for address in reserved} == {*previous.values()}
 
 
 async def test_a_new_container_gets_the_address_of_the_removed_container_of_its_name(autojump_clock: MockClock) -> None:

@@ -60,6 +60,8 @@ class Sandbox:
     """The attachments, by endpoint id."""
     endpoints_with_custom_ifname: set[str] = field(default_factory=set)
     """The endpoints for which the user requested an interface name."""
+    registered_endpoints: set[str] = field(default_factory=set)
+    """The endpoints that have their DNS names and previous IPs."""
     container_id_lock: trio.Lock = field(default_factory=trio.Lock)
     """The lock for replacing the provisional container id with the real id."""
     route_change_lock: trio.Lock = field(default_factory=trio.Lock)
@@ -124,6 +126,7 @@ class SandboxTracker:
         """Remove an endpoint from its sandbox, and drop every sandbox that has no endpoints left."""
         for sandbox in self._sandboxes_by_path.values():
             sandbox.attach_specs.pop(endpoint, None)
+            sandbox.registered_endpoints.discard(endpoint)
         self._sandboxes_by_path = {
             path: sandbox for path, sandbox in self._sandboxes_by_path.items() if sandbox.attach_specs
         }
@@ -148,12 +151,18 @@ class SandboxTracker:
             for last in self._ipam_driver.reusable_previous_addresses(sandbox.container_name, attached.addresses):
                 with suppress(Conflict):  # another host has assigned the address
                     await self._attachment_manager.attach(replace(spec, address_requests=(StaticIpRequest(last),)))
+            sandbox.registered_endpoints.add(endpoint)
+            await self._save_addresses_if_complete(sandbox)
+
+    async def _save_addresses_if_complete(self, sandbox: Sandbox) -> None:
+        """Store a container's IPs once all its interfaces have their previous IPs, which the stored IPs replace."""
+        if sandbox.attach_specs.keys() <= sandbox.registered_endpoints:
             await self._ipam_driver.save_addresses_for_restart(
                 sandbox.container_name,
                 [
                     attachment.addresses
                     for attachment in self._attachment_manager.attachments()
-                    if attachment.container == spec.container
+                    if attachment.container == sandbox.container_id
                 ],
             )
 
