@@ -24,7 +24,7 @@ log = logging.getLogger("weave.docker")
 _DRIVER = "|".join(map(re.escape, sorted(NAMES, key=len, reverse=True)))
 DRIVER_FAILED = re.compile(rf'plugin "({_DRIVER})" not found|dial unix \S*/({_DRIVER})\.sock|{re.escape(DEFERRED)}')
 """Matches the error that Docker records for a container when the driver was unavailable or deferred the container."""
-DEPENDENCY_FAILED = re.compile(r"non[ -]running container")
+DEPENDENCY_FAILED = re.compile(r"non[ -]running container|container \w+ is not running")
 """Matches the error of a container that links to a stopped container, or shares its namespaces."""
 
 
@@ -51,8 +51,13 @@ async def start_failed_containers(daemon: DockerDaemon, expect: Callable[[str], 
         for container, attached in exited.items()
         if attached & networks and await _start_container(daemon.engine, container, DRIVER_FAILED, expect)
     ]
-    for container in exited if started else ():
-        await _start_container(daemon.engine, container, DEPENDENCY_FAILED, expect)
+    while started:  # a dependent may have dependents itself
+        exited = {container: attached for container, attached in exited.items() if container not in started}
+        started = [
+            container
+            for container in exited
+            if await _start_container(daemon.engine, container, DEPENDENCY_FAILED, expect)
+        ]
 
 
 async def _start_container(

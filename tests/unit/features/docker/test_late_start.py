@@ -59,3 +59,41 @@ async def test_only_what_lacked_a_router_is_started(
 
     await start_failed_containers(DockerDaemon(engine))  # type: ignore[arg-type]
     assert engine.started == is_started
+
+
+class EngineWithSidecars(Engine):
+    """Docker with a deferred container, its sidecar, and a sidecar of that sidecar."""
+
+    def __init__(self, error: str) -> None:
+        super().__init__("always", error, "mesh")
+        self.parents = {"outer": "inner", "inner": "app", "app": None}
+        self.running: list[str] = []
+
+    async def inspect(self, *segments: str) -> dict[str, Any]:
+        return {**self.container, "State": {"Error": DEFERRED}} if segments[1] == "app" else self.container
+
+    async def call(self, method: str, *segments: str, **_options: object) -> object:
+        if segments == ("networks",):
+            return await super().call(method, *segments)
+        if method == "GET":
+            return [{**self.container, "Id": name} for name in self.parents]
+        if self.parents[segments[1]] not in (None, *self.running):
+            raise EnvironmentFailure("the parent is not running")
+        self.running.append(segments[1])
+        return None
+
+
+@pytest.mark.parametrize(
+    "error",
+    [
+        "cannot join network of a non running container: 0a1b",
+        "container 0a1b is not running",
+        "can't join IPC of container 0a1b: container 0a1b is not running",
+        "failed to join PID namespace: container 0a1b is not running",
+        "failed to join IPC namespace: container 0a1b is not running",
+    ],
+)
+async def test_sidecars_start_after_their_parents(error: str, autojump_clock: MockClock) -> None:
+    engine = EngineWithSidecars(error)
+    await start_failed_containers(DockerDaemon(engine))  # type: ignore[arg-type]
+    assert engine.running == ["app", "inner", "outer"]
