@@ -23,6 +23,7 @@ from tests.lab.busybox import BUSYBOX, rootfs
 from tests.lab.releases import release
 from tests.lab.world import LAB, World, world
 from tests.scripts import read_script
+from weave.controllers.networks.isolation_ruleset import DOCKER_GATEWAY
 from weave.lab import kernel
 from weave.lab.names import namespace
 
@@ -278,3 +279,29 @@ def test_a_udp_flow_follows_a_port_that_netavark_publishes_again(podman: Podman)
                 assert hosts.inside("client", "dig", "+short", f"{name}.weave.local.").startswith("10.")
     assert "weave_published" not in hosts.inside("h1", "nft", "list", "tables")
     assert hosts.inside("h1", "sysctl", "-n", "net.ipv4.conf.weave.route_localnet").strip() == "0"
+
+
+def test_a_docker_container_reaches_only_the_published_port_through_its_gateway_bridge(podman: Podman) -> None:
+    hosts = podman.hosts
+    host, client = namespace(hosts.lab.name, "h1"), namespace(hosts.lab.name, "h1", "docker")
+
+    def query(address: str) -> str:
+        command = kernel.inside(client, sys.executable, "-ISc", UDP_QUERY, address)
+        return subprocess.run(command, capture_output=True, text=True, check=False).stdout.strip()
+
+    kernel.add_namespace(client)
+    try:
+        for netns, command in (
+            (host, f"link add {DOCKER_GATEWAY} up type veth peer name eth0 netns {client}"),
+            (host, f"address add 172.18.0.1/24 dev {DOCKER_GATEWAY}"),
+            (client, "address add 172.18.0.2/24 dev eth0"),
+            (client, "link set eth0 up"),
+            (client, "route add default via 172.18.0.1"),
+        ):
+            kernel.run("ip", "-n", netns, *command.split())
+        with netavark_container(hosts, "server"):
+            assert DOCKER_GATEWAY in hosts.inside("h1", "nft", "list", "table", "inet", "weave_walls")
+            hosts.until(lambda: query("198.51.100.1"), "172.18.0.2".__eq__, "no reply from the published port")
+            assert not query(hosts.weave("h1", "dns", "lookup", "server").split()[0])
+    finally:
+        kernel.delete_namespace(client)

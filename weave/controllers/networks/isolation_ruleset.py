@@ -142,7 +142,8 @@ def _routed_isolation_rules(isolated: Collection[IPNetwork], host: HostIsolation
     yield commented_rule(f'iifname "{host.bridge}" ether daddr != {host.bridge_mac} accept', "bridged, not routed")
     yield "ct state established,related accept"
     yield commented_rule(
-        f'iifname "{DOCKER_GATEWAY}" counter drop', "from a Docker container that is not in this network"
+        f'iifname "{DOCKER_GATEWAY}" meta mark & {VIA_PUBLISHED_PORT:#x} == 0 counter drop',
+        "from a Docker container that is not in this network",
     )
     closed = [
         subnet for subnet in isolated if not any(is_subnet_of(exposed, subnet) for exposed in host.exposed_subnets)

@@ -5,7 +5,7 @@
       set targets_tcp4           container IP . port
       chain published            DNAT packets to a local address, using the maps
       chain select_source        masquerade the host and containers; other clients keep their source IP
-      chain mark_hairpin         mark connections from containers, which br_netfilter bridges after DNAT
+      chain mark_hairpin         mark connections from containers, to exempt them from network isolation
       chain guard_loopback       drop packets from the bridge that have a loopback address
 
 Connections to 127.0.0.1 need `route_localnet` on the bridge. That sysctl would also let containers reach the host's
@@ -16,6 +16,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 
 from weave.addresses import EVERYWHERE, IPAddress, IPNetwork
 from weave.cni.netavark import PROTOCOLS, PortMapping
+from weave.controllers.networks.isolation_ruleset import DOCKER_GATEWAY
 from weave.netlink.conntrack import IPPROTO_SCTP, IPPROTO_TCP, IPPROTO_UDP, NatEntry
 from weave.nft.hooks import PUBLISHED, VIA_PUBLISHED_PORT
 from weave.nft.table import IP, MASQUERADE, Chain, NftSet, Table, base_chain, commented_rule
@@ -58,7 +59,7 @@ def published_ports_table(published: Sequence[DnatTarget], ranges: Sequence[IPNe
                 "guard_loopback",
                 [f'iifname "{bridge}" ip {field} 127.0.0.0/8 counter drop' for field in ("daddr", "saddr")],
             ),
-            base_chain(PUBLISHED, "mark_hairpin", _hairpin_rules(bridge)),
+            base_chain(PUBLISHED, "mark_hairpin", _hairpin_rules(bridge, ranges)),
             base_chain(PUBLISHED, "dnat_prerouting", to_host),
             base_chain(PUBLISHED, "dnat_output", to_host),
             base_chain(
@@ -126,9 +127,13 @@ def _find_dnat_target(published: Sequence[DnatTarget], entry: NatEntry) -> tuple
     return unbound
 
 
-def _hairpin_rules(bridge: str) -> Iterator[str]:
-    yield f'iifname != "{bridge}" accept'
+def _hairpin_rules(bridge: str, ranges: Sequence[IPNetwork]) -> Iterator[str]:
+    yield f'iifname != "{bridge}" iifname != "{DOCKER_GATEWAY}" accept'
     yield "ct status & dnat == 0 accept"
+    for range_ in ranges:
+        yield commented_rule(
+            f'iifname "{DOCKER_GATEWAY}" ct original {IP[range_.version]} daddr {range_} accept', "to a service IP"
+        )
     for protocol, version in KINDS:
         for side in ("d", "s"):
             endpoint = f"{IP[version]} {side}addr . {protocol} {side}port"
