@@ -67,7 +67,19 @@ install_wheel() {
     weave=/opt/weave/bin/weave
 }
 
+usage() {
+    cat <<'END'
+Usage: sh install.sh [--join HOST] [ROUTER OPTION]... [PEER]...
+
+Install or upgrade weave on this host, run `weave install` with the arguments, and start the service. Run this script as root.
+WEAVE_RELEASE is the directory or https URL of the release (default: the directory of this script).
+END
+}
+
 main() {
+    for argument in "$@"; do
+        case $argument in -h | --help) usage; return ;; esac
+    done
     [ "$(id -u)" = 0 ] || fail "only root can install weave: try sudo"
     case "$(uname -s) $(uname -m) $(getconf LONG_BIT 2>/dev/null || echo 64)" in
         "Linux x86_64 64" | "Linux aarch64 64") ;;

@@ -73,3 +73,13 @@ def test_a_missing_package_is_named(release):
 def test_an_unsupported_host_or_source_is_refused(release, variables, reason):
     message, calls = install(release, **variables)
     assert (reason in message, calls) == (True, "")
+
+
+@pytest.mark.parametrize("arguments", [["--help"], ["-h"], ["--join", "host1", "--help"]])
+def test_help_installs_nothing(release, arguments):
+    log = release.parent / "log"
+    environment = {"PATH": f"{release.parent}:{SEARCH_PATH}", "LOG": str(log), "MACHINE": "aarch64"}
+    process = subprocess.run(
+        ["sh", release / "install.sh", *arguments], env=environment, capture_output=True, text=True, check=True
+    )
+    assert (process.stdout.startswith("Usage:"), log.exists()) == (True, False)
