@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 
 from tests.lab.dockerd import IMAGE, VERSIONS, Dockerd, DockerHosts, docker_hosts
-from tests.lab.world import LAB
+from tests.lab.world import LAB, TRUSTED
 from weave.lab import probes
 from weave.lab.names import underlay_address
 
@@ -226,3 +226,19 @@ def test_containers_are_reattached_after_a_reboot(hosts: DockerHosts) -> None:
     hosts.net.lab.start("h1")
     docker.start()
     answers_come(hosts, "the client does not reach its web after a restart of the host")
+
+
+def test_names_resolve_after_a_change_of_the_dns_domain(hosts: DockerHosts) -> None:
+    for host, docker in hosts.docker.items():
+        hosts.net.lab.kill(host, signal.SIGTERM)
+        options = [*TRUSTED, f"--docker={docker.place}/docker.sock", "--dns-domain=weave.internal."]
+        hosts.net.lab.start(host, options=options)
+    docker = hosts.docker["h1"]
+    client = docker.service("one", "client")
+    probes.wait_for(
+        lambda: docker.call("exec", client, "wget", "-qO-", "http://web.weave.internal/").stdout,
+        "one-web".__eq__,
+        "the name does not resolve in the new domain",
+        30.0,
+    )
+    answers_come(hosts, "the short name does not resolve")
