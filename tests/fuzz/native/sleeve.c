@@ -81,14 +81,14 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 {
 	static struct path *path;
 	static struct counters counters;
-	static const uint8_t key[KEY], name[NAME], relay_header[RELAY] = { RELAYED, 1 };
+	static const uint8_t key[KEY], name[NAME], pktinfo[PKTINFO], relay_header[RELAY] = { RELAYED, 1 };
 	if (!path) {
 		path = create(-1, -1, MOST, true);
 		evp.update = copy_text;
 		evp.finish = accept_tag;
 		add_socket(path, SOCKET);
-		if (!open_slot(path, 0, &counters, SESSION, SESSION, key, key, SOCKET, name, NAME, MIN_DATAGRAM) ||
-		    !add_route(path, relay_header, name, NAME, SOCKET, name, NAME))
+		if (!open_slot(path, 0, &counters, SESSION, SESSION, key, key, SOCKET, name, NAME, MIN_DATAGRAM, pktinfo, 0) ||
+		    !add_route(path, relay_header, name, NAME, SOCKET, name, NAME, pktinfo, PKTINFO))
 			abort();
 	}
 	struct rx_state *rx = &path->rx_states[0];

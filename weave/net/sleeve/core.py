@@ -118,8 +118,11 @@ class SleeveCore:
 
     # -- received datagrams -------------------------------------------------------------------------------------
 
-    def handle_datagram(self, data: bytes, address: Address, now: float) -> None:
-        """Dispatch a control, handshake or cookie datagram; count invalid datagrams."""
+    def handle_datagram(self, data: bytes, address: Address, now: float) -> bool:
+        """Dispatch a control, handshake or cookie datagram; count invalid datagrams.
+
+        Return whether the datagram is authentic and is not a replay.
+        """
         try:
             match data[0] if data else 0:
                 case DatagramType.CONTROL:
@@ -130,10 +133,14 @@ class SleeveCore:
                     self._handle_response(data, address, now)
                 case DatagramType.COOKIE:
                     self._handle_cookie(data, now)
+                    return False  # a cookie reply can be replayed
                 case _:
                     self.drop_counts["unknown kind of datagram"] += 1
+                    return False
         except RemoteError as exc:
             self.drop_counts[str(exc)] += 1  # safe as a metric label: a remote host cannot vary these texts
+            return False
+        return True
 
     def on_batch_authenticated(
         self, receive_state: SessionReceiveState, counter: int, previous_highest: int, address: Address, now: float
@@ -326,6 +333,7 @@ class SleeveCore:
         self._drop_session(
             peer.make_session_receive_only(receive_state) if yields else peer.set_current_session(receive_state)
         )
+        receive_state.last_source = address
         has_moved = peer.record_datagram_received(address, now, is_newest=not yields)
         self.relay_router.record_peer_address(address, peer)
         peer.retry_direct_path_at = now + limits.DIRECT_RETRY_S
@@ -503,7 +511,12 @@ class SleeveCore:
             self._send_probe(peer, now)
             return
         # Only the current session may change the path: delayed datagrams of an older one must not switch it back.
-        may_roam = receive_state is peer.current_session or (peer.relay_name is None and relay_name_of(address) is None)
+        # The exception is a direct peer that moves before it has switched to the current session.
+        may_roam = receive_state is peer.current_session or (
+            peer.relay_name is None and relay_name_of(address) is None and address != receive_state.last_source
+        )
+        if is_newest:
+            receive_state.last_source = address
         if peer.record_datagram_received(address, now, is_newest=is_newest and may_roam):
             self.relay_router.record_peer_address(address, peer)
             self.pending_effects.append(ReportPathChange(peer.config.name, "moved", address))

@@ -72,11 +72,13 @@ class ReorderBuffer:
 class SessionReceiveState:
     """The receive state of one session."""
 
-    __slots__ = ("peer", "reassembly", "recovery", "reorder_buffer", "session")
+    __slots__ = ("last_source", "peer", "reassembly", "recovery", "reorder_buffer", "session")
 
     def __init__(self, peer: "Peer", session: SleeveSession) -> None:
         self.peer = peer
         self.session = session
+        self.last_source: Address | None = None
+        """The source address of the session's newest datagram."""
         self.reassembly = BatchReassembler(session.replay_window)
         self.recovery = LossRecovery(session.replay_window, self.reassembly)
         self.reorder_buffer = ReorderBuffer()

@@ -42,17 +42,24 @@ class End:
     """One sleeve."""
 
     def __init__(
-        self, name: str, *, port: int = 0, joins: bool = True, is_native: bool = False, merges: bool = False
+        self,
+        name: str,
+        *,
+        port: int = 0,
+        joins: bool = True,
+        is_native: bool = False,
+        merges: bool = False,
+        listen: str = "127.0.0.1",
     ) -> None:
         if is_native:
             need_library()
         self.name = name
         self.mac = hashlib.sha256(name.encode()).digest()[:6]
-        self.sockets = UdpSockets(ip_address("127.0.0.1"), port)
+        self.sockets = UdpSockets(ip_address(listen), port)
         [self.sock] = self.sockets.sockets_by_family.values()
         if not joins:
             self.sock.setsockopt(SOL_UDP, UDP_GRO, 0)
-        self.address: Address = self.sock.getsockname()
+        self.address: Address = self.sock.getsockname()[:2]
         self.core = SleeveCore(key_pair(name), [PSK], os.urandom, MTU)
         self._tap, self.bridge = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         for sock in (self._tap, self.bridge):

@@ -94,6 +94,28 @@ def test_peers_that_accept_each_others_password_meet(psks: dict[str, list[bytes]
     assert net.established("b", "a")
 
 
+def test_a_host_behind_nat_reaches_a_peer_that_has_only_the_previous_password() -> None:
+    net = Net("ab", psks={"a": [OTHER_PSK, PSK]})
+    net.hosts["b"].core.set_peers([net.config("a", known=False)], net.now)
+    net.run(10.0)
+    assert net.established("a", "b")
+
+
+def test_a_delayed_datagram_of_the_previous_session_does_not_switch_the_path_back() -> None:
+    net = Net("ab")
+    net.run(1.0)
+    a, b = net.hosts["a"], net.hosts["b"]
+    [(delayed, _)] = b.unit("a", b"delayed", net.now)
+    session = a.core.peers["b"].current_session
+    net.now += limits.REKEY_AFTER_S
+    net.run(1.0)
+    assert a.core.peers["b"].previous_session is session
+    [(current, _)] = b.unit("a", b"current", net.now)
+    a.take(current, place("c"), net.now)
+    a.take(delayed, place("b"), net.now)
+    assert a.core.peers["b"].address == place("c")
+
+
 def test_a_peer_that_is_not_named_gets_no_session() -> None:
     net = Net("ab")
     net.hosts["b"].core.set_peers([], net.now)

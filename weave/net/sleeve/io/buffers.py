@@ -13,14 +13,15 @@ from array import array
 from struct import Struct
 
 from weave.net.sleeve import limits
+from weave.net.sleeve.io.pktinfo import CONTROL_BYTES
 from weave.net.sleeve.protocol.wire import HEADER_BYTES, RELAY_BYTES, DatagramType
 from weave.system.datagrams import IOVEC_BYTES, MSG_DONTWAIT, Msghdr, libc
 
 UDP_SEGMENT = 103
 UDP_GRO = 104
 SOL_UDP = 17
-CONTROL_BYTES = 24
 _SEGMENT = Struct("=QiiH6x")
+_SEGMENT_BYTES = _SEGMENT.size
 
 
 _sendmsg = libc.sendmsg
@@ -34,9 +35,11 @@ PAIR_BYTES = 8 * PAIR_WORDS
 class SocketAddress:
     """A socket address in memory that the kernel can read."""
 
-    __slots__ = ("length", "pointer", "raw")
+    __slots__ = ("length", "pktinfo", "pointer", "raw")
 
-    def __init__(self, raw: bytes) -> None:
+    def __init__(self, raw: bytes, pktinfo: bytes = b"") -> None:
+        self.pktinfo = pktinfo
+        """The control message with the source IP of datagrams to this address; empty if routing chooses the source."""
         self.raw = ctypes.create_string_buffer(raw, len(raw))
         self.pointer = ctypes.addressof(self.raw)
         self.length = len(raw)
@@ -62,21 +65,24 @@ class GsoSender:
         message = self._msghdr
         message.name = socket_address.pointer
         message.namelen = socket_address.length
-        _SEGMENT.pack_into(self._cmsg_buffer, 0, 18, SOL_UDP, UDP_SEGMENT, size)
+        offset = len(socket_address.pktinfo)
+        if offset:
+            self._cmsg_buffer[:offset] = socket_address.pktinfo
+        _SEGMENT.pack_into(self._cmsg_buffer, offset, 18, SOL_UDP, UDP_SEGMENT, size)
         if count <= limits.MAX_SEGMENTS and length <= limits.MAX_DATAGRAM:
-            return self._send(descriptor, iovec_pointer, count)
+            return self._send(descriptor, iovec_pointer, count, offset)
         max_payload = min(limits.MAX_SEGMENTS, limits.MAX_DATAGRAM // size)
         for first in range(0, count, max_payload):
             pointer = iovec_pointer + first * self._iovecs_per_fragment * IOVEC_BYTES
-            if error := self._send(descriptor, pointer, min(max_payload, count - first)):
+            if error := self._send(descriptor, pointer, min(max_payload, count - first), offset):
                 return error
         return 0
 
-    def _send(self, descriptor: int, iovec_pointer: int, count: int) -> int:
+    def _send(self, descriptor: int, iovec_pointer: int, count: int, pktinfo_bytes: int) -> int:
         message = self._msghdr
         message.iov = iovec_pointer
         message.iovlen = self._iovecs_per_fragment * count
-        message.controllen = CONTROL_BYTES if count > 1 else 0
+        message.controllen = pktinfo_bytes + _SEGMENT_BYTES if count > 1 else pktinfo_bytes
         return ctypes.get_errno() if _sendmsg(descriptor, self._msghdr_pointer, MSG_DONTWAIT) < 0 else 0
 
 

@@ -33,6 +33,8 @@ enum { MAX_BATCH = 66000, MAX_FRAGMENTS = 160, MAX_SEGMENTS = 63, MAX_DATAGRAM =
        RESEND_SMALL = 2048, RESEND_RING = 128 };
 enum { PEER_SLOTS = 64, MACS = 1024, MAX_SOCKETS = 2, MAX_FRAME = 65600, NAME = 28, EVENTS = 8,
        UDP_GSO = 103, UDP_GRO_OPTION = 104 };
+/* The room for the control messages of a datagram, and for the pktinfo among them; see pktinfo.py. */
+enum { CONTROL = 64, PKTINFO = 40 };
 /* The largest batch with its headers; the smallest full datagram, with which a batch still has less than MAX_FRAGMENTS; and
  * how many datagrams are received before the other direction is served, about one burst of large batches. */
 enum { MAX_SEALED = MAX_BATCH + MAX_FRAGMENTS * HEADER, MIN_DATAGRAM = 512, BURST_DATAGRAMS = 512 };
@@ -60,6 +62,12 @@ struct activity {
 	int32_t undelivered_error, unsent_error;
 };
 
+/* The control message that sets the source IP; `length` is 0 if routing chooses the source. */
+struct pktinfo {
+	uint32_t length;
+	uint8_t message[PKTINFO];
+};
+
 struct peer_slot {
 	uint32_t serial;  /* changes with every session, so that entries of `macs` expire */
 	uint32_t remote, size;
@@ -67,6 +75,7 @@ struct peer_slot {
 	int descriptor;
 	socklen_t name_length;
 	uint8_t name[NAME];
+	struct pktinfo pktinfo;
 	struct counters *counters;
 	void *sealer, *opener;
 	struct activity activity;
@@ -83,6 +92,7 @@ struct route {
 	uint8_t header[RELAY], source[NAME], name[NAME];
 	socklen_t source_length, name_length;
 	int descriptor;
+	struct pktinfo pktinfo;
 };
 
 /* A sent batch that is kept for retransmission. */
@@ -103,6 +113,7 @@ struct rx_state {
 	uint32_t opened;          /* bytes of joined batches before it that were opened; then nothing is held */
 	uint32_t uncoalesced;     /* relayed fragments since the last GRO batch, without the last one of each batch */
 	uint8_t name[NAME];
+	_Alignas(struct cmsghdr) uint8_t control[CONTROL];
 	uint8_t *datagrams;       /* MAX_RECEIVED bytes */
 };
 
@@ -116,8 +127,9 @@ struct deferred_event {
 };
 
 struct path {
-	struct deferred_event deferred;  /* this and the next are first, because Python reads them */
+	struct deferred_event deferred;  /* this and the next two are first, because Python reads them */
 	uint64_t active;       /* a bit for each slot with activity */
+	uint8_t deferred_control[CONTROL];  /* DATAGRAMS: their control messages */
 	int tap, poll, socket_count;
 	uint32_t max_datagram, serial, next_small, next_large, small_bytes;
 	bool merges;           /* whether the kernel accepts large UDP frames */
@@ -206,6 +218,30 @@ static void write_header(uint8_t *header, uint32_t total, uint32_t index, uint32
 	memcpy(header + 8, &order, 8);
 }
 
+/* Send datagrams of `size` bytes, the last of which may be shorter, in as few calls as the kernel allows. */
+static bool send_burst(int descriptor, uint8_t *name, socklen_t name_length, const struct pktinfo *pktinfo,
+                       uint8_t *datagrams, uint32_t length, uint32_t size)
+{
+	_Alignas(struct cmsghdr) uint8_t control[CONTROL] = { 0 };
+	uint16_t value = (uint16_t)size;
+	struct cmsghdr segment = { .cmsg_len = CMSG_LEN(sizeof value), .cmsg_level = IPPROTO_UDP, .cmsg_type = UDP_GSO };
+	memcpy(control, pktinfo->message, pktinfo->length);
+	memcpy(control + pktinfo->length, &segment, sizeof segment);
+	memcpy(control + pktinfo->length + CMSG_LEN(0), &value, sizeof value);
+	uint32_t most = size * (MAX_DATAGRAM / size < MAX_SEGMENTS ? MAX_DATAGRAM / size : MAX_SEGMENTS);
+	if (length <= MAX_DATAGRAM && length <= size * MAX_SEGMENTS)
+		most = length;
+	for (uint32_t at = 0; at < length; at += most) {
+		struct iovec part = { datagrams + at, length - at < most ? length - at : most };
+		struct msghdr message = { .msg_name = name, .msg_namelen = name_length, .msg_iov = &part,
+			.msg_iovlen = 1, .msg_control = control,
+			.msg_controllen = pktinfo->length + (part.iov_len > size ? CMSG_SPACE(sizeof value) : 0) };
+		if (sendmsg(descriptor, &message, MSG_DONTWAIT) < 0)
+			return false;
+	}
+	return true;
+}
+
 static bool send_small(struct path *path, struct peer_slot *slot, uint64_t counter, uint32_t length)
 {
 	struct sent_datagram *kept =
@@ -213,31 +249,13 @@ static bool send_small(struct path *path, struct peer_slot *slot, uint64_t count
 	path->next_small = (path->next_small + 1) % RESEND_SMALL;
 	write_header(kept->datagram, 1, 0, slot->remote, counter);
 	kept->length = HEADER + length + TAG;
-	return seal(path, slot, counter, length, kept->datagram, slot->size) &&
-	       sendto(slot->descriptor, kept->datagram, kept->length, MSG_DONTWAIT, (struct sockaddr *)slot->name,
+	if (!seal(path, slot, counter, length, kept->datagram, slot->size))
+		return false;
+	if (slot->pktinfo.length)
+		return send_burst(slot->descriptor, slot->name, slot->name_length, &slot->pktinfo, kept->datagram, kept->length,
+		                  slot->size);
+	return sendto(slot->descriptor, kept->datagram, kept->length, MSG_DONTWAIT, (struct sockaddr *)slot->name,
 	              slot->name_length) >= 0;
-}
-
-/* Send datagrams of `size` bytes, the last of which may be shorter, in as few calls as the kernel allows. */
-static bool send_burst(int descriptor, uint8_t *name, socklen_t name_length, uint8_t *datagrams, uint32_t length,
-                       uint32_t size)
-{
-	union { struct cmsghdr head; uint8_t room[CMSG_SPACE(sizeof(uint16_t))]; } segment = { .head = {
-		.cmsg_len = CMSG_LEN(sizeof(uint16_t)), .cmsg_level = IPPROTO_UDP, .cmsg_type = UDP_GSO } };
-	uint16_t value = (uint16_t)size;
-	memcpy(CMSG_DATA(&segment.head), &value, sizeof value);
-	uint32_t most = size * (MAX_DATAGRAM / size < MAX_SEGMENTS ? MAX_DATAGRAM / size : MAX_SEGMENTS);
-	if (length <= MAX_DATAGRAM && length <= size * MAX_SEGMENTS)
-		most = length;
-	for (uint32_t at = 0; at < length; at += most) {
-		struct iovec part = { datagrams + at, length - at < most ? length - at : most };
-		struct msghdr message = { .msg_name = name, .msg_namelen = name_length, .msg_iov = &part,
-			.msg_iovlen = 1, .msg_control = part.iov_len > size ? &segment : NULL,
-			.msg_controllen = part.iov_len > size ? sizeof segment : 0 };
-		if (sendmsg(descriptor, &message, MSG_DONTWAIT) < 0)
-			return false;
-	}
-	return true;
 }
 
 static bool send_large(struct path *path, struct peer_slot *slot, uint64_t counter, uint32_t length, uint32_t total)
@@ -249,7 +267,8 @@ static bool send_large(struct path *path, struct peer_slot *slot, uint64_t count
 	for (uint32_t index = 0; index < total; index++)
 		write_header(kept->datagrams + index * kept->size, total, index, slot->remote, counter);
 	return seal(path, slot, counter, length, kept->datagrams, kept->size) &&
-	       send_burst(slot->descriptor, slot->name, slot->name_length, kept->datagrams, kept->length, kept->size);
+	       send_burst(slot->descriptor, slot->name, slot->name_length, &slot->pktinfo, kept->datagrams, kept->length,
+	                  kept->size);
 }
 
 /* Seal and send the first `length` bytes of `plain`. */
@@ -471,10 +490,9 @@ static uint32_t gro_segment_size(struct msghdr *message)
 /* Receive a datagram, or several that the kernel coalesced, after the held ones. Return false if none is queued. */
 static bool receive_next(struct rx_state *rx)
 {
-	union { struct cmsghdr head; uint8_t room[64]; } information;
 	struct iovec room = { rx->datagrams + rx->held * rx->size, UINT16_MAX };
 	struct msghdr message = { .msg_name = rx->name, .msg_namelen = NAME, .msg_iov = &room, .msg_iovlen = 1,
-		.msg_control = &information, .msg_controllen = sizeof information };
+		.msg_control = rx->control, .msg_controllen = CONTROL };
 	ssize_t got = recvmsg(rx->descriptor, &message, MSG_DONTWAIT);
 	if (got < 0)
 		return false;
@@ -490,6 +508,7 @@ static enum slow_path defer(struct path *path, const struct rx_state *rx, uint8_
 {
 	path->deferred = (struct deferred_event){ .data = data, .length = length, .size = size, .descriptor = rx->descriptor };
 	memcpy(path->deferred.name, rx->name, NAME);
+	memcpy(path->deferred_control, rx->control, CONTROL);
 	return what;
 }
 
@@ -630,7 +649,7 @@ static bool relay(struct path *path, struct rx_state *rx)
 	else if (datagrams[RELAY + 2] + 1 < datagrams[RELAY + 1] && ++rx->uncoalesced > UNCOALESCED)
 		return false;
 	write_hops(rx, datagrams, route->header[HOPS_AT] - 1);
-	if (!send_burst(route->descriptor, route->name, route->name_length, datagrams, rx->length, rx->part)) {
+	if (!send_burst(route->descriptor, route->name, route->name_length, &route->pktinfo, datagrams, rx->length, rx->part)) {
 		write_hops(rx, datagrams, route->header[HOPS_AT]);
 		return false;
 	}
@@ -749,7 +768,7 @@ void add_socket(struct path *path, int descriptor)
 /* Set up a slot to a peer; return false if its datagram size or keys are unusable. */
 bool open_slot(struct path *path, uint32_t at, struct counters *counters, uint32_t local, uint32_t remote,
                const uint8_t *seals, const uint8_t *opens, int descriptor, const uint8_t *name, uint32_t name_length,
-               uint32_t size)
+               uint32_t size, const uint8_t *pktinfo, uint32_t pktinfo_length)
 {
 	struct peer_slot *slot = &path->slots[at];
 	if (size < MIN_DATAGRAM || size > path->max_datagram || !aes_gcm_set_key(slot->sealer, seals, true) ||
@@ -762,6 +781,8 @@ bool open_slot(struct path *path, uint32_t at, struct counters *counters, uint32
 	slot->descriptor = descriptor;
 	slot->name_length = name_length;
 	memcpy(slot->name, name, name_length);
+	slot->pktinfo.length = pktinfo_length;
+	memcpy(slot->pktinfo.message, pktinfo, pktinfo_length);
 	slot->counters = counters;
 	memset(&slot->activity, 0, sizeof slot->activity);
 	path->numbers[at] = local;
@@ -801,7 +822,7 @@ void flush_macs(struct path *path)
 
 /* Relay the fragments with this relay header from `source` to `name`; return false if the route cache is full. */
 bool add_route(struct path *path, const uint8_t *header, const uint8_t *source, uint32_t source_length, int descriptor,
-               const uint8_t *name, uint32_t name_length)
+               const uint8_t *name, uint32_t name_length, const uint8_t *pktinfo, uint32_t pktinfo_length)
 {
 	if (path->route_count == ROUTES)
 		return false;
@@ -810,6 +831,8 @@ bool add_route(struct path *path, const uint8_t *header, const uint8_t *source, 
 	memcpy(route->header, header, RELAY);
 	memcpy(route->source, source, source_length);
 	memcpy(route->name, name, name_length);
+	route->pktinfo.length = pktinfo_length;
+	memcpy(route->pktinfo.message, pktinfo, pktinfo_length);
 	return true;
 }
 

@@ -18,6 +18,7 @@ from pathlib import Path
 
 from weave.logs import fields
 from weave.net.sleeve.core import SleeveCore
+from weave.net.sleeve.io.pktinfo import CONTROL_BYTES
 from weave.net.sleeve.io.receiver import Receiver
 from weave.net.sleeve.io.sender import Sender
 from weave.net.sleeve.io.udp import UdpSockets
@@ -67,6 +68,7 @@ class _SlowPathEvent(ctypes.Structure):
         ("descriptor", ctypes.c_int32),
         ("name", ctypes.c_uint8 * 28),
         ("active", ctypes.c_uint64),
+        ("control", ctypes.c_uint8 * CONTROL_BYTES),
     ]
 
 
@@ -144,6 +146,7 @@ class FastPath:
         self._relay_routes: dict[tuple[bytes, Address], Address] = {}
         """The next hop of each cached route, by relay header (with the inner datagram type) and source address."""
         self._relay_routes_expire_at = 0.0
+        self._source_generation = sockets.source_generation
         self._slow_path_event = _SlowPathEvent.from_address(path)
         self._traffic_counters = _PeerTrafficCounters()
         sender.find_datagrams_sent_by_fast_path = self._find_sent_datagrams
@@ -231,7 +234,7 @@ class FastPath:
         receiver = self._receivers[self._slow_path_event.descriptor]
         data = self._slow_path_payload()
         sender = self._slow_path_source_sockaddr()
-        receiver.split_gro_batch(data, self._slow_path_event.size, sender, now)
+        receiver.split_gro_batch(data, self._slow_path_event.size, sender, bytes(self._slow_path_event.control), now)
         # Unknown sources and probes do not set `last_relayed_fragment_at`.
         if receiver.last_relayed_fragment_at == now and not self._cache_relay_route(
             data[: RELAY_BYTES + 1], sender, now
@@ -267,8 +270,17 @@ class FastPath:
         if next_hop is None or destination is None:
             return False
         name = destination.socket_address.raw.raw
+        pktinfo = destination.socket_address.pktinfo
         if not self._library.add_route(
-            self._c_state_pointer, relay_header, sender, len(sender), destination.descriptor, name, len(name)
+            self._c_state_pointer,
+            relay_header,
+            sender,
+            len(sender),
+            destination.descriptor,
+            name,
+            len(name),
+            pktinfo,
+            len(pktinfo),
         ):
             return False
         if not self._relay_routes:
@@ -309,6 +321,7 @@ class FastPath:
         at = min(set(range(PEER_SLOTS)) - {peer_slot.slot_index for peer_slot in self._peer_cache_slots.values()})
         session = peer.current_session.session
         name = destination.socket_address.raw.raw
+        pktinfo = destination.socket_address.pktinfo
         if not self._library.open_slot(
             self._c_state_pointer,
             at,
@@ -320,6 +333,8 @@ class FastPath:
             name,
             len(name),
             peer.mtu_search.datagram_size,
+            pktinfo,
+            len(pktinfo),
         ):
             return None
         peer_slot = self._peer_cache_slots[peer] = _PeerCacheSlot(
@@ -329,6 +344,8 @@ class FastPath:
 
     def _evict_stale_peer_cache_slots(self) -> None:
         """Remove a peer's fast-path cache entry if the peer's session, address or datagram size has changed."""
+        if self._source_generation != self._sockets.source_generation:
+            self._flush_pinned_sources()
         receive_states = self._core.receive_states
         incomplete = self._core.sessions_with_missing_data
         held = 0
@@ -348,6 +365,13 @@ class FastPath:
         if held != self._peers_awaiting_batch_mask:
             self._peers_awaiting_batch_mask = held
             self._library.set_reordering_slots(self._c_state_pointer, held)
+
+    def _flush_pinned_sources(self) -> None:
+        """Remove all peer slots and routes, because they contain copies of the pinned source IPs."""
+        self._source_generation = self._sockets.source_generation
+        self._relay_routes_expire_at = 0.0
+        for peer in list(self._peer_cache_slots):
+            self._close_peer_cache_slot(peer)
 
     def _close_peer_cache_slot(self, peer: Peer) -> None:
         self._library.close_slot(self._c_state_pointer, self._peer_cache_slots.pop(peer).slot_index)
@@ -399,6 +423,8 @@ def _load_library() -> ctypes.CDLL | None:
             ctypes.c_char_p,
             number,
             number,
+            ctypes.c_char_p,
+            number,
         ),
         ("close_slot", None, pointer, number),
         ("set_reordering_slots", None, pointer, ctypes.c_uint64),
@@ -412,6 +438,8 @@ def _load_library() -> ctypes.CDLL | None:
             ctypes.c_char_p,
             number,
             ctypes.c_int,
+            ctypes.c_char_p,
+            number,
             ctypes.c_char_p,
             number,
         ),

@@ -13,7 +13,8 @@ from array import array
 from struct import Struct
 
 from weave.net.sleeve import limits
-from weave.net.sleeve.io.buffers import CONTROL_BYTES, PAIR_BYTES, UDP_GRO, FragmentBuffer
+from weave.net.sleeve.io.buffers import PAIR_BYTES, UDP_GRO, FragmentBuffer
+from weave.net.sleeve.io.pktinfo import CONTROL_BYTES
 from weave.net.sleeve.protocol.wire import HEADER, HEADER_BYTES
 from weave.system.datagrams import (
     LENGTH_WORD,
@@ -28,7 +29,7 @@ from weave.system.datagrams import (
 )
 
 _MIN_CONTROL_BYTES = 20
-"""The length of the UDP_GRO control message (cmsg), which carries the segment size."""
+"""The length of the UDP_GRO control message (cmsg), which carries the segment size. It precedes the pktinfo."""
 
 
 _recvmsg = libc.recvmsg
@@ -45,6 +46,7 @@ class ReceiveBuffers(FragmentBuffer):
 
     __slots__ = (
         "_cmsg_lengths",
+        "_cmsg_types",
         "_cmsg_words",
         "_datagram_lengths",
         "_dirty_mmsghdr_count",
@@ -74,6 +76,8 @@ class ReceiveBuffers(FragmentBuffer):
         self._overflow, self._overflow_pointer = allocate_pinned_buffer(limits.SPILLS * limits.MAX_DATAGRAM)
         controls, controls_at = allocate_pinned_buffer(CONTROL_BYTES * limits.MAX_FRAGMENTS)
         self._cmsg_words = controls.cast("I")
+        self._cmsg_types = self._cmsg_words[3 :: CONTROL_BYTES // 4]
+        """The type of each slot's first control message."""
         self._names, names_at = allocate_pinned_buffer(NAME_BYTES * limits.MAX_FRAGMENTS)
         messages = (Mmsghdr * limits.MAX_FRAGMENTS)()
         for index in range(limits.MAX_FRAGMENTS):
@@ -183,7 +187,7 @@ class ReceiveBuffers(FragmentBuffer):
         last = first + count - 1
         if not self.are_datagrams_full_size(first, last) or self._datagram_lengths[last] > self.size:
             return False
-        if any(self._cmsg_lengths[first : last + 1].tolist()):
+        if UDP_GRO in self._cmsg_types[first : last + 1].tolist():
             return False
         names = bytes(self._names[first * NAME_BYTES : (last + 1) * NAME_BYTES])
         return names == names[:NAME_BYTES] * count
@@ -229,6 +233,10 @@ class ReceiveBuffers(FragmentBuffer):
     def unpack_header(self, slot: int) -> tuple[int, int, int, int, int]:
         """Return a datagram's header fields: type, fragment count, fragment index, session index and counter."""
         return _header(self.headers, slot * HEADER_BYTES)
+
+    def control_messages(self, slot: int) -> bytes:
+        """Return the control messages of the datagram in buffer slot `slot`. For a GRO batch, only slot 0 has them."""
+        return self._cmsg_words[slot * CONTROL_BYTES // 4 : (slot + 1) * CONTROL_BYTES // 4].tobytes()
 
     def source_sockaddr(self, slot: int) -> bytes:
         """Return the source address of the datagram in buffer slot `slot`, as a raw sockaddr.

@@ -15,6 +15,7 @@ from weave.net.sleeve import limits
 from weave.net.sleeve.core import SleeveCore
 from weave.net.sleeve.effects import SendDatagram
 from weave.net.sleeve.io.merging import coalesced_frames
+from weave.net.sleeve.io.pktinfo import decode_local_ip
 from weave.net.sleeve.io.receive_buffers import ReceiveBuffers
 from weave.net.sleeve.io.relay_forwarder import RelayForwarder
 from weave.net.sleeve.io.udp import UdpSockets
@@ -187,7 +188,7 @@ class Receiver:
         arrived = buffers.contiguous_gro_data(held, length)
         sender = buffers.source_sockaddr(0)
         self.flush_partial_batches(now)
-        self.split_gro_batch(arrived, size, sender, now)
+        self.split_gro_batch(arrived, size, sender, buffers.control_messages(0), now)
         return True
 
     def _handle_relayed_burst(self, first: int, count: int, last_bytes: int, sender_index: int, now: float) -> bool:
@@ -344,10 +345,12 @@ class Receiver:
                 self.counters["datagrams in each other's way"] += 1
                 return
             self._uses_gro = size == buffers.size
-        self.split_gro_batch(buffers.datagram(slot), size, buffers.source_sockaddr(slot), now)
+        self.split_gro_batch(
+            buffers.datagram(slot), size, buffers.source_sockaddr(slot), buffers.control_messages(slot), now
+        )
 
-    def split_gro_batch(self, gro_batch: bytes, size: int, sender: bytes, now: float) -> None:
-        """Split a GRO batch and dispatch each datagram. `sender` is the raw source sockaddr."""
+    def split_gro_batch(self, gro_batch: bytes, size: int, sender: bytes, control: bytes, now: float) -> None:
+        """Split a GRO batch and dispatch each datagram. `sender` and `control` are the raw sockaddr and cmsgs."""
         address = self._sockets.decode_address(sender)
         for slot in range(0, max(1, len(gro_batch)), size):
             datagram = gro_batch[slot : slot + size]
@@ -360,15 +363,18 @@ class Receiver:
             if kind == _FRAGMENT and index + 1 < total and len(datagram) != self._buffers.size:
                 self._unexpected_size_count = self._unexpected_size_count + 1
                 self._last_unexpected_datagram_size = len(datagram)
-            self._dispatch_datagram(datagram, address, now)
+            if self._dispatch_datagram(datagram, address, now) and (local_ip := decode_local_ip(control)) is not None:
+                self._sockets.set_source(address, local_ip)
 
-    def _dispatch_datagram(self, datagram: bytes, address: Address, now: float) -> None:
+    def _dispatch_datagram(self, datagram: bytes, address: Address, now: float) -> bool:
+        """Process one datagram; return whether it is an authentic handshake or control datagram from `address`."""
         if datagram[0] == _FRAGMENT:
             self._handle_fragment(datagram, address, now)
-        elif datagram[0] != _RELAYED:
-            self._core.handle_datagram(datagram, address, now)
-        else:
+        elif datagram[0] == _RELAYED:
             self._handle_relayed(datagram, address, now)
+        else:
+            return self._core.handle_datagram(datagram, address, now)
+        return False
 
     def _handle_relayed(self, datagram: bytes, address: Address, now: float) -> None:
         taken = self._core.relay_router.unwrap_or_forward_datagram(datagram, address)

@@ -246,6 +246,9 @@ class Sender:
     def record_send_error(self, peer: Peer, error: int, now: float, count: int = 1) -> None:
         """Count the frame batches that the kernel refused to send. After EMSGSIZE, reduce the datagram size."""
         self.counters[f"units not sent: {os.strerror(error)}"] += count
+        destination = None if peer.address is None else self._relay_header_and_destination(peer, peer.address)[1]
+        if destination is not None and destination.unpin_source_after_error(error):
+            return
         if error in (errno.EMSGSIZE, errno.EINVAL):
             peer.mtu_search.max_datagram_size = min(
                 peer.mtu_search.max_datagram_size, peer.mtu_search.datagram_size - 1

@@ -1,18 +1,25 @@
-"""The sleeve's UDP sockets, one for each address family, and conversions of socket addresses."""
+"""The sleeve's UDP sockets, one for each address family, and conversions of socket addresses.
+
+A NAT or stateful firewall accepts a reply only from the IP that the request was sent to. On a multihomed host, routing
+may choose another source IP. The sleeve then *pins* the source: datagrams to that remote address carry a pktinfo
+control message. Only authentic handshake and control datagrams set a pin, so frames need no additional processing.
+"""
 
 import errno
 import logging
 import socket
 import struct
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from functools import partial
 from ipaddress import IPv4Address, IPv6Address
 
-from weave.addresses import IPAddress
+from weave.addresses import IPAddress, ip_address
 from weave.errors import EnvironmentFailure
 from weave.logs import fields
 from weave.net.sleeve import limits
 from weave.net.sleeve.io.buffers import SOL_UDP, UDP_GRO, SocketAddress
-from weave.net.sleeve.protocol.wire import Address, ip_of_address, relay_name_of
+from weave.net.sleeve.io.pktinfo import IP_PKTINFO, encode_source, to_ancillary_data
+from weave.net.sleeve.protocol.wire import Address, DatagramType, ip_of_address, relay_name_of
 from weave.system.sockets import set_buffer_size
 
 log = logging.getLogger("weave.sleeve")
@@ -21,26 +28,53 @@ _IP_MTU_DISCOVER = 10
 _IPV6_MTU_DISCOVER = 23
 _PMTUDISC_PROBE = 3
 _DESTINATIONS_KEPT = 4096
+_INITIATION = bytes((DatagramType.INITIATION,))
+_MAX_PINNED_SOURCES = 2 * limits.MAX_PEERS
+"""Room for the current and the previous address of each peer. The least recently confirmed pin is evicted."""
+_INVALID_SOURCE_ERRORS = (errno.ENETUNREACH, errno.EINVAL, errno.EADDRNOTAVAIL)
+"""The errors of a send from an IP that the host no longer has."""
 _NAME_BYTES: dict[int, int] = {socket.AF_INET: 16, socket.AF_INET6: 28}
 
 
 class UdpDestination:
     """A remote address in the forms that the send calls need."""
 
-    __slots__ = ("_address", "_sock", "descriptor", "socket_address")
+    __slots__ = ("_address", "_sock", "_unpin_source", "descriptor", "socket_address")
 
-    def __init__(self, sock: socket.socket, address: Address) -> None:
+    def __init__(
+        self, sock: socket.socket, address: Address, source: IPAddress | None, unpin_source: Callable[[], None]
+    ) -> None:
         self.descriptor = sock.fileno()
-        self.socket_address = SocketAddress(pack_address(address))
+        self.socket_address = SocketAddress(pack_address(address), b"" if source is None else encode_source(source))
+        self._unpin_source = unpin_source
         self._sock = sock
         self._address = address
 
     def send(self, datagram: bytes) -> None:
         """Send one datagram. A send error is treated like loss in transit."""
+        if self.socket_address.pktinfo:
+            self._send_from_pinned_source(datagram)
+            # The pinned source may have lost its uplink, so a handshake also tries the source of the route.
+            if not datagram.startswith(_INITIATION):
+                return
         try:
             self._sock.sendto(datagram, self._address)
         except OSError as exc:
             log.debug("cannot send a datagram", extra=fields(address=self._address, reason=exc.strerror))
+
+    def unpin_source_after_error(self, error: int | None) -> bool:
+        """Let routing choose the source IP if the pinned source may have caused a send error; return whether it may."""
+        if not self.socket_address.pktinfo or error not in _INVALID_SOURCE_ERRORS:
+            return False
+        self._unpin_source()
+        return True
+
+    def _send_from_pinned_source(self, datagram: bytes) -> None:
+        try:
+            self._sock.sendmsg([datagram], to_ancillary_data(self.socket_address.pktinfo), 0, self._address)
+        except OSError as exc:
+            log.debug("cannot send a datagram", extra=fields(address=self._address, reason=exc.strerror))
+            self.unpin_source_after_error(exc.errno)
 
 
 class UdpSockets:
@@ -66,6 +100,29 @@ class UdpSockets:
         self.destination_cache: dict[Address, UdpDestination] = {}
         """The known destinations; `destination_for` adds new ones."""
         self._address_by_sockaddr: dict[bytes, Address] = {}
+        self._pinned_sources: dict[Address, IPAddress] = {}
+        self.source_generation = 0
+        """Incremented when a pinned source changes. Copies of a `UdpDestination` are then stale."""
+
+    def set_source(self, address: Address, local_ip: IPAddress) -> None:
+        """Send to `address` from `local_ip`, at which an authentic datagram from `address` has arrived."""
+        is_unscoped = local_ip.version == 4 or not (local_ip.is_link_local or local_ip.is_multicast)
+        if not is_unscoped or local_ip == _route_source(address):
+            self._unpin_source(address)
+            return
+        if self._pinned_sources.pop(address, None) != local_ip:
+            self._invalidate_destination(address)
+        self._pinned_sources[address] = local_ip
+        if len(self._pinned_sources) > _MAX_PINNED_SOURCES:
+            self._unpin_source(next(iter(self._pinned_sources)))
+
+    def _unpin_source(self, address: Address) -> None:
+        if self._pinned_sources.pop(address, None) is not None:
+            self._invalidate_destination(address)
+
+    def _invalidate_destination(self, address: Address) -> None:
+        self.destination_cache.pop(address, None)
+        self.source_generation += 1
 
     def destination_for(self, address: Address) -> UdpDestination | None:
         """Return the cached `UdpDestination` (UDP socket and remote address) for sending to `address`.
@@ -80,7 +137,9 @@ class UdpSockets:
             return None
         if len(self.destination_cache) >= _DESTINATIONS_KEPT:
             self.destination_cache.clear()
-        destination = self.destination_cache[address] = UdpDestination(sock, address)
+        destination = self.destination_cache[address] = UdpDestination(
+            sock, address, self._pinned_sources.get(address), partial(self._unpin_source, address)
+        )
         return destination
 
     def decode_address(self, raw: bytes) -> Address:
@@ -126,6 +185,16 @@ def unpack_address(raw: bytes) -> Address:
     return str(IPv6Address(raw[8:24])), port
 
 
+def _route_source(address: Address) -> IPAddress | None:
+    """Return the source IP that routing chooses for `address`; None if there is no route. No packet is sent."""
+    try:
+        with socket.socket(socket.AF_INET6 if ":" in address[0] else socket.AF_INET, socket.SOCK_DGRAM) as sock:
+            sock.connect(address)
+            return ip_address(sock.getsockname()[0].partition("%")[0])
+    except OSError:
+        return None
+
+
 def _bind_udp_socket(family: int, host: str, port: int) -> socket.socket:
     sock = socket.socket(family, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK | socket.SOCK_CLOEXEC)
     try:
@@ -134,8 +203,10 @@ def _bind_udp_socket(family: int, host: str, port: int) -> socket.socket:
         if family == socket.AF_INET6:
             sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
             sock.setsockopt(socket.IPPROTO_IPV6, _IPV6_MTU_DISCOVER, _PMTUDISC_PROBE)
+            sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_RECVPKTINFO, 1)
         else:
             sock.setsockopt(socket.IPPROTO_IP, _IP_MTU_DISCOVER, _PMTUDISC_PROBE)
+            sock.setsockopt(socket.IPPROTO_IP, IP_PKTINFO, 1)
         sock.setsockopt(SOL_UDP, UDP_GRO, 1)
         sock.bind((host, port))
     except OSError:
