@@ -30,6 +30,10 @@ class AdmissionPolicy:
         """Return the pre-shared key to use in an outbound handshake, given the remote peer's hello."""
         return self._psks[0]
 
+    def previous_psks(self) -> tuple[bytes, ...]:
+        """Return the keys with which to dial a peer again after the peer has refused the selected key."""
+        return ()
+
     def register_connection(self, _link: ConnectionTransport, _established: HandshakeResult, /) -> None:
         """Register a connection before its first message; raise `HandshakeRefused` to refuse the connection."""
 

@@ -48,7 +48,11 @@ class InterClusterService(MeshService):
         link.keepalive_idle_s = limits.ONE_SIDED_IDLE_S
         link.keepalive_monitor = None if outbound else KeepaliveMonitor()
 
-    def _new_outbound_handshake(self, stream: trio.SocketStream) -> Handshake:
+    def _previous_psks(self) -> tuple[bytes, ...]:
+        """Return no keys, because other clusters never shared this cluster's previous password."""
+        return ()
+
+    def _new_outbound_handshake(self, stream: trio.SocketStream, _previous_psk: bytes | None, /) -> Handshake:
         return self._local_mesh._new_handshake(stream, initiator=True, dials_inter_cluster=True)
 
 

@@ -385,15 +385,29 @@ class MeshService:
     async def _dial(self, target: str) -> None:
         """Open and serve an outbound connection; report any failure to the mesh state machine."""
         try:
-            stream = await connect(target)
-            async with stream:
-                established = await run_handshake(stream, self._new_outbound_handshake(stream))
-                await self._run_connection(stream, established, address=remote_address(stream), target=target)
+            await self._dial_with_each_psk(target)
         except (HandshakeRefused, ConnectionClosed, EnvironmentFailure) as exc:
             self._log_rejection(exc, target)
             retry = not isinstance(exc, HandshakeRefused) or exc.reason.is_retryable
             failure = ConnectionFailure(str(exc)) if isinstance(exc, EnvironmentFailure) else exc.failure
             self._apply_effects(self.core.on_dial_failure(target, failure, retry, trio.current_time()))
+
+    async def _dial_with_each_psk(self, target: str) -> None:
+        """Dial with the primary password, and then with each previous password until the peer accepts a password.
+
+        A peer that has not switched passwords yet cannot dial this host if this host is behind NAT.
+        """
+        psks = (None, *self._previous_psks())
+        for attempt, previous_psk in enumerate(psks, 1):
+            try:
+                async with await connect(target) as stream:
+                    established = await run_handshake(stream, self._new_outbound_handshake(stream, previous_psk))
+                    await self._run_connection(stream, established, address=remote_address(stream), target=target)
+            except HandshakeRefused as exc:
+                if exc.reason is not RefusalReason.WRONG_PASSWORD or attempt == len(psks):
+                    raise
+            else:
+                return
 
     async def _run_connection(
         self, stream: trio.SocketStream, established: HandshakeResult, *, address: str, target: str | None
@@ -466,8 +480,17 @@ class MeshService:
 
     # -- handshake ----------------------------------------------------------------------------------------------
 
-    def _new_outbound_handshake(self, stream: trio.SocketStream) -> Handshake:
-        return self._new_handshake(stream, initiator=True)
+    def _previous_psks(self) -> tuple[bytes, ...]:
+        return self.admission_policy.previous_psks()
+
+    def _new_outbound_handshake(self, stream: trio.SocketStream, previous_psk: bytes | None, /) -> Handshake:
+        return self._new_handshake(stream, initiator=True, previous_psk=previous_psk)
+
+    def _select_psk(self, previous_psk: bytes | None, responder: Hello) -> bytes:
+        """Return the key of an outbound handshake. `previous_psk` may have been revoked since the dial began."""
+        if previous_psk is not None and previous_psk in self._previous_psks():
+            return previous_psk
+        return self.admission_policy.select_psk(responder)
 
     def _new_handshake(
         self,
@@ -476,6 +499,7 @@ class MeshService:
         initiator: bool,
         tokens: Sequence[bytes] = (),
         dials_inter_cluster: bool = False,
+        previous_psk: bytes | None = None,
     ) -> Handshake:
         """Create a connection's handshake state machine."""
         remote = remote_host(stream)
@@ -502,7 +526,7 @@ class MeshService:
             identity=self._identity,
             hello=hello,
             psks=(*self.admission_policy.psks(), *tokens),
-            select_psk=self.admission_policy.select_psk,
+            select_psk=lambda responder: self._select_psk(previous_psk, responder),
             initiator=initiator,
             ephemeral=secrets.token_bytes(32),
             authorize=lambda hello, psk: self._authorize(AuthenticatedPeer(hello, psk, dials_inter_cluster)),

@@ -183,14 +183,14 @@ def build_mesh_core(
 
 
 def _build_admission_policy(
-    me: PeerName, passwords: Sequence[str], psks: tuple[bytes, ...]
+    me: PeerName, passwords: Sequence[str], psks: tuple[bytes, ...], previous: Sequence[str]
 ) -> "RevocationAdmissionPolicy | None":
     """Return the keys of a network whose password `weave revoke` can replace; None without a password."""
     if not passwords:
         return None
     from weave.features.revocation.gate import RevocationAdmissionPolicy
 
-    return RevocationAdmissionPolicy(me, passwords, psks)
+    return RevocationAdmissionPolicy(me, passwords, psks, previous)
 
 
 class RouterControllers:
@@ -226,7 +226,9 @@ class RouterControllers:
     def _build_mesh(self, state: LocalPeerState, psks: tuple[bytes, ...]) -> None:
         settings = self.settings
         build_core = partial(build_mesh_core, settings, state, self.mesh_instance_id, self.datapath, self.secure_links)
-        self.revocation_gate = _build_admission_policy(self.local_peer, settings.passwords, psks)
+        self.revocation_gate = _build_admission_policy(
+            self.local_peer, settings.passwords, psks, settings.previous_passwords
+        )
         self.mesh = MeshService(
             state.identity,
             build_core(),

@@ -299,7 +299,6 @@ class RouterFeatures(RouterControllers):
             hosts=KnownHostLookups(
                 self._host_nicknames, self.clusters.public_keys_of, self.clusters.is_awaiting_first_remote_cluster
             ),
-            previous_passwords=self.settings.previous_passwords,
         )
 
     def _host_nicknames(self) -> dict[PeerName, str]:

@@ -78,21 +78,15 @@ class RevocationController:
         tunnels: TunnelRevocationCallbacks,
         *,
         hosts: KnownHostLookups,
-        previous_passwords: Collection[str] = (),
     ) -> None:
-        """`meshes` are the cluster's own mesh and, if it exists, the inter-cluster mesh. Both use `gate`.
-
-        `previous_passwords` are the accepted passwords that expire once all known hosts have switched.
-        """
+        """`meshes` are the cluster's own mesh and, if it exists, the inter-cluster mesh. Both use `gate`."""
         self._admission_policy = gate
         self._local_peer = local_peer
         self._meshes = meshes
         self._store = store
         self._tunnels = tunnels
         self._host_lookups = hosts
-        self._previous_password_controller = PreviousPasswordController(
-            gate, meshes, previous_passwords, self._known_hosts
-        )
+        self._previous_password_controller = PreviousPasswordController(gate, meshes, self._known_hosts)
         self._stored_record: RevocationRecord | None = None
         self._stored_expired_psks: frozenset[bytes] = frozenset()
         self._needs_tunnel_rekey = False

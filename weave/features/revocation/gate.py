@@ -53,9 +53,12 @@ class _ConnectedPeer:
 class RevocationAdmissionPolicy(AdmissionPolicy):
     """Accepts or refuses each peer's control connection, based on the passwords and the revocation record."""
 
-    def __init__(self, local_peer: PeerName, passwords: Sequence[str], psks: tuple[bytes, ...]) -> None:
-        """`psks` are the stretched `passwords`."""
+    def __init__(
+        self, local_peer: PeerName, passwords: Sequence[str], psks: tuple[bytes, ...], previous: Collection[str] = ()
+    ) -> None:
+        """`psks` are the stretched `passwords`. The `previous` passwords expire once all known hosts have switched."""
         super().__init__(psks)
+        self._previous_passwords = previous
         self.keyring = Keyring(tuple(map(PasswordAndPsk, passwords, psks)))
         self.rejected_message_counts: Counter[str] = Counter()
         self.on_password_replaced = Hook[[]]()
@@ -99,6 +102,12 @@ class RevocationAdmissionPolicy(AdmissionPolicy):
             return self._psks[0]
         return self.keyring.select_psk(responder.identity.encode(), responder.features.get(PASSWORD_ID))
 
+    def previous_psks(self) -> tuple[bytes, ...]:
+        """Return the keys of the previous passwords that are neither expired nor revoked."""
+        return tuple(
+            secret.psk for secret in self.keyring.accepted_secrets[1:] if secret.password in self._previous_passwords
+        )
+
     def refusal_reason(self, remote: Hello, psk: bytes, /) -> RefusalReason | None:
         """Return the reason to refuse a peer's connection, or None.
 
@@ -114,8 +123,10 @@ class RevocationAdmissionPolicy(AdmissionPolicy):
     def register_connection(self, link: ConnectionTransport, established: HandshakeResult, /) -> None:
         """Send the revocation record to a new neighbour.
 
-        Check first whether to refuse the neighbour, because the record may have changed during the handshake.
+        Check first whether to refuse the neighbour, because the keyring may have changed during the handshake.
         """
+        if established.psk in self.keyring.expired_psks and established.psk not in self.psks():
+            raise HandshakeRefused(RefusalReason.WRONG_PASSWORD)
         reason = self.refusal_reason(established.hello, established.psk)
         if reason is not None:
             raise HandshakeRefused(reason)

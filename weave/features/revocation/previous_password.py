@@ -39,13 +39,11 @@ class PreviousPasswordController:
         self,
         gate: RevocationAdmissionPolicy,
         meshes: Sequence[MeshService],
-        previous: Collection[str],
         known_hosts: Callable[[], Collection[PeerName]],
     ) -> None:
-        """`previous` are the configured passwords that may expire. `known_hosts` includes offline hosts."""
+        """`known_hosts` includes offline hosts."""
         self._admission_policy = gate
         self._meshes = meshes
-        self._previous_passwords = previous
         self._known_hosts = known_hosts
         self._published_password_tag = b""
         self._startup_grace_ends_at = trio.current_time() + START_DELAY_S
@@ -65,9 +63,7 @@ class PreviousPasswordController:
             self._published_password_tag = tag
             for mesh in self._meshes:
                 mesh.set_feature(PASSWORD_TAG, tag)
-        previous = {
-            secret.psk for secret in keyring.accepted_secrets[1:] if secret.password in self._previous_passwords
-        }
+        previous = self._admission_policy.previous_psks()
         if not previous:
             return
         if trio.current_time() < self._startup_grace_ends_at:

@@ -85,7 +85,7 @@ class SleeveCore:
     # -- configuration --------------------------------------------------------------------------------------------
 
     def set_psks(self, psks: Sequence[bytes]) -> None:
-        """Set the pre-shared keys; new handshakes use the first key. Existing sessions last until rekeying."""
+        """Set the pre-shared keys; new handshakes try the first key first. Existing sessions last until rekeying."""
         self._psks = tuple(psks)
         self._handshake_auth_keys = tuple(derive_auth_tag_key(psk, Key(self._static_key_pair.public)) for psk in psks)
 
@@ -242,13 +242,15 @@ class SleeveCore:
     # -- handshakes ---------------------------------------------------------------------------------------------
 
     def _initiate_handshake(self, peer: Peer, now: float, addresses: Sequence[Address]) -> None:
+        # A peer that has not switched to the primary password cannot initiate if this host is behind NAT.
+        psk = self._psks[peer.handshake_attempts // limits.ATTEMPTS_PER_KEY % len(self._psks)]
         peer.schedule_handshake_retry(now, self._random_bytes(1)[0] / 255)
         cookie = peer.cookie if now < peer.cookie_expires_at else None
         try:
             initiation = handshake.initiate_handshake(
                 self._static_key_pair,
                 peer.config.key,
-                self._psks[0],
+                psk,
                 local_index=self._new_session_index(),
                 ephemeral=self._random_bytes(32),
                 cookie=cookie,

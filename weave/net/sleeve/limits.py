@@ -21,6 +21,8 @@ HANDSHAKE_RETRY_MAX_S = 4.0
 HANDSHAKE_JITTER = 0.2
 MAX_INITIATIONS = 4
 """The number of pending handshakes per peer, so that a slow response still finds its initiation."""
+ATTEMPTS_PER_KEY = 2
+"""Handshake attempts before the next accepted password is tried. A waking link alternates between two sets of paths."""
 MAX_CANDIDATES = 6
 """Addresses of one peer that are tried at a time."""
 MAX_HINTS = 2

@@ -5,6 +5,7 @@ import secrets
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from itertools import combinations
+from types import SimpleNamespace
 
 import pytest
 import trio
@@ -66,7 +67,9 @@ class Host:
         self.store = MemoryStore() if previous is None else previous.store
         self.name = Identity.from_seed(self.seed).name
         self.offline: dict[PeerName, str] = {}
-        gate = RevocationAdmissionPolicy(self.name, [password, *accepts], tuple(map(stretch, (password, *accepts))))
+        gate = RevocationAdmissionPolicy(
+            self.name, [password, *accepts], tuple(map(stretch, (password, *accepts))), (PREVIOUS,)
+        )
         self.mesh = make_service(nickname, seed=self.seed, gate=gate)
         self.meshes = [self.mesh]
         if has_clusters:
@@ -80,7 +83,6 @@ class Host:
             WriteErrorTrackingStore(self.store),
             TunnelRevocationCallbacks(self._set_psks, self._remove_unknown),
             hosts=KnownHostLookups(lambda: self.offline, is_local_cluster_unjoined=lambda: is_joining),
-            previous_passwords=[name for name in accepts if name == PREVIOUS],
         )
         registry = ComponentRegistry([self.revocations.admission_component, self.revocations.component])
         self.mesh.peer_admission_hook.subscribe(registry.peer_refusal_reason.first_result)
@@ -342,6 +344,35 @@ async def test_a_joining_cluster_stays_connected_but_its_previous_password_does_
     async with network((b, a), (c, b)):
         await until(lambda: b.removals)
         assert (b.revocations.accepted_passwords, await c.store.read(TABLE)) == ((a.password, PREVIOUS), {})
+
+
+@pytest.mark.parametrize("dials", ["switched", "waiting"])
+async def test_either_host_can_dial_while_only_one_has_switched_passwords(dials: str) -> None:
+    a, b = Host("a", accepts=(PREVIOUS,)), Host("b", PREVIOUS)
+    async with network((a, b) if dials == "switched" else (b, a)):
+        assert not a.mesh.handshake_failure_counts
+
+
+async def test_an_accepted_password_that_is_not_a_previous_password_is_not_dialled_with() -> None:
+    a, b = Host("a", accepts=("next",)), Host("b", "next")
+    async with running(a, b):
+        a.dial(b)
+        await a.refused(RefusalReason.WRONG_PASSWORD)
+
+
+@pytest.mark.parametrize("end", ["revoked", "expired"])
+async def test_a_previous_password_is_not_dialled_with_after_its_end(end: str) -> None:
+    a, x, y = Host("a", accepts=(PREVIOUS,)), Host("x", PREVIOUS), Host("y", PREVIOUS)
+    async with running(a, y):
+        if end == "revoked":
+            await a.revocations.revoke({x.name})
+        else:
+            a.mesh.admission_policy.expire_passwords([stretch(PREVIOUS)])
+        a.dial(y)
+        await a.refused(RefusalReason.WRONG_PASSWORD)
+        assert stretch(PREVIOUS) not in a.tunnel_psks
+        hello = SimpleNamespace(identity=Identity.from_seed(y.seed).public, features={})
+        assert a.mesh._select_psk(stretch(PREVIOUS), hello) == stretch(a.password)  # a dial that began earlier
 
 
 async def test_only_the_previous_password_expires_and_only_when_all_known_hosts_have_switched(monkeypatch) -> None:

@@ -59,6 +59,13 @@ def test_before_a_revocation_the_gate_is_transparent(gate: RevocationAdmissionPo
     assert link.sent == []
 
 
+def test_a_password_that_expires_during_the_handshake_is_refused() -> None:
+    gate = RevocationAdmissionPolicy(ME.identity.name, [NEW.password, OLD.password], (NEW.psk, OLD.psk))
+    gate.expire_passwords([OLD.psk])
+    with pytest.raises(HandshakeRefused):
+        connect(gate, MEMBER)
+
+
 def test_only_members_receive_the_record_and_before_the_eviction(gate: RevocationAdmissionPolicy) -> None:
     links = [connect(gate, hello) for hello in (MEMBER, REVOKED, UNLISTED)]
     at_eviction = []
