@@ -260,7 +260,7 @@ class ClusterState:
             )
         if any(other.name == remote.name for other in others):  # perhaps the former entry of a reinstalled site
             return RefusalReason.CLUSTER_CONFLICT, (
-                f"cluster {remote.name} exists; use another name or, to replace it, "
+                "the cluster exists; add a host with `weave join`, use another name or, to replace it, "
                 f"run `weave cluster leave {remote.name}` on the relay"
             )
         return self._find_conflict(remote, others)
