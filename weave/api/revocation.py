@@ -5,6 +5,9 @@ from typing import NotRequired, TypedDict
 
 from weave.api.text.formatting import align_columns
 
+_OFFLINE = "offline or behind a revoked host"
+_NOT_KEPT = "not listed in --keep"
+
 
 class RevocationHostReport(TypedDict):
     """A host in the result of a revocation."""
@@ -21,6 +24,8 @@ class RevocationReport(TypedDict):
     """The hosts that receive the new password."""
     Offline: list[RevocationHostReport]
     """The hosts that are unreachable, or reachable only through a revoked host. They do not receive the password."""
+    Excluded: NotRequired[list[RevocationHostReport]]
+    """The hosts in `Offline` that `keep` omits. They may be connected."""
     Unconfirmed: list[RevocationHostReport]
     """The remaining hosts that have not confirmed the revocation in time."""
     Unreachable: NotRequired[list[RevocationHostReport]]
@@ -38,6 +43,7 @@ class UnusedInvitation(TypedDict):
 
 def render_revocation(report: RevocationReport) -> str:
     """Render the effect of a revocation on each host as a table."""
+    excluded = report.get("Excluded", ())
     effects = [
         *((host, "revoked") for host in report["Revoked"]),
         *(
@@ -45,7 +51,7 @@ def render_revocation(report: RevocationReport) -> str:
             for host in report["Remaining"]
         ),
         *(
-            (host, "offline or behind a revoked host: is refused until you give it the new password")
+            (host, f"{_NOT_KEPT if host in excluded else _OFFLINE}: is refused until you give it the new password")
             for host in report["Offline"]
         ),
     ]

@@ -115,7 +115,7 @@ def join(hosts: Sequence[str], name: str | None, ranges: str | None, save_passwo
     First run `weave cluster invite` on the first HOST. Enter its token at the prompt, or pipe it to this command. All
     HOSTs become --cluster-peer addresses, so every host of this cluster should be able to reach them.
     """
-    from weave.cli.host.install import read_invitation_token, validate_peer_arguments
+    from weave.cli.host.install import read_invitation_token, refuse_revoked_password, validate_peer_arguments
     from weave.install import clusters, validation
 
     validate_peer_arguments(hosts, INVITE)
@@ -139,6 +139,9 @@ def join(hosts: Sequence[str], name: str | None, ranges: str | None, save_passwo
             clusters.check_joined_cluster_options(request, network)
 
     request, network = clusters.redeem_invitation(request, read_invitation_token(hosts[0], INVITE), validate)
+    if report is not None:
+        next_step = f"run `weave cluster leave {request.local_cluster.name}` there, and join again"
+        refuse_revoked_password(router_client(), network.password, hosts[0], next_step)
     if report is not None and (inviter := clusters.find_inviting_cluster_if_removed(report, network)) is not None:
         router_client().request_or_raise("POST", "clusters", "readmit", body={"cluster": str(inviter)})
     if request.uses_inviter_offered_range:

@@ -336,6 +336,9 @@ class FakeRevocations:
     offline: tuple[str, ...] = ()
     calls: list[object] = field(default_factory=list)
 
+    async def is_password_revoked(self, password: str) -> bool:
+        return password == "revoked"
+
     def resolve_peer(self, word: str) -> str:
         return {"h1": ME, "h2": YOU}.get(word, word)
 

@@ -99,6 +99,7 @@ CASES: list[tuple[str, str, object, int, str]] = [
     ("POST", "/revoke", {}, 400, "specify the peers or the cluster"),
     ("POST", "/revoke", {"cluster": "east"}, 404, "no named cluster"),
     ("GET", "/password", None, 200, "staple"),
+    ("POST", "/password/check", {"password": "staple"}, 200, "not revoked"),
     ("GET", "/ring", None, 204, ""),
     ("GET", "/ipinfo/defaultsubnet", None, 200, "10.32.0.0/12"),
     ("GET", "/attachments", None, 200, "[]"),

@@ -77,6 +77,15 @@ def test_join_keeps_the_range_and_still_accepts_the_previous_password(
     assert (etc / "password.previous").stat().st_mode & 0o777 == 0o600
 
 
+def test_join_refuses_a_password_that_this_host_has_revoked(
+    router: FakeControl, hellos: list[object], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(joining, "fetch_settings", lambda *_args: replace(NETWORK, password="revoked"))
+    done = join("--name=east", "--save-password", tmp_path / "secret")
+    assert (done.exit_code, (tmp_path / "secret").exists()) == (1, False)
+    assert "`weave revoke` has replaced" in done.stderr
+
+
 def test_join_prints_the_options_of_a_new_cluster(hellos: list[object], tmp_path: Path) -> None:
     done = join("--name=east", "--ipalloc-range=10.40.0.0/13", "--save-password", tmp_path / "secret")
     settings = parse_settings(done.stdout.split(), {})

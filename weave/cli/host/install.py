@@ -6,13 +6,14 @@ import sys
 from collections.abc import Sequence
 from contextlib import suppress
 from getpass import getpass
+from http import HTTPStatus
 from itertools import islice
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 import click
 
-from weave.api.client import Client, Unreachable
+from weave.api.client import Client, Refused, Unreachable
 from weave.errors import LocalError
 
 if TYPE_CHECKING:
@@ -166,6 +167,25 @@ def _connect_router_to_peers(peers: Sequence[str]) -> None:
     click.echo(f"the running router is connecting to {', '.join(peers)}")
 
 
+def refuse_revoked_password(client: Client, password: str, host: str, next_step: str) -> None:
+    """Raise `LocalError` if the running router has revoked the password of `host`, and so would ignore it."""
+    if not password:
+        return
+    try:
+        verdict = client.request_json("POST", "password", "check", body={"password": password})
+    except Unreachable:
+        return
+    except Refused as exc:
+        if exc.status != HTTPStatus.NOT_FOUND:  # earlier releases have no such route
+            raise
+        return
+    if verdict == {"revoked": True}:
+        raise LocalError(
+            f"cannot join through {host}: its network uses a password that `weave revoke` has replaced on this host, "
+            f"because a revoked host knows it; change the password of that network, then {next_step} with a new token"
+        )
+
+
 def _join_network(host: str, peers: Sequence[str], options: Sequence[str], root: Path) -> None:
     from weave.config.options import SHARED_OPTIONS
     from weave.install import environment, files, joining, validation
@@ -192,6 +212,8 @@ def _join_network(host: str, peers: Sequence[str], options: Sequence[str], root:
     if membership is not None:
         membership.require_same_network(network.inviter, host)
     check(network)
+    if membership is not None and root == Path("/"):
+        refuse_revoked_password(Client(), network.password, host, "join again")
     all_peers += network.peer_addresses
     lines = files.install(package, root, all_peers, network, keep_peers=membership is not None, router_options=options)
     click.echo("\n".join(lines))

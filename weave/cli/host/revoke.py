@@ -48,9 +48,11 @@ def revoke(
         if not yes:
             _confirm_revocation(render_revocation(report))
         kept = [*report["Remaining"], *report.get("Unreachable", ())]
+        excluded = report.get("Excluded", [])  # the next request has a `keep` list even without --keep
         report = _request_revocation(
             {**scope, "peer": _batch_peer_names(report["Revoked"]), "keep": _batch_peer_names(kept)}
         )
+        report["Excluded"] = excluded
     if as_json:
         print_json(report)
     else:

@@ -162,6 +162,13 @@ class RevocationController:
 
     # --- requests ------------------------------------------------------------------------------------------------
 
+    async def is_password_revoked(self, password: str) -> bool:
+        """Return whether a revocation has retired a password, so that this router would not use the password."""
+        if self._admission_policy.keyring.record is None:
+            return False
+        psk = await trio.to_thread.run_sync(password_to_psk, password)
+        return psk in self._admission_policy.keyring.record.retired_psks
+
     def resolve_peer(self, selector: str) -> PeerName:
         """Resolve a nickname or a peer name to a peer name. A peer name is accepted even if the peer is unknown."""
         if selector.count(":") > 1:
@@ -185,7 +192,7 @@ class RevocationController:
     ) -> RevocationReport:
         """Return what `revoke` would do; raise `Conflict` if the revocation is impossible."""
         return self._build_report(
-            peers, self._peers_remaining_after_revocation(peers, keep), self._unreachable_hosts(peers, keep)
+            peers, self._peers_remaining_after_revocation(peers, keep), self._unreachable_hosts(peers, keep), keep
         )
 
     async def revoke(self, peers: Collection[PeerName], keep: Collection[PeerName] | None = None) -> RevocationReport:
@@ -196,7 +203,7 @@ class RevocationController:
         secret = await _new_secret()
         remaining = self._peers_remaining_after_revocation(peers, keep)
         unreachable = self._unreachable_hosts(peers, keep)
-        report = self._build_report(peers, remaining, unreachable)  # before the eviction removes the nicknames
+        report = self._build_report(peers, remaining, unreachable, keep)  # before the eviction removes the nicknames
         self._admission_policy.apply_revocation_record(
             self._admission_policy.keyring.revoke(
                 peers,
@@ -311,7 +318,11 @@ class RevocationController:
         return {**self._host_lookups.nicknames(), **{view.name: view.nickname for view in self._peer_views()}}
 
     def _build_report(
-        self, revoked: Collection[PeerName], remaining: Collection[PeerName], unreachable: Collection[PeerName]
+        self,
+        revoked: Collection[PeerName],
+        remaining: Collection[PeerName],
+        unreachable: Collection[PeerName],
+        keep: Collection[PeerName] | None,
     ) -> RevocationReport:
         nicknames = self._nicknames()
 
@@ -326,6 +337,7 @@ class RevocationController:
             "Revoked": hosts(revoked),
             "Remaining": hosts(remaining),
             "Offline": hosts(offline),
+            "Excluded": hosts(() if keep is None else offline - {*keep}),
             "Unconfirmed": [],
             "Unreachable": hosts(unreachable),
             "UnreachableClusters": [],

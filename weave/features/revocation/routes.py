@@ -73,6 +73,7 @@ async def _revoke(
         if clusters is not None and any(row["Name"] == cluster and row["State"] != LEFT for row in clusters.reports()):
             await clusters.remove_cluster(cluster)
     report["Offline"] = [host for host in report["Offline"] if host["Name"] not in departed]
+    report["Excluded"] = [host for host in report.get("Excluded", ()) if host["Name"] not in departed]
     report["UnreachableClusters"] = [
         row["Name"] for row in rows if row["State"] == UNREACHABLE and row["Name"] != cluster
     ]
@@ -83,6 +84,14 @@ async def _read_password(controller: "RevocationController | None", _call: ApiCa
     if controller is None:
         raise NotFound("this network has no password; --password-file sets one")
     return ApiReply(controller.accepted_passwords[0], {"password": controller.accepted_passwords[0]})
+
+
+async def _check_password(controller: "RevocationController | None", call: ApiCall) -> ApiReply:
+    password = call.text_argument("password")
+    if not password:
+        raise LocalError("specify the password to check")
+    is_revoked = controller is not None and await controller.is_password_revoked(password)
+    return ApiReply("revoked\n" if is_revoked else "not revoked\n", {"revoked": is_revoked})
 
 
 async def _list_invitations(invitations: InvitationStore, _call: ApiCall) -> ApiReply:
@@ -134,6 +143,15 @@ def api_operations(
             partial(_read_password, controller),
             "the password, which is a secret",
             openapi_tag="mesh",
+        ),
+        Operation(
+            "POST",
+            "/password/check",
+            "Check whether a password is revoked",
+            partial(_check_password, controller),
+            "whether a revocation has retired the password",
+            openapi_tag="mesh",
+            argument_specs=(ArgumentSpec("password", ArgumentType.TEXT, "The password to check.", "secret"),),
         ),
         Operation(
             "GET",

@@ -13,6 +13,7 @@ import trio
 from store.memory import MemoryStore
 from tests.unit.mesh.loopback import address_of, connected_to, make_service, until
 from weave.api.errors import Conflict, NotFound
+from weave.api.revocation import render_revocation
 from weave.controllers.component import ComponentRegistry
 from weave.controllers.disk import WriteErrorTrackingStore
 from weave.errors import LocalError
@@ -149,7 +150,8 @@ async def test_the_password_reaches_all_hosts_except_the_revoked_relay_and_the_h
         b.mesh.invitations.add_token("t" * 32, trio.current_time())
         connections = [view.connection_id for view in b.mesh.core.connections()]
         report = await a.revocations.revoke({a.revocations.resolve_peer("x")})
-        assert [nicknames(report, key) for key in report] == ["x", "abc", "y", "", "", ""]
+        assert [nicknames(report, key) for key in report] == ["x", "abc", "y", "", "", "", ""]
+        assert [await b.revocations.is_password_revoked(word) for word in (OLD, a.password)] == [True, False]
         assert a.password == b.password == c.password != OLD == x.password == y.password
         assert (a.known(), b.known(), c.known()) == ("abc", "abc", "abc")
         assert (c.tunnel_psks, c.removals) == ((stretch(a.password),), 1)
@@ -244,6 +246,7 @@ async def test_keep_excludes_a_host_that_joined_after_the_dry_run() -> None:
     a, b, x, y = map(Host, "abxy")
     async with network((b, a), (x, a), (y, a)):
         assert nicknames(a.revocations.plan_revocation({x.name}), "Remaining") == "aby"
+        assert "not listed in --keep" in render_revocation(a.revocations.plan_revocation({x.name}, {b.name}))
         assert a.password == OLD
         await a.revocations.revoke({x.name}, keep={b.name})
         assert (b.password, y.password) == (a.password, OLD)
