@@ -146,6 +146,23 @@ async def test_no_pod_starts_before_the_policy_rules_are_loaded(scene):
         assert scene.conflist.exists()
 
 
+@pytest.mark.parametrize("name", ["bin/weave-net", "bin/weave-ipam", "net.d/10-weave.conflist"])
+async def test_deleted_cni_file_is_restored(scene, name):
+    async with scene.playing():
+        await until(scene.ready.exists)
+        (scene.path / name).unlink()
+        await until(lambda: (scene.path / name).exists() and scene.ready.exists())
+
+
+async def test_agent_is_unready_while_it_cannot_restore_a_cni_file(scene):
+    async with scene.playing():
+        await until(scene.ready.exists)
+        scene.has_policy_table = False
+        scene.conflist.unlink()
+        await until(lambda: not scene.ready.exists())
+        assert not scene.conflist.exists()
+
+
 async def test_unready_router_removes_the_ready_file_but_not_the_plugin(scene):
     async with scene.playing():
         await until(scene.ready.exists)

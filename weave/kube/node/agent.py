@@ -25,7 +25,7 @@ from weave.kube.loadbalancers.controller import LoadBalancerController
 from weave.kube.names.controller import run_dns_controllers
 from weave.kube.networks.controller import SecondaryNetworkController
 from weave.kube.node.clients import PolicyControllerClient, RouterClient
-from weave.kube.node.cni_install import CniPaths, install
+from weave.kube.node.cni_install import CniPaths, find_missing_file, install
 from weave.kube.node.files import remove_file, write_file
 from weave.kube.node.join import SavedMembership
 from weave.kube.node.nodes import NodeView, choose_peer_addresses, network_unavailable_patch, read_node
@@ -135,12 +135,19 @@ class Agent:
         self._is_router_ready = await self._router.is_ready()
         if self._is_router_ready:
             self._peer_address_reconciler.trigger()  # the router joins the mesh even while pods cannot start
+            if self._is_ready_for_pods and (missing := find_missing_file(self._cni_paths)):
+                log.warning("a CNI file was deleted; reinstalling it", extra=fields(path=missing))
+                self._mark_not_ready()
             if not self._is_ready_for_pods:
                 await self._prepare_node_for_pods()
         else:
             self._sent_peer_addresses = None
             if self._is_ready_for_pods:
                 self._mark_not_ready()
+                log.warning(
+                    "the router is not ready; existing pods keep their network, and new pods wait",
+                    extra=fields(node=self._options.node),
+                )
         interval = limits.POLL_ROUTER_READY_S if self._is_ready_for_pods else limits.POLL_ROUTER_S
         self._readiness_reconciler.trigger_at(trio.current_time() + interval)
 
@@ -168,10 +175,6 @@ class Agent:
     def _mark_not_ready(self) -> None:
         remove_file(self._options.ready_file)
         self._is_ready_for_pods = False
-        log.warning(
-            "the router is not ready; existing pods keep their network, and new pods wait",
-            extra=fields(node=self._options.node),
-        )
 
     async def _reconcile_peer_addresses(self) -> None:
         if not self._is_router_ready or not self._nodes.is_synced:

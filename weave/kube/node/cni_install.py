@@ -7,6 +7,7 @@ file.
 
 import hashlib
 import json
+import os
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -88,6 +89,15 @@ def install(paths: CniPaths, *, hairpin: bool, portmap_versions: Sequence[str] |
     return True
 
 
+def find_missing_file(paths: CniPaths) -> Path | None:
+    """Return a CNI plugin or configuration file that `install` writes and that does not exist; None if all exist."""
+    return next((path for path in _installed_files(paths) if not os.path.exists(path)), None)
+
+
+def _installed_files(paths: CniPaths) -> tuple[Path, ...]:
+    return paths.conf_dir / CONFLIST, *(paths.bin_dir / plugin for plugin in PLUGINS)
+
+
 def remove_configuration(paths: CniPaths) -> bool:
     """Remove the CNI configuration unless an operator has edited it; return whether it was removed."""
     path = paths.conf_dir / CONFLIST
@@ -100,7 +110,7 @@ def remove_configuration(paths: CniPaths) -> bool:
 
 def purge(paths: CniPaths) -> None:
     """Remove the CNI plugins and the CNI configuration, even if an operator has edited the configuration."""
-    for path in (paths.conf_dir / CONFLIST, *(paths.bin_dir / plugin for plugin in PLUGINS)):
+    for path in _installed_files(paths):
         remove_file(path)
 
 
