@@ -209,6 +209,8 @@ RTPROT_BOOT = 3
 RTPROT_STATIC = 4
 RTPROT_RA = 9
 RTPROT_DHCP = 16
+CONFIGURED_PROTOCOLS = frozenset({RTPROT_KERNEL, RTPROT_BOOT, RTPROT_STATIC, RTPROT_RA, RTPROT_DHCP})
+"""The protocols of routes that come from a NIC's configuration, and not from a routing daemon."""
 RTN_UNICAST = 1
 RTN_LOCAL = 2
 

@@ -1,7 +1,7 @@
 """Build the router's features on its controllers. `weave.router.components` lists their start-up order."""
 
 import os
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 import trio
 
 from store import Store
+from weave.addresses import IPAddress, is_address, parse_address
 from weave.api.flows import FlowQuery, FlowReport
 from weave.api.report import MODE_SLEEVE, Report
 from weave.config.settings import Settings
@@ -229,9 +230,17 @@ class RouterFeatures(RouterControllers):
         """Subscribe to the hooks that connect features with the controllers and with other features."""
         self.mesh.join_settings_hook.subscribe(self._encode_join_settings)
         self.mesh.hello_features_hook.subscribe(self._encode_public_join_settings)
+        self.hosts.on_addresses_changed.subscribe(self._protect_addresses)
         if self.bgp is not None:
             self.vips.drain.on_drain_changed.subscribe(self.bgp.set_host_drained)
             self.vips.drain.update_bgp_routes.subscribe(self.bgp.reconcile_routes_now)
+
+    def _protect_addresses(self, users: Mapping[IPAddress, str]) -> None:
+        """Keep VIPs off these addresses, and off the API server's address if the router runs in a pod."""
+        api_server = os.environ.get("KUBERNETES_SERVICE_HOST", "")
+        if is_address(api_server):
+            users = {parse_address(api_server): "the Kubernetes API server", **users}
+        self.vips.controller.set_protected_addresses(users)
 
     def set_ready(self, is_ready: bool) -> None:
         """Set whether the router reports that it is ready for requests."""

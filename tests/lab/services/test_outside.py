@@ -464,6 +464,58 @@ def test_address_of_another_machine_is_rejected_with_its_mac(lan: Outside) -> No
     assert "the host h2" in lan.net.refused("h1", "service", "add", "other", "80", "--outside", "198.51.100.2")
 
 
+def test_a_host_that_takes_a_vip_as_its_address_stays_reachable(lan: Outside) -> None:
+    net = lan.net
+    external_ip, egress_ip = taken = "198.51.100.230", "198.51.100.231"
+    with service(lan, "80", "--external-ip", external_ip, "--prefer-host=h1"), ExitStack() as undo:
+        net.weave("h1", "egress", "add", egress_ip, "--from=label:app=web", "--prefer-host=h1")
+        undo.callback(net.weave, "h1", "egress", "rm", egress_ip)
+        for address in taken:
+            net.inside("h2", "ip", "address", "add", f"{address}/24", "dev", "eth0")
+            undo.callback(net.inside, "h2", "ip", "address", "del", f"{address}/24", "dev", "eth0")
+        net.until(
+            lambda: [(place, ip) for place in (*HOSTS, "web-h1") for ip in taken if not net.reaches(place, ip)],
+            lambda failed: not failed,
+            "h2 is unreachable",
+        )
+        assert "reserved for the host h2" in net.weave("h1", "service", "ls")
+        assert "the host h2" in net.refused("h1", "service", "add", "other", "81", "--external-ip", external_ip)
+
+
+def test_a_load_balancer_on_a_host_ip_or_gateway_gets_no_rules(lan: Outside) -> None:
+    def vips() -> str:
+        return net.inside("h2", "nft", "list set inet weave_outside vips4")
+
+    net = lan.net
+    free = "198.51.100.232"
+    protected = ("198.51.100.1", "198.51.100.2", CLIENT[4])
+    ports = [{"port": 80, "protocol": "tcp", "backends": []}]
+    services = [{"service": f"a/{ip}", "addresses": [ip], "nodes": [], "ports": ports} for ip in (*protected, free)]
+    with ExitStack() as undo:
+        net.inside("h2", "ip", "route", "add", "default", "via", CLIENT[4], "table", "77")
+        undo.callback(net.inside, "h2", "ip", "route", "flush", "table", "77")
+        update(lan, changed=services)
+        undo.callback(update, lan, gone=[document["service"] for document in services])
+        net.until(vips, lambda seen: free in seen and CLIENT[4] not in seen, "the gateway is a VIP")
+        assert not {*protected} & {*vips().replace(",", " ").split()}
+        assert net.reaches("h1", "198.51.100.2")
+        assert net.reaches("h2", CLIENT[4])
+
+
+def test_replies_and_cluster_ip_traffic_reach_a_machine_that_uses_a_vip(lan: Outside) -> None:
+    net = lan.net
+    vip, cluster_ip = "198.51.100.233", "198.51.100.234"
+    proxy = f"chain out {{ type nat hook output priority -100; ip daddr {cluster_ip} dnat to {vip}; }}"
+    with service(lan, "80", "--external-ip", vip, f"--exclude-host={','.join(HOSTS)}"), ExitStack() as undo:
+        run_ip(lan.netns, f"address add {vip}/32 dev eth0")
+        undo.callback(run_ip, lan.netns, f"address del {vip}/32 dev eth0")
+        net.inside("h1", "nft", f"table ip proxy {{ {proxy}; }}")
+        undo.callback(net.inside, "h1", "nft", "delete table ip proxy")
+        net.until(lambda: net.reaches("h1", vip), lambda is_reached: not is_reached, "h1 has no rules for the VIP")
+        assert net.reaches("h1", cluster_ip)
+        kernel.run(*kernel.inside(lan.netns, "ping", "-c1", "-w3", "-I", vip, "198.51.100.1"))
+
+
 def test_network_and_broadcast_addresses_are_rejected(lan: Outside) -> None:
     assert "network address" in lan.net.refused("h1", "service", "add", "other", "80", "--outside", "198.51.100.0")
     assert "broadcast address" in lan.net.refused("h1", "egress", "add", "198.51.100.255", "--from", "label:a=b")

@@ -1,6 +1,6 @@
 """Frontends and their backend pools: the input of the load balancer. No I/O."""
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 from typing import NamedTuple
 
@@ -80,6 +80,7 @@ class PoolRegistry:
         self._pools_by_service: dict[str, Pools] = {}
         self._service_pools_by_frontend: dict[Frontend, dict[str, Pool]] = {}
         self._changed_frontends: set[Frontend] = set()
+        self._protected_addresses = frozenset[IPAddress]()
 
     @property
     def has_changes(self) -> bool:
@@ -97,12 +98,26 @@ class PoolRegistry:
             if frontend in pools:
                 pool = pools[frontend]
                 claims[service] = replace(pool, service=service) if pool.is_sticky else pool
-            old = self.pools.pop(frontend, None)
             if claims:
                 self._service_pools_by_frontend[frontend] = claims
-                self.pools[frontend] = claims[min(claims)]
-            if old != self.pools.get(frontend):
-                self._changed_frontends.add(frontend)
+            self._select_pool(frontend)
+
+    def set_protected_addresses(self, addresses: Iterable[IPAddress]) -> None:
+        """Omit the frontends on these addresses from `pools`, for as long as the addresses are protected."""
+        before = self._protected_addresses
+        self._protected_addresses = frozenset(addresses)
+        changed = before ^ self._protected_addresses
+        for frontend in self._service_pools_by_frontend:
+            if frontend.address in changed:
+                self._select_pool(frontend)
+
+    def _select_pool(self, frontend: Frontend) -> None:
+        old = self.pools.pop(frontend, None)
+        claims = self._service_pools_by_frontend.get(frontend)
+        if claims and frontend.address not in self._protected_addresses:
+            self.pools[frontend] = claims[min(claims)]
+        if old != self.pools.get(frontend):
+            self._changed_frontends.add(frontend)
 
     def take_changes(self) -> PoolChanges:
         """Return the frontends whose backend pools have changed since the previous call."""

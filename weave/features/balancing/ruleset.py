@@ -257,8 +257,15 @@ _BASE_CHAINS = {
         "dnat_output": _DNAT,
         "filter_input": [_RETRY, *_REJECT],
         "filter_forward": [_RETRY, *_REJECT],
-        # The ICMP errors that `vip.relay` copies to other hosts are untracked, and still addressed to the VIP.
-        "filter_output": ["ct state untracked meta l4proto { icmp, ipv6-icmp } accept", *_REJECT],
+        "filter_output": [
+            # The ICMP errors that `vip.relay` copies to other hosts are untracked, and still addressed to the VIP.
+            "ct state untracked meta l4proto { icmp, ipv6-icmp } accept",
+            # A host that has taken a VIP as its own address must be able to connect, in order to report that address.
+            "ct direction reply accept",
+            # kube-proxy may DNAT to an API server at a VIP. The agent needs that connection to remove the VIP.
+            "ct status dnat accept",
+            *_REJECT,
+        ],
     },
 }
 

@@ -48,6 +48,7 @@ from weave.features.egress.ruleset import (
 from weave.features.egress.source_routing import sync_source_routing_rules
 from weave.features.egress.state import (
     EgressClient,
+    block_protected_egress_ips,
     egress_exempt_networks,
     find_egress_clients,
     find_source_routes,
@@ -190,6 +191,7 @@ class EgressController:
         datapath.restore_table_before_snat(self._tables)
         vips.subscribe(self.trigger_reconcile)
         vips.on_lan_changed.subscribe(self.trigger_reconcile)
+        vips.on_protected_addresses_changed.subscribe(lambda _addresses: self.trigger_reconcile())
         vips.require_nft_tables_for_vips(FEATURE, self._tables.reconciler)
 
     def _create_reconcilers(self) -> None:
@@ -442,6 +444,7 @@ class EgressController:
             owner = None if client.egress_ip is None else self._vip_controller.last_owner(client.egress_ip)
             return derive_peer_mac(_MAC_PURPOSE, owner or self._local_peer)
 
+        all_clients = block_protected_egress_ips(all_clients, self._vip_controller.protected_addresses)
         return EgressTableContents(
             gateway_mac_by_client={
                 client.address.ip: gateway(client)

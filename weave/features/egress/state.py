@@ -1,6 +1,6 @@
 """Derive the egress IP of each container, the routing table of each egress IP, and the exempt destinations. No I/O."""
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
 
 from weave.addresses import IPAddress, IPInterface, IPNetwork, ip_network, is_address, parse_address, parse_host_ip
@@ -81,6 +81,14 @@ def find_egress_clients(rules: Iterable[EgressRule], endpoints: Iterable[Endpoin
                 EgressClient(endpoint, address, by_version.get(address.version)) for address in endpoint.addresses
             ]
     return selected
+
+
+def block_protected_egress_ips(clients: Iterable[EgressClient], protected: Collection[IPAddress]) -> list[EgressClient]:
+    """Remove each egress IP that is a protected address from its clients, whose outbound traffic is then dropped.
+
+    The egress tables drop inbound packets to an egress IP, which would disconnect the host that has the address.
+    """
+    return [replace(client, egress_ip=None) if client.egress_ip in protected else client for client in clients]
 
 
 def select_egress_ips(rules: Iterable[EgressRule], endpoint: Endpoint) -> dict[int, IPAddress] | None:

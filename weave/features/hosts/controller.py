@@ -1,8 +1,11 @@
-"""Publish this host's addresses in the mesh, and report the addresses of all hosts to `weave-npc`."""
+"""Publish this host's addresses in the mesh, and report the addresses of all hosts to `weave-npc`.
+
+These addresses and this host's default gateways are also the protected addresses, which must not work as VIPs.
+"""
 
 import logging
 import socket
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 
 import trio
 
@@ -15,13 +18,16 @@ from weave.controllers.component import Component
 from weave.controllers.disk import BackgroundStoreWriter
 from weave.controllers.synced import InitialGossipSync
 from weave.features.hosts.directory import FEATURE, MAX_ADDRESSES, TABLE, HostDirectory, decode_host, encode_addresses
+from weave.hooks import Hook
 from weave.logs import fields
 from weave.mesh.limits import FORGET_AFTER_S
 from weave.mesh.service import MeshService
 from weave.names import PeerName
 from weave.net.host import inspection
+from weave.netlink import constants as nl
+from weave.netlink import messages
+from weave.netlink.codec import KernelReply, read_fixed_header
 from weave.netlink.connection import Netlink
-from weave.netlink.constants import NETLINK_ROUTE, RTNLGRP_IPV4_IFADDR, RTNLGRP_IPV6_IFADDR
 from weave.netlink.listener import listen, receive_notifications
 from weave.netlink.replies import Address, read_address
 from weave.system.reconciler import Reconciler
@@ -33,6 +39,7 @@ DEBOUNCE_S = 0.1
 RESYNC_S = 60.0
 IPVS_DEVICE = "kube-ipvs0"
 """kube-proxy assigns every service address to this device. These addresses belong to services, not to the host."""
+_GROUPS = (nl.RTNLGRP_IPV4_IFADDR, nl.RTNLGRP_IPV6_IFADDR, nl.RTNLGRP_IPV4_ROUTE, nl.RTNLGRP_IPV6_ROUTE)
 
 
 class HostAddressController:
@@ -62,6 +69,9 @@ class HostAddressController:
         self._on_changed = on_changed
         self._host_directory = HostDirectory({})
         self._local_addresses = self._read_addresses()
+        self._default_gateways = frozenset[IPAddress]()
+        self.on_addresses_changed = Hook[[Mapping[IPAddress, str]]]()
+        """Called with the addresses of all hosts and this host's default gateways, each with a description."""
         self._host_addresses: list[HostAddresses] = []
         self._is_host_list_complete = False
         self._started_at = trio.current_time()
@@ -143,7 +153,15 @@ class HostAddressController:
                     self._host_directory.hosts_or_connection_targets(self._connection_targets).items()
                 )
             ]
+            self._report_addresses()
             self._on_changed()
+
+    def _report_addresses(self) -> None:
+        self.on_addresses_changed(
+            dict.fromkeys(self._default_gateways, "the default gateway")
+            | self._host_directory.address_users(self._connection_targets)
+            | dict.fromkeys(self._local_addresses, "this host")
+        )
 
     async def _publish_addresses(self) -> None:
         addresses = self._read_addresses()
@@ -151,18 +169,29 @@ class HostAddressController:
             self._local_addresses = addresses
             self._mesh.set_feature(FEATURE, encode_addresses(addresses))
             self._merge_reconciler.trigger_at(trio.current_time())
+            self._report_addresses()
+        with Netlink() as netlink:
+            gateways = inspection.default_gateways(netlink)
+        if gateways != self._default_gateways:
+            self._default_gateways = gateways
+            self._report_addresses()
 
     async def _watch_address_changes(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        with listen(NETLINK_ROUTE, (RTNLGRP_IPV4_IFADDR, RTNLGRP_IPV6_IFADDR)) as listener:
+        with listen(nl.NETLINK_ROUTE, _GROUPS) as listener:
             task_status.started()
             while True:
                 await trio.lowlevel.wait_readable(listener)
                 notifications = receive_notifications(listener)
-                if notifications is None or any(
-                    (address := read_address(notification.body)) and self._should_publish_address(address)
-                    for notification in notifications
-                ):
+                if notifications is None or any(map(self._is_relevant_change, notifications)):
                     self._publish_reconciler.trigger()
+
+    def _is_relevant_change(self, notification: KernelReply) -> bool:
+        """Return whether a netlink notification is about a default route or a published address."""
+        if notification.message_type in (nl.RTM_NEWROUTE, nl.RTM_DELROUTE):
+            _, prefix_length, *_ = read_fixed_header(messages.ROUTE, notification.body)
+            return not prefix_length
+        address = read_address(notification.body)
+        return address is not None and self._should_publish_address(address)
 
     def _read_addresses(self) -> frozenset[IPAddress]:
         with Netlink() as netlink:

@@ -108,6 +108,14 @@ class HostDirectory:
         unknown = listed.difference(*(host.addresses for host in by_name.values()))
         return by_name | {str(address): HostRecord(str(address), frozenset([address])) for address in unknown}
 
+    def address_users(self, targets: Iterable[str]) -> dict[IPAddress, str]:
+        """Map the addresses of `hosts_or_connection_targets` to a description of their host, for messages."""
+        return {
+            address: f"the host {host.nickname or name}"
+            for name, host in sorted(self.hosts_or_connection_targets(targets).items())
+            for address in host.addresses
+        }
+
     def retain_peers(self, peers: Collection[PeerName]) -> list[Change]:
         """Forget the hosts that are not in `peers`; return the database rows to delete."""
         removed = sorted(self.hosts.keys() - set(peers))

@@ -85,7 +85,14 @@ class ClientSideLoadBalancer:
         """The pools of the containers that are in the same subnets."""
         self._backends_seen_since_start: set[bytes] = set()
         """The backends that have been reported since this router started, until all hosts have reported."""
+        self._protected_addresses: Collection[IPAddress] = ()
         self._lock = trio.Lock()
+
+    def set_protected_addresses(self, addresses: Collection[IPAddress]) -> None:
+        """Keep external IPs on these addresses out of the containers' tables, from the next `sync_container_tables`."""
+        self._protected_addresses = addresses
+        for registry in (self._all_pools, *self._pools_by_subnets.values()):
+            registry.set_protected_addresses(addresses)
 
     def update_pools(self, names: Iterable[str], inputs: BackendPoolInputs) -> None:
         """Recompute the backend pools of these services. Pass all services if `inputs` has changed."""
@@ -192,6 +199,7 @@ class ClientSideLoadBalancer:
         if subnets not in self._pools_by_subnets:
             assert self._pool_inputs is not None
             registry = self._pools_by_subnets[subnets] = PoolRegistry()
+            registry.set_protected_addresses(self._protected_addresses)
             for name, service in self._state.services().items():
                 registry.set_pools(
                     name,

@@ -174,6 +174,9 @@ class ServiceController:
 
     def _subscribe_to_hooks(self, vips: VipFeature, exposure: HostExposure) -> None:
         vips.controller.subscribe(self._sync.trigger)
+        vips.controller.on_protected_addresses_changed.subscribe(
+            self._balancer.set_protected_addresses, lambda _addresses: self._sync.trigger()
+        )
         vips.drain.on_drain_changed.subscribe(self.set_host_drained)
         vips.drain.get_service_reports.subscribe(self.reports)
         vips.drain.count_backend_connections.subscribe(self._count_backend_connections)

@@ -117,6 +117,7 @@ class ExternalIpController:
             )
         used = {
             *self._vip_controller.requested_vips(),
+            *self._vip_controller.protected_addresses,
             *(address for service in self._state.services().values() for address in service.external_ips),
         }
         return [await self._find_unused_address(version, used) for version in sorted(self._external_range.families)]

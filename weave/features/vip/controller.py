@@ -6,6 +6,7 @@
 
 `eligibility` and `election` decide, `interfaces` changes the kernel, and `failover` detects that an owner has failed.
 An owner that releases a VIP first sends its connections to the next owner (`handover`).
+A protected address, such as a host's own IP, never becomes a VIP: it gets no owner and no nftables rule.
 The election runs only after a change. While nothing changes, the owner renews its lease and the standby probes.
 """
 
@@ -59,6 +60,7 @@ from weave.features.vip.reasons import (
     IneligibilityReason,
 )
 from weave.features.vip.report import explain_ownerless_vip, vip_report
+from weave.hooks import Hook
 from weave.logs import fields
 from weave.mesh.gossip.entries import ChannelChange
 from weave.mesh.service import MeshService
@@ -98,6 +100,9 @@ class VipController:
         self.handover = ConnectionHandover(mesh, me, settings.container_ranges)
         self._interfaces = VipLanManager(settings.bridge, self._handle_dad_probe)
         self.on_lan_changed = self._interfaces.on_lan_changed
+        self.protected_addresses: Mapping[IPAddress, str] = {}
+        """The addresses that must not work as VIPs because hosts depend on them, each with the machine that uses it."""
+        self.on_protected_addresses_changed = Hook[[Collection[IPAddress]]]()
         self._claims = VipClaimTable(mesh, me, self._notify_subscribers)
         self._failure_detector = detector = VipOwnerFailureDetector(
             mesh, me, self._interfaces, self._claims, self._is_vip_claimed_or_answered, self._take_over_vips
@@ -179,6 +184,15 @@ class VipController:
             )
             self._merged_requests = {vip: election.merge_requests([*self._requests_for(vip)]) for vip in vips}
             self._election_reconciler.trigger()
+
+    def set_protected_addresses(self, users: Mapping[IPAddress, str]) -> None:
+        """Replace the protected addresses. Addresses in the container ranges are ignored, because IPAM assigns them."""
+        ranges = self._settings.container_ranges
+        protected = {ip: user for ip, user in users.items() if not any(ip in network for network in ranges)}
+        if protected != self.protected_addresses:
+            self.protected_addresses = protected
+            self._election_reconciler.trigger()
+            self.on_protected_addresses_changed(protected)
 
     def require_nft_tables_for_vips(self, source: str, tables: Reconciler) -> None:
         """Make this host ineligible for the VIPs of the feature `source` while the reconciler `tables` is failing."""
@@ -277,6 +291,8 @@ class VipController:
 
     async def find_address_conflict(self, address: IPAddress) -> str:
         """Probe a prospective VIP for an address conflict. Return the conflicting host or MAC, or an empty string."""
+        if address in self.protected_addresses:
+            return self.protected_addresses[address]
         if self._claims.is_claimed(address):
             return ""
         self._refresh_interfaces()
@@ -404,6 +420,9 @@ class VipController:
         """Return why this host is ineligible to own a VIP; None if it is eligible."""
         request = self._merged_requests[vip]
         nic = self._interfaces.nic_or_reason(vip)
+        if vip in self.protected_addresses and vip not in self.lan.permanent_addresses:
+            user = self.protected_addresses[vip]
+            return IneligibilityReason(IneligibilityCode.RESERVED_ADDRESS, (f"reserved for {user}",))
         if host.is_drained:
             return DRAINED
         if self._local_peer in self._nicknames_to_peers(request.owner_policy.excluded_hosts):

@@ -130,6 +130,7 @@ class DnatController:
         self.return_path_nft_tables.on_drift.subscribe(self._on_return_path_tables_damaged)
         self.return_path_nft_tables.on_applied.subscribe(self._conntrack_repair_reconciler.trigger)
         vips.subscribe(self._owners_changed)
+        vips.on_protected_addresses_changed.subscribe(self._set_protected_addresses)
         vips.handover.on_udp_flows_imported.subscribe(self._schedule_udp_flow_rebalance)
         vips.handover.on_inbound_handover.subscribe(self._dnat_table.briefly_drop_untracked_tcp)
 
@@ -174,6 +175,11 @@ class DnatController:
             with suppress(WeaveError):  # the next pass reloads the table, and reports an error
                 self.return_path_nft_tables.update_elements(element_transaction([], added))
         self._pool_registry.set_pools(service, pools)
+        if self._pool_registry.has_changes:
+            self.reconciler.trigger()
+
+    def _set_protected_addresses(self, addresses: Collection[IPAddress]) -> None:
+        self._pool_registry.set_protected_addresses(addresses)
         if self._pool_registry.has_changes:
             self.reconciler.trigger()
 

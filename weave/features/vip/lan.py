@@ -24,7 +24,7 @@ from ipaddress import IPv4Address, IPv6Address
 
 from weave.addresses import IPAddress, IPNetwork, ip_network
 from weave.features.vip.eligibility import LanSnapshot, Nic
-from weave.features.vip.uplinks import CONFIGURED_PROTOCOLS, RULE_PRIORITY
+from weave.features.vip.uplinks import RULE_PRIORITY
 from weave.net.host import inspection
 from weave.net.host.sysctl import kernel_supports_ipv6
 from weave.netlink import constants as nl
@@ -50,7 +50,7 @@ def read_lan(netlink: Netlink, bridge: str) -> LanSnapshot:
     routes = (
         read_route(body)
         for protocol in (
-            sorted(CONFIGURED_PROTOCOLS) if kernel_supports_ipv6() else ()
+            sorted(nl.CONFIGURED_PROTOCOLS) if kernel_supports_ipv6() else ()
         )  # a routing daemon may have a million
         for body in netlink.dump(vips.dump_routes(6, protocol), "list the on-link IPv6 routes")
     )
@@ -109,7 +109,7 @@ def requires_resync(notification: KernelReply) -> bool:
     """Return whether a netlink notification requires a VIP resync. Lease renewals and unrelated routes do not."""
     if notification.message_type in (nl.RTM_NEWROUTE, nl.RTM_DELROUTE):
         family, _, _, _, table, protocol, *_ = read_fixed_header(messages.ROUTE, notification.body)
-        if family == nl.AF_INET6 and table == nl.RT_TABLE_MAIN and protocol in CONFIGURED_PROTOCOLS:
+        if family == nl.AF_INET6 and table == nl.RT_TABLE_MAIN and protocol in nl.CONFIGURED_PROTOCOLS:
             return True  # it may be an on-link route
         return notification.message_type == nl.RTM_DELROUTE and protocol == messages.PROTOCOL
     if notification.message_type == nl.RTM_NEWRULE:

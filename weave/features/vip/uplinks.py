@@ -28,8 +28,6 @@ FIRST_TABLE = 6790
 RULE_PRIORITY = 6790
 ROUTER_TIMEOUT = "10m"
 MAX_ROUTERS = 16
-CONFIGURED_PROTOCOLS = frozenset({nl.RTPROT_KERNEL, nl.RTPROT_BOOT, nl.RTPROT_STATIC, nl.RTPROT_RA, nl.RTPROT_DHCP})
-"""The protocols of routes that come from a NIC's configuration, and not from a routing daemon."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -124,7 +122,7 @@ def is_routing_change(notification: KernelReply) -> bool:
         return notification.message_type == nl.RTM_DELRULE
     table, protocol = read_fixed_header(ROUTE, notification.body)[4:6]
     is_deletion = notification.message_type == nl.RTM_DELROUTE
-    return protocol in CONFIGURED_PROTOCOLS and (
+    return protocol in nl.CONFIGURED_PROTOCOLS and (
         table == nl.RT_TABLE_MAIN or (table == nl.RT_TABLE_COMPAT and is_deletion)
     )
 

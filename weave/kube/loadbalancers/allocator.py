@@ -9,10 +9,11 @@ another writer, the allocation is recomputed. Several agents can safely allocate
 before they allocate (`standby_delay_s`), but only to save API requests.
 """
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 
 import trio
 
+from weave.addresses import IPAddress
 from weave.kube import limits
 from weave.kube.client import KubeClient
 from weave.kube.config_map import SingleKeyConfigMap
@@ -79,7 +80,10 @@ class ExternalIpAllocator:
         services: Informer[Object],
         nodes: Informer[NodeView],
         events: EventRecorder,
+        protected_addresses: Callable[[], Mapping[IPAddress, str] | None],
     ) -> None:
+        """`protected_addresses` returns the IPs that no service may have, or None while they are unknown."""
+        self._protected_addresses = protected_addresses
         self._pool_config = pool_config
         self._node = node
         self._client = client
@@ -104,18 +108,20 @@ class ExternalIpAllocator:
         if delay is None or not self._services.is_synced:
             return
         await trio.sleep(delay)
+        if (protected := self._protected_addresses()) is None:
+            return
         services = dict(self._services.snapshot())
         for _ in range(MAX_CONFLICTS):
             with trio.fail_after(limits.REQUEST_DEADLINE_S):
-                if await self._allocate(services):
+                if await self._allocate(services, protected):
                     return
         self.reconciler.trigger_at(trio.current_time() + limits.POLL_ROUTER_S)
 
-    async def _allocate(self, services: _Services) -> bool:
+    async def _allocate(self, services: _Services, protected: Mapping[IPAddress, str]) -> bool:
         """Allocate external IPs, and update the allocation record and services; return False on a write conflict."""
         stored = await self._allocation_config_map.read()
         before = decode_allocations(stored.content)
-        requests, decision = await self._compute_allocations(services, before)
+        requests, decision = await self._compute_allocations(services, before, protected)
         withdrawn = [
             await self._set_status(services, change)
             for change in plan_ip_removals(services, requests, before, decision)
@@ -137,7 +143,7 @@ class ExternalIpAllocator:
         return is_current
 
     async def _compute_allocations(
-        self, services: _Services, before: Record
+        self, services: _Services, before: Record, protected: Mapping[IPAddress, str]
     ) -> tuple[Mapping[str, IpRequest], AllocationResult]:
         """Compute the allocations. Before releasing an IP, confirm the service's state with the API server."""
         confirmed: set[str] = set()
@@ -145,7 +151,7 @@ class ExternalIpAllocator:
             requests = read_requests(services, is_default_class=self._pool_config.is_default_class)
             reserved = other_load_balancer_ips(services, is_default_class=self._pool_config.is_default_class)
             decision = assign_external_ips(
-                requests, before, self._pool_config.default_ranges, self._pool_config.named_pools, reserved
+                requests, before, self._pool_config.default_ranges, self._pool_config.named_pools, reserved, protected
             )
             unconfirmed = set(services_losing_ips(before, decision.assignments)) - confirmed
             if not unconfirmed:

@@ -3,15 +3,20 @@
 A service keeps its IPs whenever possible. Existing allocations (stored in a ConfigMap or in the service status) have
 the highest priority, then requests for specific IPs, then the remaining services, oldest first. If a request cannot be
 satisfied, the service keeps its current IPs. A conflict over an allocated IP is reported, and never moves the IP.
+
+The exception is a protected address: the IP of a node or of the API server. No service gets or keeps such an IP,
+because kube-proxy would also capture the traffic to it.
 """
 
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 
 from weave.address_ranges import AddressRanges
-from weave.addresses import IPAddress
+from weave.addresses import IPAddress, is_address, parse_address
+from weave.kube.loadbalancers.endpoints import ParsedEndpointSlice
 from weave.kube.loadbalancers.pool_config import DEFAULT_POOL, POOLS_VARIABLE, VARIABLE, merge_pools
 from weave.kube.loadbalancers.requests import CROSS_NAMESPACE, SHARING, IpRequest
+from weave.kube.node.nodes import NodeView
 
 MAX_SERVICES = 5000
 """The maximum number of services with an external IP; their record must fit into a ConfigMap (1 MiB)."""
@@ -46,9 +51,13 @@ def assign_external_ips(
     ranges: AddressRanges,
     pools: Mapping[str, AddressRanges] | None = None,
     reserved: Mapping[IPAddress, str] | None = None,
+    protected: Mapping[IPAddress, str] | None = None,
 ) -> AllocationResult:
-    """Return the new IP allocations. `reserved` maps the IPs of other load balancers to their services."""
-    table = _AllocationTable(ranges, pools or {}, reserved or {})
+    """Return the new IP allocations.
+
+    `reserved` maps the IPs of other load balancers to their services. `protected` is from `protected_addresses`.
+    """
+    table = _AllocationTable(ranges, pools or {}, reserved or {}, protected or {})
     foreign = {
         key: _other_load_balancer_message(request)
         for key, request in requests.items()
@@ -95,6 +104,18 @@ def assign_external_ips(
     return AllocationResult(dict(sorted(assignments.items())), problems, frozenset(foreign))
 
 
+def protected_addresses(
+    nodes: Mapping[str, NodeView], api_server_slices: Iterable[ParsedEndpointSlice], api_server_host: str
+) -> dict[IPAddress, str]:
+    """Map the IPs of the nodes and of the API server to a description of their machine, for messages."""
+    api_server = [endpoint.address for endpoint_slice in api_server_slices for endpoint in endpoint_slice.endpoints]
+    if is_address(api_server_host):
+        api_server.append(parse_address(api_server_host))
+    return dict.fromkeys(api_server, "the API server") | {
+        parse_address(address): f"node {name}" for name in sorted(nodes) for address in nodes[name].all_addresses
+    }
+
+
 def services_losing_ips(before: Record, after: Record) -> list[str]:
     """Return the services that lose at least one external IP, sorted."""
     return sorted(
@@ -116,11 +137,17 @@ class _AllocationTable:
     """The working table of IP allocations during one allocation pass."""
 
     def __init__(
-        self, ranges: AddressRanges, pools: Mapping[str, AddressRanges], reserved: Mapping[IPAddress, str]
+        self,
+        ranges: AddressRanges,
+        pools: Mapping[str, AddressRanges],
+        reserved: Mapping[IPAddress, str],
+        protected: Mapping[IPAddress, str],
     ) -> None:
         self.all_ranges = merge_pools(ranges, *pools.values())
         self.pools = {"": ranges, DEFAULT_POOL: ranges, **pools}
         self.other_load_balancer_ips = reserved
+        self.protected_addresses = protected
+        self._unavailable_ips = {ip for ip in (*reserved, *protected) if ip in self.all_ranges}
         self.ips_by_service: dict[str, tuple[IPAddress, ...]] = {}
         self.requests_by_ip: dict[IPAddress, dict[str, IpRequest]] = {}
 
@@ -150,6 +177,8 @@ class _AllocationTable:
 
     def describe_sharing_conflict(self, request: IpRequest, address: IPAddress) -> str:
         """Return the conflict between a service and the other users of an IP; empty if there is no conflict."""
+        if address in self.protected_addresses:
+            return f"{self.protected_addresses[address]} uses the IP"
         if address in self.other_load_balancer_ips:
             return f"service {self.other_load_balancer_ips[address]} of another load balancer uses the IP"
         others = (other for key, other in self.requests_by_ip.get(address, {}).items() if key != request.service_key)
@@ -167,9 +196,7 @@ class _AllocationTable:
             and not self.describe_sharing_conflict(request, address)
         )
         taken = (
-            self.requests_by_ip.keys() | self.other_load_balancer_ips.keys()
-            if self.other_load_balancer_ips
-            else self.requests_by_ip.keys()
+            self.requests_by_ip.keys() | self._unavailable_ips if self._unavailable_ips else self.requests_by_ip.keys()
         )
         return min(shared, default=None) or pool.first_free(family, taken)
 
@@ -199,7 +226,11 @@ def _retainable_ips(
     table: _AllocationTable, request: IpRequest, addresses: Iterable[IPAddress]
 ) -> tuple[IPAddress, ...]:
     """Return the IPs that a service can keep, at most one per IP family."""
-    possible = {address.version: address for address in addresses if address in table.all_ranges}
+    possible = {
+        address.version: address
+        for address in addresses
+        if address in table.all_ranges and address not in table.protected_addresses
+    }
     return tuple(possible[family] for family in request.ip_families if family in possible)
 
 
@@ -250,7 +281,9 @@ def _pool_exhausted_message(table: _AllocationTable, pool: str, family: int) -> 
     source = VARIABLE if ranges is table.pools[""] else f"the pool {pool} in {POOLS_VARIABLE}"
     if family not in ranges.families:
         return f"{source} has no IPv{family} addresses; add an IPv{family} range to it"
-    return f"no IPv{family} address is free in the range {ranges}; extend {source}"
+    protected = [ip for ip in table.protected_addresses if ip.version == family and ip in ranges]
+    note = f" ({table.protected_addresses[min(protected)]} uses {min(protected)})" if protected else ""
+    return f"no IPv{family} address is free in the range {ranges}{note}; extend {source}"
 
 
 def _allocation_error_message(table: _AllocationTable, request: IpRequest, error: str) -> str:

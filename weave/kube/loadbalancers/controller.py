@@ -12,6 +12,7 @@ from functools import partial
 
 import trio
 
+from weave.addresses import IPAddress
 from weave.kube import limits
 from weave.kube.client import KubeClient
 from weave.kube.delta import Document, build_router_sync_messages
@@ -19,6 +20,7 @@ from weave.kube.endpoint_slices import watch_slices
 from weave.kube.events import EventRecorder
 from weave.kube.informer import Informer, ObjectUpdate
 from weave.kube.loadbalancers.allocator import ExternalIpAllocator, keep_if_load_balancer
+from weave.kube.loadbalancers.assignment import protected_addresses
 from weave.kube.loadbalancers.destinations import load_balancer_services_json
 from weave.kube.loadbalancers.endpoints import ParsedEndpointSlice, read_slice
 from weave.kube.loadbalancers.requests import status_addresses
@@ -32,6 +34,7 @@ from weave.system.reconciler import Reconciler
 
 COMPONENT = "weave-kube"
 IMPACT = "cannot sync LoadBalancer services to the router"
+API_SERVER_SERVICE = "default/kubernetes"
 
 
 class LoadBalancerController:
@@ -57,6 +60,8 @@ class LoadBalancerController:
         """The cached documents of the services; None after a service or one of its endpoints has changed."""
         self._services_sent_to_router: dict[str, Document] | None = None
         """The documents that the router has; None if it needs a full sync."""
+        self._protected_addresses: Mapping[IPAddress, str] | None = None
+        """The IPs of the nodes and of the API server; None until both are known."""
         self._announced_ips: frozenset[str] = frozenset()
         self._unannounced_since: dict[str, float] = {}
         """The time at which each VIP lost its last eligible node. It is moved forward after each event."""
@@ -71,6 +76,16 @@ class LoadBalancerController:
         self._slices.subscribe(self._slices_changed)
         self._is_local_node_excluded = False
         nodes.subscribe(self._nodes_changed)
+        self._allocator = ExternalIpAllocator(
+            options.external_ip_pools,
+            options.node,
+            options.namespace,
+            client,
+            self._services,
+            nodes,
+            self._events,
+            lambda: self._protected_addresses,
+        )
 
     async def run(self) -> None:
         """Run until cancelled. If no address pool is configured, only clear the router's LoadBalancer services."""
@@ -78,30 +93,35 @@ class LoadBalancerController:
         if not options.external_ip_pools.all_ranges:
             await retry_until_done("load-balancers", self._clear_router_services, impact=IMPACT)
             return
-        allocator = ExternalIpAllocator(
-            options.external_ip_pools,
-            options.node,
-            options.namespace,
-            self._client,
-            self._services,
-            self._nodes,
-            self._events,
-        )
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._events.run)
-            nursery.start_soon(allocator.reconciler.run)
+            nursery.start_soon(self._allocator.reconciler.run)
             nursery.start_soon(self._reconciler.run)
             nursery.start_soon(partial(list_and_watch, self._client, SERVICES, self._services.apply, rng=self._rng))
             nursery.start_soon(watch_slices, self._client, self._slices.apply, self._rng)
 
     def _slices_changed(self, updates: Sequence[ObjectUpdate[ParsedEndpointSlice]]) -> None:
-        services = self._services.snapshot()
-        if any(
-            endpoint_slice.service_key in services for update in updates for endpoint_slice in update.old_and_new_values
-        ):
+        changed = {endpoint_slice.service_key for update in updates for endpoint_slice in update.old_and_new_values}
+        if self._protected_addresses is None or API_SERVER_SERVICE in changed:
+            self._update_protected_addresses()
+        if not self._services.snapshot().keys().isdisjoint(changed):
+            self._invalidate_desired_services()
+
+    def _update_protected_addresses(self) -> None:
+        if not (self._nodes.is_synced and self._slices.is_synced):
+            return
+        protected = protected_addresses(
+            self._nodes.snapshot(),
+            self._slices.lookup_by_index(API_SERVER_SERVICE),
+            self._options.api_server_cluster_ip,
+        )
+        if protected != self._protected_addresses:
+            self._protected_addresses = protected
+            self._allocator.reconciler.trigger()
             self._invalidate_desired_services()
 
     def _nodes_changed(self, _updates: Sequence[ObjectUpdate[NodeView]]) -> None:
+        self._update_protected_addresses()
         excluded = is_excluded_from_load_balancers(self._nodes.snapshot(), self._options.node)
         if excluded != self._is_local_node_excluded:
             self._is_local_node_excluded = excluded
@@ -140,7 +160,11 @@ class LoadBalancerController:
     def _build_services_json(self, services: Mapping[str, Object]) -> dict[str, Document]:
         options = self._options
         documents = load_balancer_services_json(
-            services, self._slices.lookup_by_index, options.external_ip_pools, options.pod_ranges
+            services,
+            self._slices.lookup_by_index,
+            options.external_ip_pools,
+            options.pod_ranges,
+            self._protected_addresses or (),
         )
         exclusion = {"excluded": [options.node]} if self._is_local_node_excluded else {}
         return {key: {**document, **exclusion} for key, document in documents.items()}

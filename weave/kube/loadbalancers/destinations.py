@@ -35,6 +35,7 @@ def load_balancer_services_json(
     slices: Callable[[str], Sequence[ParsedEndpointSlice]],
     pool_config: PoolConfig,
     pods: Sequence[IPNetwork],
+    protected: Collection[IPAddress] = (),
 ) -> dict[str, Document]:
     """Return each service's IPs and backends. The oldest service wins a port conflict on a shared IP."""
     documents: dict[str, Document] = {}
@@ -44,7 +45,9 @@ def load_balancer_services_json(
         addresses = status_addresses(services[key])
         taken = {port for address in addresses for port in used[address]}
         if (
-            document := load_balancer_service_json(key, service, slices(key), pool_config, pods, taken=taken)
+            document := load_balancer_service_json(
+                key, service, slices(key), pool_config, pods, taken=taken, protected=protected
+            )
         ) is not None:
             documents[key] = document
             for address in addresses:
@@ -65,12 +68,17 @@ def load_balancer_service_json(
     pods: Iterable[IPNetwork],
     *,
     taken: Collection[Port] = (),
+    protected: Collection[IPAddress] = (),
 ) -> Document | None:
     """Return a service's external IPs and backends as a document for the router; None if weave allocated no IP.
 
-    The ports in `taken`, which an older service uses on a shared IP, are omitted.
+    The ports in `taken`, which an older service uses on a shared IP, are omitted. So are the `protected` IPs.
     """
-    addresses = [str(address) for address in status_addresses(service) if address in pool_config.all_ranges]
+    addresses = [
+        str(address)
+        for address in status_addresses(service)
+        if address in pool_config.all_ranges and address not in protected
+    ]
     if not addresses or not is_weave_load_balancer(service, is_default_class=pool_config.is_default_class):
         return None
     spec = as_mapping(service.get("spec"))

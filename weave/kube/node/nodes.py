@@ -26,6 +26,8 @@ class NodeView:
     is_ready: bool
     runs_weave: bool
     has_lb_exclusion_label: bool = False
+    all_addresses: tuple[str, ...] = ()
+    """The node's internal and external IPs."""
 
 
 def read_node(value: object) -> NodeView | None:
@@ -39,13 +41,15 @@ def read_node(value: object) -> NodeView | None:
         for condition in as_list(status.get("conditions"))
     }
     network = conditions.get(UNAVAILABLE, {})
+    addresses = _addresses_by_kind(as_list(status.get("addresses")))
     return NodeView(
         name,
         as_text(metadata(value).get("uid")),
-        _node_addresses(as_list(status.get("addresses"))),
+        tuple(addresses["InternalIP"] or addresses["ExternalIP"]),
         is_ready=as_mapping(conditions.get("Ready")).get("status") == "True",
         runs_weave=network.get("status") == "False" and network.get("reason") == UP_REASON,
         has_lb_exclusion_label=EXCLUDE_LABEL in as_mapping(metadata(value).get("labels")),
+        all_addresses=(*addresses["InternalIP"], *addresses["ExternalIP"]),
     )
 
 
@@ -64,14 +68,14 @@ def is_excluded_from_load_balancers(nodes: Mapping[str, NodeView], name: str) ->
     return has_label and not all(node.has_lb_exclusion_label for node in weave_nodes(nodes).values())
 
 
-def _node_addresses(entries: Iterable[object]) -> tuple[str, ...]:
+def _addresses_by_kind(entries: Iterable[object]) -> dict[str, list[str]]:
     by_kind: dict[str, list[str]] = {kind: [] for kind in _KINDS}
     for entry in entries:
         kind = as_text(as_mapping(entry).get("type"))
         address = as_text(as_mapping(entry).get("address"))
         if kind in by_kind and is_address(address):
             by_kind[kind].append(address)
-    return tuple(next((addresses for addresses in by_kind.values() if addresses), []))
+    return by_kind
 
 
 def choose_peer_addresses(nodes: Mapping[str, NodeView], local_peer: str) -> tuple[str, ...]:

@@ -10,10 +10,18 @@ from weave.errors import WeaveError
 from weave.net import limits, naming
 from weave.net.host import uplink
 from weave.net.host.namespace import namespace
+from weave.net.host.sysctl import kernel_supports_ipv6
 from weave.net.model import Attachment, DatapathConfig, ForeignRoute, in_order
-from weave.netlink import messages
+from weave.netlink import messages, vips
 from weave.netlink.connection import Netlink, NetlinkFailure
-from weave.netlink.constants import IFA_F_DEPRECATED, IFA_F_PERMANENT, IFA_F_TEMPORARY, IFA_F_TENTATIVE, RT_TABLE_MAIN
+from weave.netlink.constants import (
+    CONFIGURED_PROTOCOLS,
+    IFA_F_DEPRECATED,
+    IFA_F_PERMANENT,
+    IFA_F_TEMPORARY,
+    IFA_F_TENTATIVE,
+    RT_TABLE_MAIN,
+)
 from weave.netlink.replies import (
     Address,
     KernelRoute,
@@ -113,6 +121,17 @@ def underlay_addresses(
     return uplink.underlay_addresses(
         list_links(netlink), list_addresses(netlink), _read_routes(netlink), config.devices, confirmed
     )
+
+
+def default_gateways(netlink: Netlink) -> frozenset[IPAddress]:
+    """Return the gateways of the default routes in all tables. The many routes of a routing daemon are not read."""
+    routes = (
+        read_route(body)
+        for version in ((4, 6) if kernel_supports_ipv6() else (4,))
+        for protocol in sorted(CONFIGURED_PROTOCOLS)
+        for body in netlink.dump(vips.dump_routes(version, protocol), "list the default routes")
+    )
+    return frozenset(route.gateway for route in routes if route and route.gateway and not route.destination.prefixlen)
 
 
 def foreign_container_bridges(netlink: Netlink, config: DatapathConfig) -> frozenset[str]:

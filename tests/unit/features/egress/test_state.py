@@ -15,6 +15,7 @@ from weave.features.egress.controller import EGRESS_CONTAINER
 from weave.features.egress.gossip import decode_rule, encode_rule
 from weave.features.egress.report import duplicate_selector_warnings, egress_reports
 from weave.features.egress.state import (
+    block_protected_egress_ips,
     egress_exempt_networks,
     find_egress_clients,
     find_source_routes,
@@ -189,3 +190,10 @@ def test_a_routing_table_over_the_limit_is_reported() -> None:
     [warning] = source_route_limit_warnings(egress_ips, host)
     assert warning.startswith("192.168.1.75: this host uses the main routing table instead of table 115")
     assert not list(source_route_limit_warnings(egress_ips[1:], host))
+
+
+def test_clients_of_a_protected_egress_ip_are_blocked() -> None:
+    endpoints = [container("a", "10.32.0.5/12", app="bank"), container("b", "10.32.0.6/12", egress=str(OTHER))]
+    clients = find_egress_clients([BANK], endpoints)
+    assert [client.egress_ip for client in block_protected_egress_ips(clients, {FIXED})] == [None, OTHER]
+    assert [client.egress_ip for client in block_protected_egress_ips(clients, {OTHER})] == [FIXED, None]

@@ -82,6 +82,22 @@ async def test_a_failed_host_changes_only_one_set(
     assert await host.transactions() == [f"add element bridge weave_outside dead_hosts {{ {FORMER} }}\n"]
 
 
+async def test_a_protected_address_has_no_rules_until_it_is_free(
+    monkeypatch: pytest.MonkeyPatch, nursery: trio.Nursery, autojump_clock: MockClock
+) -> None:
+    host = Host(monkeypatch)
+    host.vips.set_protected_addresses({VIP: "this host"})
+    await host.start(nursery)
+    host.dnat.set_pools("test", POOLS)
+    assert str(VIP) not in "".join(await host.transactions())
+    assert await host.vips.find_address_conflict(VIP) == "this host"
+    host.vips.set_protected_addresses({})
+    assert f"{VIP} . tcp . 80" in "".join(await host.transactions())
+    host.kernel.actual = TableSchema()
+    host.vips.set_protected_addresses({VIP: "the host h2"})
+    assert table_deletion_script(VIP_DNAT) in "".join(await host.transactions())
+
+
 async def test_existing_tables_stay_until_every_source_has_reported(
     monkeypatch: pytest.MonkeyPatch, nursery: trio.Nursery, autojump_clock: MockClock
 ) -> None:

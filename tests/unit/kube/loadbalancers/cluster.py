@@ -11,6 +11,7 @@ from weave.kube.loadbalancers.record import KEY, decode_allocations
 
 SERVICES = "/api/v1/services"
 SERVICE = re.compile(r"/api/v1/namespaces/shop/services/([^/]+)(/status)?")
+SLICES = "/apis/discovery.k8s.io/v1/endpointslices"
 RECORDS = "/api/v1/namespaces/kube-system/configmaps"
 EVENTS = "/api/v1/namespaces/shop/events"
 
@@ -19,6 +20,7 @@ EVENTS = "/api/v1/namespaces/shop/events"
 class ServiceCluster:
     version: int = 1
     services: dict = field(default_factory=dict)
+    slices: list = field(default_factory=list)
     log: list = field(default_factory=list)
     record: dict | None = None
     events: dict = field(default_factory=dict)
@@ -68,6 +70,12 @@ class ServiceCluster:
             return Reply(
                 value={"metadata": {"resourceVersion": str(self.version)}, "items": list(self.services.values())}
             )
+        if request.path == "/apis/discovery.k8s.io":
+            return Reply(value={"versions": [{"version": "v1"}]})
+        if request.path == SLICES:
+            if "watch" in request.query:
+                await trio.sleep_forever()
+            return Reply(value={"metadata": {"resourceVersion": "1"}, "items": self.slices})
         if request.path.startswith(RECORDS):
             return self._record(request)
         if request.path == EVENTS:

@@ -8,7 +8,9 @@ import trio
 
 from tests.unit.kube.loadbalancers.cluster import RECORDS, SERVICES, ServiceCluster
 from tests.unit.kube.loadbalancers.services import addresses, service
+from tests.unit.kube.loadbalancers.test_destinations import a_slice, endpoint
 from tests.unit.kube.server import AUTHORITY, serving, until
+from tests.unit.kube.test_nodes import node
 from weave.kube import limits
 from weave.kube.client import open_client
 from weave.kube.config import ApiConfig
@@ -17,9 +19,9 @@ from weave.kube.loadbalancers.allocator import standby_delay_s
 from weave.kube.loadbalancers.assignment import IpAssignment
 from weave.kube.loadbalancers.controller import LoadBalancerController
 from weave.kube.loadbalancers.record import KEY, encode_allocations
-from weave.kube.node.nodes import NodeView
+from weave.kube.node.nodes import NodeView, read_node
 from weave.kube.node.options import parse_options
-from weave.kube.reflector import ObjectUpserted
+from weave.kube.reflector import InitialListDone, ObjectUpserted
 
 
 @pytest.fixture(autouse=True)
@@ -42,12 +44,12 @@ def cluster():
 @asynccontextmanager
 async def playing(cluster, *agents, external_range="192.168.1.50-192.168.1.52"):
     """Run the part of these nodes' agents that assigns addresses."""
-    nodes = Informer(lambda value: NodeView(value["name"], "", (), is_ready=True, runs_weave=True))
-    await nodes.apply([ObjectUpserted(name, {"name": name}) for name in agents])
+    nodes = Informer(read_node)
+    await nodes.apply([*(ObjectUpserted(name, node(name)) for name in agents), InitialListDone()])
     async with serving(cluster) as server, trio.open_nursery() as nursery:
         for name in agents:
             nursery.start_soon(_agent, server.url, name, nodes, external_range)
-        yield
+        yield nodes
         nursery.cancel_scope.cancel()
 
 
@@ -154,6 +156,29 @@ async def test_unsupported_annotations_of_other_load_balancers_get_a_warning(clu
         await until(lambda: cluster.messages("web", "UnsupportedAnnotation"))
     [message] = cluster.messages("web", "UnsupportedAnnotation")
     assert message.endswith(f"ignores them: {', '.join(ignored)}")
+
+
+async def test_service_loses_an_ip_that_a_node_takes(cluster):
+    cluster.put(service("web"))
+
+    async with playing(cluster, "n1") as nodes:
+        await until(lambda: cluster.addresses("web") == ["192.168.1.50"])
+        taken = node("n2", ("InternalIP", "192.168.1.50"), ("ExternalIP", "192.168.1.51"))
+        await nodes.apply([ObjectUpserted("n2", taken)])
+        await until(lambda: cluster.addresses("web") == ["192.168.1.52"])
+
+
+async def test_ip_of_the_api_server_is_never_allocated(cluster):
+    api_server = a_slice(endpoint("192.168.1.50"), of="kubernetes")
+    api_server["metadata"] |= {"namespace": "default", "resourceVersion": "1"}
+    cluster.slices.append(api_server)
+    cluster.put(service("static", loadBalancerIP="192.168.1.50"))
+    cluster.put(service("web"))
+
+    async with playing(cluster, "n1"):
+        await until(lambda: cluster.messages("static", "AllocationFailed"))
+    assert cluster.messages("static", "AllocationFailed")[0].endswith("192.168.1.50: the API server uses the IP")
+    assert cluster.shown == {("web", "192.168.1.51")}
 
 
 def node_views(**ready):

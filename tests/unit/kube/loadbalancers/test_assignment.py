@@ -260,3 +260,13 @@ def test_no_new_allocation_shares_a_port_silently_and_the_record_is_stable(befor
             assert not contested or "conflict over" in decision.errors[key]
         assert assign_external_ips(requests, decision.assignments, BOTH).assignments == decision.assignments
         record = decision.assignments
+
+
+@pytest.mark.parametrize("fields", [{}, wants("192.168.1.50"), {"present": ["192.168.1.50"]}, {"annotations": SHARED}])
+@pytest.mark.parametrize("record", [{}, {"shop/a": IpAssignment("uid-a", addresses("192.168.1.50"))}])
+def test_no_service_gets_or_keeps_a_protected_address(fields, record):
+    protected = dict.fromkeys(addresses("192.168.1.50"), "node n2")
+    pool = parse_ranges("192.168.1.50")
+    decision = assign_external_ips(requests_of(service("a", **fields)), record, pool, protected=protected)
+    assert not decision.assignments
+    assert "node n2 uses" in decision.errors["shop/a"]

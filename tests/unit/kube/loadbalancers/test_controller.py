@@ -9,7 +9,7 @@ from tests.unit.kube.test_agent import Scene
 from weave.cni.reading import JsonFields
 from weave.features.vip.load_balancer_spec import parse_service, vip_requests
 from weave.kube import limits
-from weave.kube.node.nodes import EXCLUDE_LABEL
+from weave.kube.node.nodes import EXCLUDE_LABEL, network_unavailable_patch
 
 SLICES = "/apis/discovery.k8s.io/v1/endpointslices"
 
@@ -86,6 +86,8 @@ async def test_router_drops_its_services_when_the_range_is_unset(scene):
 @pytest.mark.parametrize(("labelled", "excluded"), [(["n1"], ("n1",)), (["n2"], ()), (["n1", "n2"], ())])
 async def test_labelled_node_is_an_excluded_owner_unless_all_nodes_are_labelled(scene, labelled, excluded):
     scene.configure(EXTERNAL_POOLS="lan=192.168.1.50")
+    for node in scene.cluster.nodes.values():  # otherwise n1 becomes the only node that runs weave
+        node["status"]["conditions"] += network_unavailable_patch("", is_up=True)["status"]["conditions"]
     for name in labelled:
         scene.cluster.nodes[name]["metadata"]["labels"] = {EXCLUDE_LABEL: ""}
 
@@ -94,3 +96,12 @@ async def test_labelled_node_is_an_excluded_owner_unless_all_nodes_are_labelled(
     [document] = scene.control.load_balancers.told.values()
     [request] = vip_requests([parse_service(JsonFields(document))], {}).values()
     assert request.owner_policy.excluded_hosts == excluded
+
+
+async def test_router_is_not_sent_a_node_ip_that_is_still_in_a_status(scene):
+    scene.configure(EXTERNAL_RANGE="192.168.1.50")
+    scene.cluster.add_node("n3", "192.168.1.50")
+
+    async with scene.playing():
+        await until(lambda: scene.control.load_balancers.is_complete)
+    assert scene.control.load_balancers.told == {}
