@@ -28,6 +28,7 @@ MAX_BACKENDS = 1000
 MAX_PORTS_BYTES = 32 * 1024
 """The space for the ports in a message to the router. Backends on hundreds of nodes may need more, and are omitted."""
 PROTOCOLS = {"TCP": "tcp", "UDP": "udp"}
+SOURCE_RANGES = "service.beta.kubernetes.io/load-balancer-source-ranges"
 
 
 def load_balancer_services_json(
@@ -85,7 +86,7 @@ def load_balancer_service_json(
     networks = tuple(pods)
     endpoints = [endpoint for endpoint_slice in slices for endpoint in endpoint_slice.endpoints]
     on_host = {endpoint for endpoint in endpoints if not any(endpoint.address in network for network in networks)}
-    sources = as_list(spec.get("loadBalancerSourceRanges"))
+    sources = as_list(spec.get("loadBalancerSourceRanges")) or _annotated_source_ranges(service)
     ports = _ports_with_backends(_non_conflicting_ports(service, taken), slices, on_host)
     return {
         "service": key,
@@ -96,6 +97,12 @@ def load_balancer_service_json(
         **({"ports": [], "extended_ports": ports} if sources or on_host else {"ports": ports}),
         **({"sources": [*_valid_source_ranges(sources)]} if sources else {}),
     }
+
+
+def _annotated_source_ranges(service: Object) -> list[str]:
+    """Return the source ranges in the annotation that preceded the field `loadBalancerSourceRanges`."""
+    text = as_text(as_mapping(metadata(service).get("annotations")).get(SOURCE_RANGES)).strip()
+    return text.split(",") if text else []
 
 
 def _valid_source_ranges(sources: Iterable[object]) -> Iterator[str]:

@@ -38,8 +38,6 @@ _STATUS = ("metallb.io/ip-allocated-from-pool", "metallb.universe.tf/ip-allocate
 """MetalLB and kube-vip write these annotations themselves, so they request nothing."""
 _KNOWN = frozenset({*ADDRESSES, *SHARING, *CROSS_NAMESPACE, *POOL, *_STATUS})
 _OTHER_PRODUCTS = re.compile(r"([^/]+\.)?(metallb\.io|metallb\.universe\.tf|kube-vip\.io|cilium\.io)/|io\.cilium[./]")
-_SOURCE_RANGES = "service.beta.kubernetes.io/load-balancer-source-ranges"
-"""Only the field `loadBalancerSourceRanges` is enforced."""
 ANY_NAMESPACE = "*"
 LOCAL = "Local"
 Port = tuple[str, int]
@@ -118,11 +116,11 @@ def other_load_balancer_ips(services: Mapping[str, Object], *, is_default_class:
 
 
 def unsupported_annotations(service: Object) -> list[str]:
-    """Return a service's unsupported load balancer annotations, sorted."""
+    """Return a service's unsupported MetalLB, kube-vip and Cilium annotations, sorted."""
     return sorted(
         name
         for name in as_mapping(metadata(service).get("annotations"))
-        if name == _SOURCE_RANGES or (name not in _KNOWN and _OTHER_PRODUCTS.match(name))
+        if name not in _KNOWN and _OTHER_PRODUCTS.match(name)
     )
 
 

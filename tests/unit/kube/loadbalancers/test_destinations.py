@@ -83,6 +83,12 @@ def test_source_ranges_and_host_network_pods_are_hidden_from_older_routers():
     assert of_the_host["extended_ports"][0]["backends"][0]["host"] is True
 
 
+def test_the_source_ranges_annotation_applies_unless_the_field_is_set():
+    annotations = {"service.beta.kubernetes.io/load-balancer-source-ranges": "192.0.2.0/24, 10.0.0.0/8"}
+    assert document_for(annotations=annotations)["sources"] == ["192.0.2.0/24", "10.0.0.0/8"]
+    assert document_for(annotations=annotations, loadBalancerSourceRanges=["10.1.0.0/16"])["sources"] == ["10.1.0.0/16"]
+
+
 def test_services_without_an_ip_from_weave_have_no_document():
     for other in (
         service("web"),

@@ -1,7 +1,6 @@
 import pytest
 
 from tests.unit.kube.loadbalancers.services import addresses, of_our_class, requests_of, service
-from weave.kube.loadbalancers.requests import unsupported_annotations
 
 
 def test_services_without_a_class_are_managed_by_default():
@@ -63,8 +62,3 @@ def test_object_with_fields_of_wrong_types_is_read_as_one_without_them(broken):
 
     request = read_requests({"shop/a": broken}, is_default_class=True)["shop/a"]
     assert (request.ip_families, request.ports, request.current_ips) == ((4,), frozenset(), ())
-
-
-def test_source_ranges_annotation_is_reported_as_unsupported():
-    name = "service.beta.kubernetes.io/load-balancer-source-ranges"
-    assert unsupported_annotations(service("a", annotations={name: "192.0.2.0/24"})) == [name]
