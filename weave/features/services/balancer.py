@@ -1,8 +1,8 @@
 """Reconcile the load balancer tables of all service clients, and terminate connections to removed backends.
 
 Containers and the host's processes are load-balanced in their own namespace. The table `weave_inbound` load-balances
-external clients that are routed to a service IP through this host. It prefers local backends: their replies pass
-this host anyway, so the client's source IP is preserved.
+external clients that are routed to a service IP through this host. Unless the service is sticky, it prefers local
+backends: their replies pass this host anyway, so the client's source IP is preserved.
 
 A reconcile recomputes only the services that have changed, unless the reachable hosts have changed.
 """

@@ -50,16 +50,14 @@ def build_pools(
     backends: Backends,
     hosts: UsableBackendHosts,
     *,
-    prefer_local: bool = False,
+    prefer_local: bool,
 ) -> dict[Frontend, Pool]:
     """Return a backend pool for each port of the service IP or external IP `vip`, using backends in `networks`."""
     spec = service.spec
     ready = [
         address
         for network in networks
-        for address in eligible_backends(
-            backends, network, hosts, prefer_local=prefer_local or spec.prefers_local_backends
-        )
+        for address in eligible_backends(backends, network, hosts, prefer_local=prefer_local)
     ]
     known = [
         backend
@@ -94,10 +92,20 @@ def build_pools(
     }
 
 
+def _ingress_prefers_local(service: Service, *, by_default: bool = False) -> bool:
+    """Return whether an ingress host prefers its local backends.
+
+    With session affinity it does not: ECMP and VIP failover send one client through several ingress hosts, so all
+    hosts must hash over the same backends.
+    """
+    return not service.spec.is_sticky and (by_default or service.spec.prefers_local_backends)
+
+
 def service_ip_pools(
     service: Service, backends: Backends, hosts: UsableBackendHosts, *, prefer_local: bool = False
 ) -> dict[Frontend, Pool]:
     """Return the backend pools of all service IPs. Each pool is limited to its service IP's subnet."""
+    prefer_local = _ingress_prefers_local(service, by_default=prefer_local)
     return {
         frontend: pool
         for address in service.addresses
@@ -118,6 +126,7 @@ def external_ip_pools(service: Service, backends: Backends, hosts: UsableBackend
             [address.network for address in service.addresses if address.version == vip.version],
             backends,
             hosts,
+            prefer_local=_ingress_prefers_local(service),
         ).items()
     }
 
@@ -143,5 +152,12 @@ def pools_for_client(
         if any(address.ip in subnet for subnet in subnets):
             for vip in (address.ip, *(service.external_ips if has_external_ips else ())):
                 if vip.version == address.version:
-                    by_frontend |= build_pools(service, vip, [address.network], backends, hosts)
+                    by_frontend |= build_pools(
+                        service,
+                        vip,
+                        [address.network],
+                        backends,
+                        hosts,
+                        prefer_local=service.spec.prefers_local_backends,
+                    )
     return by_frontend

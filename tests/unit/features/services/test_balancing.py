@@ -1,5 +1,7 @@
 """The pools of a service follow the health of its backends, and health checks decide which backends are up."""
 
+from dataclasses import replace
+
 import pytest
 
 from weave.addresses import IPAddress, parse_address, parse_ip_interface, parse_network
@@ -76,6 +78,23 @@ def test_an_external_ip_has_the_backends_of_all_subnets_but_a_container_only_tho
     found = pools_for_client(SHOP, [SECOND], BACKENDS, ALL, has_external_ips=True)
     assert {frontend.address for frontend in found} == {SHOP.addresses[1].ip, EXTERNAL_IP}
     assert found[ports].active_backends == (BackendAddress(ELSEWHERE, 500),)
+
+
+@pytest.mark.parametrize("is_near", [False, True])
+@pytest.mark.parametrize("ingress", [H1, H2])
+def test_all_ingress_hosts_hash_sticky_clients_over_the_same_backends(ingress: PeerName, is_near: bool) -> None:
+    service = replace(SHOP, spec=replace(SHOP.spec, is_sticky=True, prefers_local_backends=is_near))
+    here, other = (replace(ALL, local_peer=peer) for peer in (ingress, H3))
+    assert external_ip_pools(service, BACKENDS, here) == external_ip_pools(service, BACKENDS, other)
+    assert service_ip_pools(service, BACKENDS, here, prefer_local=True) == service_ip_pools(service, BACKENDS, other)
+
+
+@pytest.mark.parametrize("is_sticky", [False, True])
+def test_near_applies_to_containers_and_without_affinity_to_external_clients(is_sticky: bool) -> None:
+    service = replace(SHOP, spec=replace(SHOP.spec, is_sticky=is_sticky, prefers_local_backends=True))
+    frontend, remote = Frontend(EXTERNAL_IP, "tcp", 80), BackendAddress(WEB2, 8080)
+    assert remote in pools_for_client(service, [V4], BACKENDS, ALL, has_external_ips=True)[frontend].standby_backends
+    assert (remote in external_ip_pools(service, BACKENDS, ALL)[frontend].active_backends) == is_sticky
 
 
 def states(*failures: str) -> list[BackendState]:
