@@ -39,6 +39,8 @@ SEND_TIMEOUT_S = 30.0
 NOTIFICATION_TIMEOUT_S = 1.0
 FLUSH_S = 0.1
 """The time to wait for the sessions to send route withdrawals."""
+DRAIN_GOSSIP_S = 0.5
+"""How long a draining host delays a withdrawal, to learn whether the other advertising hosts are draining too."""
 READ_BYTES = 1 << 16
 WARNING_DELAY_S = 10.0
 """How long a session may be down before `weave status` warns. Either speaker may be restarting."""
@@ -226,12 +228,7 @@ class BgpSpeaker:
             for version in neighbour.session.negotiated_ip_versions
         }
         routes = selected.prefixes.difference(self._routes_withdrawn_at_stop or ())
-        if (
-            selected.draining_addresses
-        ):  # open connections need the route; keep it until another host can take the new clients
-            routes |= self._announced_routes.intersection(
-                map(ip_network, selected.draining_addresses - self._anycast_tracker.addresses_advertised_by_peers())
-            )
+        routes |= {*map(ip_network, self._last_routes(selected.draining_addresses))}
         anycast = frozenset(
             address
             for address in selected.anycast_addresses | selected.draining_addresses
@@ -241,9 +238,22 @@ class BgpSpeaker:
         published = {address for address in selected.anycast_addresses if address.version in families}
         self._anycast_tracker.publish(published & before)  # a new route counts only once it is announced
         async with self._anycast_tracker.hand_over_connections(anycast - before, before - anycast):
+            if draining := (before - anycast) & selected.draining_addresses:
+                # Each host unpublishes before it waits, so the last of several draining hosts keeps its route.
+                await trio.sleep(DRAIN_GOSSIP_S)
+                kept = self._last_routes(draining)
+                anycast |= kept
+                routes |= {*map(ip_network, kept)}
             self._anycast_addresses = anycast
             self._announce_routes(routes)
             self._anycast_tracker.publish(published)
+
+    def _last_routes(self, draining: frozenset[IPAddress]) -> frozenset[IPAddress]:
+        """Return the draining addresses that only this host advertises. Open connections need their routes."""
+        if not draining:
+            return frozenset()
+        unshared = draining - self._anycast_tracker.addresses_advertised_by_peers()
+        return frozenset(address for address in unshared if ip_network(address) in self._announced_routes)
 
     def _announce_routes(self, routes: frozenset[IPNetwork]) -> None:
         if routes == self._announced_routes:

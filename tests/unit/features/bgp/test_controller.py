@@ -271,7 +271,24 @@ async def test_the_route_to_a_draining_backend_stays_until_another_host_advertis
         [ChannelChange(owner=REACHABLE, key=vip.packed, value=ADVERTISED.encode(True))]
     )
     mock_clock.jump(POLL_INTERVAL_S)
+    mock_clock.rate = 100.0
     await until_routes(speaker, [])
+
+
+async def test_the_last_route_stays_if_the_other_host_drains_at_the_same_time(
+    nursery: trio.Nursery, mock_clock: MockClock
+) -> None:
+    async def exchange(*_args: object, is_first: bool) -> None:
+        speaker.component.gossip_handlers[ADVERTISED.channel](
+            [ChannelChange(REACHABLE, ip_address("203.0.113.1").packed, None)]
+        )
+
+    speaker = await sharing(nursery, exchange)
+    mock_clock.rate = 100.0
+    speaker.set_host_drained(True)
+    for _ in range(2):
+        await speaker.reconcile_routes_now()
+        assert speaker.session_reports()[0]["Routes"] == ["203.0.113.1/32"]
 
 
 async def test_a_drained_host_withdraws_the_routes_to_its_containers(
