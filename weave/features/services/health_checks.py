@@ -8,6 +8,7 @@ Like a kubelet probe, an HTTPS check does not verify the certificate: the connec
 
 import errno
 import os
+import re
 import socket
 import ssl
 from contextlib import ExitStack
@@ -25,6 +26,11 @@ from weave.net.host.namespace import namespace, run_in_each_netns
 from weave.system.resources import OutOfResources, raise_if_out_of_resources
 
 MAX_STATUS_BYTES = 1024
+MAX_RESPONSE_BYTES = 1 << 16
+"""How much a check reads to find the final status line. Early Hints can have many kilobytes of `Link` headers."""
+_INTERIM_STATUS = re.compile(rb"HTTP/\S+ 1(?!01)\d\d")
+"""The status of an interim response (RFC 9110, 15.2). No HTTP response follows `101 Switching Protocols`."""
+_END_OF_HEADERS = re.compile(rb"\n\r?\n")
 NO_NAMESPACE = "no network namespace"
 GOOD_STATUS = range(200, 400)
 
@@ -102,14 +108,24 @@ async def _run_health_check(
     headers = [("Host", host), ("User-Agent", "weave"), ("Connection", "close")]
     request = h11.Request(method="GET", target=spec.path, headers=headers)
     await stream.send_all(h11.Connection(h11.CLIENT).send(request))
-    # Only the status line decides. A strict parser would fail a working backend for a malformed header.
+    return http_status_error(await read_final_status(stream))
+
+
+async def read_final_status(stream: trio.abc.ReceiveStream) -> bytes:
+    """Skip interim responses, and return the start of the final response, with its status line.
+
+    Only the status line decides. A strict parser would fail a working backend for a malformed header.
+    """
     response = b""
-    while b"\n" not in response and len(response) < MAX_STATUS_BYTES:
-        received = await stream.receive_some(MAX_STATUS_BYTES)
-        if not received:
-            break
+    remaining = MAX_RESPONSE_BYTES
+    while remaining > 0 and (received := await stream.receive_some(MAX_STATUS_BYTES)):
+        remaining -= len(received)
         response += received
-    return http_status_error(response)
+        while (is_interim := _INTERIM_STATUS.match(response)) and (end := _END_OF_HEADERS.search(response)):
+            response = response[end.end() :]
+        if not is_interim and (b"\n" in response or len(response) >= MAX_STATUS_BYTES):
+            break
+    return response
 
 
 def http_status_error(response: bytes) -> str:
