@@ -221,7 +221,15 @@ def _get_status(controller: PolicyController, _: Request) -> object:
             )
             if problem
         ],
-        "policies_with_problems": sorted({str(identity) for identity, _ in controller.policy_store.policy_problems()}),
+        "policies_with_problems": sorted(
+            {
+                str(identity)
+                for identity, _ in (
+                    *controller.policy_store.policy_problems(),
+                    *controller.policy_store.invalid_objects.items(),
+                )
+            }
+        ),
         "kernel": {
             "stands": None not in controller.netlink.table_fingerprints(),
             "intact": controller.enforcer.are_tables_intact(),

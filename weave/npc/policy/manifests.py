@@ -9,6 +9,7 @@ another API version, or another product's policy.
 import unicodedata
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
+from difflib import get_close_matches
 
 from weave.npc.policy.cilium import CILIUM_KIND, CLUSTERWIDE_KIND, parse_cilium_policy
 from weave.npc.policy.cluster_policies import (
@@ -158,6 +159,9 @@ _POLICY_GROUPS = ("networking.k8s.io", "policy.networking.k8s.io")
 _BESIDE_POLICIES = ("Ingress", "IngressClass", "IPAddress", "ServiceCIDR", "ClusterCIDR")
 """The kinds in `_POLICY_GROUPS` that are not network policies."""
 _POLICY_FIELDS = frozenset({"podSelector", "policyTypes"})
+_CORE_KINDS = {kind.casefold(): kind for version, kind in READERS if version == "v1"}
+_MIN_TYPO_SIMILARITY = 0.85
+"""Matches `Namspace` and `Nod`, but no other kind of the core API."""
 
 
 def find_manifest_parser(manifest: Fields) -> Reader | None:
@@ -195,10 +199,20 @@ def _is_misspelled_type(version: object, kind: object, manifest: Fields) -> bool
     if not kind:
         return isinstance(version, str) and isinstance(manifest.get("metadata"), Mapping)
     group = version.partition("/")[0] if isinstance(version, str) and "/" in version else ""
+    kind = intended_kind(version, kind)
     return any(
         _normalised_kind(known) == _normalised_kind(kind) and group in ("", own.rpartition("/")[0])
         for own, known in READERS
     )
+
+
+def intended_kind(version: object, kind: object) -> object:
+    """Return the supported kind of which `kind` is a misspelling, or else `kind`."""
+    written = _normalised_kind(kind)
+    typos = get_close_matches(written, _CORE_KINDS, 1, _MIN_TYPO_SIMILARITY) if version == "v1" else []
+    if typos:
+        return _CORE_KINDS[typos[0]]
+    return next((known for _, known in READERS if _normalised_kind(known) == written), kind)
 
 
 def _unsupported_kind_message(version: object, kind: object) -> str:
@@ -209,7 +223,7 @@ def _unsupported_kind_message(version: object, kind: object) -> str:
             f"weave-npc does not enforce {kind} of {product}; write it as NetworkPolicy or "
             "ClusterNetworkPolicy, or move its file elsewhere"
         )
-    alike = [known for known in READERS if kind and _normalised_kind(known[1]) == _normalised_kind(kind)]
+    alike = [known for known in READERS if known[1] == intended_kind(version, kind)]
     if not kind:
         return "kind is missing; for a policy write kind: NetworkPolicy and apiVersion: networking.k8s.io/v1"
     own, known = next(iter(alike), ("networking.k8s.io/v1", "NetworkPolicy"))

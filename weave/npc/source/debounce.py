@@ -6,12 +6,16 @@ deleted file whose successor has not arrived, a truncated rule, an allow rule wi
 * All changes take effect together, once the directory has been unchanged for a debounce and no file is being written.
 * A rejected file keeps its previous version. It may be the successor of any other file, so no object is removed while
   a file is rejected. Additions and edits still take effect, because they may revoke access.
+* A file that gives an object a second, different definition is rejected.
+* At start-up there are no previous versions, so nothing takes effect while a file is rejected, or while policies depend
+  on an invalid object.
 * A directory that keeps changing is treated like one with a rejected file, after `MAX_DELAY_S`.
 """
 
 from collections.abc import Iterator, Mapping, Sequence, Set
 from dataclasses import dataclass, field, replace
 
+from weave.npc.source.dependencies import Definition, find_blocking_faults, find_conflicts
 from weave.npc.source.files import IGNORED, NEEDED_KINDS, FileContents, merge_file_contents, path_order
 from weave.npc.source.store import ObjectKey
 
@@ -59,6 +63,8 @@ class DirectoryState:
     held_removals: Sequence[ObjectKey] = ()
     is_pending: bool = False
     """A change waits for the debounce."""
+    blocking_faults: Sequence[str] = ()
+    """The errors of the invalid objects that policies depend on."""
 
 
 @dataclass(slots=True)
@@ -84,6 +90,10 @@ class DirectoryDebouncer:
         previous = self._applied or {}
         rejected = dict(sorted(_find_rejected_files(scan, previous)))
         desired = _desired_files(scan, previous, rejected)
+        while conflicting := _find_conflicting_files(desired, previous, rejected):
+            rejected |= conflicting  # the previous version of a rejected file may cause another conflict
+            desired = _desired_files(scan, previous, rejected)
+        blocking_faults = find_blocking_faults(desired)
         open_files = _find_open_files(scan, previous)
         self._record_activity(scan, now, open_files)
         if self._pending_since is None:
@@ -91,8 +101,8 @@ class DirectoryDebouncer:
         is_overdue = now - self._pending_since >= MAX_DELAY_S
         if self._applied is None:
             is_partial = any(_may_define_objects(scan.files[name]) for name in open_files if name in scan.files)
-            if rejected or is_partial or (open_files and not is_overdue):
-                return DirectoryState(None, rejected, open_files)
+            if rejected or blocking_faults or is_partial or (open_files and not is_overdue):
+                return DirectoryState(None, rejected, open_files, blocking_faults=blocking_faults)
             previous = desired
         files = {name: contents for name, contents in previous.items() if name not in committed}
         files |= {name: desired[name] for name in committed if name in desired}
@@ -100,7 +110,7 @@ class DirectoryDebouncer:
         is_settled = not open_files and now - self._changed_at >= (
             REMOVAL_DEBOUNCE_S if removed.objects else DEBOUNCE_S
         )
-        if is_settled and not rejected and not _has_invalid_objects(desired):
+        if is_settled and not rejected and not blocking_faults and not _has_invalid_objects(desired):
             files, removed = desired, FileContents()
         elif is_settled or is_overdue:
             files = {_RETAINED: removed, **desired}
@@ -109,7 +119,9 @@ class DirectoryDebouncer:
         if not is_pending:
             self._pending_since = None
         contents = replace(merge_file_contents(desired), objects=merge_file_contents(self._applied).objects)
-        return DirectoryState(contents, rejected, open_files, sorted(removed.objects, key=str), is_pending)
+        return DirectoryState(
+            contents, rejected, open_files, sorted(removed.objects, key=str), is_pending, blocking_faults
+        )
 
     def _record_activity(self, scan: DirectoryScan, now: float, open_files: Sequence[str]) -> None:
         """Restart the debounce if the directory has changed. Changes of existing unrelated files do not count."""
@@ -159,6 +171,25 @@ def _find_rejected_files(scan: DirectoryScan, previous: Mapping[str, FileContent
         for name in _objects_by_file(previous):
             if name.startswith(f"{directory}/"):
                 yield name, f"cannot read {directory}: {reason}"
+
+
+def _find_conflicting_files(
+    desired: Mapping[str, FileContents], previous: Mapping[str, FileContents], rejected: Mapping[str, str]
+) -> dict[str, str]:
+    """Return the additional files to reject, with the reasons. The file of the definition in force stays editable."""
+    conflicting = {}
+    for conflict in find_conflicts(desired):
+        definitions = (conflict.first, conflict.second)
+        changed = [definition for definition in definitions if not _is_applied(definition, previous)]
+        for definition in changed or definitions:
+            if definition.file not in rejected:
+                conflicting[definition.file] = str(conflict)
+    return conflicting
+
+
+def _is_applied(definition: Definition, applied: Mapping[str, FileContents]) -> bool:
+    manifest = applied.get(definition.file, FileContents()).objects.get(definition.key)
+    return manifest is not None and manifest.value == definition.value
 
 
 def _describe_lost_contents(contents: FileContents) -> str:

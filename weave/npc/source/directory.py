@@ -2,7 +2,7 @@
 
 The files are polled twice a second and parsed when they change; `debounce` decides when a change takes effect. At
 start-up the source does not sync while a file that could contain a policy is unreadable, because omitting a policy
-would allow traffic that it denies. Errors in other files do not block the sync.
+would allow traffic that it denies. Errors in other objects block the sync only if policies depend on them.
 """
 
 import logging
@@ -87,9 +87,15 @@ class DirectorySource:
         contents = state.contents or FileContents()
         broken = [f"{name}: {error}" for name, error in state.rejected_files.items()]
         broken += [fault for identity, fault in contents.faults.items() if identity.kind in NEEDED_KINDS]
+        broken += [fault for fault in state.blocking_faults if fault not in broken]
         skipped = {name: f"cannot be read: {error}" for name, error in scan.unreadable_directories.items()}
         skipped |= dict.fromkeys(state.open_files, "is open for writing; changes wait until it is closed")
         notes = [f"{name} {reason}" for name, reason in skipped.items()]
+        empty = [
+            f"{name} is empty; restore or delete it"
+            for name, file in scan.files.items()
+            if file.contents.is_empty and name not in skipped
+        ]
         if state.contents is None:
             message = f"fix these files to start enforcing: {'; '.join(broken + notes)}"
         else:
@@ -105,7 +111,7 @@ class DirectorySource:
                 *((ObjectKey("files", "", "in general"), note) for note in (*contents.warnings, *notes)),
             ),
             held_removals=tuple(state.held_removals),
-            skipped_paths=tuple(notes),
+            skipped_paths=(*notes, *empty),
         )
 
     def _diff_objects(self, objects: Mapping[ObjectKey, ParsedManifest]) -> list[SourceChange]:

@@ -6,7 +6,9 @@ kinds of error:
 * An object that may be a policy cannot be parsed: the whole file is rejected (`ManifestError`), because omitting a
   policy would allow traffic that it denies.
 * Another relevant object, such as a namespace, cannot be parsed: it is skipped and listed in `faults`.
-* The input is a likely mistake, such as two policies with the same name: it is listed in `warnings`.
+* The input is a likely mistake, such as an unknown metadata field: it is listed in `warnings`.
+
+`dependencies` decides which faults and which duplicate names could weaken isolation.
 """
 
 import json
@@ -16,7 +18,7 @@ from dataclasses import dataclass, field, replace
 
 from weave.errors import LocalError
 from weave.npc.policy.fields import ManifestError, check_nested_value_limit, quote
-from weave.npc.policy.manifests import Manifest, could_be_policy, find_manifest_parser
+from weave.npc.policy.manifests import Manifest, could_be_policy, find_manifest_parser, intended_kind
 from weave.npc.policy.objects import DEFAULT_NAMESPACE
 from weave.npc.source.documents import decode_manifest_text, read_documents
 from weave.npc.source.store import NAMESPACED, Object, ObjectKey, read_object_key
@@ -27,11 +29,14 @@ SUFFIXES = frozenset({".yaml", ".yml", ".json"})
 """The file name suffixes, in lower case."""
 NEEDED_KINDS = frozenset({"Pod", "Namespace", "Node", "file"})
 """An invalid object of these kinds makes the source unhealthy; an invalid workload or service does not."""
+_REFERENCED_KINDS = frozenset({"Pod", "Namespace", "Node", "Service", "EndpointSlice"})
+"""The kinds that policies can depend on."""
 _POLICY_TEXT = re.compile(
     r"network\W?polic|podselector|\Wnetworking\.k8s\.io(?!.*\bingress)", re.IGNORECASE | re.DOTALL
 )
 _OBJECT_TEXT = re.compile(
-    r"\bkind[\"']?\s*:\s*[\"']?(Pod|Namespace|Node|Service|Deployment|\w+Set|ReplicationController|(Cron)?Job)\b"
+    r"\bkind[\"']?\s*:\s*[\"']?"
+    r"(Pod|Namespace|Node|Service|EndpointSlice|Deployment|\w+Set|ReplicationController|(?:Cron)?Job)\b"
 )
 _METADATA_FIELDS = frozenset(
     {"name", "generateName", "namespace", "labels", "annotations", "uid", "resourceVersion", "generation", "selfLink"}
@@ -94,6 +99,10 @@ class FileContents:
     """The file has only white space. A file with comments is not empty."""
     is_unrelated: bool = False
     """The file has data, such as an HTTP error page, but neither a Kubernetes object nor a list of objects."""
+    invalid_kinds: frozenset[str] = frozenset()
+    """The kinds that the objects in `faults` may have."""
+    shadowed: Sequence[tuple[ObjectKey, ParsedManifest]] = ()
+    """The definitions that a later definition in the same file replaces."""
 
 
 def read_objects(data: bytes, *, is_json: bool, namespace: str = DEFAULT_NAMESPACE) -> FileContents:
@@ -109,14 +118,22 @@ def read_objects(data: bytes, *, is_json: bool, namespace: str = DEFAULT_NAMESPA
         text = data.replace(b"\0", b"").decode("latin-1")
         if _POLICY_TEXT.search(text):
             raise
-        return FileContents(faults={ObjectKey("file" if _OBJECT_TEXT.search(text) else IGNORED, "", ""): str(exc)})
+        kinds = frozenset(_OBJECT_TEXT.findall(text))
+        return FileContents(faults={ObjectKey("file" if kinds else IGNORED, "", ""): str(exc)}, invalid_kinds=kinds)
     reader = _ObjectCollector(namespace)
     for document in documents:
         for value in _expand_list_objects(document):
             reader.add_object(value)
     values = [document for document in documents if document is not None]
     is_unrelated = bool(values) and not reader.objects and not any(map(_is_object_or_list, values))
-    return FileContents(reader.objects, reader.faults, reader.warnings, is_unrelated=is_unrelated)
+    return FileContents(
+        reader.objects,
+        reader.faults,
+        reader.warnings,
+        is_unrelated=is_unrelated,
+        invalid_kinds=frozenset(reader.invalid_kinds),
+        shadowed=reader.shadowed,
+    )
 
 
 def _is_object_or_list(document: object) -> bool:
@@ -133,6 +150,8 @@ class _ObjectCollector:
         self.objects: dict[ObjectKey, ParsedManifest] = {}
         self.faults: dict[ObjectKey, str] = {}
         self.warnings: list[str] = []
+        self.invalid_kinds: set[str] = set()
+        self.shadowed: list[tuple[ObjectKey, ParsedManifest]] = []
         self._default_namespace = namespace
 
     def add_object(self, value: Mapping[str, object]) -> None:
@@ -144,6 +163,8 @@ class _ObjectCollector:
             if could_be_policy(value):
                 raise ManifestError(reason) from exc
             self.faults[_object_key_or_fallback(value, name)] = reason
+            kind = intended_kind(value.get("apiVersion"), value.get("kind"))
+            self.invalid_kinds |= {str(kind)} if kind else _REFERENCED_KINDS
         if value.get("kind") == "Kustomization":
             changing = [key for key in _CHANGES_OTHERS if value.get(key)]
             if changing:
@@ -163,10 +184,14 @@ class _ObjectCollector:
         _require_json_serialisable(value)
         if identity in self.objects and self.objects[identity].raw_manifest != value:
             self.warnings.append(f"{identity} is defined twice; the last definition is used")
+            self.shadowed.append((identity, self.objects[identity]))
         self.objects[identity] = ParsedManifest(value, read(value))
 
     def _check_metadata_fields(self, value: Mapping[str, object]) -> None:
-        """Warn about unknown metadata fields. Raise `ManifestError` if one may be a policy's misspelled namespace."""
+        """Warn about unknown metadata fields. Raise `ManifestError` if a selected namespace or label may be lost."""
+        has_selectable_labels = value.get("kind") in ("Namespace", "Node")
+        if has_selectable_labels and "labels" in value:
+            raise ManifestError("the field 'labels' is top-level but belongs under metadata; correct the indentation")
         metadata = value.get("metadata")
         if not isinstance(metadata, Mapping):
             return
@@ -175,6 +200,8 @@ class _ObjectCollector:
             return
         message = f"metadata has the unknown field {quote(unknown)}; correct or remove it"
         if could_be_policy(value) and value.get("kind") in NAMESPACED and not metadata.get("namespace"):
+            raise ManifestError(message)
+        if has_selectable_labels and not metadata.get("labels"):
             raise ManifestError(message)
         self.warnings.append(f"{_describe_object(value)}: {message}")
 

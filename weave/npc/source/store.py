@@ -69,7 +69,7 @@ class SourceHealth:
     held_removals: Sequence[ObjectKey] = ()
     """The objects that are still enforced, although no policy file defines them."""
     skipped_paths: Sequence[str] = ()
-    """A message for each unreadable subdirectory, and for each file that is being written."""
+    """A message for each unreadable subdirectory, and for each file that is empty or being written."""
 
 
 SourceChange: TypeAlias = ObjectChanged | ObjectRemoved | SourceSynced | SourceHealth
@@ -208,8 +208,8 @@ class PolicyStore:
         old = self._snapshot
         parts: dict[str, Any] = {}
         for identity, former in self._pending_changes.items():
-            desired = dict(_snapshot_entries(identity, self.objects.get(identity)))
-            for attribute, key in {**dict(_snapshot_entries(identity, former)), **desired}:
+            desired = dict(snapshot_entries(identity, self.objects.get(identity)))
+            for attribute, key in {**dict(snapshot_entries(identity, former)), **desired}:
                 if attribute not in parts:
                     parts[attribute] = dict(getattr(old, attribute))
                 part = parts[attribute]
@@ -235,7 +235,7 @@ _PLACES = {
 """The `ClusterSnapshot` field for each kind. Workloads have none, because the controller sees the real pods."""
 
 
-def _snapshot_entries(
+def snapshot_entries(
     identity: ObjectKey, value: Manifest | None
 ) -> Iterator[tuple[tuple[str, NamespacedName | str], object]]:
     """Yield ((name of a `ClusterSnapshot` attribute, dict key), value) for each entry that a parsed manifest adds."""
