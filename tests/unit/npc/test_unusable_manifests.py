@@ -97,11 +97,20 @@ def test_harmless_input_does_not_block_the_start(tmp_path: Path, first: str, sec
 def test_a_duplicate_takes_effect_when_the_original_is_removed(tmp_path: Path) -> None:
     (tmp_path / "a.yaml").write_text(document())
     poller = Poller(tmp_path)
-    (tmp_path / "b.yaml").write_text(document(client="job"))
+    (tmp_path / "b.yaml").write_text(document(server="job"))
     poller.wait(2)
     (tmp_path / "a.yaml").unlink()
     poller.wait(2)
     assert (("job", "db") in poller.allowed(), poller.store.source_health.is_healthy) == (True, True)
+
+
+def test_a_later_file_overrides_the_rules_for_the_same_pods_with_a_warning(tmp_path: Path) -> None:
+    (tmp_path / "a.yaml").write_text(document())
+    (tmp_path / "b.yaml").write_text(document(client="job"))
+    poller = Poller(tmp_path)
+    [warning] = poller.store.source_health.skipped_paths
+    assert warning.endswith("in a.yaml is overridden by a later definition in b.yaml")
+    assert (("job", "db") in poller.allowed(), ("web", "db") in poller.allowed()) == (True, False)
 
 
 def test_an_empty_file_is_reported_after_a_restart(tmp_path: Path) -> None:

@@ -6,7 +6,7 @@ deleted file whose successor has not arrived, a truncated rule, an allow rule wi
 * All changes take effect together, once the directory has been unchanged for a debounce and no file is being written.
 * A rejected file keeps its previous version. It may be the successor of any other file, so no object is removed while
   a file is rejected. Additions and edits still take effect, because they may revoke access.
-* A file that gives an object a second, different definition is rejected.
+* A file that gives an object a second, different definition is rejected, unless it overrides only a policy's rules.
 * At start-up there are no previous versions, so nothing takes effect while a file is rejected, or while policies depend
   on an invalid object.
 * A directory that keeps changing is treated like one with a rejected file, after `MAX_DELAY_S`.
@@ -15,7 +15,7 @@ deleted file whose successor has not arrived, a truncated rule, an allow rule wi
 from collections.abc import Iterator, Mapping, Sequence, Set
 from dataclasses import dataclass, field, replace
 
-from weave.npc.source.dependencies import Definition, find_blocking_faults, find_conflicts
+from weave.npc.source.dependencies import Conflict, Definition, find_blocking_faults, find_conflicts, find_overrides
 from weave.npc.source.files import IGNORED, NEEDED_KINDS, FileContents, merge_file_contents, path_order
 from weave.npc.source.store import ObjectKey
 
@@ -65,6 +65,7 @@ class DirectoryState:
     """A change waits for the debounce."""
     blocking_faults: Sequence[str] = ()
     """The errors of the invalid objects that policies depend on."""
+    overrides: Sequence[Conflict] = ()
 
 
 @dataclass(slots=True)
@@ -120,7 +121,13 @@ class DirectoryDebouncer:
             self._pending_since = None
         contents = replace(merge_file_contents(desired), objects=merge_file_contents(self._applied).objects)
         return DirectoryState(
-            contents, rejected, open_files, sorted(removed.objects, key=str), is_pending, blocking_faults
+            contents,
+            rejected,
+            open_files,
+            sorted(removed.objects, key=str),
+            is_pending,
+            blocking_faults,
+            find_overrides(desired),
         )
 
     def _record_activity(self, scan: DirectoryScan, now: float, open_files: Sequence[str]) -> None:

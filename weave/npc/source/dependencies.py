@@ -11,13 +11,16 @@ from weave.npc.policy.groups import PolicyReferences, collect_references
 from weave.npc.policy.manifests import NAME_LABEL, POLICIES, Manifest, build_snapshot
 from weave.npc.policy.model import (
     SERVICE_ACCOUNT_LABEL,
+    ClusterPolicy,
     ClusterSnapshot,
     Namespace,
+    NetworkPolicy,
     Operator,
     Peer,
     PodPeer,
     PolicyRule,
     ServicePeer,
+    TranslatedCiliumPolicy,
 )
 from weave.npc.source.files import FileContents, merge_file_contents
 from weave.npc.source.store import ObjectKey, snapshot_entries
@@ -41,22 +44,35 @@ class Conflict:
     first: Definition
     second: Definition
 
+    @property
+    def is_override(self) -> bool:
+        """Return whether the second definition is a policy that replaces only the rules of the first definition."""
+        subjects = _list_subjects(self.first.value)
+        return self.first.key == self.second.key and bool(subjects) and subjects == _list_subjects(self.second.value)
+
     def __str__(self) -> str:
         first, second = self.first, self.second
         if first.key != second.key:
             return f"the names of {first.key} in {first.file} and {second.key} in {second.file} collide; rename one"
+        if self.is_override:
+            return f"{first.key} in {first.file} is overridden by a later definition in {second.file}"
         files = f"twice in {first.file}" if first.file == second.file else f"in {first.file} and in {second.file}"
         return f"{first.key} is defined {files}, with different contents; rename or remove one definition"
 
 
 def find_conflicts(files: Mapping[str, FileContents]) -> list[Conflict]:
-    """Return the definitions that have the same name and differ in a way that can change a verdict."""
-    duplicates = list(_find_duplicates(files))
+    """Return the definitions with the same name that differ in a way that can change a verdict, except overrides."""
+    duplicates = [duplicate for duplicate in _find_duplicates(files) if not duplicate.is_override]
     if not duplicates:
         return []
     values = [definition.value for definition in _list_definitions(files)]
     references = collect_references([build_snapshot(values)])
     return [duplicate for duplicate in duplicates if _affects_verdicts(duplicate, references)]
+
+
+def find_overrides(files: Mapping[str, FileContents]) -> list[Conflict]:
+    """Return the policies that a later definition with the same name and subject replaces."""
+    return [duplicate for duplicate in _find_duplicates(files) if duplicate.is_override]
 
 
 def find_blocking_faults(files: Mapping[str, FileContents]) -> list[str]:
@@ -88,6 +104,17 @@ def _find_duplicates(files: Mapping[str, FileContents]) -> Iterator[Conflict]:
             if first is not definition and first.value != definition.value:
                 yield Conflict(first, definition)
                 break
+
+
+def _list_subjects(manifest: Manifest) -> list[object]:
+    """Return the selectors and directions of the pods that a policy applies to; empty for any other manifest."""
+    if isinstance(manifest, TranslatedCiliumPolicy):
+        return [subject for policy in manifest.translated_policies for subject in _list_subjects(policy)]
+    if isinstance(manifest, NetworkPolicy):
+        return [(manifest.pod_selector, manifest.ingress is None, manifest.egress is None)]
+    if isinstance(manifest, ClusterPolicy):
+        return [(manifest.namespace_selector, manifest.pod_selector)]
+    return []
 
 
 def _affects_verdicts(duplicate: Conflict, references: PolicyReferences) -> bool:

@@ -111,7 +111,7 @@ class DirectorySource:
                 *((ObjectKey("files", "", "in general"), note) for note in (*contents.warnings, *notes)),
             ),
             held_removals=tuple(state.held_removals),
-            skipped_paths=(*notes, *empty),
+            skipped_paths=(*notes, *empty, *map(str, state.overrides)),
         )
 
     def _diff_objects(self, objects: Mapping[ObjectKey, ParsedManifest]) -> list[SourceChange]:

@@ -69,7 +69,7 @@ class SourceHealth:
     held_removals: Sequence[ObjectKey] = ()
     """The objects that are still enforced, although no policy file defines them."""
     skipped_paths: Sequence[str] = ()
-    """A message for each unreadable subdirectory, and for each file that is empty or being written."""
+    """A message for each unreadable subdirectory, each file that is empty or being written, and each override."""
 
 
 SourceChange: TypeAlias = ObjectChanged | ObjectRemoved | SourceSynced | SourceHealth
