@@ -76,6 +76,8 @@ class DirectoryDebouncer:
     _last_activity: object = None
     _changed_at: float = 0.0
     _pending_since: float | None = None
+    _settled: tuple[DirectoryScan, DirectoryState] | None = None
+    """The last poll and its result, if time alone cannot change that result."""
 
     @property
     def applied_names(self) -> list[str]:
@@ -88,6 +90,14 @@ class DirectoryDebouncer:
 
     def update(self, scan: DirectoryScan, now: float, committed: Set[str] = frozenset()) -> DirectoryState:
         """Process a poll. The writer of the `committed` files has declared them complete, so they skip the debounce."""
+        if self._settled is not None and self._settled[0] == scan and not committed:
+            return self._settled[1]
+        state = self._apply_scan(scan, now, committed)
+        is_settled = state.contents is not None and not state.is_pending and not state.held_removals
+        self._settled = (scan, state) if is_settled else None
+        return state
+
+    def _apply_scan(self, scan: DirectoryScan, now: float, committed: Set[str]) -> DirectoryState:
         previous = self._applied or {}
         rejected = dict(sorted(_find_rejected_files(scan, previous)))
         desired = _desired_files(scan, previous, rejected)
