@@ -106,7 +106,7 @@ SERVER_NOT_ACCEPTING = FindingType(
     BROKEN,
     "the process that listens on tcp/{port} in {container} is not accepting connections ({waiting} are queued)",
     remedy="restart the process, or find out why it is blocked",
-    evidence="{waiting} connections were not accepted for one second",
+    evidence="{waiting} connections were not accepted for two seconds",
 )
 SERVER_NOT_READING = FindingType(
     "server-not-reading",
@@ -114,7 +114,7 @@ SERVER_NOT_READING = FindingType(
     BROKEN,
     "the process that listens on udp/{port} in {container} is not reading its socket, and the receive queue is full",
     remedy="restart the process, or find out why it is blocked",
-    evidence="{waiting} bytes were not read for one second",
+    evidence="{waiting} bytes were not read for two seconds",
 )
 INTERFACE_LOST = FindingType(
     "interface-lost",

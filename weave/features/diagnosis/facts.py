@@ -1,7 +1,7 @@
 """The data types for the host and container state that `weave.features.diagnosis.gather` reads."""
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from shlex import quote
 
 from weave.addresses import IPAddress, IPInterface
@@ -51,6 +51,26 @@ class ListeningSocket:
     """The length of the accept queue. For UDP, the bytes in the receive queue."""
     is_v6_only: bool = False
     """The socket is bound to `::` with IPV6_V6ONLY, so it accepts no IPv4 packets."""
+    inode: int = 0
+    """The identity of the socket. With SO_REUSEPORT, several sockets have the same address and port."""
+    queued_clients: frozenset[str] = frozenset()
+    """The remote addresses and ports of the connections to this port that no process has accepted yet."""
+    drop_count: int = 0
+    """The number of datagrams that the socket has dropped."""
+
+    def with_later_sample(self, later: "ListeningSocket | None") -> "ListeningSocket":
+        """Return this socket with its later queue, or with an empty queue if the server has made progress.
+
+        The queue of a busy server may keep its length, but the connections in the queue change.
+        """
+        if (
+            later is None
+            or not self.is_recv_queue_stuck
+            or later.recv_queue_length < self.recv_queue_length
+            or self.queued_clients - later.queued_clients
+        ):
+            return replace(self, recv_queue_length=0)
+        return replace(self, recv_queue_length=later.recv_queue_length)
 
     def serves_address(self, address: IPAddress) -> bool:
         """Return whether this socket receives packets for an address."""
@@ -71,7 +91,9 @@ class ListeningSocket:
     @property
     def is_recv_queue_stuck(self) -> bool:
         """Return whether the process has stopped reading from the socket."""
-        return self.recv_queue_length >= (STUCK_CONNECTIONS if self.protocol == "tcp" else STUCK_BYTES)
+        if self.protocol == "tcp":
+            return self.recv_queue_length >= STUCK_CONNECTIONS
+        return self.recv_queue_length >= STUCK_BYTES and self.drop_count > 0
 
 
 @dataclass(frozen=True, slots=True)

@@ -230,7 +230,9 @@ class PathChecker:
         if not endpoint.is_local:
             raise WireError(f"the endpoint {endpoint.address} is not on this host")
         try:
-            listeners = await self._reader.run_in_endpoint_netns(endpoint, kernel.read_listeners)
+            listeners = await self._reader.run_in_endpoint_netns(
+                endpoint, partial(kernel.read_listeners, polls_queues=False)
+            )
         except WeaveError:
             listeners = ()
         serving = [listener for listener in listeners if listener.serves_address(endpoint.address)]

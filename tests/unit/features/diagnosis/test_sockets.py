@@ -5,6 +5,7 @@ from ipaddress import ip_address
 import pytest
 
 from weave.features.diagnosis.facts import ListeningSocket
+from weave.features.diagnosis.gather import kernel
 from weave.features.diagnosis.gather.kernel import parse_v6_only_ports
 from weave.features.diagnosis.gather.probes import split_port_range
 
@@ -47,3 +48,42 @@ def test_only_tcp_servers_of_applications_count_as_bound_elsewhere(protocol: str
 def test_the_probes_share_the_ephemeral_ports_unless_there_are_few() -> None:
     assert split_port_range(range(30000, 60000), 3) == [range(30000, 40000), range(40000, 50000), range(50000, 60000)]
     assert split_port_range(range(30000, 30010), 2) == [range(30000, 30010)] * 2
+
+
+def row(state: str, *, queue: int = 0, inode: int = 0, client: int = 0, drops: int = 0) -> str:
+    return f"0: 00000000:0050 0100200A:{client:04X} {state} 0:{queue:08X} 00:0 0 0 0 {inode} 2 0 {drops}"
+
+
+def accept_queue(*clients: int) -> list[str]:
+    return [row("0A", queue=len(clients), inode=7), *(row("01", client=client) for client in clients)]
+
+
+IDLE_SIBLING = row("0A", inode=8)
+FULL, OVERFLOWED = (row("07", queue=200_000, inode=7, drops=drops) for drops in (0, 5))
+
+
+@pytest.mark.parametrize(
+    ("protocol", "samples", "stuck"),
+    [
+        pytest.param("tcp", [accept_queue(1, 2), accept_queue(1, 2, 3)], [7], id="hung"),
+        pytest.param("tcp", [accept_queue(1, 2, 3), accept_queue(2, 3, 4)], [], id="busy"),
+        pytest.param("tcp", [*[accept_queue(1, 2)] * 6, accept_queue(2, 3)], [], id="slow"),
+        pytest.param("tcp", [[*accept_queue(1, 2), IDLE_SIBLING]], [7], id="hung before sibling"),
+        pytest.param("tcp", [[IDLE_SIBLING, *accept_queue(1, 2)]], [7], id="hung after sibling"),
+        pytest.param("udp", [[OVERFLOWED]], [7], id="unread"),
+        pytest.param("udp", [[FULL]], [], id="backlog without loss"),
+        pytest.param("udp", [[OVERFLOWED], [row("07", queue=150_000, inode=7)], [OVERFLOWED]], [], id="refilled"),
+    ],
+)
+def test_a_socket_is_stuck_only_without_progress(
+    monkeypatch: pytest.MonkeyPatch, protocol: str, samples: list[list[str]], stuck: list[int]
+) -> None:
+    tables = iter(samples)
+
+    def read_sockets() -> tuple[ListeningSocket, ...]:
+        table = "\n".join(["header", *next(tables, samples[-1])])
+        return tuple(kernel.parse_socket_table(table, protocol, "0A" if protocol == "tcp" else "07"))
+
+    monkeypatch.setattr(kernel, "_read_proc_sockets", read_sockets)
+    monkeypatch.setattr(kernel, "QUEUE_POLL_S", 0)
+    assert [listener.inode for listener in kernel.read_listeners() if listener.is_recv_queue_stuck] == stuck

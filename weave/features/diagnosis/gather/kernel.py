@@ -38,8 +38,8 @@ from weave.netlink.replies import Neighbour, NetworkDevice, read_neighbour, read
 from weave.nft.runner import strip_warnings
 from weave.system.proc_net import parse_socket_address
 
-STUCK_S = 1.0
-"""The time after which a socket with an undrained queue counts as stuck. Even a busy server accepts sooner."""
+QUEUE_POLLS, QUEUE_POLL_S = 8, 0.25
+"""The number and interval of the polls of a long receive queue. A socket is stuck only if no poll shows progress."""
 _THREAD_NET = Path("/proc/thread-self/net")
 _SETTINGS = Path("/proc/sys/net")
 HOST_SETTINGS = (
@@ -59,6 +59,8 @@ _DISCARD_PORT = 9
 _FORWARDING = b"\3"
 """BR_STATE_FORWARDING of linux/if_bridge.h."""
 _TCP_LISTEN, _UDP_UNCONNECTED = "0A", "07"
+_TCP_QUEUED_STATES = ("01", "08")
+"""ESTABLISHED and CLOSE_WAIT. In these states, only a connection in an accept queue has no inode."""
 _LEGACY_TABLES = {4: ("ip_tables_names", "iptables-legacy-save"), 6: ("ip6_tables_names", "ip6tables-legacy-save")}
 _NFT_SAVE = {"ip": (4, "iptables-nft-save"), "ip6": (6, "ip6tables-nft-save")}
 
@@ -331,11 +333,10 @@ def _list_nft_objects(*commands: str) -> list[Json]:
 # -- sockets and settings ---------------------------------------------------------------------------------------------
 
 
-def read_listeners() -> tuple[ListeningSocket, ...]:
+def read_listeners(*, polls_queues: bool = True) -> tuple[ListeningSocket, ...]:
     """Return the listening TCP sockets and the unconnected UDP sockets.
 
-    If a socket has a long receive queue, the sockets are read again after `STUCK_S`. This distinguishes a busy server
-    from a server that has stopped reading.
+    With `polls_queues`, a long receive queue is polled, and counts as empty if the server makes progress.
     """
     listeners = _read_proc_sockets()
     if any(listener.address.is_unspecified and listener.address.version == 6 for listener in listeners):
@@ -344,22 +345,13 @@ def read_listeners() -> tuple[ListeningSocket, ...]:
             replace(listener, is_v6_only=listener.address.version == 6 and (listener.protocol, listener.port) in only)
             for listener in listeners
         )
-    if not any(listener.is_recv_queue_stuck for listener in listeners):
-        return listeners
-    time.sleep(STUCK_S)
-    later = {
-        (listener.protocol, listener.address, listener.port): listener.recv_queue_length
-        for listener in _read_proc_sockets()
-    }
-    return tuple(
-        replace(
-            listener,
-            recv_queue_length=min(
-                listener.recv_queue_length, later.get((listener.protocol, listener.address, listener.port), 0)
-            ),
-        )
-        for listener in listeners
-    )
+    for _ in range(QUEUE_POLLS if polls_queues else 0):
+        if not any(listener.is_recv_queue_stuck for listener in listeners):
+            break
+        time.sleep(QUEUE_POLL_S)
+        later = {listener.inode: listener for listener in _read_proc_sockets()}
+        listeners = tuple(listener.with_later_sample(later.get(listener.inode)) for listener in listeners)
+    return listeners
 
 
 def _read_proc_sockets() -> tuple[ListeningSocket, ...]:
@@ -372,11 +364,19 @@ def _read_proc_sockets() -> tuple[ListeningSocket, ...]:
 
 
 def parse_socket_table(table: str, protocol: str, state: str) -> Iterable[ListeningSocket]:
-    """Yield the sockets in a state, from a file such as `/proc/net/tcp` (proc(5))."""
+    """Return the sockets in a state, from a file such as `/proc/net/tcp` (proc(5))."""
+    listeners: list[ListeningSocket] = []
+    queued: dict[int, set[str]] = {}
     for line in table.splitlines()[1:]:
-        _, local, _, socket_state, queues, *_ = line.split()
+        _, local, remote, socket_state, queues, _, _, _, _, inode, *rest = line.split()
         if socket_state == state:
-            yield ListeningSocket(protocol, *parse_socket_address(local), int(queues.partition(":")[2], 16))
+            length, drops = int(queues.partition(":")[2], 16), int(rest[-1]) if protocol == "udp" else 0
+            listeners.append(
+                ListeningSocket(protocol, *parse_socket_address(local), length, inode=int(inode), drop_count=drops)
+            )
+        elif protocol == "tcp" and socket_state in _TCP_QUEUED_STATES and inode == "0":
+            queued.setdefault(parse_socket_address(local)[1], set()).add(remote)
+    return [replace(listener, queued_clients=frozenset(queued.get(listener.port, ()))) for listener in listeners]
 
 
 def parse_v6_only_ports(listed: str) -> Collection[tuple[str, int]]:
