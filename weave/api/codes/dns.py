@@ -60,7 +60,8 @@ DNS_UPSTREAM_NO_RECORD = FindingType(
     "names",
     BROKEN,
     "{container} cannot resolve {name}: the host's upstream DNS server {upstream} returns no address",
-    remedy="check the name, and that server's block lists and DNS rebinding protection",
+    remedy="check the name, whether it has only an IPv6 (AAAA) or only an IPv4 (A) address, "
+    "and that server's block lists and DNS rebinding protection",
 )
 DNS_SINKHOLE = FindingType(
     "dns-sinkhole",
@@ -108,6 +109,13 @@ DNS_BLOCKED_IN_CONTAINER = FindingType(
     BROKEN,
     "{container} cannot resolve {name}: its own firewall drops the queries to {server}",
     remedy="allow udp/53 and tcp/53 to {server} in the firewall of {container}",
+)
+RESOLV_CONF_CRLF = FindingType(
+    "resolv-conf-crlf",
+    "names",
+    WARNING,
+    "the resolv.conf of {container} has CRLF line endings, so programs that use glibc ignore its nameservers",
+    remedy="convert the file to LF line endings",
 )
 RESOLV_CONF_UNREADABLE = FindingType(
     "resolv-conf-unreadable",

@@ -71,6 +71,7 @@ RESOLVER_FAULTS = (
     codes.DNS_FIRST_SERVER_DOWN,
     codes.DNS_DISABLED,
     codes.RESOLV_CONF_UNREADABLE,
+    codes.RESOLV_CONF_CRLF,
 )
 """The faults that affect every weave name that a container resolves."""
 
@@ -370,6 +371,8 @@ class PathChecker:
         answer = next((response for response in responses if response.addresses), None)
         if answer is None:
             return steps, []
+        if files.has_crlf_nameserver:
+            steps.append(codes.RESOLV_CONF_CRLF.finding(container=src.display_name))
         if not files.is_resolv_conf_world_readable:
             steps.append(codes.RESOLV_CONF_UNREADABLE.finding(container=src.display_name))
         if not known and "." in name and answer.name.rstrip(".") != name.rstrip("."):

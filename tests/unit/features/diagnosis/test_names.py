@@ -2,6 +2,8 @@
 
 import socket
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 from dnslib import RCODE, RR, DNSRecord
@@ -281,3 +283,35 @@ async def test_an_ignored_test_query_is_an_error_only_if_clients_fail_too(
     reported["DNS"] |= {"Upstream": ["192.0.2.53"], "Counters": counters}
     [down] = await host_check.check_upstream_servers("h1", parse_status(reported).dns, last_answered_name)
     assert down.severity == severity
+
+
+def test_a_link_local_nameserver_is_queried_with_its_scope_id() -> None:
+    with patch.object(socket.socket, "connect", side_effect=OSError) as connect:
+        names.query_nameserver("fe80::53%lo", ["db."], 4)
+    assert connect.call_args.args[0][3] == socket.if_nametoindex("lo")
+
+
+def test_a_lost_query_is_retransmitted() -> None:
+    client, server = socket.socketpair(type=socket.SOCK_DGRAM)
+    with client, server, ThreadPoolExecutor() as pool:
+        client.settimeout(2)
+        server.settimeout(5)
+        response = pool.submit(names.query_search_list, WEAVE_DNS, client, ["db."], 4)
+        server.recv(512)
+        reply = DNSRecord.parse(server.recv(512)).reply()
+        reply.add_answer(*RR.fromZone("db. 60 A 10.40.0.1"))
+        server.send(reply.pack())
+        assert response.result().addresses == ("10.40.0.1",)
+
+
+@pytest.mark.parametrize(
+    ("text", "is_ignored"), [(TEXT, False), (TEXT.replace("\n", "\r\n"), True), (f"# note\r\n{TEXT}", False)]
+)
+def test_a_nameserver_line_with_crlf_is_noticed(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, text: str, is_ignored: bool
+) -> None:
+    (tmp_path / "resolv.conf").write_bytes(text.encode())
+    monkeypatch.setattr(names, "ETC_NETNS", tmp_path.parent)
+    files = names.find_resolver_files(names.NAMED / tmp_path.name, [])
+    assert files is not None
+    assert files.has_crlf_nameserver == is_ignored

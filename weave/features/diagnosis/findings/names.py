@@ -3,6 +3,7 @@
 No I/O.
 """
 
+import re
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass, replace
 
@@ -47,6 +48,7 @@ class ResolverFiles:
     nsswitch_enables_dns: bool = True
     """The container's nsswitch.conf enables DNS."""
     is_resolv_conf_world_readable: bool = True
+    has_crlf_nameserver: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,6 +85,11 @@ def parse_resolv_conf(text: str) -> ResolvConf:
     )
     flags = frozenset(token for token in options if ":" not in token)
     return ResolvConf(parse_name_servers(text)[:MAX_SERVERS], tuple(search), int(ndots), flags)
+
+
+def has_crlf_nameserver(text: str) -> bool:
+    """Return whether a carriage return follows the address of a nameserver. glibc ignores that line; musl does not."""
+    return re.search(r"^nameserver[ \t]+\S+\r", text, re.MULTILINE) is not None
 
 
 def parse_hosts_file(text: str, names: Collection[str]) -> tuple[str, ...]:

@@ -16,6 +16,7 @@ from weave.features.diagnosis.findings.names import (
     ResolvConf,
     ResolverFiles,
     expand_search_list,
+    has_crlf_nameserver,
     is_dns_enabled_in_nsswitch,
     parse_hosts_file,
     parse_resolv_conf,
@@ -25,7 +26,7 @@ from weave.features.diagnosis.gather.process import read_text
 TIMEOUT_S, AFTER_SERVFAIL_S = 5.0, 0.5
 """The resolver's default timeout, which outlasts weave DNS's upstream timeout; the timeout after a SERVFAIL."""
 TCP_FALLBACK_S = 1.5
-"""The timeout for each step of the test of DNS over TCP. It allows for one retransmitted SYN."""
+"""The timeout for a TCP connection to a DNS server. It allows for one retransmitted SYN."""
 EDNS_BYTES = 1200
 """The UDP payload size that glibc advertises."""
 NAMED = Path("/run/netns")
@@ -39,12 +40,13 @@ def find_resolver_files(namespace: Path, names: Sequence[str]) -> ResolverFiles 
     roots = [ETC_NETNS / namespace.name] if namespace.parent == NAMED else []
     for root in (*roots, *_find_etc_directories(namespace)):
         with suppress(OSError):
-            conf = parse_resolv_conf((root / "resolv.conf").read_text(errors="replace"))
+            text = (root / "resolv.conf").read_bytes().decode(errors="replace")
             return ResolverFiles(
-                conf,
+                parse_resolv_conf(text),
                 parse_hosts_file(read_text(root / "hosts"), names),
                 is_dns_enabled_in_nsswitch(read_text(root / "nsswitch.conf")),
                 bool((root / "resolv.conf").stat().st_mode & stat.S_IROTH),
+                has_crlf_nameserver(text),
             )
     return None
 
@@ -70,7 +72,10 @@ def query_nameserver(
     try:
         with socket.socket(socket.AF_INET6 if ":" in server else socket.AF_INET, kind) as sock:
             sock.settimeout(timeout_s)
-            sock.connect((server, 53))
+            # `connect` ignores the zone in an address such as fe80::1%eth0, unless it gets the scope ID.
+            sock.connect(socket.getaddrinfo(server, 53, sock.family, kind, flags=socket.AI_NUMERICHOST)[0][4])
+            if kind == socket.SOCK_STREAM:  # the server may need as long for its answer as over UDP
+                sock.settimeout(TIMEOUT_S)
             return query_search_list(server, sock, names, version, uses_edns="edns0" in options)
     except OSError as exc:
         return DnsResponse(
@@ -112,8 +117,17 @@ def _exchange_dns_messages(sock: socket.socket, query: bytes) -> Iterator[bytes]
     """Send a DNS message over UDP or TCP, and yield the messages that arrive."""
     if sock.type == socket.SOCK_DGRAM:
         sock.send(query)
+        timeout_s = sock.gettimeout() or TIMEOUT_S
+        sock.settimeout(timeout_s / 2)
+        try:
+            sock.recv(1, socket.MSG_PEEK)
+        except TimeoutError:  # resolvers retransmit, so one lost datagram is no failure
+            sock.send(query)
+        response = sock.recv(4096)
+        sock.settimeout(timeout_s)
         while True:
-            yield sock.recv(4096)
+            yield response
+            response = sock.recv(4096)
     sock.sendall(len(query).to_bytes(2) + query)
     with sock.makefile("rb") as stream:
         while True:
