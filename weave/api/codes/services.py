@@ -166,6 +166,13 @@ EGRESS_IP_BYPASSED = FindingType(
     remedy="check for a firewall rule that overwrites the packet mark (weave needs the bit {mark:#x}), and for "
     "another SNAT rule",
 )
+EGRESS_IP_NOT_ROUTED = FindingType(
+    "egress-ip-not-routed",
+    "egress",
+    WARNING,
+    "the egress IP {egress_ip} is not used: {container} routes {address} via {device}, outside the weave network",
+    remedy="unless that is intended, remove that route, or attach the container with `weave attach --default-route`",
+)
 EGRESS_IP_NOT_SEEN = FindingType(
     "egress-ip-not-seen",
     "egress",

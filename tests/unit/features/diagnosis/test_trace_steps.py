@@ -13,6 +13,7 @@ import pytest
 
 from tests.unit.api.fake import ME, report
 from weave.api.errors import NotFound
+from weave.api.findings import Finding
 from weave.api.report import LinkQualityReport, Report
 from weave.features.diagnosis.facts import (
     BridgePort,
@@ -24,7 +25,7 @@ from weave.features.diagnosis.facts import (
     PermanentNeighbour,
     RouteLookup,
 )
-from weave.features.diagnosis.firewall.ruleset import FirewallChain, FirewallRuleset
+from weave.features.diagnosis.firewall.ruleset import FirewallChain, FirewallRuleset, parse_nft_ruleset
 from weave.features.diagnosis.status import parse_status
 from weave.features.diagnosis.trace.endpoints import find_endpoints
 from weave.features.diagnosis.trace.path import ANY_FLOW, PathKernelState, TraceContext, TracedFlow
@@ -605,3 +606,42 @@ def test_a_default_ttl_of_1_breaks_only_routed_paths() -> None:
     routed = NetnsFactsForDestination(RouteLookup("ethwe", ip_address("10.32.0.1")), default_ttl=1)
     assert "default TTL" in found(replace(KERNEL, sender_netns_facts=routed), destination="203.0.113.9")["route"][1]
     assert found(replace(KERNEL, sender_netns_facts=replace(NETNS, default_ttl=1)))["route"][0] == "ok"
+
+
+def egress_steps(kernel: PathKernelState) -> dict[str, Finding]:
+    """Trace a container with an egress IP to its host's default gateway, and return the steps by code."""
+    reported = network()
+    reported["Egress"].append(
+        {
+            "Address": "192.168.1.60",
+            "From": ["label:app=bank"],
+            "Holder": "h1",
+            "Problems": [],
+            "Clients": [{"ContainerID": "c0ffee", "Address": "10.32.0.9", "NickName": "h1"}],
+        }
+    )
+    status = parse_status(reported)
+    path = TraceContext(status, kernel, *find_endpoints(status, "10.32.0.9", "192.168.1.1"))
+    return {step.code: step for step in trace_steps(path)}
+
+
+def test_a_route_that_bypasses_the_egress_ip_is_a_warning() -> None:
+    macvlan = replace(KERNEL, sender_netns_facts=NetnsFactsForDestination(RouteLookup("net1")))
+    assert "egress-ip-not-routed" in egress_steps(macvlan)
+    assert "egress-ip-not-routed" not in egress_steps(egress_route(RouteLookup("eth0")))
+
+
+@pytest.mark.parametrize(
+    ("field", "address", "code", "match"),
+    [
+        ("saddr", "10.32.0.9", "firewall-drops-routed", "ip saddr 10.32.0.0/12 accept"),
+        ("daddr", "192.168.1.1", "firewall-may-drop", "tcp dport 80 accept"),
+    ],
+)
+def test_only_a_general_block_breaks_an_egress_ip(field: str, address: str, code: str, match: str) -> None:
+    condition = {"match": {"op": "==", "left": {"payload": {"protocol": "ip", "field": field}}, "right": address}}
+    chain = {"family": "inet", "table": "fw", "name": "f", "type": "filter", "hook": "forward", "prio": 0}
+    rule = {"family": "inet", "table": "fw", "chain": "f", "handle": 1, "expr": [condition, {"drop": None}]}
+    rules = parse_nft_ruleset({"nftables": [{"chain": {**chain, "policy": "accept"}}, {"rule": rule}]}, lambda *_: "")
+    host = replace(HOST, firewall_ruleset=rules, route_to_external_ip=RouteLookup("eth0"))
+    assert egress_steps(replace(KERNEL, host_netns_facts=host))[code].fix_command.endswith(match)

@@ -44,6 +44,21 @@ def build_accept_command(
     ports = f"{packet.server_port}-{last_port}" if last_port > packet.server_port else f"{packet.server_port}"
     iptables = f"-p {protocol}" + (f" --{field} {ports.replace('-', ':')}" if packet.server_port else "")
     nft = f"{protocol} {field} {ports}" if packet.server_port else f"meta l4proto {protocol}"
+    return _accept_packet_command(drop, packet, iif, oif, iptables, nft)
+
+
+def build_outbound_accept_command(
+    drop: FirewallDrop, subnet: IPNetwork, packet: TracedPacket, iif: str, oif: str
+) -> str:
+    """Return the command that inserts an accept rule for a subnet's outbound traffic, or for the replies."""
+    family = "ip" if subnet.version == 4 else "ip6"
+    side = "d" if packet.is_reply else "s"
+    return _accept_packet_command(drop, packet, iif, oif, f"-{side} {subnet}", f"{family} {side}addr {subnet}")
+
+
+def _accept_packet_command(
+    drop: FirewallDrop, packet: TracedPacket, iif: str, oif: str, iptables: str, nft: str
+) -> str:
     if packet.is_reply and drop.chain.family in ("ip", "ip6", "inet") and drop.chain.priority > CONNTRACK_PRIORITY:
         iptables += " -m conntrack --ctstate ESTABLISHED"  # any client can send from the server's port
         nft += " ct state established"

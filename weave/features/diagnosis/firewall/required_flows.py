@@ -57,6 +57,8 @@ class RequiredFlow:
     """The router sees this traffic pass, which refutes a drop that depends on rules that cannot be evaluated."""
     second_sample: TracedPacket | None = None
     """Set if `packet` is only a sample of the traffic: a packet with another port and other addresses."""
+    egress_subnet: IPNetwork | None = None
+    """Set if `packet` tests an egress IP at an arbitrary port: the subnet whose outbound traffic the fix accepts."""
 
 
 def firewall_findings(rules: FirewallRuleset, flows: Iterable[RequiredFlow]) -> Iterator[Finding]:
@@ -67,10 +69,10 @@ def firewall_findings(rules: FirewallRuleset, flows: Iterable[RequiredFlow]) -> 
         for drop in filter(None, (partial, total)):
             dropped.setdefault((drop.chain.display_name, str(drop.rule), drop is partial), []).append((drop, flow))
     for (_, _, is_partial), victims in dropped.items():
-        yield _drop_to_finding(rules, *victims[0], _firewall_accept_commands(victims), is_partial=is_partial)
+        yield _drop_to_finding(rules, *victims[0], _firewall_accept_commands(rules, victims), is_partial=is_partial)
 
 
-def _firewall_accept_commands(victims: Sequence[tuple[FirewallDrop, RequiredFlow]]) -> str:
+def _firewall_accept_commands(rules: FirewallRuleset, victims: Sequence[tuple[FirewallDrop, RequiredFlow]]) -> str:
     """Return the commands that accept all flows that one rule drops, so that the replies pass too.
 
     A rule that drops both directions between containers does not depend on the port, so its fix accepts the subnet.
@@ -79,6 +81,8 @@ def _firewall_accept_commands(victims: Sequence[tuple[FirewallDrop, RequiredFlow
     commands = [
         explanation.build_subnet_accept_command(drop, flow.bridged_subnet, flow.iif, flow.oif)
         if flow.bridged_subnet is not None and (flow.bridged_subnet, not flow.packet.is_reply) in directions
+        else explanation.build_outbound_accept_command(drop, flow.egress_subnet, flow.packet, flow.iif, flow.oif)
+        if flow.egress_subnet is not None and not _spares_second_sample(rules, flow)
         else explanation.build_accept_command(drop, flow.packet, flow.iif, flow.oif, flow.last_port)
         for drop, flow in victims
     ]
@@ -95,7 +99,7 @@ def _drop_to_finding(
     if is_partial:
         return codes.FIREWALL_LIMIT.finding(other_host=flow.other_host, cause=cause, command=command)
     cause += flow.impact
-    if not drop.is_drop_certain:
+    if not drop.is_drop_certain or (flow.egress_subnet is not None and _spares_second_sample(rules, flow)):
         return codes.FIREWALL_MAY_DROP.finding(
             subject=LIMIT if flow.is_observed_to_pass else "", other_host=flow.other_host, cause=cause, command=command
         )
@@ -124,14 +128,17 @@ def _may_be_intended(rules: FirewallRuleset, drop: FirewallDrop, flow: RequiredF
 
     Examples are an air gap, a rule for one port or one container, and the last rule of an allow list.
     """
-    if flow.second_sample is None:
+    if flow.second_sample is None or flow.egress_subnet is not None:
         return False
     if flow.packet.is_masqueraded and drop.verdict != "notrack":
         return True
     earlier = takewhile(lambda rule: rule is not drop.rule, drop.chain.rules)
     has_exceptions = any(verb in expression for rule in earlier for expression in rule for verb in _EXCEPTION_VERBS)
-    _, second_drop = find_partial_and_full_drops(rules, flow.second_sample, flow.hooks)
-    return has_exceptions or not drop.chain.hook or second_drop is None
+    return has_exceptions or not drop.chain.hook or _spares_second_sample(rules, flow)
+
+
+def _spares_second_sample(rules: FirewallRuleset, flow: RequiredFlow) -> bool:
+    return find_partial_and_full_drops(rules, flow.second_sample or flow.packet, flow.hooks)[1] is None
 
 
 def _may_accept_other_source(rules: FirewallRuleset, flow: RequiredFlow) -> bool:

@@ -11,7 +11,7 @@ from dataclasses import replace
 from weave.api import codes
 from weave.api.findings import Finding
 from weave.features.diagnosis.facts import HostNetnsFacts, RouteLookup
-from weave.features.diagnosis.findings.host import BRIDGE_NF_CALL, bridge_port_findings
+from weave.features.diagnosis.findings.host import BRIDGE_NF_CALL, EXTERNAL, bridge_port_findings
 from weave.features.diagnosis.firewall.evaluator import (
     HookPoint,
     TracedPacket,
@@ -30,11 +30,12 @@ from weave.features.diagnosis.firewall.required_flows import (
     tunnel_flows,
 )
 from weave.features.diagnosis.firewall.ruleset import FirewallRuleset
-from weave.features.diagnosis.trace.endpoints import underlay_ip_of
+from weave.features.diagnosis.trace.endpoints import egress_ip_of, underlay_ip_of
 from weave.features.diagnosis.trace.path import TraceContext
 from weave.nft.hooks import EGRESS, VIP_DNAT, priority_of
 
 ABOVE_ALL_PRIORITIES = 1 << 31
+HTTPS_PORT = 443
 
 
 def packet_filter_steps(path: TraceContext) -> Iterator[Finding]:
@@ -159,6 +160,12 @@ def _external_flows(path: TraceContext, uplink: str) -> Iterator[RequiredFlow]:
     """Yield the simulated packets between an external address and this host, or a container behind this host."""
     flow, version, bridge = path.flow, path.src.address.version, path.bridge_name
     outbound = replace(path.packet, source=flow.transit_container_ip or path.src.address, is_masqueraded=True)
+    # A firewall may block the LAN or the probes' port, and still allow what containers use an egress IP for.
+    is_egress_sample = not (flow.is_explicit_port or flow.is_return_path) and bool(
+        flow.transit_container_ip or egress_ip_of(path.status, path.src, path.dst)
+    )
+    egress_subnet = path.src.subnet if is_egress_sample else None
+    https = TracedPacket("tcp", HTTPS_PORT, outbound.source, EXTERNAL[version], is_masqueraded=True)
     if flow.lan_ingress_ip_and_port is not None:
         request = TracedPacket(
             flow.protocol, flow.lan_ingress_ip_and_port[1], path.dst.address, flow.lan_ingress_ip_and_port[0]
@@ -189,7 +196,10 @@ def _external_flows(path: TraceContext, uplink: str) -> Iterator[RequiredFlow]:
     elif (
         flow.transit_container_ip or not path.src.is_host or (flow.is_return_path and not flow.lan_ingress_ip_and_port)
     ):
-        for packet, iif, oif in ((outbound, bridge, uplink), (outbound.reply_packet, uplink, bridge)):
+        for packet, sample, iif, oif in (
+            (outbound, https, bridge, uplink),
+            (outbound.reply_packet, https.reply_packet, uplink, bridge),
+        ):
             yield RequiredFlow(
                 packet,
                 forward_hooks(version, iif, oif),
@@ -198,6 +208,8 @@ def _external_flows(path: TraceContext, uplink: str) -> Iterator[RequiredFlow]:
                 iif=iif,
                 oif=oif,
                 has_non_container_source=flow.is_return_path and not packet.is_reply,
+                second_sample=None if egress_subnet is None else sample,
+                egress_subnet=egress_subnet,
             )
 
 

@@ -27,6 +27,7 @@ def route_steps(path: TraceContext) -> Iterator[Finding]:
     if lookup is not None:
         yield _sender_route_step(path, lookup)
         yield from _ttl_steps(path, lookup)
+        yield from _egress_bypass_steps(path, lookup)
     if host is not None and host.peer_route is not None and underlay_ip is not None:
         yield from (
             replace(finding, subject="underlay", severity=BROKEN if finding.is_broken else WARNING)
@@ -93,6 +94,17 @@ def _sender_route_step(path: TraceContext, lookup: RouteLookup) -> Finding:
     if has_other_gateway:
         return codes.ROUTE_VIA_OTHER_GATEWAY.finding(address=address, gateway=lookup.gateway)
     return codes.ROUTE_VIA_HOST.finding(address=address, gateway=lookup.gateway)
+
+
+def _egress_bypass_steps(path: TraceContext, lookup: RouteLookup) -> Iterator[Finding]:
+    """Yield a warning if a container with an egress IP routes the packet through another network."""
+    if path.flow.is_return_path or lookup.device in ("", "lo", path.sender_interface):
+        return
+    egress = egress_ip_of(path.status, path.src, path.dst)
+    if egress is not None and path.dst.overlay_endpoint is None and is_external(path.status, path.dst):
+        yield codes.EGRESS_IP_NOT_ROUTED.finding(
+            egress_ip=egress.address, container=path.src.display_name, address=path.dst.address, device=lookup.device
+        )
 
 
 def _ttl_steps(path: TraceContext, lookup: RouteLookup) -> Iterator[Finding]:
