@@ -28,6 +28,7 @@ from weave.controllers.component import ComponentRegistry
 from weave.controllers.links.linked_peers import MultiClusterMeshView
 from weave.controllers.rpc import CAPTURE, Body, RpcChannel
 from weave.defaults import MAX_PORT
+from weave.errors import EnvironmentFailure
 from weave.features.diagnosis.conclusion import QUALITY
 from weave.features.diagnosis.facts import ProbeBurstResult
 from weave.features.diagnosis.findings.host import EXTERNAL, hosts_by_underlay_ip, peer_nicknames_by_underlay_ip
@@ -417,7 +418,12 @@ class ContainerProber:
         if route.source is None or route.device == "lo" or (ingress.is_host and route.gateway and not is_overlay):
             return None
         if flow.should_resolve_dns_name:  # a cached MAC would hide that the VIP's owner does not answer ARP or NDP
-            await trio.to_thread.run_sync(run_command, "ip", "neighbour", "flush", "to", str(dst.address))
+            try:
+                await trio.to_thread.run_sync(
+                    partial(run_command, "ip", "neighbour", "flush", "to", str(dst.address), must_finish=True)
+                )
+            except EnvironmentFailure:  # the caller uses another host, or reports that the LAN was not tested
+                return None
         attempts = open_probes(flow.probe_protocol, dst.address, flow.port, is_load_balanced=dst.is_load_balanced)
         for attempt in attempts:
             attempt.bypass_load_balancer(route.device if is_overlay else "")

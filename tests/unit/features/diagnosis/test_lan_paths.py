@@ -3,12 +3,16 @@
 client 203.0.113.9 --> VIP 192.0.2.50:80 on h1 (here, eth0) --> backend 10.40.0.1:8080
 """
 
+import subprocess
 from dataclasses import replace
 from ipaddress import ip_address
 from typing import Any
+from unittest.mock import Mock, patch
 
 import pytest
+import trio
 
+from tests.unit.api.fake import report
 from tests.unit.features.diagnosis.builders import step
 from tests.unit.features.diagnosis.test_conclusion import OPEN, SHUT, codes_of, path, sent, shown_probes
 from tests.unit.features.diagnosis.test_firewall import ACCEPT, DROP, match, port, source
@@ -18,6 +22,7 @@ from weave.features.diagnosis.conclusion import build_check_result
 from weave.features.diagnosis.facts import HostNetnsFacts, NetnsFactsForDestination, RouteLookup
 from weave.features.diagnosis.firewall.ruleset import FirewallChain, FirewallRuleset, parse_iptables_save
 from weave.features.diagnosis.lan_check import find_blocking_steps, infer_verdict_for_lan_client
+from weave.features.diagnosis.prober import ContainerProber
 from weave.features.diagnosis.results import PathCheckResult, ProbeResult
 from weave.features.diagnosis.status import parse_status
 from weave.features.diagnosis.trace.endpoints import TraceEndpoint, find_endpoints
@@ -201,3 +206,18 @@ def test_the_result_for_an_external_client_names_the_host_that_sent_the_probes()
     assert build_check_result([checked]).summary == f"{CLIENT} may reach c3 (10.40.0.1)"
     assert codes_of(checked) == [("client-path-not-tested", "doubt")]
     assert shown_probes(checked)[0].startswith(f"tried: h1 (192.0.2.3) in place of {CLIENT} -> ")
+
+
+def test_a_host_that_cannot_flush_the_mac_of_a_vip_sends_no_lan_probes() -> None:
+    status = parse_status(report())
+    vip = TraceEndpoint("shop", ip_address("192.0.2.50"), None)
+    prober = ContainerProber(Mock(), Mock(), Mock(), Mock(), Mock())
+    with (
+        patch(
+            "weave.features.diagnosis.gather.kernel.find_route",
+            return_value=RouteLookup("eth0", source=vip.address + 1),
+        ),
+        patch("subprocess.run", side_effect=subprocess.TimeoutExpired("ip", 1)),
+        patch("weave.features.diagnosis.prober.open_probes", side_effect=AssertionError("probed with a cached MAC")),
+    ):
+        assert trio.run(prober.probe_from_lan, status, vip, vip, TracedFlow()) is None
