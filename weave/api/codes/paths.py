@@ -169,7 +169,12 @@ ROUTE_OUTSIDE_WEAVE = FindingType(
     "route-outside-weave", "route", "ok", "{container} routes {address} via {device}, outside the weave network"
 )
 ROUTE_VIA_OTHER_GATEWAY = FindingType(
-    "route-via-other-gateway", "route", WARNING, "{address} is routed via the gateway {gateway}, which is not this host"
+    "route-via-other-gateway",
+    "route",
+    WARNING,
+    "{address} is routed via the gateway {gateway}, which is not this host",
+    remedy="if the gateway is a container, its host needs --no-source-guard and must not run weave-npc; "
+    "both drop the packets that a container forwards",
 )
 ROUTE_VIA_HOST = FindingType(
     "route-via-host", "route", "ok", "{address} is routed via the gateway {gateway} (this host)"
