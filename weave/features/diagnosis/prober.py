@@ -256,7 +256,9 @@ class ContainerProber:
         if watched is not None and dst.overlay_endpoint is None and not dst.address.is_link_local:
             entry = _find_conntrack_entry(sent.outcomes)
             if entry is None or entry.server_address == dst.address:  # kube-proxy may DNAT the probes to a pod
-                egress = egress_ip_findings(result, src, watched.address, entry.snat_address if entry else None)
+                egress = egress_ip_findings(
+                    result, src, watched.address, watched.host, entry.snat_address if entry else None
+                )
         is_ping = flow.protocol == "icmp" and flow.is_explicit_port and result.answered_count
         if not (is_ping or (flow.protocol == "tcp" and dst.virtual_server is None and result.is_answered)):
             return result, egress

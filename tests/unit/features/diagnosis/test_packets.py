@@ -330,7 +330,7 @@ def test_a_reply_does_not_prove_that_the_egress_ip_is_used(seen: int, snat: str 
     owner = HopPacketCounts("h2", CapturePoint(HopKind.EGRESS_IP, "192.0.2.60"), seen, seen)
     probes = ProbeResult("tcp/80", 3, 3, 1.0, [owner], step("packets", "ok", "answered"))
     source = TraceEndpoint("web", ip_address("10.32.0.9"), None)
-    findings = egress_ip_findings(probes, source, ip_address("192.0.2.60"), ip_address(snat) if snat else None)
+    findings = egress_ip_findings(probes, source, ip_address("192.0.2.60"), "h2", ip_address(snat) if snat else None)
     assert [finding.code for finding in findings] == expected
 
 
@@ -366,3 +366,10 @@ def test_a_stalled_handshake_from_the_lan_is_not_blamed_on_a_missing_route() -> 
     lan = HopPacketCounts("h2", CapturePoint(HopKind.LAN), 3, 3)
     probes = ProbeResult("tcp/80", 3, 0, None, [lan], step("packets", "broken", "stalled", code="handshake-incomplete"))
     assert explain_lan_probe_loss(probes, ip_address("10.32.0.9"), "", is_overlay=True) is None
+
+
+def test_an_egress_ip_does_not_pass_if_the_capture_on_its_owner_timed_out() -> None:
+    probes = ProbeResult("tcp/80", 3, 3, 1.0, hops(4, 4)[:1], step("packets", "ok", "answered"))
+    source = TraceEndpoint("web", ip_address("10.32.0.9"), None)
+    [warning] = egress_ip_findings(probes, source, ip_address("192.0.2.60"), "h2", None)
+    assert warning.has_code(codes.EGRESS_IP_NOT_SEEN)

@@ -172,22 +172,21 @@ def explain_loss_by_snat(
 
 
 def egress_ip_findings(
-    probes: ProbeResult, source: TraceEndpoint, egress_ip: IPAddress, snat_address: IPAddress | None
+    probes: ProbeResult, source: TraceEndpoint, egress_ip: IPAddress, owner: str, snat_address: IPAddress | None
 ) -> list[Finding]:
     """Return a finding if answered probes were not seen with the egress IP as their source.
 
     `snat_address` is their source according to conntrack on the host of `source`; None if it is unknown.
+    If the capture on `owner` timed out, the probes count as not seen.
     """
-    owner_hop = next((hop for hop in probes.hops if hop.capture_point.kind is HopKind.EGRESS_IP), None)
-    if not probes.is_answered or probes.is_answered_by_http_proxy or owner_hop is None or owner_hop.probe_count:
+    is_seen = any(hop.probe_count for hop in probes.hops if hop.capture_point.kind is HopKind.EGRESS_IP)
+    if not probes.is_answered or probes.is_answered_by_http_proxy or is_seen:
         return []
     if snat_address == egress_ip:  # SNAT has changed the source ports, by which the capture recognises probes
         return []
     name = source.display_name
     if snat_address in (None, source.address):
-        return [
-            codes.EGRESS_IP_NOT_SEEN.finding(address=egress_ip, source=name, owner=owner_hop.host, mark=VIA_EGRESS_IP)
-        ]
+        return [codes.EGRESS_IP_NOT_SEEN.finding(address=egress_ip, source=name, owner=owner, mark=VIA_EGRESS_IP)]
     return [
         codes.EGRESS_IP_BYPASSED.finding(
             address=egress_ip, host=source.host, source=name, actual=snat_address, mark=VIA_EGRESS_IP
