@@ -69,3 +69,22 @@ def test_each_command_is_run_in_a_lab_or_has_a_reason_why_not() -> None:
     listed = sorted([*tested, *remedies.NOT_RUNNABLE, *remedies.SHOW_ONLY])
     assert listed == sorted(known.code for known in TYPES.values() if known.fix_command)
     assert {known.code for known in TYPES.values() if known.is_safe_to_fix} - tested == {"conntrack-full"}
+
+
+@pytest.mark.parametrize(
+    "code",
+    [
+        "range-overlaps-route",
+        "sleeve-failed",
+        "direct-routing-failed",
+        "dns-not-listening",
+        "bgp-not-exposed",
+        "temporary-address",
+        "address-of-other-container",
+        "vxlan-port-mismatch",
+        "dns-domain-mismatch",
+        "hosts-file-conflict",
+    ],
+)
+def test_a_setting_that_traffic_may_not_depend_on_is_a_warning(code: str) -> None:
+    assert codes.finding_types_by_code()[code].severity == "doubt"

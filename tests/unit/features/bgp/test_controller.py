@@ -324,3 +324,22 @@ async def test_a_refused_connection_is_explained() -> None:
     await listener.aclose()
     with pytest.raises(EnvironmentFailure, match=r"^connection refused; start the BGP daemon on the neighbour$"):
         await connect(BgpPeerConfig(LOCALHOST, 64512, port))
+
+
+@pytest.mark.parametrize("has_other_session", [True, False])
+async def test_a_failed_session_is_an_error_only_without_another_session(
+    nursery: trio.Nursery, mock_clock: MockClock, has_other_session: bool
+) -> None:
+    async def working(stream: trio.SocketStream) -> None:
+        await stream.send_all(HELLO)
+        await trio.sleep_forever()
+
+    speaker = await start(nursery, trio.SocketStream.aclose)
+    await until(speaker, "failed")
+    if has_other_session:
+        other = await start(nursery, working)
+        await until(other, "established")
+        speaker._neighbours = [*speaker._neighbours, *other._neighbours]
+    speaker._neighbours[0].state_changed_at -= WARNING_DELAY_S
+    [finding] = speaker._warnings()
+    assert finding.is_broken != has_other_session

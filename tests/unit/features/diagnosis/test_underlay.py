@@ -136,3 +136,10 @@ def test_a_second_reply_from_a_proxy_for_arp_is_an_error_only_if_the_link_fails(
         return [finding.severity for finding in findings]
 
     assert (severities([]), severities(["h2"])) == (["doubt"], ["broken"])
+
+
+def test_an_address_conflict_is_an_error_only_if_the_links_of_the_host_fail() -> None:
+    replies, hosts = {"h2": ArpReplies(H2, (B, C))}, {"h2": settings(B)}
+    for failing, is_broken in (([], False), (["h2"], True)):
+        [conflict] = duplicate_address_findings("h1", replies, hosts, failing)
+        assert conflict.is_broken == is_broken
