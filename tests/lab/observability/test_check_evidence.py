@@ -221,7 +221,10 @@ def test_backends_that_filter_the_probes_are_untested_rather_than_broken(shop: N
 def test_a_missing_arp_reply_is_a_fault_only_if_the_probing_host_can_resolve_the_owner(shop: Network) -> None:
     drop_requests = rule("input", f"arp operation request arp daddr ip {VIP} drop", "arp")
     with shop.changed("h1", drop_requests, "nft delete table arp fw"):
-        assert shop.problems("lan", "shop") == [("vip-no-arp-reply", "broken")]
+        # The repeated gratuitous ARP of a new VIP resolves the VIP without a reply, and the probes then pass.
+        shop.net.until(
+            lambda: shop.problems("lan", "shop"), [("vip-no-arp-reply", "broken")].__eq__, "no fault is found"
+        )
     with shop.changed("h2", rule("input", f"arp saddr ip {VIP} drop", "arp"), "nft delete table arp fw"):
         assert shop.problems() == [("vip-arp-not-tested", "doubt")]
 
