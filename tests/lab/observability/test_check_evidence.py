@@ -183,8 +183,8 @@ def test_downloads_from_a_server_that_ignores_ping_are_untested(network: Network
 def test_an_acl_that_drops_a_third_of_the_source_ports_is_never_ok(network: Network) -> None:
     if tuple(map(int, platform.release().split(".")[:2])) < (6, 3):
         pytest.skip("the kernel lacks IP_LOCAL_PORT_RANGE")
-    with network.changed("h2", rule("input", "tcp dport 80 tcp sport 32768-42177 drop"), NO_TABLE):
-        assert ("probes-partly-lost", "doubt") in network.problems("web", SERVER, "tcp/80")
+    with network.changed("db", rule("input", "tcp dport 80 tcp sport 32768-42177 drop"), NO_TABLE):
+        assert ("probes-partly-lost", "doubt") in network.problems("web", "db", "tcp/80")
 
 
 def test_a_server_that_filters_large_pings_is_not_broken(network: Network) -> None:
