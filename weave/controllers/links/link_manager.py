@@ -377,9 +377,13 @@ class LinkManager:
         return self._encrypted_tunnels.accepted_vxlan_sources()
 
     def _choose_standby_peers(self) -> frozenset[PeerName]:
-        """Return the peers that need a sleeve session without traffic: for relaying, or for a pending fallback."""
+        """Return the peers that need a sleeve session without traffic: for relaying, or for a pending fallback.
+
+        A relay that carries traffic keeps its session while any of the three routers restarts.
+        """
         falling_back = {link.peer for link in self.links if LinkCondition.KERNEL_PATH_KEPT in link.reason_codes}
-        return (self._request_standby_relays() | falling_back).intersection(self._sleeve_peer_configs)
+        active_relays = {PeerName(status.helper) for status in self._sleeve.statuses.values() if status.helper}
+        return (self._request_standby_relays() | falling_back | active_relays).intersection(self._sleeve_peer_configs)
 
     def _configure_sleeve(
         self, remotes: Sequence[Remote], endpoints: Sequence[Endpoint], standby: frozenset[PeerName]

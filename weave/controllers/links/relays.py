@@ -52,7 +52,7 @@ class StandbyRelaySessions:
             self._next_session_refresh_at = now + REFRESH_S
             self._requested_relays = frozenset()
         fresh = self._chosen_relays - self._requested_relays
-        self._requested_relays |= fresh
+        self._requested_relays = self._chosen_relays
         return sorted(fresh)
 
     def peers_needing_session(self, now: float) -> frozenset[PeerName]:

@@ -322,6 +322,14 @@ async def test_a_relay_request_opens_a_standby_session(autojump_clock: MockClock
         assert host.datapath.needs_sleeve
 
 
+async def test_an_active_relay_keeps_its_session_while_its_router_is_down(autojump_clock: MockClock) -> None:
+    async with Host().running() as host:
+        await host.set_peers(h2())
+        host.sleeve.statuses["h3"] = PeerStatus("h3", True, None, None, 0.0, 1232, 0, 0, helper=H2)
+        await host.set_peers(replace(h2(), reachable=False))
+        assert [(peer.name, peer.standby) for peer in host.sleeve.peers] == [(H2, True)]
+
+
 async def test_the_mtu_is_lowered_at_once_and_raised_after_a_delay(autojump_clock: MockClock) -> None:
     async with Host().running() as host:
         await host.set_peers(h2(mtu=1300))
