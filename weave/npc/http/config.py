@@ -257,7 +257,7 @@ backend @NAME@@FAMILY@
     option http-no-delay
     option prefer-last-server
     http-reuse never
-    http-request set-mark @HTTP1_MARK@
+    http-request set-mark @HTTP1_MARK@ unless { var(sess.has_used_@NAME@) -m found }  # saves a system call per request
 .if version_atleast(2.7) && version_before(3.2)
     http-request set-header connection close if { req.hdr(transfer-encoding) -m found }
 .endif
