@@ -6,6 +6,8 @@ h1: client, other          h2: web, policy controller
 import os
 import socket
 from contextlib import ExitStack
+from functools import partial
+from itertools import product
 from pathlib import Path
 
 import pytest
@@ -22,10 +24,10 @@ CONNECT_TIMEOUT_S = 5
 def test_a_policy_admits_only_its_client_to_a_service(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("PATH", f"{os.environ['PATH']}:/sbin")  # weave-npc runs modprobe to load br_netfilter
 
-    def can_connect(name: str) -> bool:
+    def can_connect(name: str, vip: str) -> bool:
         client = sockets.open((HOSTS[name], name), socket.AF_INET, socket.SOCK_STREAM)
         client.settimeout(CONNECT_TIMEOUT_S)
-        return client.connect_ex((service_ip, 80)) == 0
+        return client.connect_ex((vip, 80)) == 0
 
     with world("kernel", 2) as net, ExitStack() as stack:
         sockets, controllers = Sockets(net, stack), Controllers(net, tmp_path)
@@ -36,10 +38,11 @@ def test_a_policy_admits_only_its_client_to_a_service(tmp_path: Path, monkeypatc
         server.bind(("", 80))
         server.listen(socket.SOMAXCONN)
         service_ip = net.weave("h1", "service", "add", "shop", "80", "--of", "label:app=web").split()[0]
-        for name in ("client", "other"):
-            net.until(lambda client=name: can_connect(client), bool, f"{name} does not reach the service")
+        sticky_ip = net.weave("h1", "service", "add", "cart", "80", "--of", "label:app=web", "--sticky").split()[0]
+        for name, vip in product(("client", "other"), (service_ip, sticky_ip)):
+            net.until(partial(can_connect, name, vip), bool, f"{name} does not reach {vip}")
         controllers.start("h2")
         controllers.set(policy("web", "web", ingress=[from_app("client")]))
-        net.until(lambda: can_connect("client"), bool, "the policy denies the client")
-        assert not can_connect("other")
-        assert can_connect("client")
+        net.until(partial(can_connect, "client", service_ip), bool, "the policy denies the client")
+        assert not can_connect("other", service_ip)
+        assert can_connect("client", service_ip)
