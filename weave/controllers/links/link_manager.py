@@ -389,6 +389,7 @@ class LinkManager:
         self, remotes: Sequence[Remote], endpoints: Sequence[Endpoint], standby: frozenset[PeerName]
     ) -> bool:
         """Send the sleeve process its peers and the MACs reachable through each peer; return whether it has peers."""
+        standby = standby.intersection(self._sleeve_peer_configs)  # a peer may have left during the pass
         peers = {remote.peer for remote in remotes if remote.vtep is None and remote.peer in self._sleeve_peer_configs}
         macs = {mac_bytes(endpoint.mac): str(endpoint.peer) for endpoint in endpoints if endpoint.peer in peers}
         on_demand = self._mesh.on_demand_link_peers - standby
