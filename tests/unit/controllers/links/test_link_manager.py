@@ -330,6 +330,23 @@ async def test_an_active_relay_keeps_its_session_while_its_router_is_down(autoju
         assert [(peer.name, peer.standby) for peer in host.sleeve.peers] == [(H2, True)]
 
 
+async def test_a_standby_peer_may_be_revoked_during_a_pass(
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def revoke(_endpoints: object) -> None:
+        if host.mesh.views:
+            host.mesh.views = []
+            nursery.start_soon(host.manager.remove_links_to_unknown_peers)
+            await trio.testing.wait_all_tasks_blocked()
+
+    async with Host().running() as host, trio.open_nursery() as nursery:
+        host.manager.accept_relay_request(H2)
+        await host.set_peers(h2())
+        monkeypatch.setattr(host.datapath, "set_endpoints", revoke)
+        await host.set_peers(h2())
+        assert host.sleeve.peers == []
+
+
 async def test_the_mtu_is_lowered_at_once_and_raised_after_a_delay(autojump_clock: MockClock) -> None:
     async with Host().running() as host:
         await host.set_peers(h2(mtu=1300))
