@@ -43,11 +43,10 @@ from weave.dns.rtypes import AAAA, FORMERR, NOTIMP, A
 from weave.dns.upstream_cache import UpstreamCache
 from weave.logs import fields
 from weave.system.resources import is_out_of_resources, max_concurrent_operations
-from weave.system.text_files import read_file
+from weave.system.text_files import StatSignature, read_file, stat_signature
 
 log = logging.getLogger(__name__)
 
-Signature = tuple[int, ...]
 ROUNDS = 2
 """How often a query is sent to each server, at most."""
 
@@ -76,7 +75,7 @@ class Forwarder:
         self._cache = UpstreamCache()
         self._pending_queries: dict[QuestionKey, _PendingQuery] = {}
         self._nursery: trio.Nursery | None = None
-        self._resolv_conf_signature: Signature | None = None
+        self._resolv_conf_signature: StatSignature | None = None
 
     @property
     def servers(self) -> tuple[str, ...]:
@@ -245,7 +244,7 @@ class Forwarder:
 
     async def _reload_resolv_conf(self) -> None:
         """Reload the upstream servers if resolv.conf has changed. A missing or unreadable file means no servers."""
-        signature = _stat_signature(self._resolv_conf_path)
+        signature = stat_signature(self._resolv_conf_path)
         if signature == self._resolv_conf_signature:
             return  # unchanged: no thread is needed to read it
         try:
@@ -263,15 +262,6 @@ class Forwarder:
             log.info(
                 "upstream servers", extra=fields(file=self._resolv_conf_path, servers=",".join(self.servers) or "none")
             )
-
-
-def _stat_signature(path: Path) -> Signature:
-    """Return a file's `stat` signature, for change detection; empty if the file does not exist."""
-    try:
-        status = path.stat()
-    except OSError:
-        return ()
-    return status.st_mtime_ns, status.st_ino, status.st_size
 
 
 def _read_resolv_conf(path: Path) -> str:

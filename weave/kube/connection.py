@@ -19,7 +19,7 @@ from weave.kube import limits
 from weave.kube.config import MAX_FILE_BYTES, ApiConfig
 from weave.kube.failure import ApiFailure
 from weave.logs import fields
-from weave.system.text_files import read_file
+from weave.system.text_files import StatSignature, read_file, stat_signature
 
 log = logging.getLogger("weave.kube")
 
@@ -36,16 +36,15 @@ class _WatchedFile:
 
     def __init__(self, path: Path) -> None:
         self.path = path
-        self._file_signature: tuple[int, int] | None = None
+        self._file_signature: StatSignature = ()
 
     def read_if_changed(self) -> str | None:
         """Return the file's content if the file changed since the last call; raise `OSError` if reading fails."""
-        status = self.path.stat()
-        stamp = status.st_mtime_ns, status.st_ino
-        if stamp == self._file_signature:
+        signature = stat_signature(self.path)
+        if signature and signature == self._file_signature:
             return None
         content = read_file(self.path, MAX_FILE_BYTES).decode("ascii", "replace")
-        self._file_signature = stamp
+        self._file_signature = signature
         return content
 
 

@@ -1,4 +1,4 @@
-"""Read files with a size limit, decode text in any Unicode encoding, and replace files atomically."""
+"""Read files with a size limit, detect their changes, decode any Unicode encoding, and replace files atomically."""
 
 import codecs
 import errno
@@ -25,6 +25,8 @@ _MARKS = (
     (codecs.BOM_UTF16_LE, "utf-16"),
     (codecs.BOM_UTF16_BE, "utf-16"),
 )
+
+StatSignature = tuple[int, ...]
 
 
 class FileReadLimitError(OSError):
@@ -58,6 +60,18 @@ def _read_to_end(file: FileIO, max_bytes: int, timeout_s: float) -> bytes:
         if (timeout_s or not chunk) and time.monotonic() >= deadline:
             raise FileReadLimitError(errno.ETIMEDOUT, f"its contents did not arrive within {timeout_s:g} s")
     raise FileReadLimitError(errno.EFBIG, f"it is larger than {max_bytes} bytes, which is the limit")
+
+
+def stat_signature(path: Path) -> StatSignature:
+    """Return values that change with a file's content; empty if `stat` fails.
+
+    The ctime reveals a copy that preserves the mtime, and a change of permissions.
+    """
+    try:
+        status = path.stat()
+    except OSError:
+        return ()
+    return status.st_mtime_ns, status.st_ctime_ns, status.st_size, status.st_ino
 
 
 def is_open_for_writing(path: Path) -> bool:

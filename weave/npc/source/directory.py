@@ -28,7 +28,7 @@ from weave.npc.source.store import (
     SourceSynced,
 )
 from weave.npc.source.tree import list_directory
-from weave.system.text_files import is_open_for_writing, read_file
+from weave.system.text_files import StatSignature, is_open_for_writing, read_file, stat_signature
 
 log = logging.getLogger("weave.npc")
 
@@ -37,15 +37,13 @@ MAX_FILES = 10_000
 MAX_FILE_BYTES = 4 << 20
 """The size limit of a manifest file; larger than the largest object that the API server accepts (1.5 MiB)."""
 
-Stamp = tuple[int, int, int, int]
-
 
 @dataclass(slots=True)
 class DirectorySource:
     """The policy source that polls a directory tree of manifests."""
 
     directory: Path
-    _files: dict[str, tuple[Stamp | None, ManifestFile]] = field(default_factory=dict)
+    _files: dict[str, tuple[StatSignature, ManifestFile]] = field(default_factory=dict)
     _debouncer: DirectoryDebouncer = field(default_factory=DirectoryDebouncer)
     _names_before_change: Set[str] | None = None
     """The files of all types that existed at the last poll without a pending change."""
@@ -151,33 +149,24 @@ class DirectorySource:
         scan = DirectoryScan(
             {name: file for name, (_, file) in self._files.items()},
             listing.unreadable_directories,
-            {name: _stat_signature(self.directory / name) for name in new},
+            {name: stat_signature(self.directory / name) for name in new},
             [name for name in new if is_open_for_writing(self.directory / name)],
         )
         return scan, names
 
-    def _read_if_changed(self, name: str) -> tuple[Stamp | None, ManifestFile]:
-        """Return a file and its stat signature. The signature is None if the next poll must read the file again."""
+    def _read_if_changed(self, name: str) -> tuple[StatSignature, ManifestFile]:
+        """Return a file and its stat signature. The signature is empty if the next poll must read the file again."""
         path = self.directory / name
-        stamp = _stat_signature(path)
-        if stamp is not None and name in self._files and self._files[name][0] == stamp:
+        signature = stat_signature(path)
+        if signature and name in self._files and self._files[name][0] == signature:
             return self._files[name]
         is_being_written = is_open_for_writing(path)
         contents, error = FileContents(), ""
         try:
             contents = read_objects(read_file(path, MAX_FILE_BYTES), is_json=path.suffix.lower() == ".json")
         except OSError as exc:
-            stamp, error = None, exc.strerror or str(exc)
+            signature, error = (), exc.strerror or str(exc)
         except ManifestError as exc:
             error = str(exc)
-        is_being_written |= stamp is not None and stamp != _stat_signature(path)
-        return None if is_being_written else stamp, ManifestFile(contents, error, is_being_written)
-
-
-def _stat_signature(path: Path) -> Stamp | None:
-    """Return values that change with a file's content. The ctime reveals a copy that preserves the mtime."""
-    try:
-        status = path.stat()
-    except OSError:
-        return None
-    return status.st_mtime_ns, status.st_ctime_ns, status.st_size, status.st_ino
+        is_being_written |= bool(signature) and signature != stat_signature(path)
+        return () if is_being_written else signature, ManifestFile(contents, error, is_being_written)
