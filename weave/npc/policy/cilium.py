@@ -52,6 +52,12 @@ _PREFIX = "cilium:"
 _DENIES = ":deny"
 _ISOLATES = ":default-deny"
 _TEXTS = ("description", "labels", "log")
+_SPEC_FIELDS = frozenset(
+    {"endpointSelector", "enableDefaultDeny", *DIRECTIONS, *_TEXTS, *(f"{direction}Deny" for direction in DIRECTIONS)}
+)
+_NO_RULES: Mapping[str, tuple[PolicyRule, ...]] = dict.fromkeys(DIRECTIONS, ())
+_BOTH_DIRECTIONS: Mapping[str, bool] = dict.fromkeys(DIRECTIONS, True)
+_NO_DIRECTION: Mapping[str, bool] = dict.fromkeys(DIRECTIONS, False)
 _ISOLATING = (TierRule("", TierAction.DENY, ALL_PEERS, None, "no rule opens it"),)
 
 
@@ -99,6 +105,11 @@ class _CiliumPolicyParser:
         if self.namespace is None:
             return EVERYTHING
         return make_selector([Requirement(NAMESPACE_NAME, Operator.IN, frozenset([self.namespace]))])
+
+    @property
+    def scope_description(self) -> str:
+        """Return the pods that the policy can select, for messages."""
+        return "pods" if self.namespace is None else "pods in its namespace"
 
     def to_cluster_policy(
         self, tier: Tier, priority: int, suffix: str, rules: Mapping[str, Sequence[TierRule]]
@@ -160,76 +171,76 @@ def parse_cilium_policy(
     This function never raises; errors are listed in the result's `problems`.
     """
     policy = _CiliumPolicyParser(namespace, name, field_path)
-    all_pods = "pods" if namespace is None else "pods in its namespace"
-    nothing: Mapping[str, tuple[PolicyRule, ...]] = dict.fromkeys(DIRECTIONS, ())
-    both = dict.fromkeys(DIRECTIONS, True)
     try:
         check_nested_value_limit(spec, field_path)
-        read = expect_object(spec, field_path)
+        section = expect_object(spec, field_path)
     except ManifestError as exc:
-        policy.problems.append(f"{exc}; the policy isolates all {all_pods}.")
-        return _translate_policy(policy, nothing, {}, both)
-    is_clear = True
+        policy.problems.append(f"{exc}; the policy isolates all {policy.scope_description}.")
+        return _translate_policy(policy, _NO_RULES, {}, _BOTH_DIRECTIONS)
+    if namespace is None and "nodeSelector" in section and "endpointSelector" not in section:
+        policy.problems.append(
+            f"{field_path}.nodeSelector selects host traffic, which this version does not "
+            "restrict; the policy has no effect."
+        )
+        return _translate_policy(policy, _NO_RULES, {}, _NO_DIRECTION)
+    has_valid_subject = True
     try:
-        if namespace is None and "nodeSelector" in read and "endpointSelector" not in read:
-            policy.problems.append(
-                f"{field_path}.nodeSelector selects host traffic, which this version does not "
-                "restrict; the policy has no effect."
-            )
-            return _translate_policy(policy, nothing, {}, dict.fromkeys(DIRECTIONS, False))
-        _parse_policy_endpoint_selector(policy, read)
+        _parse_policy_endpoint_selector(policy, section)
     except ReservedSelectorError as exc:
         policy.problems.append(f"{exc}; the policy has no effect.")
-        return _translate_policy(policy, nothing, {}, dict.fromkeys(DIRECTIONS, False))
+        return _translate_policy(policy, _NO_RULES, {}, _NO_DIRECTION)
     except ManifestError as exc:
-        policy.pod_selector, namespaces = parse_endpoint_selector_leniently(read.get("endpointSelector"))
-        policy.namespace_selector = namespaces if namespace is None else policy.default_namespace_selector
-        which = (
-            f"the {all_pods} with {format_selector(policy.pod_selector)}"
-            if policy.pod_selector.requirements
-            else f"all {all_pods}"
-        )
-        scope = f" in namespaces {format_selector(namespaces)}" if namespace is None and namespaces.requirements else ""
-        policy.problems.append(f"{exc}; the policy isolates {which}{scope} and opens nothing.")
-        is_clear = False
-    opened = {
-        direction: parse_rules(read, direction, f"{field_path}.{direction}", policy.problems) or ()
-        for direction in DIRECTIONS
-    }
-    denied = {
-        direction: (
-            *parse_deny_rules(read, direction, f"{field_path}.{direction}Deny", policy.problems),
-            *parse_requires_as_deny_rules(
-                read, direction, f"{field_path}.{direction}", policy.default_namespace_selector, policy.problems
-            ),
-        )
-        for direction in DIRECTIONS
-    }
-    isolated = _default_deny_directions(policy, read)
-    unknown = sorted(
-        read.keys()
-        - {
-            "endpointSelector",
-            "enableDefaultDeny",
-            *DIRECTIONS,
-            *_TEXTS,
-            *(f"{direction}Deny" for direction in DIRECTIONS),
-        }
-    )
+        _widen_invalid_subject(policy, section, exc)
+        has_valid_subject = False
+    allowed, denied = _parse_allow_and_deny_rules(policy, section)
+    isolated = _default_deny_directions(policy, section)
+    unknown = sorted(section.keys() - _SPEC_FIELDS)
     if unknown:
         policy.problems.append(
             f"{field_path} has the field {quote(unknown[0])}, which this version does not support; the "
             "policy opens nothing and isolates the pods that it selects."
         )
-    if unknown or not is_clear:
-        return _translate_policy(policy, nothing, denied, both)
+    if unknown or not has_valid_subject:
+        return _translate_policy(policy, _NO_RULES, denied, _BOTH_DIRECTIONS)
     assert isinstance(spec, Mapping)
     policy.problems += (
         f"{field_path}.{direction} is empty and closes nothing; to close, write {direction}: [{{}}]."
         for direction in DIRECTIONS
-        if direction in spec and not isolated[direction] and not spec[direction] and "enableDefaultDeny" not in read
+        if direction in spec and not isolated[direction] and not spec[direction] and "enableDefaultDeny" not in section
     )
-    return _translate_policy(policy, opened, denied, isolated)
+    return _translate_policy(policy, allowed, denied, isolated)
+
+
+def _widen_invalid_subject(policy: _CiliumPolicyParser, section: Fields, error: ManifestError) -> None:
+    """Select every pod that an invalid `endpointSelector` could mean, and report the error."""
+    policy.pod_selector, namespaces = parse_endpoint_selector_leniently(section.get("endpointSelector"))
+    is_clusterwide = policy.namespace is None
+    policy.namespace_selector = namespaces if is_clusterwide else policy.default_namespace_selector
+    pods = (
+        f"the {policy.scope_description} with {format_selector(policy.pod_selector)}"
+        if policy.pod_selector.requirements
+        else f"all {policy.scope_description}"
+    )
+    scope = f" in namespaces {format_selector(namespaces)}" if is_clusterwide and namespaces.requirements else ""
+    policy.problems.append(f"{error}; the policy isolates {pods}{scope} and opens nothing.")
+
+
+def _parse_allow_and_deny_rules(
+    policy: _CiliumPolicyParser, section: Fields
+) -> tuple[Mapping[str, Sequence[PolicyRule]], Mapping[str, Sequence[TierRule]]]:
+    """Return the allow rules and the deny rules, by direction."""
+    paths = {direction: f"{policy.field_path}.{direction}" for direction in DIRECTIONS}
+    allowed = {
+        direction: parse_rules(section, direction, path, policy.problems) or () for direction, path in paths.items()
+    }
+    denied = {
+        direction: (
+            *parse_deny_rules(section, direction, f"{path}Deny", policy.problems),
+            *parse_requires_as_deny_rules(section, direction, path, policy.default_namespace_selector, policy.problems),
+        )
+        for direction, path in paths.items()
+    }
+    return allowed, denied
 
 
 def _parse_policy_endpoint_selector(policy: _CiliumPolicyParser, section: Fields) -> None:
