@@ -204,6 +204,7 @@ def _get_status(controller: PolicyController, _: Request) -> object:
             "directory": None if directory is None else str(directory.resolve()),
             "held_removals": list(map(str, controller.policy_store.source_health.held_removals)),
             "skipped_paths": list(controller.policy_store.source_health.skipped_paths),
+            "overridden_policies": list(controller.policy_store.source_health.overridden_policies),
         },
         "router": {"socket": str(controller.router_socket), "trouble": controller.router_watcher.error},
         "reports": controller.denial_logging_error,

@@ -236,6 +236,7 @@ def test_an_edit_with_the_same_size_and_mtime_is_loaded(poller: Poller, tmp_path
     [
         ({"source": {"well": False, "state": "db.yaml: line 3"}}, "policies-not-read"),
         ({"source": {"well": True, "skipped_paths": ["shop cannot be read"]}}, "policies-not-read"),
+        ({"source": {"well": True, "overridden_policies": ["x/db in a.yaml is overridden"]}}, "policy-overridden"),
         ({"source": {"well": True, "held_removals": ["NetworkPolicy x/db"]}}, "policy-removal-held"),
         ({"source": {"well": True}, "policies_with_problems": ["NetworkPolicy x/db"]}, "policy-has-problems"),
     ],

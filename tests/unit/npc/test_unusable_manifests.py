@@ -108,9 +108,38 @@ def test_a_later_file_overrides_the_rules_for_the_same_pods_with_a_warning(tmp_p
     (tmp_path / "a.yaml").write_text(document())
     (tmp_path / "b.yaml").write_text(document(client="job"))
     poller = Poller(tmp_path)
-    [warning] = poller.store.source_health.skipped_paths
+    [warning] = poller.store.source_health.overridden_policies
+    assert not poller.store.source_health.skipped_paths
     assert warning.endswith("in a.yaml is overridden by a later definition in b.yaml")
     assert (("job", "db") in poller.allowed(), ("web", "db") in poller.allowed()) == (True, False)
+
+
+@pytest.mark.parametrize(
+    ("original", "copy"),
+    [
+        (DENY_PROD, DENY_PROD.replace("Deny", "Accept")),
+        (DENY_PROD, DENY_PROD.replace("ingress", "egress").replace("from", "to")),
+        (DENY_PROD, DENY_PROD.replace("Admin", "Baseline")),
+        (cilium(DENY_WORLD), DENY_SERVICE),
+    ],
+)
+def test_a_copy_cannot_override_a_deny_rule(tmp_path: Path, original: str, copy: str) -> None:
+    (tmp_path / "deny.yaml").write_text(original)
+    running = Poller(tmp_path)
+    objects = dict(running.store.objects)
+    (tmp_path / "deny_old.yaml").write_text(copy)
+    running.wait(2)
+    assert (running.store.objects, running.store.source_health.is_healthy) == (objects, False)
+    assert not Poller(tmp_path).store.is_synced
+
+
+def test_the_log_names_the_definition_in_force(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    for name, client in (("a", "web"), ("b", "job"), ("c", "web")):
+        (tmp_path / f"{name}.yaml").write_text(document(client=client))
+    poller = Poller(tmp_path)
+    poller.wait(2)
+    assert poller.store.source_health.overridden_policies[-1].endswith("in c.yaml")
+    assert caplog.messages.count("a policy is overridden") == 2
 
 
 def test_an_empty_file_is_reported_after_a_restart(tmp_path: Path) -> None:

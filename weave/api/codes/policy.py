@@ -49,6 +49,13 @@ POLICIES_NOT_READ = FindingType(
     "weave-npc cannot read all policies, so the rules in force may be out of date: {error}",
     remedy="fix what `weave policy status` reports",
 )
+POLICY_OVERRIDDEN = FindingType(
+    "policy-overridden",
+    "policy",
+    WARNING,
+    "a policy is defined twice, and only the later definition is enforced: {overrides}",
+    remedy="move backup copies out of the policy directory, or rename one policy",
+)
 POLICY_REMOVAL_HELD = FindingType(
     "policy-removal-held",
     "policy",

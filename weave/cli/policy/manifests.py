@@ -70,14 +70,14 @@ def load_snapshot_from_files(paths: Sequence[Path], namespace: str) -> "ClusterS
 def manifests_to_snapshot(files: "Mapping[Path, FileContents]") -> "ClusterSnapshot":
     """Build the cluster state from parsed manifests; print warnings on standard error."""
     from weave.npc.policy.manifests import add_undeclared_namespaces, build_snapshot
-    from weave.npc.source.dependencies import find_blocking_faults, find_conflicts
+    from weave.npc.source.dependencies import find_blocking_faults, find_duplicates
     from weave.npc.source.files import NEEDED_KINDS, merge_file_contents
 
     by_name = {str(path): contents for path, contents in files.items()}
     merged = merge_file_contents(by_name)
     refused = [fault for identity, fault in merged.faults.items() if identity.kind in NEEDED_KINDS]
     refused += [fault for fault in find_blocking_faults(by_name) if fault not in refused]
-    refused += map(str, find_conflicts(by_name))
+    refused += map(str, find_duplicates(by_name).conflicts)
     if refused:
         raise LocalError("; ".join(refused))
     for message in (*merged.faults.values(), *merged.warnings):

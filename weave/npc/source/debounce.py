@@ -6,7 +6,7 @@ deleted file whose successor has not arrived, a truncated rule, an allow rule wi
 * All changes take effect together, once the directory has been unchanged for a debounce and no file is being written.
 * A rejected file keeps its previous version. It may be the successor of any other file, so no object is removed while
   a file is rejected. Additions and edits still take effect, because they may revoke access.
-* A file that gives an object a second, different definition is rejected, unless it overrides only a policy's rules.
+* A file that gives an object a second, different definition is rejected, unless it overrides only allow rules.
 * At start-up there are no previous versions, so nothing takes effect while a file is rejected, or while policies depend
   on an invalid object.
 * A directory that keeps changing is treated like one with a rejected file, after `MAX_DELAY_S`.
@@ -15,7 +15,7 @@ deleted file whose successor has not arrived, a truncated rule, an allow rule wi
 from collections.abc import Iterator, Mapping, Sequence, Set
 from dataclasses import dataclass, field, replace
 
-from weave.npc.source.dependencies import Conflict, Definition, find_blocking_faults, find_conflicts, find_overrides
+from weave.npc.source.dependencies import Conflict, Definition, find_blocking_faults, find_duplicates
 from weave.npc.source.files import IGNORED, NEEDED_KINDS, FileContents, merge_file_contents, path_order
 from weave.npc.source.store import ObjectKey
 
@@ -68,6 +68,23 @@ class DirectoryState:
     overrides: Sequence[Conflict] = ()
 
 
+@dataclass(frozen=True, slots=True)
+class _ValidatedScan:
+    """A poll's files after validation, before the debounce."""
+
+    desired: dict[str, FileContents]
+    """The files to enforce, with the previous version of each unusable file."""
+    rejected: Mapping[str, str]
+    open_files: Sequence[str]
+    blocking_faults: Sequence[str]
+    overrides: Sequence[Conflict]
+
+    @property
+    def allows_removals(self) -> bool:
+        """Return whether a missing object was deleted, and cannot have moved to an unusable manifest."""
+        return not (self.rejected or self.blocking_faults or _has_invalid_objects(self.desired))
+
+
 @dataclass(slots=True)
 class DirectoryDebouncer:
     """Turns the polls of a policy directory into the objects to enforce."""
@@ -98,30 +115,38 @@ class DirectoryDebouncer:
         return state
 
     def _apply_scan(self, scan: DirectoryScan, now: float, committed: Set[str]) -> DirectoryState:
-        previous = self._applied or {}
-        rejected = dict(sorted(_find_rejected_files(scan, previous)))
-        desired = _desired_files(scan, previous, rejected)
-        while conflicting := _find_conflicting_files(desired, previous, rejected):
-            rejected |= conflicting  # the previous version of a rejected file may cause another conflict
-            desired = _desired_files(scan, previous, rejected)
-        blocking_faults = find_blocking_faults(desired)
-        open_files = _find_open_files(scan, previous)
-        self._record_activity(scan, now, open_files)
+        validated = _validate_scan(scan, self._applied or {})
+        self._record_activity(scan, now, validated.open_files)
         if self._pending_since is None:
             self._pending_since = now
         is_overdue = now - self._pending_since >= MAX_DELAY_S
         if self._applied is None:
-            is_partial = any(_may_define_objects(scan.files[name]) for name in open_files if name in scan.files)
-            if rejected or blocking_faults or is_partial or (open_files and not is_overdue):
-                return DirectoryState(None, rejected, open_files, blocking_faults=blocking_faults)
-            previous = desired
-        files = {name: contents for name, contents in previous.items() if name not in committed}
-        files |= {name: desired[name] for name in committed if name in desired}
+            if not self._can_start(scan, validated, is_overdue=is_overdue):
+                return DirectoryState(
+                    None, validated.rejected, validated.open_files, blocking_faults=validated.blocking_faults
+                )
+            self._applied = validated.desired
+        files = {name: contents for name, contents in self._applied.items() if name not in committed}
+        files |= {name: validated.desired[name] for name in committed if name in validated.desired}
+        return self._debounce(files, validated, now, is_overdue=is_overdue)
+
+    def _can_start(self, scan: DirectoryScan, validated: _ValidatedScan, *, is_overdue: bool) -> bool:
+        """Return whether the directory is complete enough for the first load."""
+        if validated.rejected or validated.blocking_faults:
+            return False
+        if any(_may_define_objects(scan.files[name]) for name in validated.open_files if name in scan.files):
+            return False
+        return is_overdue or not validated.open_files
+
+    def _debounce(
+        self, files: Mapping[str, FileContents], validated: _ValidatedScan, now: float, *, is_overdue: bool
+    ) -> DirectoryState:
+        """Replace the `files` in force with the desired files, as far as the debounce allows."""
+        desired = validated.desired
         removed = _find_removed_objects(files, desired)
-        is_settled = not open_files and now - self._changed_at >= (
-            REMOVAL_DEBOUNCE_S if removed.objects else DEBOUNCE_S
-        )
-        if is_settled and not rejected and not blocking_faults and not _has_invalid_objects(desired):
+        debounce_s = REMOVAL_DEBOUNCE_S if removed.objects else DEBOUNCE_S
+        is_settled = not validated.open_files and now - self._changed_at >= debounce_s
+        if is_settled and validated.allows_removals:
             files, removed = desired, FileContents()
         elif is_settled or is_overdue:
             files = {_RETAINED: removed, **desired}
@@ -129,15 +154,14 @@ class DirectoryDebouncer:
         is_pending = not is_settled and _objects_by_file(files) != _objects_by_file(desired)
         if not is_pending:
             self._pending_since = None
-        contents = replace(merge_file_contents(desired), objects=merge_file_contents(self._applied).objects)
         return DirectoryState(
-            contents,
-            rejected,
-            open_files,
+            replace(merge_file_contents(desired), objects=merge_file_contents(self._applied).objects),
+            validated.rejected,
+            validated.open_files,
             sorted(removed.objects, key=str),
             is_pending,
-            blocking_faults,
-            find_overrides(desired),
+            validated.blocking_faults,
+            validated.overrides,
         )
 
     def _record_activity(self, scan: DirectoryScan, now: float, open_files: Sequence[str]) -> None:
@@ -147,6 +171,19 @@ class DirectoryDebouncer:
         if activity != self._last_activity:
             self._last_activity = activity
             self._changed_at = now
+
+
+def _validate_scan(scan: DirectoryScan, previous: Mapping[str, FileContents]) -> _ValidatedScan:
+    rejected = dict(sorted(_find_rejected_files(scan, previous)))
+    while True:
+        desired = _desired_files(scan, previous, rejected)
+        duplicates = find_duplicates(desired)
+        conflicting = _find_conflicting_files(duplicates.conflicts, previous, rejected)
+        if not conflicting:
+            break
+        rejected |= conflicting  # the previous version of a rejected file may cause another conflict
+    open_files = _find_open_files(scan, previous)
+    return _ValidatedScan(desired, rejected, open_files, find_blocking_faults(desired), duplicates.overrides)
 
 
 def _may_define_objects(file: ManifestFile) -> bool:
@@ -191,11 +228,11 @@ def _find_rejected_files(scan: DirectoryScan, previous: Mapping[str, FileContent
 
 
 def _find_conflicting_files(
-    desired: Mapping[str, FileContents], previous: Mapping[str, FileContents], rejected: Mapping[str, str]
+    conflicts: Sequence[Conflict], previous: Mapping[str, FileContents], rejected: Mapping[str, str]
 ) -> dict[str, str]:
     """Return the additional files to reject, with the reasons. The file of the definition in force stays editable."""
     conflicting = {}
-    for conflict in find_conflicts(desired):
+    for conflict in conflicts:
         definitions = (conflict.first, conflict.second)
         changed = [definition for definition in definitions if not _is_applied(definition, previous)]
         for definition in changed or definitions:

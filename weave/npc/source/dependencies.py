@@ -4,7 +4,7 @@ A policy always matters. A Namespace, Pod, Node or Service matters only if a pol
 an error in an unrelated manifest blocks no traffic.
 """
 
-from collections.abc import Iterator, Mapping, Set
+from collections.abc import Iterator, Mapping, Sequence, Set
 from dataclasses import dataclass, replace
 
 from weave.npc.policy.groups import PolicyReferences, collect_references
@@ -13,6 +13,7 @@ from weave.npc.policy.model import (
     SERVICE_ACCOUNT_LABEL,
     ClusterPolicy,
     ClusterSnapshot,
+    Direction,
     Namespace,
     NetworkPolicy,
     Operator,
@@ -20,6 +21,7 @@ from weave.npc.policy.model import (
     PodPeer,
     PolicyRule,
     ServicePeer,
+    TierAction,
     TranslatedCiliumPolicy,
 )
 from weave.npc.source.files import FileContents, merge_file_contents
@@ -46,9 +48,13 @@ class Conflict:
 
     @property
     def is_override(self) -> bool:
-        """Return whether the second definition is a policy that replaces only the rules of the first definition."""
-        subjects = _list_subjects(self.first.value)
-        return self.first.key == self.second.key and bool(subjects) and subjects == _list_subjects(self.second.value)
+        """Return whether the second definition is a policy that keeps the subject and the deny rules of the first."""
+        first, second = self.first.value, self.second.value
+        subjects = _list_subjects(first)
+        if self.first.key != self.second.key or not subjects or subjects != _list_subjects(second):
+            return False
+        kept = _list_deny_rules(second)
+        return all(rule in kept for rule in _list_deny_rules(first))
 
     def __str__(self) -> str:
         first, second = self.first, self.second
@@ -60,19 +66,27 @@ class Conflict:
         return f"{first.key} is defined {files}, with different contents; rename or remove one definition"
 
 
-def find_conflicts(files: Mapping[str, FileContents]) -> list[Conflict]:
-    """Return the definitions with the same name that differ in a way that can change a verdict, except overrides."""
-    duplicates = [duplicate for duplicate in _find_duplicates(files) if not duplicate.is_override]
-    if not duplicates:
-        return []
-    values = [definition.value for definition in _list_definitions(files)]
-    references = collect_references([build_snapshot(values)])
-    return [duplicate for duplicate in duplicates if _affects_verdicts(duplicate, references)]
+@dataclass(frozen=True, slots=True)
+class Duplicates:
+    """The definitions with the same name that differ in a way that can change a verdict."""
+
+    conflicts: Sequence[Conflict] = ()
+    """The duplicates that make a file unusable."""
+    overrides: Sequence[Conflict] = ()
+    """The policies whose allow rules a later definition replaces."""
 
 
-def find_overrides(files: Mapping[str, FileContents]) -> list[Conflict]:
-    """Return the policies that a later definition with the same name and subject replaces."""
-    return [duplicate for duplicate in _find_duplicates(files) if duplicate.is_override]
+def find_duplicates(files: Mapping[str, FileContents]) -> Duplicates:
+    """Return the conflicts and the overrides among the definitions in these files."""
+    definitions = list(_list_definitions(files))
+    conflicts: list[Conflict] = []
+    overrides: list[Conflict] = []
+    for duplicate in _pair_duplicates(definitions):
+        (overrides if duplicate.is_override else conflicts).append(duplicate)
+    if conflicts:
+        references = collect_references([build_snapshot([definition.value for definition in definitions])])
+        conflicts = [conflict for conflict in conflicts if _affects_verdicts(conflict, references)]
+    return Duplicates(conflicts, overrides)
 
 
 def find_blocking_faults(files: Mapping[str, FileContents]) -> list[str]:
@@ -95,15 +109,16 @@ def _list_definitions(files: Mapping[str, FileContents]) -> Iterator[Definition]
             yield Definition(name, key, manifest.value)
 
 
-def _find_duplicates(files: Mapping[str, FileContents]) -> Iterator[Conflict]:
-    """Yield the different definitions that share a key, or the name of a policy that they are translated to."""
-    claims: dict[object, Definition] = {}
-    for definition in _list_definitions(files):
-        for slot in (definition.key, *(slot for slot, _ in snapshot_entries(definition.key, definition.value))):
-            first = claims.setdefault(slot, definition)
-            if first is not definition and first.value != definition.value:
-                yield Conflict(first, definition)
+def _pair_duplicates(definitions: Sequence[Definition]) -> Iterator[Conflict]:
+    """Pair each definition with a different predecessor that has its key, or the name of a translated policy."""
+    latest: dict[object, Definition] = {}
+    for definition in definitions:
+        slots = (definition.key, *(slot for slot, _ in snapshot_entries(definition.key, definition.value)))
+        for slot in slots:
+            if slot in latest and latest[slot].value != definition.value:
+                yield Conflict(latest[slot], definition)
                 break
+        latest |= dict.fromkeys(slots, definition)
 
 
 def _list_subjects(manifest: Manifest) -> list[object]:
@@ -115,6 +130,20 @@ def _list_subjects(manifest: Manifest) -> list[object]:
     if isinstance(manifest, ClusterPolicy):
         return [(manifest.namespace_selector, manifest.pod_selector)]
     return []
+
+
+def _list_deny_rules(manifest: Manifest) -> list[object]:
+    """Return the tier, direction, peers and ports of each deny rule of a policy."""
+    if isinstance(manifest, TranslatedCiliumPolicy):
+        return [rule for policy in manifest.translated_policies for rule in _list_deny_rules(policy)]
+    if not isinstance(manifest, ClusterPolicy):
+        return []
+    return [
+        (manifest.tier, direction, rule.peers, rule.ports)
+        for direction, rules in ((Direction.INGRESS, manifest.ingress), (Direction.EGRESS, manifest.egress))
+        for rule in rules
+        if rule.action is TierAction.DENY
+    ]
 
 
 def _affects_verdicts(duplicate: Conflict, references: PolicyReferences) -> bool:

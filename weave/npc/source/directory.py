@@ -109,7 +109,8 @@ class DirectorySource:
                 *((ObjectKey("files", "", "in general"), note) for note in (*contents.warnings, *notes)),
             ),
             held_removals=tuple(state.held_removals),
-            skipped_paths=(*notes, *empty, *map(str, state.overrides)),
+            skipped_paths=(*notes, *empty),
+            overridden_policies=tuple(map(str, state.overrides)),
         )
 
     def _diff_objects(self, objects: Mapping[ObjectKey, ParsedManifest]) -> list[SourceChange]:
@@ -132,6 +133,9 @@ class DirectorySource:
         if self._health is None or state.message != self._health.message:
             level = logging.INFO if state.is_healthy else logging.WARNING
             log.log(level, "policy directory", extra=fields(state=state.message))
+        for override in state.overridden_policies:
+            if self._health is None or override not in self._health.overridden_policies:
+                log.warning("a policy is overridden", extra=fields(reason=override))
         self._health = state
         return [state]
 

@@ -69,7 +69,9 @@ class SourceHealth:
     held_removals: Sequence[ObjectKey] = ()
     """The objects that are still enforced, although no policy file defines them."""
     skipped_paths: Sequence[str] = ()
-    """A message for each unreadable subdirectory, each file that is empty or being written, and each override."""
+    """A message for each unreadable subdirectory, and each file that is empty or being written."""
+    overridden_policies: Sequence[str] = ()
+    """A message for each policy that a later definition with the same name replaces."""
 
 
 SourceChange: TypeAlias = ObjectChanged | ObjectRemoved | SourceSynced | SourceHealth

@@ -144,6 +144,8 @@ def npc_status_findings(status: Mapping[str, object]) -> Iterator[Finding]:
         yield codes.POLICIES_NOT_READ.finding(error=source.get("state"))
     elif skipped := _abbreviate(source.get("skipped_paths")):
         yield codes.POLICIES_NOT_READ.finding(error=skipped)
+    if overrides := _abbreviate(source.get("overridden_policies")):
+        yield codes.POLICY_OVERRIDDEN.finding(overrides=overrides)
     if held := _abbreviate(source.get("held_removals")):
         yield codes.POLICY_REMOVAL_HELD.finding(objects=held)
     if policies := _abbreviate(status.get("policies_with_problems")):
