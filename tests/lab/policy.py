@@ -1,6 +1,7 @@
 """Policy controllers on lab hosts: one process each, all reading one directory of manifests."""
 
 import json
+import os
 import subprocess
 import sys
 from collections.abc import Callable, Iterator, Sequence
@@ -53,6 +54,7 @@ class Controllers:
         with self.log_file(host).open("ab") as output:
             self.processes[host] = subprocess.Popen(
                 kernel.inside(namespace(self.world.lab.name, host), *words),
+                env={**os.environ, "WEAVE_STATE_DIR": str(self.world.lab.state_dir(host))},
                 stdin=subprocess.DEVNULL,
                 stdout=output,
                 stderr=output,

@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from weave.config.options import SHARED_OPTIONS
+from weave.defaults import NPC_FILES_NAME
 from weave.errors import EnvironmentFailure, LocalError
 from weave.install import environment
 from weave.install.layout import (
@@ -180,6 +181,7 @@ def uninstall_files(package: PackageLayout, root: Path) -> Iterator[str]:
                 )
         if not (_path_under_root(root, STATE) / "weave.db").exists():
             (_path_under_root(root, STATE) / "router.log").unlink(missing_ok=True)
+            (_path_under_root(root, STATE) / NPC_FILES_NAME).unlink(missing_ok=True)
         _path_under_root(root, STARTED).unlink(missing_ok=True)
         for directory in (POLICY, CONFIGURATION, STATE, RUNTIME):
             with suppress(OSError):  # the directory is not empty

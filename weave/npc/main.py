@@ -17,6 +17,7 @@ from pathlib import Path
 import trio
 
 from weave import logs
+from weave.defaults import NPC_FILES_NAME
 from weave.errors import EnvironmentFailure, LocalError
 from weave.install.requirements import check_platform
 from weave.nft.hooks import OWN, STEERING, UNSTEERED
@@ -31,6 +32,7 @@ from weave.npc.options import ControllerSettings, parse_options
 from weave.npc.placement import PodSource
 from weave.npc.router_watch import report_policy_required
 from weave.npc.ruleset.nft_text import render_table_deletion
+from weave.npc.source.required_files import RequiredFilesRecord
 from weave.npc.source.store import PolicySource
 from weave.system import imports, process
 from weave.system.router_command import start_advice
@@ -120,7 +122,7 @@ async def require_router(api_socket: Path) -> None:
 
 
 async def wipe(settings: ControllerSettings) -> None:
-    """Remove the controller's nftables tables, its HTTP proxy and its learned IPs."""
+    """Remove the controller's nftables tables, its HTTP proxy, its learned IPs and its record of policy files."""
     if is_socket_listening(settings.status_socket):
         raise LocalError(
             f"cannot remove the policy rules: weave-npc is running (it listens on {settings.status_socket}) and would "
@@ -138,6 +140,8 @@ async def wipe(settings: ControllerSettings) -> None:
     await delete_proxy_bridge_port()
     try:
         learned_domain_ips_path(settings).unlink(missing_ok=True)
+        if required_files_path(settings).exists():  # on Kubernetes, the root filesystem is read-only
+            required_files_path(settings).unlink()
     except OSError as exc:
         raise EnvironmentFailure(f"cannot remove {exc.filename}: {exc.strerror}") from exc
 
@@ -145,6 +149,11 @@ async def wipe(settings: ControllerSettings) -> None:
 def learned_domain_ips_path(settings: ControllerSettings) -> Path:
     """Return the file for the learned IPs of domain names, next to the controller's socket."""
     return settings.status_socket.with_suffix(".domains")
+
+
+def required_files_path(settings: ControllerSettings) -> Path:
+    """Return the record of the policy files in force, which must survive a reboot."""
+    return settings.state_dir / NPC_FILES_NAME
 
 
 def http_proxy_directory(settings: ControllerSettings) -> Path:
@@ -163,7 +172,9 @@ def make_policy_source(settings: ControllerSettings) -> tuple[PolicySource, PodS
     if settings.policy_dir is not None:
         from weave.npc.source.directory import DirectorySource  # loads the YAML parser
 
-        return DirectorySource(settings.policy_dir), PodSource.CONTAINERS
+        return DirectorySource(
+            settings.policy_dir, RequiredFilesRecord(required_files_path(settings))
+        ), PodSource.CONTAINERS
     from weave.kube.config import discover_config  # slow to import, and only needed with Kubernetes
     from weave.npc.source.kubernetes import KubernetesPolicySource
 

@@ -8,6 +8,7 @@ from pathlib import Path
 from weave.addresses import parse_address
 from weave.defaults import DEFAULT_NPC_SOCKET, DEFAULT_SOCKET, LOG_LEVELS, MAX_PORT
 from weave.errors import LocalError
+from weave.install.layout import STATE
 from weave.nft.hooks import is_quotable_ifname
 
 DEFAULT_METRICS_ADDRESS = "127.0.0.1:6781"
@@ -28,6 +29,7 @@ class ControllerSettings:
     node_name: str | None
     socket: Path
     status_socket: Path
+    state_dir: Path
     metrics_address: tuple[str, int] | None
     allows_multicast: bool
     bridge: str
@@ -113,6 +115,7 @@ def parse_options(argv: Sequence[str], environ: Mapping[str, str]) -> Controller
         node_name=args.node_name or environ.get("NODE_NAME") or None,
         socket=Path(args.socket or environ.get("WEAVE_SOCKET") or DEFAULT_SOCKET),
         status_socket=Path(args.status_socket or environ.get("WEAVE_NPC_SOCKET") or DEFAULT_NPC_SOCKET),
+        state_dir=Path(environ.get("WEAVE_STATE_DIR") or STATE),
         metrics_address=_parse_metrics_address(args.metrics_addr),
         allows_multicast=args.allow_multicast,
         bridge=args.bridge,

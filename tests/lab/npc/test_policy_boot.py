@@ -37,5 +37,7 @@ def test_a_reboot_or_flush_blocks_containers_until_policy_is_loaded_or_wiped(tmp
         assert not hosts.reaches("shop", web)
         reboot(running)
         sockets = (f"--socket={hosts.lab.socket('h1')}", f"--status-socket={running.socket('h1')}")
+        record = marker.with_name("npc.files")
+        assert record.read_text()
         hosts.inside("h1", "weave-npc", "--wipe", *sockets)
-        assert (is_blocked(running), marker.exists()) == (False, False)
+        assert (is_blocked(running), marker.exists(), record.exists()) == (False, False, False)

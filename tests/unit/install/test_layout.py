@@ -119,6 +119,7 @@ def test_undo_removes_everything_but_what_was_changed(
     list(files.install(package, root, ["h2"], network))
     (root / "var/lib/weave").mkdir(parents=True)
     (root / "var/lib/weave/router.log").touch()
+    (root / "var/lib/weave/npc.files").touch()
     (root / "run/weave").mkdir(parents=True)
     list(files.uninstall_files(package, root))
     assert _files(root) == []

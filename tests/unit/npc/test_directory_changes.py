@@ -19,6 +19,7 @@ from weave.npc.policy.matching import PodConnection, PolicyIndex, pod_to_endpoin
 from weave.npc.policy.model import Pod, Protocol
 from weave.npc.source.debounce import MAX_DELAY_S
 from weave.npc.source.directory import POLL_INTERVAL_S, DirectorySource
+from weave.npc.source.required_files import RequiredFilesRecord
 from weave.npc.source.store import PolicyStore
 
 APPS = ("web", "job", "db")
@@ -44,7 +45,9 @@ class Poller:
     """Polls a directory on a simulated clock."""
 
     def __init__(self, directory: Path) -> None:
-        self.source, self.store, self.now = DirectorySource(directory), PolicyStore(), 0.0
+        self.record_path = directory.with_name(f"{directory.name}.state") / "npc.files"
+        self.source = DirectorySource(directory, RequiredFilesRecord(self.record_path))
+        self.store, self.now = PolicyStore(), 0.0
         self.wait(POLL_INTERVAL_S)
 
     def wait(self, seconds: float) -> list[str]:
@@ -142,6 +145,39 @@ def test_damage_keeps_the_policy_and_is_reported(poller: Poller, tmp_path: Path,
     assert (poller.wait(2 * MAX_DELAY_S), poller.store.source_health.is_healthy) == (["db"], False)
     (tmp_path / "other.yaml").write_text(document("other"))
     assert poller.wait(2) == ["db", "other"]
+    restarted = Poller(tmp_path)
+    assert (restarted.wait(2 * MAX_DELAY_S), restarted.store.is_synced) == ([], False)
+    for name in ("db.yaml", "new.yaml"):
+        (tmp_path / name).unlink(missing_ok=True)
+    assert restarted.wait(1) == ["other"]
+
+
+@pytest.mark.parametrize("name", ["db.yaml", "db (copy)\n%41.yaml", "d\udce9.yaml"])
+def test_a_file_that_is_emptied_during_a_restart_blocks_the_start(tmp_path: Path, name: str) -> None:
+    (tmp_path / name).write_text(document())
+    Poller(tmp_path)
+    with (tmp_path / name).open("w"):
+        restarted = Poller(tmp_path)
+        restarted.wait(2 * MAX_DELAY_S)
+    assert (restarted.wait(1), restarted.store.is_synced) == ([], False)
+    (tmp_path / name).write_text(document())
+    assert restarted.wait(1) == ["db"]
+
+
+def test_a_deleted_file_may_return_as_a_placeholder(poller: Poller, tmp_path: Path) -> None:
+    (tmp_path / "db.yaml").unlink()
+    poller.wait(2)
+    (tmp_path / "db.yaml").touch()
+    assert Poller(tmp_path).store.is_synced
+
+
+def test_an_unusable_record_is_reported(poller: Poller, tmp_path: Path) -> None:
+    poller.record_path.unlink()
+    poller.record_path.mkdir()
+    (tmp_path / "other.yaml").write_text(document("other"))
+    assert poller.wait(2) == ["db", "other"]
+    assert "cannot write" in poller.store.source_health.skipped_paths[0]
+    assert not Poller(tmp_path).store.is_synced
 
 
 @pytest.mark.parametrize("text", [None, "# kind: NetworkPolicy\n", "---\n", "{kind: List, items: []}", "kind: Secret"])
@@ -214,6 +250,7 @@ def test_a_symlinked_directory_is_read_once_and_kept_if_it_dangles(tmp_path: Pat
     assert poller.store.snapshot.policies == load_snapshot_from_files([directory], "default").policies
     repository.rename(tmp_path / "moved")
     assert (poller.wait(5), poller.store.source_health.is_healthy) == (["db"], False)
+    assert not Poller(directory).store.is_synced
 
 
 def test_a_dangling_manifest_stops_the_start_and_the_offline_commands(tmp_path: Path) -> None:

@@ -142,6 +142,15 @@ def test_the_log_names_the_definition_in_force(tmp_path: Path, caplog: pytest.Lo
     assert caplog.messages.count("a policy is overridden") == 2
 
 
-def test_an_empty_file_is_reported_after_a_restart(tmp_path: Path) -> None:
+@pytest.mark.parametrize(("policy", "can_start"), [(DENY_PROD, False), (allow_namespaces("In"), True)])
+def test_an_emptied_namespace_blocks_only_if_required(tmp_path: Path, policy: str, can_start: bool) -> None:
+    (tmp_path / "policy.yaml").write_text(policy)
+    (tmp_path / "shop.yaml").write_text(NAMESPACE)
+    Poller(tmp_path)
+    (tmp_path / "shop.yaml").write_text("")
+    assert Poller(tmp_path).store.is_synced == can_start
+
+
+def test_an_empty_placeholder_is_reported(tmp_path: Path) -> None:
     (tmp_path / "db.yaml").touch()
     assert Poller(tmp_path).store.source_health.skipped_paths == ("db.yaml is empty; restore or delete it",)

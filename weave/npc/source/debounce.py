@@ -8,14 +8,20 @@ deleted file whose successor has not arrived, a truncated rule, an allow rule wi
   a file is rejected. Additions and edits still take effect, because they may revoke access.
 * A file that gives an object a second, different definition is rejected, unless it overrides only allow rules.
 * At start-up there are no previous versions, so nothing takes effect while a file is rejected, or while policies depend
-  on an invalid object.
+  on an invalid object. A file that was required before the restart is rejected if it has lost its contents.
 * A directory that keeps changing is treated like one with a rejected file, after `MAX_DELAY_S`.
 """
 
 from collections.abc import Iterator, Mapping, Sequence, Set
 from dataclasses import dataclass, field, replace
 
-from weave.npc.source.dependencies import Conflict, Definition, find_blocking_faults, find_duplicates
+from weave.npc.source.dependencies import (
+    Conflict,
+    Definition,
+    find_blocking_faults,
+    find_duplicates,
+    find_required_files,
+)
 from weave.npc.source.files import IGNORED, NEEDED_KINDS, FileContents, merge_file_contents, path_order
 from weave.npc.source.store import ObjectKey
 
@@ -66,6 +72,8 @@ class DirectoryState:
     blocking_faults: Sequence[str] = ()
     """The errors of the invalid objects that policies depend on."""
     overrides: Sequence[Conflict] = ()
+    required_files: Set[str] = frozenset()
+    """The files in force whose loss could allow traffic."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,6 +97,7 @@ class _ValidatedScan:
 class DirectoryDebouncer:
     """Turns the polls of a policy directory into the objects to enforce."""
 
+    _required_before_restart: Set[str] = frozenset()
     _applied: dict[str, FileContents] | None = None
     _last_activity: object = None
     _changed_at: float = 0.0
@@ -100,6 +109,10 @@ class DirectoryDebouncer:
     def applied_names(self) -> list[str]:
         """Return the names of the files whose objects are in force."""
         return list(self._applied or ())
+
+    def restore_required_files(self, names: Set[str]) -> None:
+        """Set the last `DirectoryState.required_files` of the previous process, which the first load must find."""
+        self._required_before_restart = names
 
     def restart_debounce(self) -> None:
         """Record a poll that could not read the directory."""
@@ -115,7 +128,8 @@ class DirectoryDebouncer:
         return state
 
     def _apply_scan(self, scan: DirectoryScan, now: float, committed: Set[str]) -> DirectoryState:
-        validated = _validate_scan(scan, self._applied or {})
+        in_force = self._required_before_restart if self._applied is None else _objects_by_file(self._applied).keys()
+        validated = _validate_scan(scan, self._applied or {}, in_force)
         self._record_activity(scan, now, validated.open_files)
         if self._pending_since is None:
             self._pending_since = now
@@ -132,7 +146,7 @@ class DirectoryDebouncer:
 
     def _can_start(self, scan: DirectoryScan, validated: _ValidatedScan, *, is_overdue: bool) -> bool:
         """Return whether the directory is complete enough for the first load."""
-        if validated.rejected or validated.blocking_faults:
+        if validated.rejected or validated.blocking_faults or self._required_before_restart & set(validated.open_files):
             return False
         if any(_may_define_objects(scan.files[name]) for name in validated.open_files if name in scan.files):
             return False
@@ -162,6 +176,7 @@ class DirectoryDebouncer:
             is_pending,
             validated.blocking_faults,
             validated.overrides,
+            find_required_files(self._applied) - {_RETAINED},
         )
 
     def _record_activity(self, scan: DirectoryScan, now: float, open_files: Sequence[str]) -> None:
@@ -173,8 +188,9 @@ class DirectoryDebouncer:
             self._changed_at = now
 
 
-def _validate_scan(scan: DirectoryScan, previous: Mapping[str, FileContents]) -> _ValidatedScan:
-    rejected = dict(sorted(_find_rejected_files(scan, previous)))
+def _validate_scan(scan: DirectoryScan, previous: Mapping[str, FileContents], in_force: Set[str]) -> _ValidatedScan:
+    """Validate a poll. `in_force` names the files that had objects, even if a restart has lost their contents."""
+    rejected = dict(sorted(_find_rejected_files(scan, in_force)))
     while True:
         desired = _desired_files(scan, previous, rejected)
         duplicates = find_duplicates(desired)
@@ -182,16 +198,12 @@ def _validate_scan(scan: DirectoryScan, previous: Mapping[str, FileContents]) ->
         if not conflicting:
             break
         rejected |= conflicting  # the previous version of a rejected file may cause another conflict
-    open_files = _find_open_files(scan, previous)
+    open_files = _find_open_files(scan, in_force)
     return _ValidatedScan(desired, rejected, open_files, find_blocking_faults(desired), duplicates.overrides)
 
 
 def _may_define_objects(file: ManifestFile) -> bool:
     return bool(file.error or file.contents.objects)
-
-
-def _defined_objects(files: Mapping[str, FileContents], name: str) -> bool:
-    return name in files and bool(files[name].objects)
 
 
 def _objects_by_file(files: Mapping[str, FileContents]) -> Mapping[str, object]:
@@ -202,27 +214,26 @@ def _has_invalid_objects(files: Mapping[str, FileContents]) -> bool:
     return any(key.kind in NEEDED_KINDS for contents in files.values() for key in contents.faults)
 
 
-def _find_open_files(scan: DirectoryScan, previous: Mapping[str, FileContents]) -> list[str]:
+def _find_open_files(scan: DirectoryScan, in_force: Set[str]) -> list[str]:
     """Return the files that are being written, except existing unrelated files such as a log."""
     manifests = {
         name
         for name, file in scan.files.items()
-        if file.is_being_written
-        and (_may_define_objects(file) or file.contents.is_empty or _defined_objects(previous, name))
+        if file.is_being_written and (_may_define_objects(file) or file.contents.is_empty or name in in_force)
     }
     return sorted({*manifests, *scan.open_new_files})
 
 
-def _find_rejected_files(scan: DirectoryScan, previous: Mapping[str, FileContents]) -> Iterator[tuple[str, str]]:
+def _find_rejected_files(scan: DirectoryScan, in_force: Set[str]) -> Iterator[tuple[str, str]]:
     """Yield the files that keep their previous version because of an error, with the reasons."""
     for name, file in scan.files.items():
         if file.is_being_written:
             continue
-        reason = file.error or (_describe_lost_contents(file.contents) if _defined_objects(previous, name) else "")
+        reason = file.error or (_describe_lost_contents(file.contents) if name in in_force else "")
         if reason:
             yield name, reason
     for directory, reason in scan.unreadable_directories.items():
-        for name in _objects_by_file(previous):
+        for name in in_force:
             if name.startswith(f"{directory}/"):
                 yield name, f"cannot read {directory}: {reason}"
 

@@ -93,14 +93,28 @@ def find_blocking_faults(files: Mapping[str, FileContents]) -> list[str]:
     """Return the errors of the files with an invalid object whose absence could allow traffic."""
     if not any(contents.invalid_kinds for contents in files.values()):
         return []
-    cluster = build_snapshot([manifest.value for manifest in merge_file_contents(files).objects.values()])
-    kinds = _referenced_kinds(collect_references([_without_fail_closed_peers(cluster)]))
+    kinds = _required_kinds(files)
     return [
         f"{name}: {fault}"
         for name, contents in files.items()
         if contents.invalid_kinds & kinds
         for fault in contents.faults.values()
     ]
+
+
+def find_required_files(files: Mapping[str, FileContents]) -> frozenset[str]:
+    """Return the names of the files with a policy, or with another object whose absence could allow traffic."""
+    kinds_by_file = {name: {key.kind for key in contents.objects} for name, contents in files.items()}
+    required = set(_POLICY_KINDS)
+    if any(kinds and kinds.isdisjoint(required) for kinds in kinds_by_file.values()):
+        required.update(_required_kinds(files))
+    return frozenset(name for name, kinds in kinds_by_file.items() if kinds & required)
+
+
+def _required_kinds(files: Mapping[str, FileContents]) -> Set[str]:
+    """Return the kinds of objects, other than policies, whose absence could allow traffic."""
+    cluster = build_snapshot([manifest.value for manifest in merge_file_contents(files).objects.values()])
+    return _referenced_kinds(collect_references([_without_fail_closed_peers(cluster)]))
 
 
 def _list_definitions(files: Mapping[str, FileContents]) -> Iterator[Definition]:

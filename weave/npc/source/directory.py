@@ -18,6 +18,7 @@ from weave.logs import fields
 from weave.npc.policy.fields import ManifestError
 from weave.npc.source.debounce import DirectoryDebouncer, DirectoryScan, DirectoryState, ManifestFile
 from weave.npc.source.files import NEEDED_KINDS, FileContents, ParsedManifest, read_objects
+from weave.npc.source.required_files import RequiredFilesRecord
 from weave.npc.source.store import (
     Deliver,
     ObjectChanged,
@@ -43,6 +44,8 @@ class DirectorySource:
     """The policy source that polls a directory tree of manifests."""
 
     directory: Path
+    record: RequiredFilesRecord | None = None
+    """Without a record, a file that was emptied before the start counts as a placeholder."""
     _files: dict[str, tuple[StatSignature, ManifestFile]] = field(default_factory=dict)
     _debouncer: DirectoryDebouncer = field(default_factory=DirectoryDebouncer)
     _names_before_change: Set[str] | None = None
@@ -67,6 +70,8 @@ class DirectorySource:
         """Return the changes that take effect. `committed_paths` are resolved paths that skip the debounce."""
         try:
             scan, names = self._scan()
+            if self.record is not None and not self._is_synced:
+                self._debouncer.restore_required_files(self.record.load())
         except EnvironmentFailure as exc:
             self._debouncer.restart_debounce()
             return self._update_health(SourceHealth(is_healthy=False, message=str(exc)))
@@ -78,6 +83,8 @@ class DirectorySource:
         state = self._debouncer.update(scan, now, committed)
         if state.contents is not None and not state.is_pending:
             self._names_before_change = names
+        if state.contents is not None and self.record is not None:
+            self.record.save(state.required_files)
         changes = [] if state.contents is None else self._diff_objects(state.contents.objects)
         return changes + self._update_health(self._describe_health(scan, state))
 
@@ -89,10 +96,12 @@ class DirectorySource:
         skipped = {name: f"cannot be read: {error}" for name, error in scan.unreadable_directories.items()}
         skipped |= dict.fromkeys(state.open_files, "is open for writing; changes wait until it is closed")
         notes = [f"{name} {reason}" for name, reason in skipped.items()]
+        if self.record is not None and self.record.write_error:
+            notes.append(self.record.write_error)
         empty = [
             f"{name} is empty; restore or delete it"
             for name, file in scan.files.items()
-            if file.contents.is_empty and name not in skipped
+            if file.contents.is_empty and name not in skipped and name not in state.rejected_files
         ]
         if state.contents is None:
             message = f"fix these files to start enforcing: {'; '.join(broken + notes)}"
