@@ -8,6 +8,7 @@ The router does the same after a flush, if `weave-npc` does not restore its rule
 
 import logging
 import socket
+from collections.abc import Sequence
 from pathlib import Path
 
 import trio
@@ -18,7 +19,10 @@ from weave.controllers.component import Component
 from weave.errors import EnvironmentFailure
 from weave.features.policy_guard.ruleset import blocking_ruleset
 from weave.net.naming import HOST_PREFIX
+from weave.netlink.codec import KernelReply
+from weave.netlink.nftables import NFT_MSG_DELTABLE, NFT_MSG_DESTROYTABLE, changed_table_name
 from weave.nft.admission import has_policy_admission_table, has_policy_table
+from weave.nft.hooks import ADMISSION
 from weave.nft.kernel import host_nftables
 from weave.nft.runner import load
 from weave.system.reconciler import Reconciler
@@ -28,6 +32,15 @@ log = logging.getLogger("weave.policy")
 
 FLUSH_DEBOUNCE_S = 0.5
 """The time that a running `weave-npc` has to restore its rules, before the router blocks the containers."""
+_TABLE_DELETIONS = (NFT_MSG_DELTABLE, NFT_MSG_DESTROYTABLE)
+
+
+def may_have_removed_admission_table(notifications: Sequence[KernelReply] | None) -> bool:
+    """Return whether the notifications report the deletion of a table of `weave-npc`, or were lost (None)."""
+    return notifications is None or any(
+        changed_table_name(notification) == ADMISSION.name and notification.message_type & 0xFF in _TABLE_DELETIONS
+        for notification in notifications
+    )
 
 
 class PolicyFailClosedGuard:
@@ -37,6 +50,7 @@ class PolicyFailClosedGuard:
         """The marker is a separate file beside `database`, so that restoring the state file does not change it."""
         self._npc_required_flag_file = database.with_name(f"{database.name}.policy")
         self._lock = trio.Lock()
+        self._is_npc_required = self._npc_required_flag_file.exists()
         self._is_blocking_traffic = False
         self._reconciler = Reconciler(
             "policy_guard",
@@ -54,18 +68,24 @@ class PolicyFailClosedGuard:
 
     async def _run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         nftables = host_nftables()
-        with nftables.subscribe(lambda _notifications: self._reconciler.trigger()):
+        with nftables.subscribe(self._on_nftables_change):
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(nftables.dispatch_notifications)
                 await self._reconciler.run(task_status)
 
+    def _on_nftables_change(self, notifications: Sequence[KernelReply] | None) -> None:
+        if self._is_npc_required and may_have_removed_admission_table(notifications):
+            self._reconciler.trigger()
+
     async def set_npc_required(self, *, is_required: bool) -> None:
         """Store whether containers must wait for `weave-npc` after a boot."""
         async with self._lock:
+            self._is_npc_required |= is_required  # a failed write may have created the marker
             try:
                 await trio.to_thread.run_sync(self._persist_npc_required, is_required)
             except OSError as exc:
                 raise EnvironmentFailure(f"cannot update {self._npc_required_flag_file}: {exc.strerror}") from exc
+            self._is_npc_required = is_required
 
     def _persist_npc_required(self, is_required: bool) -> None:
         if is_required == self._npc_required_flag_file.exists():
