@@ -40,7 +40,7 @@ NOTIFICATION_TIMEOUT_S = 1.0
 FLUSH_S = 0.1
 """The time to wait for the sessions to send route withdrawals."""
 DRAIN_GOSSIP_S = 0.5
-"""How long a draining host delays a withdrawal, to learn whether the other advertising hosts are draining too."""
+"""How long a draining or stopping host delays a withdrawal, to learn whether the other hosts are withdrawing too."""
 READ_BYTES = 1 << 16
 WARNING_DELAY_S = 10.0
 """How long a session may be down before `weave status` warns. Either speaker may be restarting."""
@@ -105,8 +105,8 @@ class BgpSpeaker:
         """Whether this process has connected to a neighbour."""
         self._anycast_addresses: frozenset[IPAddress] = frozenset()
         """The service IPs and VIPs among the routes."""
-        self._routes_withdrawn_at_stop: frozenset[IPNetwork] | None = None
-        """The routes that the orderly stop withdraws; None while the router runs."""
+        self._is_stopping = False
+        """Whether the router is shutting down without a restart."""
         self._prefixes_to_advertise: AdvertisedPrefixes | None = None
         self._announced_routes: frozenset[IPNetwork] = frozenset()
         self._route_reconciler = Reconciler(
@@ -164,10 +164,7 @@ class BgpSpeaker:
 
     async def _withdraw_at_shutdown(self) -> None:
         """On shutdown, withdraw the anycast addresses that another host also advertises."""
-        shared = (
-            frozenset() if self._is_graceful_restart_planned else self._anycast_tracker.addresses_advertised_by_peers()
-        )
-        self._routes_withdrawn_at_stop = frozenset(map(ip_network, shared))
+        self._is_stopping = not self._is_graceful_restart_planned
         await self._flush_updates()
 
     async def _flush_updates(self) -> None:
@@ -219,16 +216,15 @@ class BgpSpeaker:
         selected = self._prefixes_to_advertise or AdvertisedPrefixes(frozenset())
         if self._is_host_drained:
             selected = selected.for_drained_host()
-        # No other host may rely on the routes of a host that shuts down.
-        is_stopping = self._routes_withdrawn_at_stop is not None and not self._is_graceful_restart_planned
+        if self._is_stopping and self._prefixes_to_advertise is not None:
+            selected = selected.for_stopping_host(self._anycast_addresses)
         families = {
             version
             for neighbour in self._neighbours
-            if neighbour.session is not None and not is_stopping
+            if neighbour.session is not None
             for version in neighbour.session.negotiated_ip_versions
         }
-        routes = selected.prefixes.difference(self._routes_withdrawn_at_stop or ())
-        routes |= {*map(ip_network, self._last_routes(selected.draining_addresses))}
+        routes = selected.prefixes.union(map(ip_network, self._last_routes(selected.draining_addresses)))
         anycast = frozenset(
             address
             for address in selected.anycast_addresses | selected.draining_addresses

@@ -33,6 +33,16 @@ class AdvertisedPrefixes:
         """Return no prefixes. Every local backend counts as draining, even if it is still published as up."""
         return AdvertisedPrefixes(frozenset(), draining_addresses=self.anycast_addresses | self.draining_addresses)
 
+    def for_stopping_host(self, announced: frozenset[IPAddress]) -> "AdvertisedPrefixes":
+        """Return the prefixes of the containers. The service IPs and VIPs count as draining.
+
+        `announced` has the anycast addresses that have a route now. It includes the VIPs whose claims the shutdown has
+        already withdrawn.
+        """
+        return AdvertisedPrefixes(
+            self.prefixes.difference(map(ip_network, self.anycast_addresses)), draining_addresses=announced
+        )
+
 
 def prefixes_to_advertise(
     blocks: Iterable[IPNetwork],

@@ -275,8 +275,9 @@ async def test_the_route_to_a_draining_backend_stays_until_another_host_advertis
     await until_routes(speaker, [])
 
 
-async def test_the_last_route_stays_if_the_other_host_drains_at_the_same_time(
-    nursery: trio.Nursery, mock_clock: MockClock
+@pytest.mark.parametrize("is_stop", [False, True], ids=["drain", "stop"])
+async def test_the_last_route_stays_if_the_other_host_withdraws_at_the_same_time(
+    is_stop: bool, nursery: trio.Nursery, mock_clock: MockClock
 ) -> None:
     async def exchange(*_args: object, is_first: bool) -> None:
         speaker.component.gossip_handlers[ADVERTISED.channel](
@@ -285,10 +286,24 @@ async def test_the_last_route_stays_if_the_other_host_drains_at_the_same_time(
 
     speaker = await sharing(nursery, exchange)
     mock_clock.rate = 100.0
-    speaker.set_host_drained(True)
+    if is_stop:
+        await speaker.component.on_graceful_shutdown()
+    else:
+        speaker.set_host_drained(True)
     for _ in range(2):
         await speaker.reconcile_routes_now()
         assert speaker.session_reports()[0]["Routes"] == ["203.0.113.1/32"]
+
+
+async def test_a_stop_keeps_the_last_route_of_a_vip_without_a_claim_and_a_reset_does_not(nursery: trio.Nursery) -> None:
+    vips = [ip_address("203.0.113.1")]
+    speaker = await start(nursery, accept, lambda: prefixes_to_advertise([], [], vips))
+    await until(speaker, "established")
+    vips.clear()
+    await speaker.component.on_graceful_shutdown()
+    assert speaker.session_reports()[0]["Routes"] == ["203.0.113.1/32"]
+    await speaker.withdraw_all_routes()
+    assert speaker.session_reports()[0]["Routes"] == []
 
 
 async def test_a_drained_host_withdraws_the_routes_to_its_containers(
