@@ -266,7 +266,7 @@ class RouterFeatures(RouterControllers):
         if loses_sleeve and any(link.mode == MODE_SLEEVE for link in self.link_manager.links):
             return
         self.vips.prepare_stop(is_restart=is_restart)
-        if is_restart:
+        if is_restart or self.vips.load_balancers.has_local_sticky_pod:  # Kubernetes starts the router again
             self.services.announce_graceful_restart()
         if is_restart and self.bgp is not None:
             self.bgp.prepare_graceful_restart()

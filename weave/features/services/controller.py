@@ -395,7 +395,8 @@ class ServiceController:
 
     def announce_graceful_restart(self) -> None:
         """Make other hosts keep the sticky clients of this host's backends for `RESTART_S` after the router stops."""
-        if any(service.spec.is_sticky for service in self._state.services_by_name(self._published_backends).values()):
+        services = self._state.services_by_name(self._published_backends).values()
+        if self._vip_feature.load_balancers.has_local_sticky_pod or any(service.spec.is_sticky for service in services):
             for peer in sorted(self._peer_reachability.currently_reachable - {self._local_peer}):
                 self._mesh.send(peer, RESTART_MESSAGE, b"")
 
@@ -404,7 +405,14 @@ class ServiceController:
             self._restarting_peers -= joined
             self._last_peer_joined_at = trio.current_time()
         self._peer_reachability.update(reachable, trio.current_time())
+        self._report_restarting_peers()  # before the DNAT rules drop the pods of an unreachable node
         self._sync.trigger()
+
+    def _report_restarting_peers(self) -> None:
+        self._vip_feature.load_balancers.set_restarting_peers(
+            self._usable_backend_hosts().restarting,
+            is_starting=trio.current_time() < self._initial_sync_done_at + RESTART_S,
+        )
 
     # --- reconciliation ------------------------------------------------------------------------------------------
 
@@ -471,6 +479,7 @@ class ServiceController:
                 self._is_ready.set()
 
     async def _update_tables(self) -> None:
+        self._report_restarting_peers()
         hosts = self._usable_backend_hosts()
         failed = self._vip_feature.controller.recently_failed_owners()
         now = trio.current_time()

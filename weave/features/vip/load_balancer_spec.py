@@ -140,11 +140,13 @@ def virtual_servers(services: Iterable[LoadBalancerService]) -> Iterator[Virtual
                 )
 
 
-def build_backend_pools(service: LoadBalancerService, node: str, reachable: Set[str]) -> dict[Frontend, Pool]:
+def build_backend_pools(
+    service: LoadBalancerService, node: str, reachable: Set[str], restarting: Set[str]
+) -> dict[Frontend, Pool]:
     """Return this node's backend pool for each frontend of a service.
 
     Pods on nodes that the mesh cannot reach get no new connections, unless no other pod exists. The mesh detects a
-    failed node much sooner than the API server does.
+    failed node much sooner than the API server does. Pods on `restarting` nodes keep their sticky clients.
     """
     by_frontend = {}
     for address in service.addresses:
@@ -162,11 +164,15 @@ def build_backend_pools(service: LoadBalancerService, node: str, reachable: Set[
             usable = [pod for pod in same_family if pod.node in reachable] or same_family
             local = [pod for pod in usable if pod.node == node] if service.has_local_traffic_policy else []
             ready = tuple(BackendAddress(pod.address, pod.port) for pod in local or usable)
+            sticky = same_family if service.has_session_affinity and not local else []
             by_frontend[Frontend(address, protocol, number)] = Pool(
                 ready,
                 service.has_session_affinity,
                 frozenset(BackendAddress(pod.address, pod.port) for pod in same_family) - {*ready},
                 masqueraded_backends=frozenset(pod.address for pod in same_family if pod.is_host_network),
                 source_ranges=allowed,
+                sticky_standby_backends=frozenset(
+                    BackendAddress(pod.address, pod.port) for pod in sticky if pod.node in restarting
+                ).difference(ready),
             )
     return by_frontend

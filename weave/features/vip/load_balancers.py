@@ -54,7 +54,11 @@ class LoadBalancerServiceTracker:
         self._reachable_peers: frozenset[PeerName] = frozenset()
         self._last_live_peers: frozenset[PeerName] = frozenset()
         """The peers that were alive when the pools were last computed."""
-        self._last_live_nodes: set[str] = set()
+        self._last_node_states: tuple[set[str], set[str]] = (set(), set())
+        """The live nodes and the restarting nodes when the pools were last computed."""
+        self._restarting_peers: frozenset[PeerName] = frozenset()
+        self._is_starting = True
+        self._nodes_seen_since_start: set[str] = set()
         self._services: dict[str, LoadBalancerService] = {}
         self._is_agent_sync_complete = False
         """Whether the agent has sent a full sync since this router started."""
@@ -86,6 +90,24 @@ class LoadBalancerServiceTracker:
             if self._node in service.nodes_with_ready_pods
             for address in service.addresses
         )
+
+    @property
+    def has_local_sticky_pod(self) -> bool:
+        """Return whether a service with session affinity has a ready pod on this node."""
+        return any(
+            service.has_session_affinity and self._node in service.nodes_with_ready_pods
+            for service in self._services.values()
+        )
+
+    def set_restarting_peers(self, peers: frozenset[PeerName], *, is_starting: bool) -> None:
+        """Set the unreachable peers whose pods keep their sticky clients, because only the router is down.
+
+        While this router `is_starting`, the nodes that it has not reached yet count as restarting too.
+        """
+        if (peers, is_starting) != (self._restarting_peers, self._is_starting):
+            self._restarting_peers = peers
+            self._is_starting = is_starting
+            self._update_pools_and_vips()
 
     async def load_stored_services(self) -> None:
         """Load the services that the previous router process stored."""
@@ -155,8 +177,20 @@ class LoadBalancerServiceTracker:
         nodes = self._node_names_by_peer()
         self._last_live_peers = self._live_peers
         reachable = {self._node, *(name for peer, name in nodes.items() if peer in self._last_live_peers)}
-        for name in {*changed, *(self._services if reachable != self._last_live_nodes else ())}:
+        self._nodes_seen_since_start |= reachable if self._is_starting else set()
+        restarting = self._find_restarting_nodes(nodes)
+        for name in {*changed, *(self._services if (reachable, restarting) != self._last_node_states else ())}:
             service = self._services.get(name)
-            self._dnat.set_pools(name, {} if service is None else build_backend_pools(service, self._node, reachable))
-        self._last_live_nodes = reachable
+            self._dnat.set_pools(
+                name, {} if service is None else build_backend_pools(service, self._node, reachable, restarting)
+            )
+        self._last_node_states = reachable, restarting
         self._vips.request_vips(SOURCE, vip_requests(services, nodes))
+
+    def _find_restarting_nodes(self, nodes: Mapping[PeerName, str]) -> set[str]:
+        peers = self._restarting_peers - self._vips.recently_failed_owners()
+        restarting = {name for peer, name in nodes.items() if peer in peers}
+        if not self._is_starting:
+            return restarting
+        with_pods = {node for service in self._services.values() for node in service.nodes_with_ready_pods}
+        return restarting | (with_pods - self._nodes_seen_since_start)

@@ -19,6 +19,7 @@ from weave.features.balancing.pools import Frontend
 from weave.features.services import balancer, registry
 from weave.features.services.controller import RESTART_MESSAGE, RESYNC_S
 from weave.features.services.gossip import Backend, BackendState
+from weave.features.vip.load_balancers import LoadBalancerServiceTracker
 from weave.nft.hooks import SERVICES
 from weave.nft.table import TableSchema, table_deletion_script
 
@@ -195,3 +196,21 @@ async def test_a_refused_service_allocates_nothing(
     with pytest.raises(LocalError, match="limit of 1 services"):
         await host.services.add(other)
     assert len(host.addresses.allocated) == 1
+
+
+async def test_load_balancers_learn_of_a_restarting_peer_at_once_and_for_a_limited_time(
+    monkeypatch: pytest.MonkeyPatch, nursery: trio.Nursery, autojump_clock: MockClock
+) -> None:
+    reports = []
+    monkeypatch.setattr(
+        LoadBalancerServiceTracker,
+        "set_restarting_peers",
+        lambda _self, peers, is_starting: reports.append((peers, is_starting)),
+    )
+    host = Host(monkeypatch)
+    await host.start(nursery)
+    host.services.component.message_handlers[RESTART_MESSAGE](PEER, b"")
+    host.reach()
+    assert reports[-1] == ({PEER}, True)
+    await trio.sleep(RESTART_S + 1)
+    assert reports[-1] == (set(), False)

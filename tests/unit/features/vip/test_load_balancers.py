@@ -80,10 +80,10 @@ class FakeVips:
 
 
 class Host:
-    def __init__(self, store: MemoryStore | None = None) -> None:
+    def __init__(self, store: MemoryStore | None = None, peers: tuple[PeerName, ...] = (H1, H2)) -> None:
         self.store, self.vips, self.nodes = store or MemoryStore(), FakeVips(), {H1: "n1", H2: "n2"}
         self.balancers = LoadBalancerServiceTracker(self.store, self.vips, self.vips, "n1", lambda: self.nodes)  # type: ignore[arg-type]
-        self.reach(H1, H2)
+        self.reach(*peers)
 
     def reach(self, *peers: PeerName) -> None:
         handle = self.balancers.component.on_peers_changed
@@ -99,6 +99,9 @@ class Host:
             front.port: [f"{address}:{port}" for address, port in pool.active_backends]
             for front, pool in self.vips.pools.items()
         }
+
+    def sticky_standby_backends(self) -> list[str]:
+        return [str(backend.address) for pool in self.vips.pools.values() for backend in pool.sticky_standby_backends]
 
 
 async def test_the_vip_is_requested_and_the_pool_has_the_pods_of_all_nodes() -> None:
@@ -145,6 +148,29 @@ async def test_pods_of_a_host_that_cannot_be_reached_get_connections_only_withou
     host.vips.replaced = frozenset({H2})
     host.vips.notify()
     assert len(host.backends()[80]) == 2
+
+
+async def test_pods_keep_their_sticky_clients_only_while_their_router_restarts() -> None:
+    host = Host()
+    await host.send({**WEB, "sticky": True})
+    assert host.balancers.has_local_sticky_pod
+    host.reach(H1)
+    assert not host.sticky_standby_backends()
+    host.balancers.set_restarting_peers(frozenset({H2}), is_starting=False)
+    assert (len(host.backends()[80]), host.sticky_standby_backends()) == (2, ["10.40.0.1"])
+    host.vips.replaced = frozenset({H2})
+    host.vips.notify()
+    assert not host.sticky_standby_backends()
+
+
+async def test_a_restarted_router_keeps_the_sticky_clients_of_nodes_that_it_has_not_reached_yet() -> None:
+    before = Host()
+    await before.send({**WEB, "sticky": True})
+    after = Host(before.store, peers=(H1,))
+    await after.balancers.load_stored_services()
+    assert after.sticky_standby_backends() == ["10.40.0.1"]
+    after.balancers.set_restarting_peers(frozenset(), is_starting=False)
+    assert not after.sticky_standby_backends()
 
 
 async def test_source_ranges_and_host_network_pods_take_the_same_path_as_other_services() -> None:
