@@ -37,8 +37,8 @@ from weave.nft.table import (
     SetUpdateMethod,
     Table,
     TableSchema,
+    elements_to_copy,
     listing_has_desired_elements,
-    parse_elements,
 )
 
 BATCH_S = 0.05
@@ -231,9 +231,8 @@ class Nftables:
         """Return the elements of the kernel's set or map `name`, in nft's syntax. `nft_set` is its definition."""
         if not self.element_keys(table, name):
             return []
-        return parse_elements(
-            await nft.run_nft_list([nft_set.nft_keyword, table.family, table.name, name], self.namespace)
-        )
+        listing = await nft.run_nft_list([nft_set.nft_keyword, table.family, table.name, name], self.namespace)
+        return elements_to_copy(listing, nft_set)
 
     @contextmanager
     def _ignore_notification_overflow(self) -> Iterator[None]:

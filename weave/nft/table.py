@@ -5,6 +5,7 @@ whose comment is a digest of the structure. A new router process uses the digest
 """
 
 import re
+import sys
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import Enum, auto
@@ -20,6 +21,9 @@ IP = {4: "ip", 6: "ip6"}
 MASQUERADE = "masquerade fully-random"
 """Without the flag, conntrack may assign the same port to two packets that are sent at the same time, and drop the
 second. This happens to DNS queries for A and AAAA, and the resolver then waits 5 s."""
+HASH_KEY = "typeof ct id"
+"""The type of a set key that is a hash. `ct id` stands for any big-endian integer: nft 0.9.8 swaps the bytes of a
+host-endian key when a reload copies it."""
 
 
 class SetUpdateMethod(Enum):
@@ -193,6 +197,18 @@ def parse_elements(listing: str) -> list[str]:
     """Return the elements in the output of `nft list set`, each with its counter and its remaining lifetime."""
     elements = listing.partition("elements = {")[2].partition("}")[0]
     return [" ".join(element.split()) for element in elements.split(",") if element.strip()]
+
+
+def elements_to_copy(listing: str, target: NftSet) -> list[str]:
+    """Return the elements in the output of `nft list set`, written so that `target` gets the same keys.
+
+    Older releases declared a hash key as `typeof numgen`, which nft lists in host byte order.
+    """
+    elements = parse_elements(listing)
+    if not target.type_and_flags.startswith(HASH_KEY) or "typeof numgen" not in listing:
+        return elements
+    parts = (element.partition(" ") for element in elements)
+    return [f"{int.from_bytes(int(key).to_bytes(4, sys.byteorder))} {rest}" for key, _, rest in parts]
 
 
 def listing_has_desired_elements(listing: str, table: Table) -> bool:

@@ -30,14 +30,15 @@ from weave.net.bridge.dns_port import port_rewrite_table
 from weave.net.crypt.ruleset import encryption_filter_table
 from weave.net.firewall.port_guard import anti_spoofing_table, can_match_nd_target
 from weave.net.firewall.ruleset import nat_table, vxlan_filter_table
-from weave.net.host.namespace import new_namespace
+from weave.net.host.namespace import new_namespace, run_in_netns
 from weave.net.host_firewall.filters import NftFilter
 from weave.net.host_firewall.rules import NetfilterHook, ReplaceChainRules, forwarding_rules, input_rules
 from weave.net.model import RequiredInboundPort
 from weave.nft import hooks
 from weave.nft.hooks import TableName
+from weave.nft.kernel import Nftables
 from weave.nft.runner import strip_warnings
-from weave.nft.table import table_replacement_script
+from weave.nft.table import HASH_KEY, element_command, elements_to_copy, table_replacement_script
 from weave.npc.policy.manifests import build_snapshot
 from weave.npc.policy.model import (
     HostPeer,
@@ -188,6 +189,21 @@ def test_old_nft_lists_the_tables_that_the_nft_of_the_image_loads(old: Release, 
     pipe(place, release("bookworm").command("nft", "-f", "-"), text)
     assert "weave" in pipe(place, old.command("nft", "list", "ruleset"))
     assert json.loads(strip_warnings(pipe(place, old.command("nft", "-j", "list", "ruleset"))))["nftables"]
+
+
+@pytest.mark.parametrize("suite", ["bullseye", "bookworm"])
+@pytest.mark.parametrize("previous_key", [HASH_KEY, "typeof numgen inc mod 4294967295"], ids=["reload", "upgrade"])
+def test_each_nft_copies_the_next_hops_to_a_new_table(place: Place, suite: str, previous_key: str) -> None:
+    [table] = [table for table in TABLES if table and table.name == hooks.VIP_RETURN_PATH]
+    [hops] = [nft_set for nft_set in table.sets if nft_set.name == "next_hops4"]
+    nft = partial(pipe, place, release(suite).command("nft", "-f", "-"))
+    kernel = Nftables(place.descriptor, partial(run_in_netns, place.descriptor))
+    script = table_replacement_script(table)
+    nft(script.replace(HASH_KEY, previous_key) + element_command("add", table.name, hops.name, [f"305419896 : {MAC}"]))
+    [before] = kernel.raw_elements(table.name, hops.name)
+    elements = elements_to_copy(nft(f"list map {table.name} {hops.name}\n"), hops)
+    nft(script + element_command("add", table.name, hops.name, elements))
+    assert kernel.raw_elements(table.name, hops.name) == [before]
 
 
 def test_all_tables_of_the_router_are_tested() -> None:

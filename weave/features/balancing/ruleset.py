@@ -47,7 +47,7 @@ from weave.features.balancing.slots import (
     HashSlotAssignment,
 )
 from weave.nft.hooks import HANDOVER_ZONE, INBOUND, LAN_PROBE, MAY_RETRY, SERVICES, VIP_DNAT, TableName
-from weave.nft.table import IP, Chain, NftSet, SetUpdateMethod, Table, anonymous_set, base_chain
+from weave.nft.table import HASH_KEY, IP, Chain, NftSet, SetUpdateMethod, Table, anonymous_set, base_chain
 
 SEED = 0x5747
 """The seed of all hashes. It must be the same on all hosts and in all releases."""
@@ -68,10 +68,9 @@ for the low 16 bits of this number, so a multiple of 65,536 takes memory only fo
 RANGE_PREFIX = "range_"
 AFFINITY = NftSet(
     "affinity",
-    f"typeof ct id : meta priority; flags dynamic,timeout; size {MAX_AFFINITY_ENTRIES}; timeout {AFFINITY_TIMEOUT};",
+    f"{HASH_KEY} : meta priority; flags dynamic,timeout; size {MAX_AFFINITY_ENTRIES}; timeout {AFFINITY_TIMEOUT};",
     update_method=SetUpdateMethod.DYNAMIC,
 )
-"""`ct id` stands for any big-endian integer. nft 0.9.8 swaps the bytes of a host-endian key when a reload copies it."""
 
 Assignments = Mapping[Frontend, HashSlotAssignment]
 

@@ -34,7 +34,7 @@ from weave.nft.hooks import (
     VIP_RETURN_PATH,
     VIP_SNAT,
 )
-from weave.nft.table import IP, Chain, NftSet, SetUpdateMethod, Table, address_sets, anonymous_set, base_chain
+from weave.nft.table import HASH_KEY, IP, Chain, NftSet, SetUpdateMethod, Table, address_sets, anonymous_set, base_chain
 
 MAX_NEXT_HOPS = 1 << 21
 """The number of connections whose ingress host a backend's host remembers, for each IP version. This allows 11,000 new
@@ -281,19 +281,20 @@ def _reply_redirect_table(path: ReturnPathConfig) -> Table:
     redirect = [f'meta mark & {is_proxied} == {is_proxied} accept comment "between the HTTP proxy and a server"']
     clear = list[str]()
     for version, ip in IP.items():
-        key = f"typeof numgen inc {_HASH_RANGE}"
         dynamic = f"flags dynamic,timeout; size {MAX_NEXT_HOPS}; timeout"
         sets += [
             NftSet(
                 f"next_hops{version}",
-                f"{key} : ether saddr; {dynamic} {NEXT_HOP_TIMEOUT};",
+                f"{HASH_KEY} : ether saddr; {dynamic} {NEXT_HOP_TIMEOUT};",
                 update_method=SetUpdateMethod.DYNAMIC,
                 former_names=(f"ways{version}",),
             ),
-            NftSet(f"learned{version}", f"{key}; {dynamic} {LEARNED_TIMEOUT};", update_method=SetUpdateMethod.DYNAMIC),
+            NftSet(
+                f"learned{version}", f"{HASH_KEY}; {dynamic} {LEARNED_TIMEOUT};", update_method=SetUpdateMethod.DYNAMIC
+            ),
             NftSet(
                 f"recent_hops{version}",
-                f"{key} : ether saddr; flags dynamic,timeout; timeout {RECENT_TIMEOUT};",
+                f"{HASH_KEY} : ether saddr; flags dynamic,timeout; timeout {RECENT_TIMEOUT};",
                 update_method=SetUpdateMethod.DYNAMIC,
             ),
         ]
