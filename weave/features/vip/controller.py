@@ -5,6 +5,7 @@
                                     ARP and NDP replies for the VIP, and a route to the bridge
 
 `eligibility` and `election` decide, `interfaces` changes the kernel, and `failover` detects that an owner has failed.
+`conflicts` handles other machines that answer for a VIP.
 An owner that releases a VIP first sends its connections to the next owner (`handover`).
 A protected address, such as a host's own IP, never becomes a VIP: it gets no owner and no nftables rule.
 The election runs only after a change. While nothing changes, the owner renews its lease and the standby probes.
@@ -31,6 +32,7 @@ from weave.controllers.synced import SYNC_TIMEOUT_S, InitialGossipSync
 from weave.errors import LocalError, WeaveError
 from weave.features.vip import election
 from weave.features.vip.claims import VipClaimTable
+from weave.features.vip.conflicts import AddressConflictResolver
 from weave.features.vip.election import (
     ElectionAction,
     VipClaim,
@@ -70,12 +72,8 @@ from weave.system.reconciler import Reconciler
 
 log = logging.getLogger("weave.vip")
 
-FIRST_PROBES = 5
-"""The number of address conflict probes before a VIP's first use. A previously owned VIP needs only one probe."""
 FIRST_OWNER_TIMEOUT_S = 2.0
 """How long a command waits for the first owner of a VIP. The election takes 0.6 s."""
-BACKOFF_S = 30.0
-"""How long a host is ineligible after it failed to acquire a VIP, for example because of an address conflict."""
 FAILED_PEER_TTL_S = 15.0
 """How long a failed owner is remembered after a failover: longer than the mesh's failure detection takes."""
 ADOPTION_S = SYNC_TIMEOUT_S + 5.0
@@ -113,8 +111,6 @@ class VipController:
         self._nft_reconcilers_by_feature: dict[str, Reconciler] = {}
         self._host_state: HostEligibilityState | None = None
         """The conditions at the last election."""
-        self._acquire_backoffs: dict[IPAddress, tuple[IneligibilityReason, float]] = {}
-        """Why this host failed to acquire the VIP, and the end of the backoff."""
         self._last_owners: dict[IPAddress, PeerName] = {}
         self._vips_in_handover: set[IPAddress] = set()
         """The VIPs whose connections this host is handing over."""
@@ -141,6 +137,7 @@ class VipController:
         self._renewal_reconciler = Reconciler(
             "vip-renewal", self._renew_vip_lease, impact="the VIPs of this host may expire", max_backoff_s=RENEWAL_S
         )
+        self._conflicts = AddressConflictResolver(me, self._interfaces, self._claims, self._election_reconciler)
         self._nic_health = NicHealthMonitor(
             self._interfaces,
             self._claims,
@@ -444,7 +441,7 @@ class VipController:
             forwarding_ineligibility_reason(vip, request, host, self._settings.ipalloc_default_subnet)
             or (IneligibilityReason(IneligibilityCode.OTHER, (errors[0],)) if errors else None)
             or self._nic_health.ineligibility_reason(nic)
-            or self._backoff_reason(vip)
+            or self._conflicts.backoff_reason(vip)
             or missing_default_route_reason(
                 vip, host, (claim for peer, claim in claims.items() if peer != self._local_peer)
             )
@@ -464,20 +461,6 @@ class VipController:
         peer = self._claims.peer_with_mac(mac)
         if peer is not None and peer not in self._reachable_peers() and self._are_backends_unreachable(vip):
             self._claims.publish(vip, replace(self._claims.local_claim(vip), ineligibility_reason=PARTITIONED))
-
-    def _backoff_reason(self, vip: IPAddress) -> IneligibilityReason | None:
-        """Return why the last attempt to acquire a VIP failed; None once the backoff is over."""
-        if vip not in self._acquire_backoffs:
-            return None
-        reason, until = self._acquire_backoffs[vip]
-        is_peer = reason.code is IneligibilityCode.ADDRESS_CONFLICT and self._claims.peer_with_mac(
-            reason.message_args[0]
-        )  # by new gossip
-        if trio.current_time() >= until or is_peer:
-            del self._acquire_backoffs[vip]
-            return None
-        self._election_reconciler.trigger_at(until)
-        return reason
 
     # --- election ------------------------------------------------------------------------------------------------
 
@@ -676,7 +659,7 @@ class VipController:
         for vip in vips:
             self._release_vip(vip)
             self._claims.publish(vip, None)
-            self._acquire_backoffs.pop(vip, None)
+            self._conflicts.forget(vip)
         return bool(vips)
 
     def _start_acquiring(self, vip: IPAddress) -> None:
@@ -691,51 +674,25 @@ class VipController:
 
     async def _acquire_vip(self, vip: IPAddress) -> None:
         """Probe a claimed VIP for an address conflict, start answering ARP and NDP for the VIP, and announce it."""
+
+        def is_elected() -> bool:
+            return self._decide_election_action(vip) is ElectionAction.KEEP
+
         try:
-            if await self._probe_vip_is_free(vip) and self._decide_election_action(vip) is ElectionAction.KEEP:
+            if (
+                await self._conflicts.probe_vip_is_free(vip, is_elected, self._are_backends_unreachable)
+                and is_elected()
+            ):
                 self._interfaces.add_vip(vip)
                 log.info("acquired a VIP", extra=fields(address=vip))
                 self._claims.publish(vip, replace(self._claims.local_claim(vip), is_owner=True))
                 self._interfaces.announce(vip)
         except WeaveError as exc:
             log.warning("cannot acquire a VIP", extra=fields(address=vip, reason=exc))
-            self._acquire_backoffs[vip] = (
-                IneligibilityReason(IneligibilityCode.OTHER, (str(exc),)),
-                trio.current_time() + BACKOFF_S,
-            )
+            self._conflicts.start_backoff(vip, IneligibilityReason(IneligibilityCode.OTHER, (str(exc),)))
         finally:
             self._vips_being_acquired.discard(vip)
             self._election_reconciler.trigger()
-
-    async def _probe_vip_is_free(self, vip: IPAddress) -> bool:
-        """Probe a VIP by ARP or NDP before acquiring it; return whether no other machine uses it.
-
-        If the reply comes from another weave host, keep probing until that host has released the VIP.
-        """
-        remaining = 1 if self._claims.has_had_owner(vip) else FIRST_PROBES
-        is_peer_replying = False
-        while remaining and self._decide_election_action(vip) is ElectionAction.KEEP:
-            mac = await self._interfaces.probe(
-                vip, with_dad=is_peer_replying and not self._are_backends_unreachable(vip)
-            )
-            is_peer_replying = mac is not None
-            if mac is None:
-                remaining -= 1
-            elif self._claims.peer_with_mac(mac) is not None:
-                remaining = FIRST_PROBES  # a busy router may miss a probe
-                await trio.sleep(PROBE_TIMEOUT_S)
-            else:
-                self._record_address_conflict(vip, mac)
-                return False
-        return not remaining
-
-    def _record_address_conflict(self, vip: IPAddress, mac: str) -> None:
-        log.warning("address conflict: another machine on the LAN is using a VIP", extra=fields(address=vip, mac=mac))
-        self._acquire_backoffs[vip] = (
-            IneligibilityReason(IneligibilityCode.ADDRESS_CONFLICT, (mac,)),
-            trio.current_time() + BACKOFF_S,
-        )
-        self._election_reconciler.trigger()
 
     async def _renew_vip_lease(self) -> None:
         """Renew the VIP lease, resolve address conflicts, and rerun the election if eligibility has changed."""
@@ -746,25 +703,10 @@ class VipController:
         try:
             self._refresh_interfaces()
             for vip, mac in self._interfaces.renew_lease_and_find_conflicts().items():
-                self._resolve_address_conflict(vip, mac)
+                self._conflicts.resolve(vip, mac, self._reachable_peers(), self._release_vip)
         finally:
             if self.owned_vips() != owned or self._read_host_state() != self._host_state:
                 self._election_reconciler.trigger()
-
-    def _resolve_address_conflict(self, vip: IPAddress, mac: str) -> None:
-        """Resolve an address conflict for an owned VIP. Between reachable peers, the higher election term wins."""
-        peer = self._claims.peer_with_mac(mac)
-        if peer is None:
-            self._record_address_conflict(vip, mac)
-            return
-        both = frozenset({self._local_peer, peer})
-        if (
-            peer not in self._reachable_peers()
-            and rank_candidates(vip, dict.fromkeys(both, VipClaim()), both)[0] == peer
-        ):
-            self._release_vip(vip)
-        else:
-            self._interfaces.announce(vip)
 
     # --- failover ------------------------------------------------------------------------------------------------
 
