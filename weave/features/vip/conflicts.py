@@ -5,6 +5,7 @@ a handover in progress or a partition of the mesh, so one of the two hosts relea
 """
 
 import logging
+from collections import Counter
 from collections.abc import Callable
 
 import trio
@@ -24,6 +25,8 @@ FIRST_PROBES = 5
 """The number of address conflict probes before a VIP's first use. A previously owned VIP needs only one probe."""
 BACKOFF_S = 30.0
 """How long a host is ineligible after it failed to acquire a VIP, for example because of an address conflict."""
+MAX_CONFLICTS = 3
+"""How often an owner defends a VIP against an unreachable peer. A peer that yields has done so by then."""
 
 
 class AddressConflictResolver:
@@ -37,6 +40,8 @@ class AddressConflictResolver:
         self._election_reconciler = election
         self._backoffs: dict[IPAddress, tuple[IneligibilityReason, float]] = {}
         """Why this host failed to acquire the VIP, and the end of the backoff."""
+        self._conflict_counts = Counter[IPAddress]()
+        """How often each VIP has been defended against an unreachable peer since this host acquired the VIP."""
 
     async def probe_vip_is_free(
         self, vip: IPAddress, is_elected: Callable[[], bool], are_backends_unreachable: Callable[[IPAddress], bool]
@@ -45,6 +50,7 @@ class AddressConflictResolver:
 
         If the reply comes from another weave host, keep probing until that host has released the VIP.
         """
+        self._conflict_counts.pop(vip, None)
         remaining = 1 if self._claims.has_had_owner(vip) else FIRST_PROBES
         is_peer_replying = False
         while remaining and is_elected():
@@ -93,11 +99,20 @@ class AddressConflictResolver:
     def forget(self, vip: IPAddress) -> None:
         """Forget a VIP that is no longer requested."""
         self._backoffs.pop(vip, None)
+        self._conflict_counts.pop(vip, None)
 
     def _must_yield(self, vip: IPAddress, peer: PeerName) -> bool:
-        """Return whether this host must release a VIP for which an unreachable peer answers too."""
+        """Return whether this host must release a VIP for which an unreachable peer answers too.
+
+        The rendezvous hash decides between two owners. A peer that keeps answering has the VIP as its own address. That
+        peer cannot reconnect and report the address until the owner stops answering, and removes its route to the VIP.
+        """
+        self._conflict_counts[vip] += 1
         both = frozenset({self._local_peer, peer})
-        return rank_candidates(vip, dict.fromkeys(both, VipClaim()), both)[0] == peer
+        return (
+            rank_candidates(vip, dict.fromkeys(both, VipClaim()), both)[0] == peer
+            or self._conflict_counts[vip] > MAX_CONFLICTS
+        )
 
     def _record_conflict(self, vip: IPAddress, mac: str) -> None:
         log.warning("address conflict: another machine on the LAN is using a VIP", extra=fields(address=vip, mac=mac))
