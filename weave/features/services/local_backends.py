@@ -40,6 +40,13 @@ class _LocalBackend:
     next_default_route_check_at: float = -inf
     is_background_check_running: bool = False
     """Whether a health check with a long timeout is running."""
+    health_before_edit: BackendHealth | None = None
+    """The result of the service's previous health check, if an edit has replaced that check."""
+
+    @property
+    def published_health(self) -> BackendHealth:
+        """Return the health to gossip. The previous check's result counts until an edited check has a result."""
+        return self.health if self.health.has_been_checked else self.health_before_edit or self.health
 
 
 class LocalBackendTracker:
@@ -151,11 +158,12 @@ class LocalBackendTracker:
         """
 
         def backend(name: str, address: IPAddress, member: _LocalBackend) -> Backend:
-            is_draining = member.health.state == BackendState.UP and is_drained(name, member.attachment.container)
+            health = member.published_health
+            is_draining = health.state == BackendState.UP and is_drained(name, member.attachment.container)
             return Backend(
                 address,
-                BackendState.DRAINING if is_draining else member.health.state,
-                member.health.down_reason,
+                BackendState.DRAINING if is_draining else health.state,
+                health.down_reason,
                 member.needs_masquerade,
             )
 
@@ -165,7 +173,7 @@ class LocalBackendTracker:
             name: tuple(
                 backend(name, address, member)
                 for address, member in self._backends_by_service.get(name, {}).items()
-                if member.health.has_been_checked
+                if member.published_health.has_been_checked
             )
             for name in changed
         }
@@ -178,13 +186,12 @@ def _health_check_limiter() -> trio.CapacityLimiter:
 
 
 def _update_backend(member: _LocalBackend | None, service: Service, attachment: ContainerAttachment) -> _LocalBackend:
-    if member is None or (member.service.spec.health_check, member.attachment.container, member.attachment.mac) != (
-        service.spec.health_check,
-        attachment.container,
-        attachment.mac,
-    ):
+    unchecked = BackendHealth(trio.current_time(), service.spec.health_check.interval_s)
+    if member is None or (member.attachment.container, member.attachment.mac) != (attachment.container, attachment.mac):
+        return _LocalBackend(service, attachment, unchecked)
+    if member.service.spec.health_check != service.spec.health_check:
         return _LocalBackend(
-            service, attachment, BackendHealth(trio.current_time(), service.spec.health_check.interval_s)
+            service, attachment, unchecked, member.needs_masquerade, health_before_edit=member.published_health
         )
     if member.service.external_ips != service.external_ips and not member.is_background_check_running:
         member.health.next_check_at = trio.current_time()  # the health check also reads the container's route

@@ -16,7 +16,7 @@ from weave.controllers.names.name_servers import RESTART_S
 from weave.errors import EnvironmentFailure, LocalError
 from weave.features.balancing.frontend_table import EMPTY
 from weave.features.balancing.pools import Frontend
-from weave.features.services import balancer, registry
+from weave.features.services import balancer, local_backends, registry
 from weave.features.services.controller import RESTART_MESSAGE, RESYNC_S
 from weave.features.services.gossip import Backend, BackendState
 from weave.features.vip.load_balancers import LoadBalancerServiceTracker
@@ -51,6 +51,21 @@ async def test_a_failed_health_check_removes_the_backend_without_a_reload(
     assert {target.address for target in host.snapshots[-1].pools[HTTP].draining_backends} == {parse_address(LOCAL)}
     host.unhealthy.clear()
     assert (await host.backends_in("client"), host.loads) == ({HTTP: {LOCAL, REMOTE}}, loads)
+
+
+async def test_a_backend_stays_up_until_its_edited_health_check_has_a_result(
+    host: Host, monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock
+) -> None:
+    async def fail_slowly(*_args: object) -> str:
+        await trio.sleep(12)
+        return "HTTP status 404"
+
+    monkeypatch.setattr(local_backends, "run_health_check", fail_slowly)
+    for port in (8081, 8082):
+        await host.services.add(replace(SHOP, health_check=HealthCheck("tcp", port)))
+        assert await host.backends_in("client") == {HTTP: {LOCAL, REMOTE}}
+    await trio.sleep(30)
+    assert await host.backends_in("client") == {HTTP: {REMOTE}}
 
 
 async def test_a_drained_host_keeps_its_route_but_gets_no_new_connections(
