@@ -187,6 +187,18 @@ def test_an_acl_that_drops_a_third_of_the_source_ports_is_never_ok(network: Netw
         assert ("probes-partly-lost", "doubt") in network.problems("web", "db", "tcp/80")
 
 
+def test_an_nfqueue_without_a_listener_is_named(network: Network) -> None:
+    queue = "FORWARD -p tcp -j NFQUEUE --queue-num 7"
+    with network.changed("h1", f"iptables -t mangle -A {queue}", f"iptables -t mangle -D {queue}"):
+        assert network.problems("web", SERVER, "tcp/80") == [("firewall-drops-routed", "broken")]
+
+
+def test_a_client_without_ipv6_is_not_broken(network: Network) -> None:
+    sysctl = "sysctl -w net.ipv6.conf.ethwe.disable_ipv6"
+    with network.changed("spare", f"{sysctl}=1", f"{sysctl}=0; ip address add <spare6>/64 dev ethwe nodad"):
+        assert network.problems("spare", "db", "tcp/80") == []
+
+
 def test_a_server_that_filters_large_pings_is_not_broken(network: Network) -> None:
     """The next test leaves a smaller path MTU in the client's route cache, so this test comes first."""
     with network.changed("h2", rule("input", f"ip daddr {SERVER} ip protocol icmp ip length > 500 drop"), NO_TABLE):

@@ -44,7 +44,7 @@ MAC_CHANGED = FindingType(
 MTU_TOO_LARGE = FindingType(
     "mtu-too-large",
     "container",
-    BROKEN,
+    WARNING,
     "{interface} of {container} has MTU {actual_mtu}, but the weave network has MTU {mtu}, so larger packets are lost",
     fix_command="{nsenter}ip link set {interface} mtu {mtu}",
     is_safe_to_fix=True,

@@ -54,7 +54,7 @@ PING_LIMITED = FindingType(
     "ping",
     WARNING,
     "the quality of this host's links was not tested, because {cause}",
-    remedy="exempt the weave bridge from the rule, or test between two containers",
+    remedy="exempt the weave bridge from the limit, or test between two containers",
 )
 EGRESS_FOREIGN_SNAT = FindingType(
     "egress-foreign-snat",

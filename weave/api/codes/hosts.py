@@ -21,7 +21,7 @@ CONNTRACK_FULL = FindingType(
 CONNTRACK_TIMEOUT_SHORT = FindingType(
     "conntrack-timeout-short",
     "settings",
-    BROKEN,
+    WARNING,
     "conntrack on {where} forgets a TCP connection after {seconds} s without traffic, so idle connections through NAT "
     "or a stateful firewall break",
     fix_command="sysctl -w net.netfilter.nf_conntrack_tcp_timeout_established=432000",
@@ -29,7 +29,7 @@ CONNTRACK_TIMEOUT_SHORT = FindingType(
 CONTAINERS_MISROUTED = FindingType(
     "containers-misrouted",
     "route",
-    BROKEN,
+    WARNING,
     "this host routes container addresses such as {address} via {device} instead of via the bridge {bridge}",
     remedy="remove the conflicting route. To show the route, run",
     fix_command="ip route get {address}",
@@ -37,7 +37,7 @@ CONTAINERS_MISROUTED = FindingType(
 CONTAINERS_UNROUTABLE = FindingType(
     "containers-unroutable",
     "route",
-    BROKEN,
+    WARNING,
     "a route of this host rejects container addresses such as {address} ({error})",
     remedy="remove the conflicting route. To show the route, run",
     fix_command="ip route get {address}",

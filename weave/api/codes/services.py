@@ -54,6 +54,13 @@ TOO_MANY_ADDRESSES = FindingType(
     "only {max_addresses} of {count} VIPs and service IPs were probed",
     remedy="to probe another address, specify FROM and TO",
 )
+PARTLY_TESTED = FindingType(
+    "partly-tested",
+    "probe",
+    WARNING,
+    "only {tested} of the {count} {what} of {destination} were probed",
+    remedy="to probe one of the others, specify it",
+)
 PROBES_NOT_ALLOWED = FindingType("probes-not-allowed", "firewall", WARNING, "{target} was not tested")
 PORT_RANGE_NOT_TESTED = FindingType(
     "port-range-not-tested",

@@ -38,11 +38,13 @@ from weave.features.diagnosis.conclusion import (
     failed_flow_names,
     has_mixed_port_results,
     has_unexplained_loss,
+    is_ipv6_disabled_in_source,
     is_path_working,
+    partly_tested_warnings,
 )
 from weave.features.diagnosis.facts import ArpReplies, ComparedHostSettings
 from weave.features.diagnosis.findings.host import EXTERNAL
-from weave.features.diagnosis.findings.mesh import unreachable_hosts
+from weave.features.diagnosis.findings.mesh import unreachable_hosts, unreachable_hosts_without_containers
 from weave.features.diagnosis.findings.names import stale_record_findings
 from weave.features.diagnosis.findings.network import (
     policy_denial_findings,
@@ -203,7 +205,8 @@ class NetworkChecker:
             or (dst.virtual_server.target_ports and dst.address.version == pairs[0][1].address.version)
         ] or pairs
         result = await self._check_paths_with_retry(pairs[:MAX_ADDRESSES], flow, is_thorough=True)
-        result = replace(result, findings=[*result.findings, *unserved])
+        skipped = partly_tested_warnings(destination, "addresses", len(pairs), MAX_ADDRESSES)
+        result = replace(result, findings=[*result.findings, *unserved, *skipped])
         gone = [
             arg
             for arg in (source, destination)
@@ -258,9 +261,9 @@ class NetworkChecker:
                 for path in paths
                 if dst.address.version == pairs[0][1].address.version
             ]  # IPv6 would only repeat a fault of IPv4
-            return build_check_result(
-                [path for paths in path_groups for path in paths] if all(map(is_path_working, first)) else first
-            )
+            all_paths = [path for paths in path_groups for path in paths]
+            uses_fallback = all(map(is_path_working, first)) and not any(map(is_ipv6_disabled_in_source, all_paths))
+            return build_check_result(all_paths if uses_fallback else first)
 
         status = self._cached_status()
         deadline = trio.current_time() + (THOROUGH_RETRY_DEADLINE_S if is_thorough else QUICK_RETRY_DEADLINE_S)
@@ -315,6 +318,9 @@ class NetworkChecker:
             return [path]
         if all(probes.is_answered for probes in path.probe_results) and (server.has_client_affinity or not is_thorough):
             return [path]
+        backend_count = len(server.backends_to_probe(src.address, src.subnet))
+        skipped = partly_tested_warnings(dst.user_argument, "backends", backend_count, MAX_BACKENDS)
+        path = replace(path, dns_and_quality_findings=[*path.dns_and_quality_findings, *skipped])
         return [path, *await self._check_backends(path, server, flows, is_thorough=is_thorough)]
 
     async def _check_backends(
@@ -447,10 +453,15 @@ class NetworkChecker:
             *(codes.ROUTER_UNRESPONSIVE.finding(name, other_host=host, host=name) for name in unresponsive),
             *(codes.ROUTER_OUTDATED.finding(name, host=name) for name in old),
         ]
+        unused = unreachable_hosts_without_containers(status)
         return CheckResult(
             omit_unconfirmed_loss_causes(merge_findings(findings)),
             checked_hosts=[host, *responses],
-            unresponsive_hosts=[*unresponsive, *old, *unreachable_hosts(status)],
+            unresponsive_hosts=[
+                *unresponsive,
+                *old,
+                *(name for name in unreachable_hosts(status) if name not in unused),
+            ],
             summary=summarise_mesh_size(status, 1 + len(responses)),
         )
 

@@ -26,8 +26,9 @@ DISPROVED_BY_REPLY = frozenset(
 """The finding categories whose warnings a successful probe refutes."""
 
 LISTENER_FAULTS = (codes.LISTENER_MISSING, codes.LISTENER_WRONG_ADDRESS)
-MTU_FAULTS = (codes.MTU_TOO_LARGE, codes.VETH_MTU_TOO_SMALL)
 THIRD_PARTY_DNAT = (codes.REDIRECTED_BY_HOST, codes.DNAT_BY_HOST, codes.DNAT_IN_CONTAINER)
+FIREWALL_DENIALS = (codes.FIREWALL_DROPS, codes.FIREWALL_DROPS_SOURCE)
+UNSENT_PROBES = (codes.PROBE_ROUTER_UNRESPONSIVE, codes.PROBE_RESPONSE_INVALID)
 DESTINATION_FAULTS = (codes.PROBES_UNANSWERED, codes.ONLY_PROXY_ANSWERED, codes.CONNECTION_REFUSED)
 """The verdicts on probes whose fix is on the destination's host."""
 
@@ -40,9 +41,16 @@ def build_check_result(paths: Sequence[PathCheckResult]) -> CheckResult:
     source = paths[0].trace.source
     hosts = sorted({direction.host for path in paths for direction in path.trace.directions})
     findings = _merge_path_findings(paths)
-    if rules := _find_exceeded_connection_limits(paths, findings) or _mac_filter_findings(paths, findings):
+    if inconclusive := (
+        _find_exceeded_connection_limits(paths, findings)
+        or _mac_filter_findings(paths, findings)
+        or _unsent_probe_warnings(paths, findings)
+    ):
         return CheckResult(
-            rules, hosts, f"{source.user_argument} may reach {_describe_destination(paths[0])}", path_results=paths
+            inconclusive,
+            hosts,
+            f"{source.user_argument} may reach {_describe_destination(paths[0])}",
+            path_results=paths,
         )
     unreachable = [
         _describe_destination(path)
@@ -133,6 +141,14 @@ def _mac_filter_findings(paths: Sequence[PathCheckResult], findings: Sequence[Fi
     return []
 
 
+def _unsent_probe_warnings(paths: Sequence[PathCheckResult], findings: Sequence[Finding]) -> list[Finding]:
+    """Return all findings as warnings if the only error is that a router sent no probes. Its host may still forward."""
+    errors = [finding for finding in findings if finding.is_broken]
+    if not errors or any(map(failed_flow_names, paths)) or not all(error.has_code(*UNSENT_PROBES) for error in errors):
+        return []
+    return [replace(finding, severity=WARNING) if finding.is_broken else finding for finding in findings]
+
+
 def _trace_steps_as_warnings(paths: Sequence[PathCheckResult], finding_type: FindingType) -> list[Finding]:
     return merge_findings(
         replace(step, severity=WARNING, host=direction.host)
@@ -191,9 +207,21 @@ def untested_request_warnings(path: PathCheckResult) -> Iterator[Finding]:
             yield codes.HTTP_REQUESTS_NOT_TESTED.finding(flow=probes.flow_name, source=source, destination=destination)
 
 
+def partly_tested_warnings(destination: str, what: str, count: int, limit: int) -> list[Finding]:
+    """Return a warning if the destination has more ports, addresses or backends (`what`) than the check probes."""
+    if count <= limit:
+        return []
+    return [codes.PARTLY_TESTED.finding(tested=limit, count=count, what=what, destination=destination)]
+
+
 def downgrade_denials_to_warnings(result: CheckResult) -> CheckResult:
-    """Turn the errors of a check into warnings if all of them are denials by policy, which may be intended."""
-    if not all(error.has_code(codes.POLICY_DENIES) for error in result.errors):
+    """Turn the errors of a check into warnings if all of them are denials, which may be intended.
+
+    A firewall may close a port on which a container listens, but not a port that a service declares.
+    """
+    is_service = any(path.trace.destination.virtual_server is not None for path in result.path_results)
+    denials = (codes.POLICY_DENIES,) if is_service else (codes.POLICY_DENIES, *FIREWALL_DENIALS)
+    if not all(error.has_code(*denials) for error in result.errors):
         return result
     findings = [replace(finding, severity=WARNING) if finding.is_broken else finding for finding in result.findings]
     return replace(result, findings=findings)
@@ -248,6 +276,11 @@ def has_mixed_port_results(path: PathCheckResult) -> bool:
     return 0 < len(failed_flow_names(path)) < len(path.flows_expected_to_connect)
 
 
+def is_ipv6_disabled_in_source(path: PathCheckResult) -> bool:
+    """Return whether the client has disabled IPv6, so that it uses only the IPv4 addresses of a name."""
+    return any(step.has_code(codes.IPV6_DISABLED) for step in path.trace.directions[0].steps)
+
+
 def is_path_working(path: PathCheckResult) -> bool:
     """Return whether every port that the destination serves works. If it serves none, one reply is enough.
 
@@ -257,7 +290,7 @@ def is_path_working(path: PathCheckResult) -> bool:
     answered = {probes.flow_name for probes in deciding if probes.is_answered or _is_answered_by_nat_target(probes)}
     if answered and answered.issuperset(path.flows_expected_to_connect):
         return True
-    steps = [step for step in path.trace.all_steps() if not step.has_code(codes.CONNTRACK_TIMEOUT_SHORT)]
+    steps = path.trace.all_steps()
     has_fault = any(step.is_broken or step.has_code(codes.TRACE_HOST_UNREACHABLE) for step in steps)
     return (
         len(deciding) >= max(1, len(path.flows_expected_to_connect)) and not failed_flow_names(path) and not has_fault
@@ -331,7 +364,7 @@ def _dns_and_quality_findings(path: PathCheckResult, causes: Sequence[Finding]) 
 
 def _likeliest_cause(causes: Sequence[Finding]) -> Finding | None:
     """Return the first error, or else the first warning that is about a link or a fixable suspect."""
-    errors = [cause for cause in causes if cause.is_broken and not cause.has_code(codes.CONNTRACK_TIMEOUT_SHORT)]
+    errors = [cause for cause in causes if cause.is_broken]
     suspects = [cause for cause in causes if cause.subject == LINK or (cause.subject in SUSPECTS and cause.fix_command)]
     return next(iter(errors or suspects), None)
 
@@ -389,9 +422,7 @@ def _would_probes_detect_fault(step: Finding, path: PathCheckResult) -> bool:
     """Return whether the probes of a path would have failed if the fault in a trace step affected that path."""
     if step.has_code(*LISTENER_FAULTS):
         return not any(probes.is_answered_by_http_proxy for probes in path.probe_results)
-    if step.has_code(*MTU_FAULTS):
+    if step.has_code(codes.VETH_MTU_TOO_SMALL):
         return any(test.subject == SIZE for test in path.dns_and_quality_findings)
     # The kernel completes handshakes for a blocked server, and a reply does not show the source address after SNAT.
-    return not step.has_code(
-        codes.SERVER_NOT_ACCEPTING, codes.SERVER_NOT_READING, codes.EGRESS_FOREIGN_SNAT, codes.CONNTRACK_TIMEOUT_SHORT
-    )
+    return not step.has_code(codes.SERVER_NOT_ACCEPTING, codes.SERVER_NOT_READING, codes.EGRESS_FOREIGN_SNAT)

@@ -12,6 +12,8 @@ DOCKER_DNS = "127.0.0.11"
 FIRST_EPHEMERAL_PORT = 32768
 """The start of Linux's default `ip_local_port_range`."""
 TCP_IDLE_TIMEOUT = "netfilter.nf_conntrack_tcp_timeout_established"
+ICMP_RATE_MASK = "ipv4.icmp_ratemask"
+"""The ICMP types that the kernel rate-limits. Bit 0 is the echo reply."""
 STUCK_CONNECTIONS = 2
 STUCK_BYTES = 100_000
 """The receive queue size at which a UDP socket may be stuck: half the default receive buffer."""
@@ -55,6 +57,8 @@ class ListeningSocket:
     """The identity of the socket. With SO_REUSEPORT, several sockets have the same address and port."""
     queued_clients: frozenset[str] = frozenset()
     """The remote addresses and ports of the connections to this port that no process has accepted yet."""
+    has_abandoned_request: bool = False
+    """A client has sent data and closed its connection, which no process has accepted yet."""
     drop_count: int = 0
     """The number of datagrams that the socket has dropped."""
 
@@ -70,7 +74,9 @@ class ListeningSocket:
             or self.queued_clients - later.queued_clients
         ):
             return replace(self, recv_queue_length=0)
-        return replace(self, recv_queue_length=later.recv_queue_length)
+        return replace(
+            self, recv_queue_length=later.recv_queue_length, has_abandoned_request=later.has_abandoned_request
+        )
 
     def serves_address(self, address: IPAddress) -> bool:
         """Return whether this socket receives packets for an address."""
@@ -149,6 +155,8 @@ class HostNetnsFacts:
     """The bridges of other programs whose ports are all veths."""
     devices_on_vip_subnet: frozenset[str] = frozenset()
     """The interfaces whose subnet contains the traced VIP; empty for a routed VIP."""
+    conntrack_drop_count: int = 0
+    """The number of packets that conntrack has dropped; 0 if the kernel does not report it."""
 
     def is_sysctl_enabled(self, setting: str) -> bool:
         """Return whether a sysctl exists and is not 0."""

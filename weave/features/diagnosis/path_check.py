@@ -22,7 +22,13 @@ from weave.api.virtual_servers import VirtualServer
 from weave.controllers.component import ComponentRegistry
 from weave.controllers.rpc import Body, RpcChannel
 from weave.errors import WeaveError
-from weave.features.diagnosis.conclusion import QUALITY, reassess_ping_findings, untested_request_warnings
+from weave.features.diagnosis.conclusion import (
+    FIREWALL_DENIALS,
+    QUALITY,
+    partly_tested_warnings,
+    reassess_ping_findings,
+    untested_request_warnings,
+)
 from weave.features.diagnosis.facts import FIRST_EPHEMERAL_PORT, ListeningSocket
 from weave.features.diagnosis.findings.names import (
     dns_resolution_findings,
@@ -187,6 +193,9 @@ class PathChecker:
         """Return the listening TCP ports of `dst`, or else its UDP ports, and warnings about the other ports."""
         ports, warnings = await self._list_listening_ports(dst)
         flows = _ports_to_flows(ports)
+        if not dst.is_host:  # the router's own ports would exceed the limit
+            tcp_port_count = sum(protocol == "tcp" for protocol, _ in ports)
+            warnings += partly_tested_warnings(dst.user_argument, "TCP ports", tcp_port_count, MAX_SERVICES)
         if src.overlay_endpoint is None:
             return flows, warnings
         status = self._get_status()
@@ -199,6 +208,7 @@ class PathChecker:
             for direction in trace.directions
             for step in direction.steps
             if step.has_code(codes.POLICY_DENIES)
+            or (step.is_broken and step.has_code(*FIREWALL_DENIALS) and not dst.is_host)
         ]
         return flows, [*warnings, *denials]
 
@@ -294,11 +304,13 @@ class PathChecker:
                 return None
             if weave_dns.isdisjoint((await self._reader.resolv_conf(src)).servers):
                 return None
-            with suppress(WeaveError):  # the container has been detached in the meantime
+            try:
                 steps, _ = await self.resolve_name_as_container(status, src, name, src)
-                self._reader.netns_path_of(src)
-                return [replace(step, host=status.nickname) for step in steps if step.has_code(*RESOLVER_FAULTS)]
-            return None
+                faults = [replace(step, host=status.nickname) for step in steps if step.has_code(*RESOLVER_FAULTS)]
+            except WeaveError as exc:
+                target = f"the resolver of {src.display_name}"
+                faults = [codes.ADDRESS_NOT_TESTED.finding(status.nickname, target=target, error=exc)]
+            return faults if self._reader.is_attached(src) else None
 
         local = [endpoint for endpoint in status.endpoints if endpoint.is_local and endpoint.addresses]
         containers = [endpoint for endpoint in local if not endpoint.is_host][:MAX_RESOLVERS]
@@ -426,10 +438,10 @@ def _ports_to_flows(ports: Sequence[tuple[str, int]]) -> list[TracedFlow]:
 
 
 def unprobed_server_flows(ports: Sequence[tuple[str, int]]) -> list[TracedFlow]:
-    """Return the open ports for which only policy is evaluated. An ephemeral UDP port belongs to a client."""
+    """Return the open ports that are only traced, not probed. An ephemeral UDP port belongs to a client."""
     probed = {(flow.protocol, flow.port) for flow in _ports_to_flows(ports)}
     return [
-        TracedFlow(protocol, port, all_probes_succeeded=True)
+        TracedFlow(protocol, port)
         for protocol, port in ports
         if (protocol, port) not in probed and (protocol == "tcp" or port < FIRST_EPHEMERAL_PORT)
     ][:MAX_SERVICES]

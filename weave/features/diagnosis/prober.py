@@ -41,6 +41,7 @@ from weave.features.diagnosis.findings.packets import (
     egress_ip_findings,
     explain_lan_probe_loss,
     explain_loss_by_snat,
+    explain_partial_external_failure,
     large_segment_loss_finding,
     third_party_dnat_finding,
     verdict_from_probe_outcomes,
@@ -244,6 +245,8 @@ class ContainerProber:
         sent = await send()
         names = src.display_name, dst.display_name
         result = _summarise_probes(flow, names, sent.outcomes, sent.hops, src.host if dst.virtual_server else dst.host)
+        if dst.overlay_endpoint is None and dst.virtual_server is None:
+            result = replace(result, verdict=_reassess_external_verdict(result.verdict, sent.outcomes))
         if result.answered_count and dst.virtual_server is None and not result.is_answered_by_http_proxy:
             dnat = await self._detect_third_party_dnat(status, src, dst, flow, sent)
             if dnat is not None:  # a target that accepts the connections may be a working proxy
@@ -569,6 +572,21 @@ async def _explain_large_ping_loss(
     if dst.overlay_endpoint is None and not any(outcome.status == ANSWERED for outcome in smallest.outcomes):
         return codes.LARGE_REPLIES_NOT_TESTED.finding(target=dst.user_argument, evidence=loss.evidence)
     return loss
+
+
+def _reassess_external_verdict(verdict: Finding, outcomes: Sequence[ProbeOutcome]) -> Finding:
+    """Return the verdict on probes to an external server. If only some probes passed, add their source ports."""
+
+    def snat_ports(*, has_passed: bool) -> list[int]:
+        entries = (
+            _find_conntrack_entry([outcome]) for outcome in outcomes if (outcome.status == ANSWERED) == has_passed
+        )
+        return [entry.snat_port for entry in entries if entry is not None]
+
+    has_passed = any(outcome.status == ANSWERED for outcome in outcomes)
+    if not (has_passed and verdict.has_code(codes.PROBES_PARTLY_LOST, codes.CONNECTION_REFUSED)):
+        return verdict
+    return explain_partial_external_failure(verdict, snat_ports(has_passed=True), snat_ports(has_passed=False))
 
 
 def _find_dnat_target(connections: Sequence[FiveTuple | None]) -> NatTarget | None:

@@ -35,6 +35,8 @@ INTENDED_BLOCKS = (codes.POLICY_DENIES, codes.NETWORKS_ISOLATED, codes.SERVICE_I
 ALLOW_LISTS = (codes.FIREWALL_DROPS_SOURCE, codes.FIREWALL_DROPS_ROUTED_SOURCE, codes.FIREWALL_MAY_DROP)
 """The firewall rules that drop the probes, but may accept real clients."""
 INCONCLUSIVE = (codes.VIP_ARP_NOT_TESTED, codes.VIP_PROBES_NOT_SEEN, codes.EGRESS_IP_NOT_SEEN)
+PARTIAL_FAILURES = (codes.PROBES_PARTLY_LOST, codes.HANDSHAKE_INCOMPLETE)
+"""The verdicts that are warnings if only one probe failed."""
 STOPPED_IN_SENDER = (codes.PROBES_LOST_IN_SENDER, codes.PROBES_NOT_SENT, codes.PROBES_REJECTED_IN_SENDER)
 
 Check = Callable[[TraceEndpoint, TraceEndpoint, TracedFlow], Awaitable[CheckResult]]
@@ -80,20 +82,29 @@ def first_unintended_path_fault(result: CheckResult, target: str) -> list[Findin
     """Return a path's first fault, skipping intended blocks. Also skip the faults that the hosts report themselves."""
     is_complete = all(finding.subject != "router" for finding in result.findings)  # a silent router may hide a denial
     for fault in result.errors:
-        if fault.has_code(*INTENDED_BLOCKS, codes.VIP_OWNERLESS, codes.CONNTRACK_TIMEOUT_SHORT):
+        if fault.has_code(*INTENDED_BLOCKS, codes.VIP_OWNERLESS):
             continue
-        if fault.has_code(*ALLOW_LISTS) or (fault.subject in ("firewall", PACKETS) and _is_dropped_at_source(result)):
-            return [codes.PROBES_NOT_ALLOWED.finding(fault.host, target=target).with_root_cause(fault)]
-        if fault.has_code(codes.PROBES_LOST_OUTSIDE) and not result.path_results[0].trace.destination.virtual_server:
-            # The gateway may forward the packets of an egress IP, but answer only the hosts.
+        if _may_affect_only_probes(fault, result):
             return [codes.PROBES_NOT_ALLOWED.finding(fault.host, target=target).with_root_cause(fault)]
         severity: Severity = BROKEN if is_complete else WARNING
         symptom = Finding(fault.code, severity, fault.subject, f"{target} does not work", host=fault.host)
         return [symptom.with_root_cause(fault)]
     if untested := [finding for finding in result.findings if finding.has_code(*INCONCLUSIVE)]:
         return untested[:1]
+    if partial := [finding for finding in result.findings if finding.has_code(*PARTIAL_FAILURES) and not result.errors]:
+        return partial[:1]
     rules = [rule for rule in result.findings if rule.has_code(codes.CONNECTION_LIMIT, codes.FIREWALL_FILTERS_MAC)]
     return [codes.PROBES_NOT_ALLOWED.finding(rule.host, target=target).with_root_cause(rule) for rule in rules[:1]]
+
+
+def _may_affect_only_probes(fault: Finding, result: CheckResult) -> bool:
+    """Return whether a fault may be a filter that drops the probes, but passes the traffic of real clients."""
+    path = result.path_results[0]
+    if fault.has_code(codes.PROBES_LOST_OUTSIDE) and path.trace.destination.virtual_server is None:
+        return True  # the gateway may forward the packets of an egress IP, but answer only the hosts
+    if fault.has_code(codes.PROBES_LOST_ON_LAN):  # a switch ACL or a security group may exclude the probing host
+        return not any(hop.probe_count for probes in path.probe_results for hop in probes.hops[1:])
+    return fault.has_code(*ALLOW_LISTS) or (fault.subject in ("firewall", PACKETS) and _is_dropped_at_source(result))
 
 
 async def _is_gateway_pingable(bridge: TraceEndpoint | None, gateway: TraceEndpoint, check: Check) -> bool:

@@ -19,10 +19,11 @@ from weave.features.diagnosis.conclusion import (
     build_check_result,
     downgrade_denials_to_warnings,
     downgrade_loss_at_guessed_port,
+    partly_tested_warnings,
     reassess_ping_findings,
     untested_request_warnings,
 )
-from weave.features.diagnosis.findings.packets import SIZE
+from weave.features.diagnosis.findings.packets import SIZE, explain_partial_external_failure
 from weave.features.diagnosis.lan_check import unevaluated_policy_warnings
 from weave.features.diagnosis.results import (
     HTTP_PROXY_PORT,
@@ -336,10 +337,10 @@ def test_a_port_that_answers_needs_no_listener_unless_a_proxy_or_another_backend
 
 
 def test_replies_do_not_refute_what_the_probes_did_not_test() -> None:
-    stuck, mtu = (step("service", "broken", "", code=code) for code in ("server-not-accepting", "mtu-too-large"))
+    stuck, mtu = (step("service", "broken", "", code=code) for code in ("server-not-accepting", "veth-mtu-too-small"))
     assert codes_of(path(OPEN, cause=stuck)) == [("server-not-accepting", "broken")]
-    assert codes_of(path(OPEN, cause=mtu)) == [("mtu-too-large", "broken")]
-    assert codes_of(path(OPEN, cause=mtu, names=(LARGE_PASS,))) == [("mtu-too-large", "doubt")]
+    assert codes_of(path(OPEN, cause=mtu)) == [("veth-mtu-too-small", "broken")]
+    assert codes_of(path(OPEN, cause=mtu, names=(LARGE_PASS,))) == [("veth-mtu-too-small", "doubt")]
 
 
 def test_a_ping_size_filter_of_an_external_server_is_a_warning_unless_the_mss_is_clamped() -> None:
@@ -392,3 +393,39 @@ def test_a_silent_external_server_is_broken_only_at_a_known_port(services: tuple
     result = build_check_result([path(lost, services=services)])
     assert verdict_of(downgrade_loss_at_guessed_port(result))[0] == state
     assert [fault.severity for fault in first_unintended_path_fault(result, "the egress IP")] == ["doubt"]
+
+
+def test_a_router_that_sends_no_probes_leaves_the_path_untested() -> None:
+    unsent = (codes.PROBE_ROUTER_UNRESPONSIVE.finding(host="h1"),)
+    assert outcome(path(names=unsent))[:2] == ("doubt", "c1 may reach c3 (10.40.0.1); 1 warning")
+    assert outcome(path(names=unsent, cause=DROP))[0] == outcome(path(SHUT, names=unsent))[0] == "broken"
+
+
+def test_a_firewall_may_close_one_port_of_a_container_on_purpose() -> None:
+    rule = codes.FIREWALL_DROPS.finding(cause="a rule drops tcp/9090", command="nft ...")
+    result = build_check_result([path(OPEN, sent("tcp/9090", 0), services=BOTH, cause=rule)])
+    assert verdict_of(downgrade_denials_to_warnings(result))[0] == "doubt"
+
+
+def test_an_external_server_that_accepts_some_probes_may_limit_connections() -> None:
+    verdict = explain_partial_external_failure(SHUT.verdict, [40000], [2000, 1500])
+    assert outcome(path(replace(OPEN, answered_count=1, verdict=verdict)))[2] == [
+        ("doubt", "packets", "after SNAT, the source ports 40000 passed, and 1500, 2000 failed")
+    ]
+
+
+@pytest.mark.parametrize(("arrived", "severity"), [(0, "doubt"), (3, "broken")])
+def test_probes_that_never_arrive_at_the_owner_prove_nothing_about_a_vip(arrived: int, severity: str) -> None:
+    lost = replace(
+        sent("tcp/5432", 0, arrived=arrived), verdict=step("packets", "broken", "", code="probes-lost-on-lan")
+    )
+    assert [fault.severity for fault in first_unintended_path_fault(build_check_result([path(lost)]), "")] == [severity]
+
+
+def test_a_vip_that_loses_one_probe_is_not_ok() -> None:
+    lossy = replace(OPEN, answered_count=2, verdict=step("packets", "doubt", "", code="probes-partly-lost"))
+    assert [fault.severity for fault in first_unintended_path_fault(build_check_result([path(lossy)]), "")] == ["doubt"]
+
+
+def test_a_destination_above_a_limit_is_only_partly_tested() -> None:
+    assert [len(partly_tested_warnings("c3", "TCP ports", count, 4)) for count in (4, 5)] == [0, 1]

@@ -31,14 +31,16 @@ def inside(*addresses: str, **changes: object) -> ContainerFacts:
     return replace(WEB, interface_state=replace(INSIDE, addresses=held, **changes))  # type: ignore[arg-type]
 
 
-HUNG = (ListeningSocket("tcp", ip_address("0.0.0.0"), 80, 6),)
+HUNG = (ListeningSocket("tcp", ip_address("0.0.0.0"), 80, 6, has_abandoned_request=True),)
+SLOW = (replace(HUNG[0], has_abandoned_request=False),)
 CASES = [
     (WEB, "", "", ""),
     (inside("10.32.0.9/32"), "", "", ""),
     (inside(is_up=False), "broken", "ethwe is down in web", f"{ENTER} ip link set ethwe up"),
     (inside(mac=OTHER), "broken", f"has the MAC {OTHER}", f"{ENTER} ip link set ethwe address {MAC}"),
     (inside(is_arp_enabled=False), "broken", "has ARP disabled", f"{ENTER} ip link set ethwe arp on"),
-    (inside(mtu=1500), "broken", "has MTU 1500", f"{ENTER} ip link set ethwe mtu 1450"),
+    (inside(listeners_with_stuck_queue=SLOW), "doubt", "is not accepting connections", ""),
+    (inside(mtu=1500), "doubt", "has MTU 1500", f"{ENTER} ip link set ethwe mtu 1450"),
     (
         replace(WEB, interface_state=replace(INSIDE, addresses=frozenset({ip_interface("fd00::9/64")}))),
         "broken",

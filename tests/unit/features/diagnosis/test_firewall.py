@@ -280,3 +280,21 @@ def test_only_a_rule_for_some_pings_distorts_a_measurement(rules: str, is_limite
         bool(find_rule_limiting_pings(parse_iptables_save(f"*filter\n:INPUT ACCEPT\n{rules}", 4), ping, [INPUT]))
         == is_limited
     )
+
+
+@pytest.mark.parametrize(
+    ("target", "bound", "expected"),
+    [
+        ("NFQUEUE --queue-num 3", frozenset({0}), ["firewall-drops"]),
+        ("NFQUEUE --queue-num 3", frozenset({3}), []),
+        ("NFQUEUE --queue-num 3", None, []),
+        ("NFQUEUE --queue-balance 3:4 --queue-bypass", frozenset(), []),
+        ("TPROXY --on-port 3129 --on-ip 0.0.0.0 --tproxy-mark 0x1/0x1", None, ["firewall-may-drop"]),
+    ],
+)
+def test_a_rule_that_passes_packets_to_a_process_needs_that_process(
+    target: str, bound: frozenset[int] | None, expected: list[str]
+) -> None:
+    rules = parse_iptables_save(f"*mangle\n:INPUT ACCEPT [0:0]\n-A INPUT -p udp -j {target}", 4)
+    findings = firewall_findings(replace(rules, bound_queues=bound), [RequiredFlow(VXLAN, (INPUT,), "VXLAN")])
+    assert [finding.code for finding in findings] == expected

@@ -81,7 +81,7 @@ BROKEN = [
         "settings: net.ipv4.conf.eth0.forwarding is 0",
     ),
     (
-        replace(FINE, host_netns=HostNetnsFacts(sysctls=conntrack(65000))),
+        replace(FINE, host_netns=HostNetnsFacts(sysctls=conntrack(65000), conntrack_drop_count=3)),
         "settings: the conntrack table has 65000 of at most 65536 entries",
     ),
     (
@@ -91,10 +91,6 @@ BROKEN = [
     (
         replace(FINE, routes_by_destination={H2: RouteLookup(error="Network is unreachable")}),
         "route: this host has no usable route",
-    ),
-    (
-        replace(FINE, routes_by_destination={C2: RouteLookup("tun0")}),
-        "this host routes container addresses such as 10.40.0.1 via",
     ),
     (ports("vethwe1", is_isolated=True), "forwarding: the bridge port vethwe1 is isolated"),
     (
@@ -141,8 +137,11 @@ def tcp_port(port: int) -> Any:
         forwarding_with([tcp_port(5432), {"accept": None}], [{"drop": None}]),
         dropping("input", "bridge"),
         replace(FINE, router_process=ProcessFacts(7, "S", 950, 1024)),
+        replace(FINE, host_netns=HostNetnsFacts(sysctls=conntrack(65000))),
+        replace(FINE, routes_by_destination={C2: RouteLookup("tun0")}),
+        replace(FINE, host_netns=HostNetnsFacts(sysctls={"ipv4.icmp_ratemask": "88089"})),
     ],
-    ids=["one port", "allow list", "unused DNS", "many descriptors"],
+    ids=["one port", "allow list", "unused DNS", "many descriptors", "no conntrack drops", "host route", "ICMP rate"],
 )
 def test_a_setting_that_may_spare_real_traffic_is_a_warning(facts: HostFacts) -> None:
     assert {line.split()[0] for line in found(facts)} == {"doubt"}
@@ -279,9 +278,6 @@ def test_a_stateful_firewall_passes_a_sleeve_that_this_host_has_opened(rtt_ms: f
     assert len(list(firewall_findings(FirewallRuleset({("inet", "fw", "x"): chain}), flows))) == count
 
 
-@pytest.mark.parametrize(
-    ("timeout_s", "uses_nat", "severities"),
-    [(10, True, ["broken"]), (10, False, ["doubt"]), (120, True, ["doubt"]), (600, True, []), (0, True, [])],
-)
-def test_a_short_conntrack_timeout_breaks_nat(timeout_s: int, uses_nat: bool, severities: list[str]) -> None:
-    assert [finding.severity for finding in idle_timeout_findings(timeout_s, "h1", uses_nat=uses_nat)] == severities
+@pytest.mark.parametrize(("timeout_s", "severities"), [(10, ["doubt"]), (120, ["doubt"]), (600, []), (0, [])])
+def test_a_short_conntrack_timeout_is_a_warning(timeout_s: int, severities: list[str]) -> None:
+    assert [finding.severity for finding in idle_timeout_findings(timeout_s, "h1")] == severities

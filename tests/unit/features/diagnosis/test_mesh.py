@@ -34,6 +34,14 @@ def unreachable(reported: Report) -> None:
     reported["Router"]["Peers"].append(
         {"Name": "x", "NickName": "h3", "UID": 3, "Version": 3, "Reachable": False, "Connections": []}
     )
+    reported["Endpoints"].append({**reported["Endpoints"][-1], "Peer": "x", "ContainerID": "c3", "Local": False})
+
+
+def test_an_unreachable_host_without_containers_may_be_off_on_purpose() -> None:
+    reported = healthy()
+    unreachable(reported)
+    reported["Endpoints"].pop()
+    assert [finding.severity for finding in mesh_findings(parse_status(reported))] == ["doubt"]
 
 
 def failure(address: str, info: str) -> ConnectionReport:

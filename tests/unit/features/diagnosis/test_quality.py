@@ -29,6 +29,7 @@ DEFECTS = [
     (replace(FINE, reply_bits_per_s=1e6), "doubt", "the path between h1 and h2 carries only 1.0 Mbit/s"),
     (replace(FINE, min_rtt_s=0.61), "doubt", "the round-trip time between h1 and h2 is high: 610 ms"),
     (replace(FINE, small_reply_count=20, has_consecutive_loss=True), "broken", "is flapping or failing over: 67% of"),
+    (replace(FINE, small_reply_count=45, has_consecutive_loss=True), "doubt", "is flapping or failing over: 25% of"),
 ]
 
 

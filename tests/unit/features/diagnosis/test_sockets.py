@@ -87,3 +87,18 @@ def test_a_socket_is_stuck_only_without_progress(
     monkeypatch.setattr(kernel, "_read_proc_sockets", read_sockets)
     monkeypatch.setattr(kernel, "QUEUE_POLL_S", 0)
     assert [listener.inode for listener in kernel.read_listeners() if listener.is_recv_queue_stuck] == stuck
+
+
+@pytest.mark.parametrize(
+    ("client", "is_abandoned"),
+    [(row("01", queue=80), False), (row("08", queue=1), False), (row("08", queue=81), True)],
+    ids=["waiting", "probe", "timed out"],
+)
+def test_a_request_is_abandoned_if_its_client_has_sent_data_and_closed(client: str, is_abandoned: bool) -> None:
+    [listener] = kernel.parse_socket_table("\n".join(["header", row("0A", queue=2, inode=7), client]), "tcp", "0A")
+    assert listener.has_abandoned_request == is_abandoned
+
+
+@pytest.mark.parametrize(("statistics", "count"), [("", 0), ("entries drop early_drop\n9 0a 1\n9 01 1", 11)])
+def test_the_conntrack_drops_of_all_cpus_are_added(statistics: str, count: int) -> None:
+    assert kernel.parse_conntrack_drop_count(statistics) == count

@@ -168,7 +168,7 @@ CONTAINERS = [
     (inside(on_bridge=False), "broken", "host-side veth vethwe12345678 of 10.32.0.9 is not a port"),
     (inside(addresses=frozenset()), "broken", "ethwe in 10.32.0.9 is missing the address 10.32.0.9; `nsenter"),
     (inside(mac=C2), "broken", f"has the MAC {C2} instead of {C1}, so the source guard drops its packets"),
-    (inside(mtu=1500), "broken", "has MTU 1500, but the weave network has MTU 1450"),
+    (inside(mtu=1500), "doubt", "has MTU 1500, but the weave network has MTU 1450"),
     (inside(mtu=1400), "doubt", "has MTU 1400 instead of 1450, so larger incoming packets are lost"),
 ]
 

@@ -129,10 +129,11 @@ def _interface_findings(host: str, container: ContainerFacts, mtu: int, *, is_gu
     for address in (
         lost for lost in container.addresses if lost.ip not in {address.ip for address in inside.addresses}
     ):
+        is_optional = address.version == 6 and any(other.version == 4 for other in container.addresses)
         if address.version == 6 and not inside.has_ipv6:
             yield codes.IPV6_DISABLED.finding(
                 host,
-                severity=WARNING if any(other.version == 4 for other in container.addresses) else BROKEN,
+                severity=WARNING if is_optional else BROKEN,
                 interface=name,
                 container=container.display_name,
                 ip=address.ip,
@@ -142,6 +143,7 @@ def _interface_findings(host: str, container: ContainerFacts, mtu: int, *, is_gu
         else:
             yield codes.ADDRESS_MISSING.finding(
                 host,
+                severity=WARNING if is_optional else BROKEN,
                 interface=name,
                 container=container.display_name,
                 ip=address.ip,
@@ -177,10 +179,17 @@ def _unassigned_address_finding(host: str, container: ContainerFacts, address: I
 
 
 def stuck_recv_queue_finding(host: str, container: str, listener: ListeningSocket) -> Finding:
-    """Return the finding for a server that has stopped accepting connections or reading datagrams."""
+    """Return the finding for a server that has stopped accepting connections or reading datagrams.
+
+    A slow server also leaves connections in its queue, so the finding is an error only if a client has given up.
+    """
     if listener.protocol == "tcp":
         return codes.SERVER_NOT_ACCEPTING.finding(
-            host, port=listener.port, container=container, waiting=listener.recv_queue_length
+            host,
+            severity=BROKEN if listener.has_abandoned_request else WARNING,
+            port=listener.port,
+            container=container,
+            waiting=listener.recv_queue_length,
         )
     return codes.SERVER_NOT_READING.finding(
         host, port=listener.port, container=container, waiting=listener.recv_queue_length

@@ -9,6 +9,7 @@ from weave.api import codes
 from weave.api.findings import BROKEN, NOTE, WARNING, Finding
 from weave.api.report import PLAIN, LinkCondition
 from weave.features.diagnosis.facts import (
+    ICMP_RATE_MASK,
     TCP_IDLE_TIMEOUT,
     BridgePort,
     HostFacts,
@@ -30,8 +31,8 @@ from weave.features.diagnosis.status import PeerLink, RouterStatus
 MAX_USAGE = 0.9
 FULL_USAGE = 0.99
 """The usage of the conntrack table or of file descriptors from which connections fail. Less is only a warning."""
-BROKEN_IDLE_TIMEOUT_S, SHORT_IDLE_TIMEOUT_S = 60, 300
-"""The conntrack timeouts below which even connections with keepalives break, and below which connection pools do."""
+SHORT_IDLE_TIMEOUT_S = 300
+"""The conntrack timeout below which the idle connections of a connection pool break."""
 FULL_FREE_BYTES = 1 << 20
 """The free disk space below which writes to the state file begin to fail."""
 MIN_FREE_BYTES = 16 << 20
@@ -71,11 +72,7 @@ def host_findings(status: RouterStatus, facts: HostFacts, *, vxlan_port: int, is
     ]
     for finding in (
         *_sysctl_findings(facts, routes_ipv4=is_gateway and 4 in versions),
-        *idle_timeout_findings(
-            int(facts.host_netns.sysctls.get(TCP_IDLE_TIMEOUT, 0)),
-            "this host",
-            uses_nat=is_gateway or host in status.vip_owners.values(),
-        ),
+        *idle_timeout_findings(int(facts.host_netns.sysctls.get(TCP_IDLE_TIMEOUT, 0)), "this host"),
         *firewall_findings(facts.host_netns.firewall_ruleset, flows),
         *_ping_limit_findings(status, facts),
         *_route_findings(status, facts),
@@ -95,14 +92,11 @@ def forwarding_findings(network: HostNetnsFacts, version: int) -> list[Finding]:
     ][:1]
 
 
-def idle_timeout_findings(timeout_s: int, where: str, *, uses_nat: bool) -> list[Finding]:
-    """Return a finding if conntrack expires established TCP connections early. No probe idles long enough to notice."""
+def idle_timeout_findings(timeout_s: int, where: str) -> list[Finding]:
+    """Return a warning if conntrack expires established TCP connections early. Only idle connections break."""
     if not 0 < timeout_s < SHORT_IDLE_TIMEOUT_S:
         return []
-    is_broken = uses_nat and timeout_s < BROKEN_IDLE_TIMEOUT_S
-    return [
-        codes.CONNTRACK_TIMEOUT_SHORT.finding(severity=BROKEN if is_broken else WARNING, where=where, seconds=timeout_s)
-    ]
+    return [codes.CONNTRACK_TIMEOUT_SHORT.finding(where=where, seconds=timeout_s)]
 
 
 def _sysctl_findings(facts: HostFacts, *, routes_ipv4: bool) -> Iterator[Finding]:
@@ -110,7 +104,7 @@ def _sysctl_findings(facts: HostFacts, *, routes_ipv4: bool) -> Iterator[Finding
     count, limit = (int(facts.host_netns.sysctls.get(f"netfilter.nf_conntrack_{name}", 0)) for name in ("count", "max"))
     if limit and count >= MAX_USAGE * limit:
         yield codes.CONNTRACK_FULL.finding(
-            severity=BROKEN if count >= FULL_USAGE * limit else WARNING,
+            severity=BROKEN if count >= FULL_USAGE * limit and facts.host_netns.conntrack_drop_count else WARNING,
             count=count,
             limit=limit,
             raised_limit=2 * limit,
@@ -315,7 +309,9 @@ def _is_link_healthy(status: RouterStatus, link: PeerLink | None) -> bool:
 
 
 def _ping_limit_findings(status: RouterStatus, facts: HostFacts) -> Iterator[Finding]:
-    """Yield a finding if the host's firewall would distort the measurement of its links, which uses ping."""
+    """Yield a finding if the host's firewall or kernel would distort the measurement of its links, which uses ping."""
+    if int(facts.host_netns.sysctls.get(ICMP_RATE_MASK, 0)) & 1:
+        yield codes.PING_LIMITED.finding(cause=f"net.{ICMP_RATE_MASK} limits the rate of echo replies")
     for address in status.bridge.addresses:
         ping = TracedPacket("icmp", 0, int_to_address(address.version, 0), address.ip)
         if limit := find_rule_limiting_pings(

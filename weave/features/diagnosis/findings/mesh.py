@@ -98,11 +98,23 @@ def unreachable_hosts(status: RouterStatus) -> list[str]:
     ]
 
 
+def unreachable_hosts_without_containers(status: RouterStatus) -> set[str]:
+    """Return the unreachable hosts that had no container. Such a host may be off on purpose."""
+    in_use = {endpoint.peer for endpoint in status.endpoints if not endpoint.is_host}
+    unreachable = [peer for peer in peers_excluding_removed(status) if not peer.is_reachable]
+    return {peer.display_name for peer in unreachable} - {
+        peer.display_name for peer in unreachable if peer.name in in_use
+    }
+
+
 def _peer_findings(status: RouterStatus) -> Iterator[Finding]:
-    failing = _failing_connections(status)
+    failing, unused = _failing_connections(status), unreachable_hosts_without_containers(status)
     if are_all_peers_unreachable(status):
+        hosts = unreachable_hosts(status)
         isolated = codes.MESH_ISOLATED.finding(
-            other_host=next(iter(unreachable_hosts(status)), ""), port=status.control_port
+            severity=WARNING if hosts and unused.issuperset(hosts) else BROKEN,
+            other_host=next(iter(hosts), ""),
+            port=status.control_port,
         )
         causes = [(connection, failure) for connection, failure in failing if failure.code != FailureCode.REVOKED]
         yield isolated.with_root_cause(_connection_finding(*causes[0], status.control_port)) if causes else isolated
@@ -114,7 +126,11 @@ def _peer_findings(status: RouterStatus) -> Iterator[Finding]:
             (connection, failure) for connection, failure in failing if remote_ip and connection.remote_ip == remote_ip
         ]
         failing = [pair for pair in failing if pair not in causes]
-        unreachable = codes.PEER_UNREACHABLE.finding(other_host=peer.display_name, peer=peer.display_name)
+        unreachable = codes.PEER_UNREACHABLE.finding(
+            severity=WARNING if peer.display_name in unused else BROKEN,
+            other_host=peer.display_name,
+            peer=peer.display_name,
+        )
         yield (
             unreachable.with_root_cause(_connection_finding(*causes[0], status.control_port)) if causes else unreachable
         )

@@ -9,7 +9,7 @@ from dataclasses import dataclass, replace
 
 from weave.addresses import ip_address, is_address
 from weave.api import codes
-from weave.api.findings import BROKEN, WARNING, Finding, Severity
+from weave.api.findings import BROKEN, WARNING, Finding
 from weave.dns.resolv_conf import parse_name_servers
 from weave.features.diagnosis.findings.host import local_underlay_ips
 from weave.features.diagnosis.status import RouterStatus
@@ -72,6 +72,11 @@ class DnsResponse:
     """The query needed TCP, because of a truncated response or `options use-vc`."""
     search_names_without_address: tuple[str, ...] = ()
     """The names of the search list for which the server answered that they have no address."""
+
+    @property
+    def is_unresponsive(self) -> bool:
+        """Return whether the server sent no response. An error code is a response."""
+        return self.lookup_error not in ("", "NXDOMAIN", *REFUSALS)
 
 
 def parse_resolv_conf(text: str) -> ResolvConf:
@@ -161,71 +166,82 @@ def dns_resolution_findings(
     DNS servers if the name is external, and `tcp_blocked` those that truncate the answer but accept no TCP connection.
     `denial` explains that network policy blocks queries to weave DNS.
     """
-
     if not conf.servers:
         return [codes.DNS_NO_NAMESERVER.finding(container=display_name)]
     failed = [response for response in responses if response.lookup_error not in ("", "NXDOMAIN")]
-    severity: Severity = BROKEN if is_requested else WARNING
     if (answer := next((response for response in responses if response.addresses), None)) is not None:
-        # A negative answer is final: the resolver asks the next nameserver only after an error or a timeout.
-        asked = responses if "rotate" in conf.options else responses[: responses.index(answer) + 1]
-        if denier := next(
-            (response for response in asked if answer.name in response.search_names_without_address), None
-        ):
-            return [
-                codes.DNS_SERVER_ORDER.finding(
-                    severity=severity, container=display_name, name=name, first=denier.server, server=answer.server
-                )
-            ]
-        wrong = next((response for response in asked if set(response.addresses) - set(known)), answer)
-        return [
-            *_slow_lookup_findings(display_name, responses, failed, answer),
-            *_compare_answer_to_records(display_name, name, wrong, known),
-            *(
-                codes.DNS_SERVERS_DISAGREE.finding(container=display_name, name=name, other=response.server)
-                for response in responses
-                if answer.name in response.search_names_without_address
-            ),
-        ]
-    is_foreign = not set(conf.servers) & set(weave_dns)
-    expected = ", ".join(weave_dns) or "disabled on this host"
-    if failed and is_foreign:
-        return [
-            codes.DNS_FOREIGN_SERVER_DOWN.finding(
-                severity=severity,
-                container=display_name,
-                name=name,
-                server=failed[0].server,
-                failure=failed[0].lookup_error,
-                expected=expected,
-            )
-        ]
-    if failed and tcp_blocked and denial is None:
-        return [codes.DNS_TCP_BLOCKED.finding(container=display_name, name=name, upstream=", ".join(tcp_blocked))]
-    if failed:
-        return [replace(_explain_weave_dns_failure(display_name, name, failed[0], upstream, denial), severity=severity)]
-    if lost:
-        return [codes.DNS_HOST_UNREACHABLE.finding(severity=severity, container=display_name, name=name, lost=lost)]
-    servers = ", ".join(conf.servers)
-    queried = " or ".join(expand_search_list(conf, name))
-    if is_foreign:
-        return [
-            codes.DNS_FOREIGN_SERVER.finding(
-                severity=severity,
-                container=display_name,
-                name=name,
-                servers=servers,
-                queried=queried,
-                expected=expected,
-            )
-        ]
-    if upstream:
-        return [codes.DNS_UPSTREAM_NO_RECORD.finding(container=display_name, name=name, upstream=", ".join(upstream))]
+        findings = _answered_lookup_findings(display_name, name, conf, responses, failed, answer, known)
+    elif lost and not failed:
+        findings = [codes.DNS_HOST_UNREACHABLE.finding(container=display_name, name=name, lost=lost)]
+    elif set(conf.servers).isdisjoint(weave_dns):
+        findings = [_explain_foreign_server_failure(display_name, name, conf, failed, weave_dns)]
+    elif failed and tcp_blocked and denial is None:
+        findings = [codes.DNS_TCP_BLOCKED.finding(container=display_name, name=name, upstream=", ".join(tcp_blocked))]
+    elif failed:
+        findings = [_explain_weave_dns_failure(display_name, name, failed[0], upstream, denial)]
+    else:
+        findings = [_explain_missing_record(display_name, name, conf, upstream)]
     return [
-        codes.DNS_NO_RECORD.finding(
-            severity=severity, container=display_name, name=name, servers=servers, queried=queried
-        )
+        replace(finding, severity=WARNING) if finding.is_broken and not is_requested else finding
+        for finding in findings
     ]
+
+
+def _answered_lookup_findings(
+    display_name: str,
+    name: str,
+    conf: ResolvConf,
+    responses: Sequence[DnsResponse],
+    failed: Sequence[DnsResponse],
+    answer: DnsResponse,
+    known: Collection[str],
+) -> list[Finding]:
+    """Return the trace steps for a name that at least one nameserver resolves. `answer` is the first such response."""
+    # A negative answer is final: the resolver asks the next nameserver only after an error or a timeout.
+    asked = responses if "rotate" in conf.options else responses[: responses.index(answer) + 1]
+    deniers = [response for response in responses if answer.name in response.search_names_without_address]
+    if deniers and deniers[0] in asked:
+        return [
+            codes.DNS_SERVER_ORDER.finding(
+                container=display_name, name=name, first=deniers[0].server, server=answer.server
+            )
+        ]
+    wrong = next((response for response in asked if set(response.addresses) - set(known)), answer)
+    return [
+        *_slow_lookup_findings(display_name, responses, failed, answer),
+        *_compare_answer_to_records(display_name, name, wrong, known),
+        *(
+            codes.DNS_SERVERS_DISAGREE.finding(container=display_name, name=name, other=denier.server)
+            for denier in deniers
+        ),
+    ]
+
+
+def _explain_foreign_server_failure(
+    display_name: str, name: str, conf: ResolvConf, failed: Sequence[DnsResponse], weave_dns: Collection[str]
+) -> Finding:
+    """Return the reason why a container that does not list weave DNS cannot resolve a name."""
+    expected = ", ".join(weave_dns) or "disabled on this host"
+    if failed:
+        return codes.DNS_FOREIGN_SERVER_DOWN.finding(
+            container=display_name,
+            name=name,
+            server=failed[0].server,
+            failure=failed[0].lookup_error,
+            expected=expected,
+        )
+    servers, queried = ", ".join(conf.servers), " or ".join(expand_search_list(conf, name))
+    return codes.DNS_FOREIGN_SERVER.finding(
+        container=display_name, name=name, servers=servers, queried=queried, expected=expected
+    )
+
+
+def _explain_missing_record(display_name: str, name: str, conf: ResolvConf, upstream: Collection[str]) -> Finding:
+    """Return the finding for a name that has no address in weave DNS, or at the `upstream` servers."""
+    if upstream:
+        return codes.DNS_UPSTREAM_NO_RECORD.finding(container=display_name, name=name, upstream=", ".join(upstream))
+    servers, queried = ", ".join(conf.servers), " or ".join(expand_search_list(conf, name))
+    return codes.DNS_NO_RECORD.finding(container=display_name, name=name, servers=servers, queried=queried)
 
 
 def _explain_weave_dns_failure(
@@ -309,7 +325,7 @@ def fqdn_policy_resolver_findings(status: RouterStatus, display_name: str, conf:
 
 def are_all_unresponsive(responses: Sequence[DnsResponse]) -> bool:
     """Return whether servers were queried, and none responded."""
-    return bool(responses) and all(response.lookup_error not in ("", *REFUSALS) for response in responses)
+    return bool(responses) and all(response.is_unresponsive for response in responses)
 
 
 def upstream_dns_findings(
@@ -319,7 +335,7 @@ def upstream_dns_findings(
 
     A server with an allow list drops the test query, so no response is an error only if `are_clients_failing`.
     """
-    dead = [response.server for response in responses if response.lookup_error not in ("", *REFUSALS)]
+    dead = [response.server for response in responses if response.is_unresponsive]
     if not any(response.lookup_error == "" for response in responses):
         yield from (
             codes.DNS_UPSTREAM_REFUSES.finding(host, server=response.server, host=host, rcode=response.lookup_error)
@@ -327,12 +343,12 @@ def upstream_dns_findings(
             if response.lookup_error in REFUSALS
         )
     if dead:
-        what = "some lookups may take seconds"
-        if len(dead) == len(responses):
+        what, are_all_dead = "some lookups may take seconds", are_all_unresponsive(responses)
+        if are_all_dead:
             what = f"external names {'do' if are_clients_failing else 'may'} not resolve"
         yield codes.DNS_UPSTREAM_DOWN.finding(
             host,
-            severity=BROKEN if len(dead) == len(responses) and are_clients_failing else WARNING,
+            severity=BROKEN if are_all_dead and are_clients_failing else WARNING,
             dead=", ".join(dead),
             host=host,
             effect=what,

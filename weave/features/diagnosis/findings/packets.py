@@ -171,6 +171,23 @@ def explain_loss_by_snat(
     return codes.SNAT_TO_FOREIGN_ADDRESS.finding(flow=probes.flow_name, host=source.host, address=snat_address)
 
 
+def explain_partial_external_failure(verdict: Finding, passed: Sequence[int], failed: Sequence[int]) -> Finding:
+    """Return the verdict on an external server that accepted only some probes, given their source ports after SNAT.
+
+    The probes are concurrent, so they may have tripped a connection limit that the check cannot see.
+    """
+    if not (passed and failed):
+        return replace(verdict, severity=WARNING)
+    accepted, lost = (", ".join(map(str, sorted(ports))) for ports in (passed, failed))
+    return replace(
+        verdict,
+        severity=WARNING,
+        remedy="check the path for a connection limit, a dead ECMP path, or an ACL by source port",
+        fix_command="",
+        evidence=f"after SNAT, the source ports {accepted} passed, and {lost} failed",
+    )
+
+
 def egress_ip_findings(
     probes: ProbeResult, source: TraceEndpoint, egress_ip: IPAddress, owner: str, snat_address: IPAddress | None
 ) -> list[Finding]:

@@ -4,7 +4,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import replace
 
 from weave.api import codes
-from weave.api.findings import BROKEN, WARNING, Finding
+from weave.api.findings import BROKEN, WARNING, Finding, Severity
 from weave.features.diagnosis.facts import ProbeBurstResult
 
 MIN_LOST = 2
@@ -27,13 +27,12 @@ def path_quality_findings(burst: ProbeBurstResult, pair: str) -> Iterator[Findin
     lost = burst.small_probe_count - burst.small_reply_count
     share = lost / burst.small_probe_count
     small = f"{burst.small_reply_count} of {burst.small_probe_count} small packets"
+    severity: Severity = BROKEN if share >= BROKEN_LOSS else WARNING
     if burst.has_consecutive_loss:
-        yield codes.PATH_FLAPPING.finding(pair=pair, percent=round(100 * share), answered=small)
+        yield codes.PATH_FLAPPING.finding(severity=severity, pair=pair, percent=round(100 * share), answered=small)
         return
     if lost >= MIN_LOST and share >= WARNING_LOSS:
-        yield codes.PACKET_LOSS.finding(
-            severity=BROKEN if share >= BROKEN_LOSS else WARNING, percent=round(100 * share), pair=pair, answered=small
-        )
+        yield codes.PACKET_LOSS.finding(severity=severity, percent=round(100 * share), pair=pair, answered=small)
     elif burst.large_probe_count and not burst.large_reply_count and not burst.back_to_back_reply_count:
         yield codes.LARGE_PINGS_LOST.finding(
             pair=pair, answered=small, large=burst.large_probe_count + burst.back_to_back_probe_count

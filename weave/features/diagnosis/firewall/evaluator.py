@@ -24,7 +24,9 @@ MAX_DEPTH = 16
 _PER_CLIENT_MATCHES = frozenset({"connlimit", "hashlimit", "recent"})
 """The iptables extensions that limit each client."""
 NAT_VERBS = ("dnat", "redirect", "snat", "masquerade")
-VERDICTS = ("accept", "drop", "reject", "return", "queue", *NAT_VERBS)
+VERDICTS = ("accept", "drop", "reject", "return", "queue", "tproxy", *NAT_VERBS)
+DEAD_QUEUE = "dead-queue"
+"""The verdict of a `queue` statement whose queue has no listener. The kernel drops the packet."""
 _XT_VERDICTS = {"REJECT": "reject", "REDIRECT": "redirect", "DNAT": "dnat"}
 _SOCKET_OWNER = (SOCKET_USER, {"meta": {"key": "skgid"}}, {"meta": {"key": "cgroup"}})
 _NUMBERS = {"tcp": 6, "udp": 17, "icmp": 1, "ipv6-icmp": 58, "icmpv6": 58}
@@ -78,7 +80,7 @@ class FirewallDrop:
     rule: Sequence[Json] | None
     """The rule that drops the packet; None if the chain policy drops the packet."""
     verdict: str
-    """`drop`, `reject`, `limit`, `notrack`, or one of `NAT_VERBS`."""
+    """`drop`, `reject`, `limit`, `notrack`, `tproxy`, `DEAD_QUEUE`, or one of `NAT_VERBS`."""
     is_drop_certain: bool
     hook_point: HookPoint
     is_connection_limit: bool = False
@@ -188,8 +190,9 @@ def _evaluate_chain(walk: _ChainTraversal, chain: FirewallChain, depth: int) -> 
                 _record_unevaluated_rule(walk, chain, rule, verb, target, depth)
             elif verb == "notrack" and not walk.packet.is_masqueraded:
                 walk.is_untracked = True
-            elif verb in ("drop", "reject", "notrack", *NAT_VERBS):
-                return FirewallDrop(chain, rule, verb, not walk.earlier_rule_may_accept, walk.hook_point)
+            elif verb in ("drop", "reject", "notrack", "tproxy", DEAD_QUEUE, *NAT_VERBS):
+                is_certain = not walk.earlier_rule_may_accept and verb != "tproxy"  # the proxy may serve the client
+                return FirewallDrop(chain, rule, verb, is_certain, walk.hook_point)
             elif verb in ("accept", "queue"):
                 return "accept"
             elif verb == "return":
@@ -227,7 +230,7 @@ def _record_unevaluated_rule(
         if limits_connections:
             walk.rate_limited_accept_rule = walk.rate_limited_accept_rule or walk.conditional_drop_rules[-1]
             return
-    walk.earlier_rule_may_accept |= verb in ("accept", "queue", "return") or called is not None
+    walk.earlier_rule_may_accept |= verb in ("accept", "queue", "return", "tproxy") or called is not None
 
 
 def _rule_verdicts(walk: _ChainTraversal, rule: Sequence[Json]) -> Iterator[tuple[str, str]]:
@@ -235,6 +238,8 @@ def _rule_verdicts(walk: _ChainTraversal, rule: Sequence[Json]) -> Iterator[tupl
     for expression in rule:
         if "vmap" in expression:
             yield from _vmap_verdicts(walk, expression["vmap"])
+        elif "queue" in expression and walk.rules.is_queue_dead(expression["queue"]):
+            yield DEAD_QUEUE, ""
         elif "notrack" in expression or expression.get("xt", {}).get("name") == "NOTRACK":
             yield "notrack", ""
         elif expression.get("xt", {}).get("type") == "target":

@@ -4,7 +4,7 @@ import re
 from collections.abc import Sequence
 
 from weave.addresses import IPNetwork
-from weave.features.diagnosis.firewall.evaluator import NAT_VERBS, VERDICTS, FirewallDrop, TracedPacket
+from weave.features.diagnosis.firewall.evaluator import DEAD_QUEUE, NAT_VERBS, VERDICTS, FirewallDrop, TracedPacket
 from weave.features.diagnosis.firewall.ruleset import LEGACY, Json
 
 CONNTRACK_PRIORITY = -200
@@ -12,6 +12,8 @@ CONNTRACK_PRIORITY = -200
 _REPEATED = re.compile(r"l4proto (\w+) (?=\1 )")
 """Matches an `l4proto` expression that the following port match makes redundant."""
 _EFFECTS = {
+    DEAD_QUEUE: "uses an NFQUEUE without a listener, and thus drops",
+    "tproxy": "uses a transparent proxy (TPROXY), which must be running, for",
     "notrack": "disables connection tracking, and thus masquerading, for",
     **dict.fromkeys(NAT_VERBS, "precedes weave's NAT rules and translates"),
 }

@@ -9,6 +9,7 @@ import shlex
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import cache
+from itertools import pairwise
 from typing import Any
 
 from weave.errors import EnvironmentFailure
@@ -42,10 +43,14 @@ _VERDICTS: dict[str, Json] = {
     "DROP": {"drop": None},
     "REJECT": {"reject": None},
     "RETURN": {"return": None},
-    "NFQUEUE": {"queue": None},
+    "TPROXY": {"tproxy": None},
     "NOTRACK": {"notrack": None},
 }
-_IGNORED = frozenset({"--comment", "--queue-num", "--queue-bypass", "--reject-with", "--log-prefix", "--log-level"})
+_IGNORED = frozenset(
+    {"--comment", "--reject-with", "--log-prefix", "--log-level"}
+    | {"--queue-num", "--queue-balance", "--queue-bypass", "--queue-cpu-fanout"}
+    | {"--on-port", "--on-ip", "--tproxy-mark"}
+)
 """The options that are not matches."""
 
 
@@ -84,6 +89,15 @@ class FirewallRuleset:
 
     chains: Mapping[ObjectKey, FirewallChain] = field(default_factory=dict)
     named_sets: Mapping[ObjectKey, Sequence[Json]] = field(default_factory=dict)
+    bound_queues: frozenset[int] | None = None
+    """The NFQUEUE numbers on which a process listens; None if they are unknown."""
+
+    def is_queue_dead(self, statement: Json) -> bool:
+        """Return whether the arguments of a `queue` statement select a queue without a listener, and without bypass."""
+        number, flags = (statement or {}).get("num", 0), (statement or {}).get("flags", ())
+        if self.bound_queues is None or "bypass" in flags:
+            return False
+        return number not in self.bound_queues if isinstance(number, int) else not self.bound_queues
 
     def base_chains(self, families: Iterable[str], hook: str, iif: str, before: int | None) -> list[FirewallChain]:
         """Return the chains at a hook in the kernel's order: all but NAT chains, or all below the priority `before`."""
@@ -231,7 +245,9 @@ def _parse_iptables_rule(tokens: Sequence[str], family: str) -> Iterator[Json]:
         value = rest.pop(0) if rest and not rest[0].startswith("-") and rest[0] != "!" else ""
         if option in ("-p", "--protocol"):
             protocol = value
-        if option in ("-j", "--jump", "-g", "--goto"):
+        if option in ("-j", "--jump") and value == "NFQUEUE":
+            yield _parse_nfqueue_options(rest)
+        elif option in ("-j", "--jump", "-g", "--goto"):
             # A target such as LOG also becomes a jump. The evaluator finds no such chain, and skips the jump.
             yield _VERDICTS.get(value) or {"goto" if option in ("-g", "--goto") else "jump": {"target": value}}
         elif option == "--notrack":
@@ -243,6 +259,13 @@ def _parse_iptables_rule(tokens: Sequence[str], family: str) -> Iterator[Json]:
         elif option not in _IGNORED and extension not in SAMPLING_MATCHES:
             yield _parse_iptables_option(option, value, operator, protocol, family)
         operator = "=="
+
+
+def _parse_nfqueue_options(tokens: Sequence[str]) -> Json:
+    """Return the `queue` statement for the options of the target NFQUEUE. Of a range, keep the first queue."""
+    numbers = (value for option, value in pairwise(tokens) if option in ("--queue-num", "--queue-balance"))
+    flags = ["bypass"] if "--queue-bypass" in tokens else []
+    return {"queue": {"num": int(next(numbers, "0").partition(":")[0]), "flags": flags}}
 
 
 def _parse_iptables_option(option: str, value: str, operator: str, protocol: str, family: str) -> Json:

@@ -12,6 +12,7 @@ from pathlib import Path
 from weave.addresses import IPAddress
 from weave.errors import EnvironmentFailure
 from weave.features.diagnosis.facts import (
+    ICMP_RATE_MASK,
     TCP_IDLE_TIMEOUT,
     BridgePort,
     HostNetnsFacts,
@@ -50,6 +51,7 @@ HOST_SETTINGS = (
     "netfilter.nf_conntrack_count",
     "netfilter.nf_conntrack_max",
     TCP_IDLE_TIMEOUT,
+    ICMP_RATE_MASK,
 )
 PROTOCOLS = {"tcp": 6, "udp": 17}
 _IP_MTU = 14
@@ -59,8 +61,8 @@ _DISCARD_PORT = 9
 _FORWARDING = b"\3"
 """BR_STATE_FORWARDING of linux/if_bridge.h."""
 _TCP_LISTEN, _UDP_UNCONNECTED = "0A", "07"
-_TCP_QUEUED_STATES = ("01", "08")
-"""ESTABLISHED and CLOSE_WAIT. In these states, only a connection in an accept queue has no inode."""
+_TCP_ESTABLISHED, _TCP_CLOSE_WAIT = "01", "08"
+"""In these states, only a connection in an accept queue has no inode."""
 _LEGACY_TABLES = {4: ("ip_tables_names", "iptables-legacy-save"), 6: ("ip6_tables_names", "ip6tables-legacy-save")}
 _NFT_SAVE = {"ip": (4, "iptables-nft-save"), "ip6": (6, "ip6tables-nft-save")}
 
@@ -172,7 +174,14 @@ def read_host_netns_facts(
             frozenset(link.name for link in links if not link.has_carrier or port_kinds.get(link.name) == set()),
             frozenset(name for name, kinds in port_kinds.items() if kinds == {"veth"}),
             frozenset(() if vip is None else _connected_subnet_devices(netlink, vip, links)),
+            parse_conntrack_drop_count(read_text(_THREAD_NET / "stat/nf_conntrack")),
         )
+
+
+def parse_conntrack_drop_count(statistics: str) -> int:
+    """Return the sum of the column `drop` of `/proc/net/stat/nf_conntrack`, which has a row for each CPU."""
+    header, *rows = [line.split() for line in statistics.splitlines()] or [[]]
+    return sum(int(row[header.index("drop")], 16) for row in rows)
 
 
 def _query_route_to_host(netlink: Netlink, host: IPAddress, links: Iterable[NetworkDevice]) -> RouteLookup:
@@ -299,7 +308,18 @@ def read_ruleset() -> FirewallRuleset:
     for version, (names, command) in _LEGACY_TABLES.items():
         if read_text(_THREAD_NET / names):
             ruleset = ruleset.merge(parse_iptables_save(run_command(command, must_finish=True), version, legacy=True))
-    return ruleset
+    return replace(ruleset, bound_queues=_read_bound_queues())
+
+
+def _read_bound_queues() -> frozenset[int] | None:
+    """Return the NFQUEUE numbers on which a process listens; None if they cannot be read."""
+    try:
+        listing = (_THREAD_NET / "netfilter/nfnetlink_queue").read_text()
+    except FileNotFoundError:  # the first listener loads the module
+        return frozenset()
+    except OSError:
+        return None
+    return frozenset(int(line.split()[0]) for line in listing.splitlines())
 
 
 def _list_non_weave_nft_tables() -> list[Json]:
@@ -367,16 +387,28 @@ def parse_socket_table(table: str, protocol: str, state: str) -> Iterable[Listen
     """Return the sockets in a state, from a file such as `/proc/net/tcp` (proc(5))."""
     listeners: list[ListeningSocket] = []
     queued: dict[int, set[str]] = {}
+    abandoned_ports: set[int] = set()
     for line in table.splitlines()[1:]:
         _, local, remote, socket_state, queues, _, _, _, _, inode, *rest = line.split()
+        length = int(queues.partition(":")[2], 16)
         if socket_state == state:
-            length, drops = int(queues.partition(":")[2], 16), int(rest[-1]) if protocol == "udp" else 0
+            drops = int(rest[-1]) if protocol == "udp" else 0
             listeners.append(
                 ListeningSocket(protocol, *parse_socket_address(local), length, inode=int(inode), drop_count=drops)
             )
-        elif protocol == "tcp" and socket_state in _TCP_QUEUED_STATES and inode == "0":
-            queued.setdefault(parse_socket_address(local)[1], set()).add(remote)
-    return [replace(listener, queued_clients=frozenset(queued.get(listener.port, ()))) for listener in listeners]
+        elif protocol == "tcp" and socket_state in (_TCP_ESTABLISHED, _TCP_CLOSE_WAIT) and inode == "0":
+            _, port = parse_socket_address(local)
+            queued.setdefault(port, set()).add(remote)
+            if socket_state == _TCP_CLOSE_WAIT and length > 1:  # the FIN counts as one byte
+                abandoned_ports.add(port)
+    return [
+        replace(
+            listener,
+            queued_clients=frozenset(queued.get(listener.port, ())),
+            has_abandoned_request=listener.port in abandoned_ports,
+        )
+        for listener in listeners
+    ]
 
 
 def parse_v6_only_ports(listed: str) -> Collection[tuple[str, int]]:

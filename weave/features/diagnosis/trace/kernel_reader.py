@@ -232,6 +232,11 @@ class KernelStateReader:
             )
         return attached.netns
 
+    def is_attached(self, endpoint: TraceEndpoint) -> bool:
+        """Return whether a local container is still attached, and its network namespace still exists."""
+        attachment = self._find_attachment(endpoint)
+        return attachment is not None and attachment.netns is not None and attachment.netns.exists()
+
     def nsenter_prefix(self, endpoint: TraceEndpoint) -> str:
         """Return the prefix that runs a host command in an endpoint's network namespace; empty for the host."""
         attachment = self._find_attachment(endpoint)

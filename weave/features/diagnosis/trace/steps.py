@@ -60,17 +60,10 @@ def _idle_timeout_steps(path: TraceContext) -> Iterator[Finding]:
     """Yield a step for a short conntrack timeout on the host, which NATs external traffic, or in the container."""
     host, netns = path.kernel_state.host_netns_facts, path.kernel_state.sender_netns_facts
     if host is not None:
-        uses_nat = host.route_to_external_ip is not None and host.route_to_external_ip.device not in (
-            "",
-            "lo",
-            path.bridge_name,
-        )
-        yield from idle_timeout_findings(int(host.sysctls.get(TCP_IDLE_TIMEOUT, 0)), "this host", uses_nat=uses_nat)
+        yield from idle_timeout_findings(int(host.sysctls.get(TCP_IDLE_TIMEOUT, 0)), "this host")
     if netns is not None and not path.src.is_host:
         where = f"the interface of {path.src.display_name}"
-        yield from map(
-            path.prefix_command_with_nsenter, idle_timeout_findings(netns.tcp_idle_timeout_s, where, uses_nat=False)
-        )
+        yield from map(path.prefix_command_with_nsenter, idle_timeout_findings(netns.tcp_idle_timeout_s, where))
 
 
 def _non_firewall_loss_steps(path: TraceContext) -> Iterator[Finding]:
