@@ -39,6 +39,8 @@ Submit: TypeAlias = Callable[[IpamCore, int, float], list[Effect]]
 STATUS_INTERVAL_S = 1.0
 """The minimum interval between two log lines about the status."""
 
+_STOPPED = "address allocation has stopped; is the router shutting down?"
+
 
 class _PendingRequest:
     """A pending request to the allocator's state machine, and its outcome."""
@@ -104,6 +106,7 @@ class IpamService:
         self._log_rate_limit = RateLimit()
         self._store_error: CannotStore | None = None
         """The error of the last commit, while the disk rejects writes."""
+        self._has_stopped = False
         self._last_logged_status = ""
         self._status_logged_at = -inf
 
@@ -125,9 +128,8 @@ class IpamService:
             try:
                 await self._run_effects()
             finally:
-                self._fail_all_requests(
-                    EnvironmentFailure("address allocation has stopped; is the router shutting down?")
-                )
+                self._has_stopped = True
+                self._fail_all_requests(EnvironmentFailure(_STOPPED))
 
     # --- requests ------------------------------------------------------------------------------------------------
 
@@ -287,6 +289,8 @@ class IpamService:
 
     def _submit(self, submit: Submit) -> tuple[int, _PendingRequest]:
         core = self._require_core()
+        if self._has_stopped:  # a caller that is shielded from cancellation would wait forever
+            raise EnvironmentFailure(_STOPPED)
         request = self._next_request_id
         call = _PendingRequest()
         self._next_request_id += 1

@@ -144,6 +144,14 @@ async def test_cancelled_request_is_forgotten(autojump_clock: MockClock) -> None
         assert rig.service.view().active == 0
 
 
+async def test_request_after_the_shutdown_fails_at_once(autojump_clock: MockClock) -> None:
+    async with running() as rig:
+        await rig.service.allocate("c")
+    with trio.fail_after(1), pytest.raises(EnvironmentFailure, match="has stopped"):
+        await rig.service.release("c")
+    assert rig.service.lookup("c")
+
+
 async def test_allocation_survives_a_cancelled_caller(autojump_clock: MockClock) -> None:
     store = CountingStore(auto_sync=False)
     async with running(store=store) as rig:
