@@ -177,7 +177,7 @@ test-system: setup  ## all features at once, in the labs that SEED chooses; then
 	@$(PY) -m tests.system.churn
 	@$(PY) -m tests.system.healthy
 	@$(PY) -m tests.system.joined_sites
-	@$(PY) -m pytest tests/system/test_maintenance.py
+	@$(PY) -m pytest tests/system/test_maintenance.py tests/lab/mesh/test_rolling_upgrade.py
 
 # Measuring slows a process down and imports modules, so the tests of durations and of imports are left out. Rootless labs
 # write their data as another user.

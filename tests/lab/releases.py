@@ -1,6 +1,8 @@
 """Programs of other Debian releases, which scripts/programs.sh unpacks beside those of this machine."""
 
 import subprocess
+import sys
+import tomllib
 from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
@@ -48,9 +50,17 @@ def release(suite: str, setup_command: str = "make setup") -> Release:
 def weave_release(commit: str, folder: Path) -> Path:
     """Unpack the source of a released commit into a folder; skip the test if this checkout lacks the commit."""
     done = subprocess.run(
-        ["git", "-C", Path(__file__).parents[2], "archive", commit, "weave", "store"], capture_output=True, check=False
+        ["git", "-C", Path(__file__).parents[2], "archive", commit, "weave", "store", "pyproject.toml"],
+        capture_output=True,
+        check=False,
     )
     if done.returncode:
         pytest.skip(f"this checkout lacks the commit {commit}")
     subprocess.run(["tar", "-x", "-C", folder], input=done.stdout, check=True)
     return folder
+
+
+def install_dependencies(source: Path) -> None:
+    """Install the Python packages that an unpacked release requires, beside its source."""
+    requirements = tomllib.loads((source / "pyproject.toml").read_text())["project"]["dependencies"]
+    subprocess.run([sys.executable, "-m", "pip", "install", "--quiet", f"--target={source}", *requirements], check=True)

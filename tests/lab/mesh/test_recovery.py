@@ -1,13 +1,8 @@
-"""The network survives the loss of its first host, or of that host's state, and an upgrade from the last release."""
-
-import signal
-from contextlib import chdir
-from pathlib import Path
+"""The network survives the loss of its first host, or of that host's state."""
 
 import pytest
 
-from tests.lab.releases import weave_release
-from tests.lab.world import LAB, TRUSTED, World, fresh, own_name, world
+from tests.lab.world import LAB, TRUSTED, World, world
 from weave.lab.names import underlay_address
 from weave.lab.state import LabState
 
@@ -62,30 +57,3 @@ def test_first_host_that_lost_its_state_waits_for_its_network() -> None:
         lose_state(net, "h1")
         net.lab.start("h1", options=[*TRUSTED, "--ipalloc-init=consensus=1"])
         assert net.container("h1", "alone")
-
-
-def test_rolling_upgrade_from_the_last_release_and_back(tmp_path: Path) -> None:
-    release = weave_release("8397dc9", tmp_path)
-    with fresh("rolling") as net:
-        with chdir(release):  # `python -m` imports from the working directory first
-            net.lab.up(len(HOSTS), options=TRUSTED)
-        net.connected(*HOSTS)
-        addresses = [net.container(host, f"web-{host}", "--label=app=web") for host in HOSTS]
-        net.weave("h3", "service", "add", "shop", "80", "--of=label:app=web")
-        names = [own_name(net.report(host)) for host in HOSTS]
-        for source in (Path.cwd(), release):
-            for host in HOSTS:
-                net.lab.kill(host, signal.SIGTERM)
-                with chdir(source):
-                    net.lab.start(host)
-                assert ("Code" in net.report(host)["IPAM"]) == (source != release)
-                net.connected(*HOSTS)
-                addresses.append(net.container(host, f"c{len(addresses)}"))
-                net.until(
-                    lambda: [net.reaches("web-h1", address) for address in addresses[1:]],
-                    all,
-                    "web-h1 does not reach every container",
-                )
-                assert "shop" in net.weave(host, "service", "ls")
-        assert len(set(addresses)) == len(addresses)
-        assert [own_name(net.report(host)) for host in HOSTS] == names
