@@ -154,6 +154,14 @@ async def test_deleted_cni_file_is_restored(scene, name):
         await until(lambda: (scene.path / name).exists() and scene.ready.exists())
 
 
+@pytest.mark.parametrize("name", ["bin/weave-net", "net.d/10-weave.conflist"])
+async def test_emptied_cni_file_is_restored(scene, name):
+    async with scene.playing():
+        await until(scene.ready.exists)
+        (scene.path / name).write_bytes(b"")
+        await until(lambda: (scene.path / name).read_bytes() and scene.ready.exists())
+
+
 async def test_agent_is_unready_while_it_cannot_restore_a_cni_file(scene):
     async with scene.playing():
         await until(scene.ready.exists)

@@ -88,6 +88,14 @@ def test_edited_configuration_is_kept_and_generated_one_follows_the_options(path
     assert not remove_configuration(paths)
 
 
+def test_edit_that_is_not_json_is_kept_and_reported(paths):
+    install(paths, hairpin=True)
+    (paths.conf_dir / CONFLIST).write_text('{"name": ')
+    with pytest.raises(EnvironmentFailure, match="not valid JSON"):
+        install(paths, hairpin=True)
+    assert (paths.conf_dir / CONFLIST).read_text() == '{"name": '
+
+
 def test_configuration_of_another_release_is_replaced_unless_edited(paths, monkeypatch):
     install(paths, hairpin=True)
     monkeypatch.setattr(cni_install, "CNI_VERSION", "0.4.0")

@@ -136,7 +136,7 @@ class Agent:
         if self._is_router_ready:
             self._peer_address_reconciler.trigger()  # the router joins the mesh even while pods cannot start
             if self._is_ready_for_pods and (missing := find_missing_file(self._cni_paths)):
-                log.warning("a CNI file was deleted; reinstalling it", extra=fields(path=missing))
+                log.warning("a CNI file is missing or empty; reinstalling it", extra=fields(path=missing))
                 self._mark_not_ready()
             if not self._is_ready_for_pods:
                 await self._prepare_node_for_pods()

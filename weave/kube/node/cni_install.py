@@ -7,7 +7,6 @@ file.
 
 import hashlib
 import json
-import os
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -71,7 +70,8 @@ def _cni_version_fields(portmap_versions: Sequence[str] | None) -> dict[str, obj
 def install(paths: CniPaths, *, hairpin: bool, portmap_versions: Sequence[str] | None) -> bool:
     """Install or update the CNI plugins and configuration.
 
-    If an operator has edited the configuration, keep it and return False.
+    If an operator has edited the configuration, keep it and return False. An empty file is not an edit. Raise
+    `EnvironmentFailure` if the edited file is not JSON, because the runtime then starts no pod.
     """
     content = read_file(paths.plugin_source)
     if content is None:
@@ -82,7 +82,8 @@ def install(paths: CniPaths, *, hairpin: bool, portmap_versions: Sequence[str] |
         _write_if_changed(paths.bin_dir / plugin, content, EXECUTABLE)
     path = paths.conf_dir / CONFLIST
     before = read_file(path)
-    if before is not None and not _has_valid_checksum(before):
+    if before and not _has_valid_checksum(before):
+        _require_json(path, before)
         return False
     desired = render_conflist(hairpin=hairpin, portmap_versions=portmap_versions)
     _write_if_changed(path, desired.encode(), READABLE)
@@ -90,8 +91,15 @@ def install(paths: CniPaths, *, hairpin: bool, portmap_versions: Sequence[str] |
 
 
 def find_missing_file(paths: CniPaths) -> Path | None:
-    """Return a CNI plugin or configuration file that `install` writes and that does not exist; None if all exist."""
-    return next((path for path in _installed_files(paths) if not os.path.exists(path)), None)
+    """Return a CNI plugin or configuration file of `install` that is missing or empty; None if there is none."""
+    return next((path for path in _installed_files(paths) if _is_missing_or_empty(path)), None)
+
+
+def _is_missing_or_empty(path: Path) -> bool:
+    try:
+        return path.stat().st_size == 0
+    except OSError:
+        return True  # `install` reports the error
 
 
 def _installed_files(paths: CniPaths) -> tuple[Path, ...]:
@@ -117,6 +125,15 @@ def purge(paths: CniPaths) -> None:
 def _write_if_changed(path: Path, content: bytes, mode: int) -> None:
     if read_file(path) != content:
         write_file(path, content, mode)
+
+
+def _require_json(path: Path, content: bytes) -> None:
+    try:
+        json.loads(content)
+    except (ValueError, RecursionError) as exc:
+        raise EnvironmentFailure(
+            f"the CNI configuration {path} is not valid JSON ({exc}); fix the file, or delete it to get the default"
+        ) from exc
 
 
 def _has_valid_checksum(content: bytes) -> bool:
