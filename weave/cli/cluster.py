@@ -75,7 +75,8 @@ def _wait_for_restart() -> None:
 def invite(as_json: bool) -> None:
     """Print a token with which another cluster can join, and the command to run on one of its hosts.
 
-    The token is a secret: it gives the other cluster the password of this network. It is valid once, for 10 minutes.
+    The token is a secret: it gives the other cluster the password of this network. It is valid once, for 10 minutes
+    or until this router restarts.
     """
     invitation = router_client().request_json("POST", "clusters", "invite")
     assert isinstance(invitation, dict)

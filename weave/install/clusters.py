@@ -178,8 +178,8 @@ def _fetch_offered_ipam_ranges(host: str, token: str) -> tuple[IPNetwork, ...]:
     offer = joining.fetch_hello(host, token).features.get(FREE_RANGES)
     if not isinstance(offer, str):
         raise LocalError(
-            f"{host} offers no range: it has no open invitation, or runs an earlier release; run `weave cluster "
-            "invite` there again, or specify the range with --ipalloc-range"
+            f"{host} offers no range: it has no open invitation (a router restart ends all invitations), or runs an "
+            "earlier release; run `weave cluster invite` there again, or specify the range with --ipalloc-range"
         )
     if not offer:
         raise LocalError(f"the --network-range of {host} has no free range; enlarge it in all clusters")

@@ -116,8 +116,8 @@ async def _request_settings(
             raise errors[0] from None
         if exc.reason in _UNKNOWN_TOKEN:
             raise LocalError(
-                f"{host} does not accept this token: the token is mistyped, used or expired; run "
-                f"`{invite}` on that host again"
+                f"{host} does not accept this token: the token is mistyped, used or expired, or that host's router "
+                f"has restarted since the invitation; run `{invite}` on that host again"
             ) from exc
         raise LocalError(f"cannot join through {host}: {exc}") from exc
     except (ConnectionClosed, RemoteError) as exc:

@@ -30,7 +30,9 @@ async def test_a_token_fetches_the_settings_once_and_makes_no_peer(psk: bytes):
     async with running(service):
         assert await _request_settings(address_of(service), TOKEN) == SETTINGS
         assert service.core.connections() == []
-        with pytest.raises(LocalError, match="does not accept this token: the token is mistyped, used or expired"):
+        with pytest.raises(
+            LocalError, match="the token is mistyped, used or expired, or that host's router has restarted"
+        ):
             await _request_settings(address_of(service), TOKEN)
 
 

@@ -30,7 +30,7 @@ def connect(peers: Sequence[str], replace: bool) -> None:
 def invite(as_json: bool) -> None:
     """Print a token with which another host can join the network, and the command to run on that host.
 
-    The token is a secret. It works once, and expires in 10 minutes.
+    The token is a secret. It works once, and expires in 10 minutes or when this router restarts.
     """
     invitation = router_client().request_json("POST", "invite")
     assert isinstance(invitation, dict)
