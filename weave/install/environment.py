@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 from weave.config.options import SHARED_OPTIONS, argparse_actions_by_option, build_parser
 from weave.errors import LocalError
 from weave.install.layout import ENVIRONMENT, PASSWORD, PREVIOUS_PASSWORD
+from weave.mesh.dialing.dial_address import normalize_address, split_address
 
 if TYPE_CHECKING:
     from weave.mesh.invitations import JoinSettings
@@ -70,6 +71,15 @@ def add_peers(text: str, peers: Iterable[str]) -> str:
     known = read_variable(text, PEERS)
     merged = list(dict.fromkeys([*known, *peers]))
     return text if merged == known else set_variable(text, PEERS, merged)
+
+
+def peers_not_dialled(text: str, targets: Sequence[str]) -> list[str]:
+    """Return the configured peers that are not among a router's `host:port` targets. A bare host matches any port."""
+    return [
+        peer
+        for peer in read_variable(text, PEERS)
+        if not any(normalize_address(peer, split_address(target)[1]) == target for target in targets)
+    ]
 
 
 def _find_variable_line(text: str, name: str) -> int | None:

@@ -2,6 +2,7 @@
 
 import time
 from collections.abc import Sequence
+from pathlib import Path
 
 import click
 
@@ -9,7 +10,8 @@ from weave.api.client import Refused
 from weave.cli import completion
 from weave.cli.allocation_wait import explain_allocation_delay
 from weave.cli.common import print_json, router_client, with_output_options
-from weave.errors import LocalError
+from weave.errors import LocalError, WeaveError
+from weave.system.router_command import SERVICE, SERVICE_OPTIONS, start_command
 
 PRIME_ROUND_S = 60
 """The timeout of one request. `weave prime` repeats the request until the range is divided."""
@@ -23,6 +25,8 @@ def connect(peers: Sequence[str], replace: bool) -> None:
     if not peers and not replace:
         raise click.UsageError("specify at least one peer, or use --replace to remove all stored peers")
     router_client().request_or_raise("POST", "connect", body={"peer": list(peers), "replace": replace})
+    if replace:
+        _warn_of_peers_restored_at_restart()
 
 
 @click.command(epilog="Example: weave invite | ssh host2 weave join host1")
@@ -63,6 +67,28 @@ def forget(peers: Sequence[str]) -> None:
     if router.report()["Router"]["Targets"] == before:
         raise LocalError(
             f"{', '.join(peers)} is not a configured peer; `weave status targets` lists all configured peers"
+        )
+    _warn_of_peers_restored_at_restart()
+
+
+def _warn_of_peers_restored_at_restart() -> None:
+    """Warn if the service's options file lists peers that the router no longer dials."""
+    router = router_client()
+    if start_command(router.socket_path) != SERVICE:
+        return
+    from weave.install import environment, files  # slow to import
+
+    targets = router.report()["Router"]["Targets"]
+    try:
+        restored = environment.peers_not_dialled(files.read_repaired_options(Path("/"))[0], targets)
+    except WeaveError as exc:
+        click.echo(f"weave: cannot check whether {environment.PEERS} lists a removed peer: {exc}", err=True)
+        return
+    if restored:
+        click.echo(
+            f"weave: the router will dial {', '.join(restored)} again after a restart; to prevent that, also edit "
+            f"{environment.PEERS} in {SERVICE_OPTIONS}",
+            err=True,
         )
 
 
