@@ -389,19 +389,19 @@ class LinkManager:
         self, remotes: Sequence[Remote], endpoints: Sequence[Endpoint], standby: frozenset[PeerName]
     ) -> bool:
         """Send the sleeve process its peers and the MACs reachable through each peer; return whether it has peers."""
-        standby = standby.intersection(self._sleeve_peer_configs)  # a peer may have left during the pass
         peers = {remote.peer for remote in remotes if remote.vtep is None and remote.peer in self._sleeve_peer_configs}
         macs = {mac_bytes(endpoint.mac): str(endpoint.peer) for endpoint in endpoints if endpoint.peer in peers}
         on_demand = self._mesh.on_demand_link_peers - standby
         desired = [
             replace(
-                self._sleeve_peer_configs[peer],
+                config,
                 standby=peer not in peers,
                 on_demand=peer in on_demand,
                 other_cluster=peer in self._mesh.joined_cluster_peers,
                 rendezvous=peer in self._mesh.rendezvous_relays,
             )
-            for peer in sorted(peers | standby)
+            for peer, config in sorted(self._sleeve_peer_configs.items())  # a peer may have left during the pass
+            if peer in peers or peer in standby
         ]
         self._sleeve.configure(desired, macs)
         return bool(desired)
