@@ -364,7 +364,7 @@ class Receiver:
                 self._unexpected_size_count = self._unexpected_size_count + 1
                 self._last_unexpected_datagram_size = len(datagram)
             if self._dispatch_datagram(datagram, address, now) and (local_ip := decode_local_ip(control)) is not None:
-                self._sockets.set_source(address, local_ip)
+                self._sockets.set_source(address, local_ip, now)
 
     def _dispatch_datagram(self, datagram: bytes, address: Address, now: float) -> bool:
         """Process one datagram; return whether it is an authentic handshake or control datagram from `address`."""

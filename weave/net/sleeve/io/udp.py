@@ -31,6 +31,8 @@ _DESTINATIONS_KEPT = 4096
 _INITIATION = bytes((DatagramType.INITIATION,))
 _MAX_PINNED_SOURCES = 2 * limits.MAX_PEERS
 """Room for the current and the previous address of each peer. The least recently confirmed pin is evicted."""
+_ROUTE_SOURCE_CACHE_S = limits.PROBE_BUSY_S / 2
+"""A route lookup opens a socket, so a burst of NACKs shares one lookup. The next regular probe sees a changed route."""
 _INVALID_SOURCE_ERRORS = (errno.ENETUNREACH, errno.EINVAL, errno.EADDRNOTAVAIL)
 """The errors of a send from an IP that the host no longer has."""
 _NAME_BYTES: dict[int, int] = {socket.AF_INET: 16, socket.AF_INET6: 28}
@@ -103,11 +105,13 @@ class UdpSockets:
         self._pinned_sources: dict[Address, IPAddress] = {}
         self.source_generation = 0
         """Incremented when a pinned source changes. Copies of a `UdpDestination` are then stale."""
+        self._route_sources: dict[Address, IPAddress | None] = {}
+        self._route_sources_expire_at = 0.0
 
-    def set_source(self, address: Address, local_ip: IPAddress) -> None:
+    def set_source(self, address: Address, local_ip: IPAddress, now: float) -> None:
         """Send to `address` from `local_ip`, at which an authentic datagram from `address` has arrived."""
         is_unscoped = local_ip.version == 4 or not (local_ip.is_link_local or local_ip.is_multicast)
-        if not is_unscoped or local_ip == _route_source(address):
+        if not is_unscoped or local_ip == self._cached_route_source(address, now):
             self._unpin_source(address)
             return
         if self._pinned_sources.pop(address, None) != local_ip:
@@ -115,6 +119,14 @@ class UdpSockets:
         self._pinned_sources[address] = local_ip
         if len(self._pinned_sources) > _MAX_PINNED_SOURCES:
             self._unpin_source(next(iter(self._pinned_sources)))
+
+    def _cached_route_source(self, address: Address, now: float) -> IPAddress | None:
+        if now >= self._route_sources_expire_at or len(self._route_sources) >= _DESTINATIONS_KEPT:
+            self._route_sources.clear()
+            self._route_sources_expire_at = now + _ROUTE_SOURCE_CACHE_S
+        if address not in self._route_sources:
+            self._route_sources[address] = _route_source(address)
+        return self._route_sources[address]
 
     def _unpin_source(self, address: Address) -> None:
         if self._pinned_sources.pop(address, None) is not None:
