@@ -37,6 +37,8 @@ class ClusterReport(TypedDict):
     """The cluster's identity, which stays the same when its name changes or a range is added."""
     HostsWithoutDataPath: NotRequired[int]
     """The number of reachable hosts to which container traffic does not pass."""
+    SoleRelay: NotRequired[bool]
+    """Other clusters are connected to each other only through this cluster. Only `GET /clusters` has this key."""
 
 
 class LocalClusterReport(TypedDict):

@@ -1,16 +1,18 @@
 """`weave cluster`: join clusters into one network, list them, and remove them."""
 
 import os
+import sys
 import time
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, cast
 
 import click
 
 from weave.api.client import Unreachable
+from weave.api.clusters import CONFLICT, ClusterReport
 from weave.cli.common import GroupWithSuggestions, print_json, router_client, with_output_options
 from weave.errors import EnvironmentFailure, LocalError, WeaveError
 
@@ -275,12 +277,24 @@ def services(as_json: bool) -> None:
 
 @cluster.command(epilog="Example: weave cluster leave")
 @click.argument("name", required=False)
-def leave(name: str | None) -> None:
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+def leave(name: str | None, yes: bool) -> None:
     """Remove this cluster, or the cluster NAME, from the network.
 
     All hosts remove the routes, names and endpoints between that cluster and the others. The cluster keeps working by
     itself. It still knows the network's password; `weave revoke --cluster NAME` replaces the password.
+
+    If the cluster is the only relay between other clusters, the command warns, and on a terminal asks for confirmation.
     """
+    if (relay := _find_sole_relay(name)) is not None:
+        click.echo(
+            f"weave: {relay} is the only relay between other clusters, so its removal disconnects them from each "
+            "other. To remove only one site, run `weave cluster leave SITE`. To restore a removed relay, follow "
+            '"Removal of the only relay" in docs/reference/clusters.md',
+            err=True,
+        )
+        if not yes and _has_terminal():
+            click.confirm(f"Remove {relay} for all clusters?", abort=True, err=True)
     response = router_client().request_json("POST", "clusters", "leave", body={} if name is None else {"name": name})
     assert isinstance(response, dict)
     if response["unreachable"]:
@@ -290,3 +304,17 @@ def leave(name: str | None) -> None:
             "reconnected",
             err=True,
         )
+
+
+def _find_sole_relay(name: str | None) -> str | None:
+    """Return the name of the cluster to remove (None: the local cluster) if it is the only relay between others."""
+    rows = cast("list[ClusterReport]", router_client().request_json("GET", "clusters"))
+    if any(row["Name"] == name and row["State"] == CONFLICT for row in rows):
+        return None  # the router removes the conflicting cluster of that name
+    selected = (row for row in rows if (row["Local"] if name is None else row["Name"] == name))
+    return next((row["Name"] for row in selected if row.get("SoleRelay")), None)
+
+
+def _has_terminal() -> bool:
+    """Return whether an operator can see and answer a prompt."""
+    return all(stream is not None and stream.isatty() for stream in (sys.stdin, sys.stderr))

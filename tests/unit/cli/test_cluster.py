@@ -224,10 +224,46 @@ def test_json_output_is_the_response_of_the_router(
 
 
 def test_leave_warns_only_of_unreachable_clusters(socket_path: Path, run: Run) -> None:
-    with controller(socket_path, [{"unreachable": []}, {"unreachable": ["east", "north"]}]):
+    with controller(socket_path, [[], {"unreachable": []}, [], {"unreachable": ["east", "north"]}]):
         quiet, warned = run("cluster", "leave"), run("cluster", "leave")
     assert (quiet.exit_code, quiet.output, warned.exit_code) == (0, "", 0)
     assert "have not been notified of the removal yet: east, north;" in warned.stderr
+
+
+def cluster_rows(local: str) -> list[dict[str, object]]:
+    return [
+        {"Name": name, "Local": name == local, "State": "connected", "SoleRelay": name == "hub"}
+        for name in ("home", "hub", "office")
+    ]
+
+
+@pytest.mark.parametrize(
+    ("local", "args", "answer", "warns", "removes"),
+    [
+        ("home", ["hub"], None, True, True),
+        ("hub", [], None, True, True),
+        ("home", ["hub"], "n", True, False),
+        ("home", ["hub"], "y", True, True),
+        ("home", ["hub", "--yes"], "n", True, True),
+        ("home", ["office"], "n", False, True),
+        ("home", [], "n", False, True),
+    ],
+)
+def test_leave_warns_of_the_only_relay_and_asks_only_on_a_terminal(
+    socket_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    local: str,
+    args: list[str],
+    answer: str | None,
+    warns: bool,
+    removes: bool,
+) -> None:
+    if answer is not None:
+        monkeypatch.setattr(cluster, "_has_terminal", lambda: True)
+    with controller(socket_path, [cluster_rows(local), {"unreachable": []}][: 1 + removes]) as requests:
+        done = CliRunner().invoke(weave, ["cluster", "leave", *args], input=answer)
+    assert ("hub is the only relay" in done.stderr) == warns
+    assert (done.exit_code == 0, "/clusters/leave" in requests) == (removes, removes)
 
 
 def test_join_warns_of_a_network_without_a_password_and_saves_no_file(

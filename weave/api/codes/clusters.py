@@ -36,7 +36,8 @@ CLUSTER_LEFT = FindingType(
     "the cluster {cluster} has left the network",
     remedy="remove the cluster options from its routers: run `weave config unset cluster-name network-range "
     "cluster-peer` on each installed host, and `weave cluster name --undo` if that command named the cluster. To "
-    "join again, run `weave cluster join` with a new token",
+    "join again, run `weave cluster join` with a new token. To restore a relay instead, run `weave reset --force` and "
+    "`weave install --relay` on the relay, then join each site to it with a new token",
 )
 CLUSTER_NOT_TRACED = FindingType(
     "cluster-not-traced",

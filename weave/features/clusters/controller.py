@@ -42,7 +42,7 @@ from weave.features.clusters.gossip import (
 )
 from weave.features.clusters.kernel_routes import InterClusterRouteReconciler
 from weave.features.clusters.known_hosts import JoinedClusterHost
-from weave.features.clusters.rendezvous import on_demand_link_peers, rendezvous_relays
+from weave.features.clusters.rendezvous import on_demand_link_peers, rendezvous_relays, sole_relay_clusters
 from weave.features.clusters.state import ClusterState
 from weave.hooks import Hook
 from weave.labels import UNKNOWN_LABELS, Labels, PodLabels
@@ -229,6 +229,12 @@ class ClusterController:
         return self.state.reports(
             self._inter_cluster_mesh.core.reachable_peers(), self._dependencies.peers_with_link_down()
         )
+
+    def reports_with_sole_relays(self) -> list[ClusterReport]:
+        """Return `reports`, and mark each cluster that is the only connection between other clusters."""
+        relays = sole_relay_clusters(self._inter_cluster_mesh.core.peers(), self.clusters_by_peer())
+        relay_ids = {self.state.id_of(cluster) for cluster in relays}
+        return [{**row, "SoleRelay": row.get("ID") in relay_ids} for row in self.reports()]
 
     def joined_cluster_endpoints(self) -> list[JoinedClusterEndpointReport]:
         """Return the endpoints of the joined clusters. An endpoint's cluster is the cluster of its host's router."""

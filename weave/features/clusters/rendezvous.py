@@ -5,7 +5,7 @@ selection depends only on the topology of the inter-cluster mesh, so all hosts s
 disagree, the link between them stays active (`weave.net.sleeve.idle`).
 """
 
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping
 
 from weave.clusters import Cluster
@@ -36,3 +36,28 @@ def on_demand_link_peers(
 ) -> frozenset[PeerName]:
     """Return the hosts of other clusters (`joined`) to which the link may become idle: neither end is a relay."""
     return frozenset() if local_peer in relays else joined - relays
+
+
+def sole_relay_clusters(peers: Iterable[PeerView], members: Mapping[PeerName, Cluster]) -> frozenset[Cluster]:
+    """Return each cluster whose removal would disconnect other clusters from each other.
+
+    These are the cut vertices of the graph of clusters and their established connections.
+    """
+    reachable = {peer.name: peer for peer in peers if peer.reachable and peer.name in members}
+    neighbours: defaultdict[Cluster, set[Cluster]] = defaultdict(set)
+    for name, peer in reachable.items():
+        for link in peer.links:
+            if link.established and link.peer in reachable and members[link.peer] != members[name]:
+                neighbours[members[name]].add(members[link.peer])
+                neighbours[members[link.peer]].add(members[name])
+    return frozenset(cluster for cluster in neighbours if _is_cut_vertex(cluster, neighbours))
+
+
+def _is_cut_vertex(cluster: Cluster, neighbours: Mapping[Cluster, set[Cluster]]) -> bool:
+    pending = [min(neighbours[cluster], key=str)]
+    visited = {cluster, *pending}
+    while pending and not neighbours[cluster] <= visited:
+        unvisited = neighbours[pending.pop()] - visited
+        visited |= unvisited
+        pending.extend(unvisited)
+    return not neighbours[cluster] <= visited

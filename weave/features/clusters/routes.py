@@ -24,7 +24,7 @@ def _require_controller(controller: "ClusterController | None") -> "ClusterContr
 
 
 async def _list_clusters(controller: "ClusterController | None", _call: ApiCall) -> ApiReply:
-    clusters = _require_controller(controller).reports()
+    clusters = _require_controller(controller).reports_with_sole_relays()
     return ApiReply(render_clusters(clusters), clusters)
 
 

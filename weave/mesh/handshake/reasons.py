@@ -67,7 +67,8 @@ class RefusalReason(Enum):
         23,
         "the cluster has left the network",
         True,
-        "remove its hosts from --cluster-peer in the other clusters, or join it again with a new token",
+        "remove its hosts from --cluster-peer in the other clusters, or join it again with a new token; "
+        "if it is a relay, `weave check` on the relay shows how to restore it",
     )
     JOIN_CANCELLED = 24, "the joining host has cancelled its request", True, "its token stays valid"
 

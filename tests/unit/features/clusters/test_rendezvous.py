@@ -1,12 +1,14 @@
 """The selection of the rendezvous relays."""
 
+import pytest
+
 from weave.clusters import Cluster
-from weave.features.clusters.rendezvous import on_demand_link_peers, rendezvous_relays
+from weave.features.clusters.rendezvous import on_demand_link_peers, rendezvous_relays, sole_relay_clusters
 from weave.mesh.views import LinkView, PeerView
 from weave.names import PeerName
 
 
-def relays(*connections: str, down: str = "") -> set[str]:
+def topology(*connections: str, down: str = "") -> tuple[list[PeerView], dict[PeerName, Cluster]]:
     """Each connection is "dialler>acceptor". A host's first letter is its cluster; the cluster `x` has not joined."""
     pairs = [tuple(map(PeerName, each.split(">"))) for each in connections]
     names = sorted({name for pair in pairs for name in pair})
@@ -28,7 +30,11 @@ def relays(*connections: str, down: str = "") -> set[str]:
         )
         for name in names
     ]
-    return set(rendezvous_relays(peers, {name: Cluster(name[0], ()) for name in names if name[0] != "x"}))
+    return peers, {name: Cluster(name[0], ()) for name in names if name[0] != "x"}
+
+
+def relays(*connections: str, down: str = "") -> set[str]:
+    return set(rendezvous_relays(*topology(*connections, down=down)))
 
 
 def test_the_two_hosts_that_accept_most_connections_are_selected_and_names_break_ties() -> None:
@@ -47,3 +53,21 @@ def test_the_links_of_a_relay_are_never_on_demand() -> None:
     me, relay, other = map(PeerName, "abc")
     assert on_demand_link_peers(me, frozenset({relay, other}), frozenset({relay})) == {other}
     assert not on_demand_link_peers(relay, frozenset({me, other}), frozenset({relay}))
+
+
+@pytest.mark.parametrize(
+    ("connections", "expected"),
+    [
+        ("a1>h1 a2>a1", ""),
+        ("a1>h1 b1>h1", "h"),
+        ("a1>h1 b1>h2 h1>h2", "h"),
+        ("a1>h1 b1>h1 a2>b1", ""),
+        ("a1>h1 b1>h1 a1>r1 b1>r1", ""),
+        ("a1>h1 b1>h1 c1>b1", "bh"),
+        ("a1>h1 b1>h1 a1>x1 b1>x1", "h"),
+        ("a1>h1 b1>h1 a1>d1 b1>d1", "h"),
+    ],
+)
+def test_a_cluster_is_a_sole_relay_if_its_removal_disconnects_others(connections: str, expected: str) -> None:
+    clusters = sole_relay_clusters(*topology(*connections.split(), down="d1"))
+    assert {cluster.name for cluster in clusters} == set(expected)
