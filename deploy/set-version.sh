@@ -5,7 +5,7 @@ cd "$(dirname "$0")/.." && source deploy/common.sh
 
 new=${1:-}
 [[ $new =~ ^([0-9]+\.[0-9]+\.[0-9]+)\.?((a|b|rc|dev)[0-9]+)?(\+[0-9a-z]+)?$ ]] ||
-    fail "'$new' is not a version such as 3.0.0, 3.0.0rc1 or 3.1.0.dev0"
+    fail "'$new' is not a version such as 1.2.3, 1.2.3rc1 or 1.2.3.dev0"
 semver=${BASH_REMATCH[1]}${BASH_REMATCH[2]:+-}${BASH_REMATCH[2]}${BASH_REMATCH[4]}
 
 sed -i "s/\"$version\"/\"$new\"/" weave/__init__.py weave/cni/weave-net
