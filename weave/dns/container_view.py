@@ -40,8 +40,11 @@ class ContainerDnsView:
         self._record_store = record_store
         self._round_robin_offsets = count()
 
-    def answer_query(self, data: bytes, networks: Collection[str]) -> bytes | None:
-        """Answer a DNS query from a container on `networks`; return None if its name server should answer."""
+    def answer_query(self, data: bytes, networks: Collection[str], bridge_names: Collection[str] = ()) -> bytes | None:
+        """Answer a DNS query from a container on `networks`; return None if its name server should answer.
+
+        `bridge_names` are the lower-case names in the container's other networks, for which its name server answers.
+        """
         try:
             query = parse_query(data)
         except (NotAQuery, BadQuery):
@@ -56,6 +59,8 @@ class ContainerDnsView:
             return self._clusterset_reply(query, self._record_store.lookup(name, query.qtype))
         apex = self._record_store.apex
         is_weave = name[-len(apex) :] == apex
+        if not is_weave and b".".join(name).decode(errors="replace") in bridge_names:
+            return None
         if not is_weave and name[1:][-len(PODMAN_DOMAIN) :] == PODMAN_DOMAIN:
             name = name[: -len(PODMAN_DOMAIN)]
         matches = self._record_store.resolve_in_networks(

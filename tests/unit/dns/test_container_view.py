@@ -120,3 +120,8 @@ def test_a_long_answer_is_shortened_without_the_tc_bit(view: ContainerDnsView) -
     assert reply is not None
     assert 20 < len(records(reply)) < 199
     assert not reply.flags & dns.flags.TC
+
+
+@pytest.mark.parametrize(("name", "is_answered"), [("six", False), ("BOTH", False), ("six.weave.local", True)])
+def test_docker_answers_for_a_name_in_a_bridge_network(view: ContainerDnsView, name: str, is_answered: bool) -> None:
+    assert (view.answer_query(make_query(name).to_wire(), [""], {"six", "both"}) is not None) is is_answered

@@ -17,7 +17,7 @@ from collections.abc import Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TypedDict
+from typing import NotRequired, TypedDict
 
 import trio
 
@@ -48,6 +48,7 @@ class InterceptedContainer:
     """A descriptor of the container's network namespace."""
     name_server: IPAddress | None
     networks: frozenset[str]
+    bridge_names: frozenset[str] = frozenset()
 
 
 class _InheritedNfqueue(TypedDict):
@@ -57,6 +58,7 @@ class _InheritedNfqueue(TypedDict):
     marker_fd: int
     marker: str
     networks: list[str]
+    bridge_names: NotRequired[list[str]]
 
 
 class StandbyDnsProcess:
@@ -101,6 +103,7 @@ class StandbyDnsProcess:
             "marker_fd": stack.enter_context(marker.open("wb")).fileno(),
             "marker": str(marker),
             "networks": sorted(client.networks),
+            "bridge_names": sorted(client.bridge_names),
         }
 
     def _marker_path(self, namespace: int) -> Path:
@@ -140,7 +143,9 @@ async def serve_queue_until_stopped(queue: _InheritedNfqueue, view: ContainerDns
             while has_marker():
                 with trio.move_on_after(POLL_INTERVAL_S):
                     await serve_queries(
-                        queue_socket, lambda query: view.answer_query(query, queue["networks"]), STANDBY_QUEUE
+                        queue_socket,
+                        lambda query: view.answer_query(query, queue["networks"], queue.get("bridge_names", ())),
+                        STANDBY_QUEUE,
                     )
     finally:
         remove_marker()

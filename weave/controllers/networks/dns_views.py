@@ -25,6 +25,7 @@ from weave.controllers.networks.registry import NetworkRegistry
 from weave.controllers.synced import InitialGossipSync
 from weave.dns.container_view import ContainerDnsView
 from weave.errors import LocalError, WeaveError
+from weave.hooks import QueryHook
 from weave.logs import fields
 from weave.net.host.namespace import namespace_identity, open_namespace
 
@@ -42,6 +43,8 @@ class _InterceptedNamespace:
     """The MACs of the interfaces that a runtime has connected."""
     network_names: frozenset[str] | None = None
     """The names of the container's networks; None after a change, until the next query."""
+    bridge_names: frozenset[str] | None = None
+    """The names in the container's networks of other drivers; None after a change, until the next query."""
     is_served_by_this_process: bool = False
     """Whether this router answers the queries. Until it has synced, the previous router's standby may answer them."""
 
@@ -57,6 +60,9 @@ class DnsInterceptor:
         standby: StandbyDnsProcess,
         synced: InitialGossipSync,
     ) -> None:
+        self.find_bridge_names = QueryHook[[str], frozenset[str]]()
+        """Returns the names in a container's networks of other drivers. Call `invalidate_container_networks` after a
+        change."""
         self._name_registrar = name_registrar
         self._registry = registry
         self._endpoint_publisher = endpoint_publisher
@@ -99,7 +105,12 @@ class DnsInterceptor:
     def _export_for_standby(self, namespace: _InterceptedNamespace, descriptors: ExitStack) -> InterceptedContainer:
         descriptor = os.dup(namespace.netns_fd)  # the container may be detached during the handover
         descriptors.callback(os.close, descriptor)
-        return InterceptedContainer(descriptor, namespace.name_server, self._find_container_networks(namespace))
+        return InterceptedContainer(
+            descriptor,
+            namespace.name_server,
+            self._find_container_networks(namespace),
+            self._find_bridge_names(namespace),
+        )
 
     def names_to_fqdns(self, names: Iterable[str]) -> tuple[str, ...]:
         """Return the FQDNs in weave's domain for a container's names, omitting names that are not valid in DNS."""
@@ -144,7 +155,7 @@ class DnsInterceptor:
     def invalidate_container_networks(self) -> None:
         """Look up each container's networks again at its next query, because networks or interfaces have changed."""
         for namespace in self._intercepted_namespaces.values():
-            namespace.network_names = None
+            namespace.network_names = namespace.bridge_names = None
 
     async def _serve_namespace(
         self, mac: str, netns: Path, name_server: IPAddress | None, task_status: trio.TaskStatus[None]
@@ -154,7 +165,7 @@ class DnsInterceptor:
             key = namespace_identity(descriptor)
             if key in self._intercepted_namespaces:  # the container has another network, whose task answers for both
                 self._intercepted_namespaces[key].macs.add(mac)
-                self._intercepted_namespaces[key].network_names = None
+                self.invalidate_container_networks()
                 task_status.started()
                 return
             namespace = self._intercepted_namespaces[key] = _InterceptedNamespace(
@@ -199,7 +210,10 @@ class DnsInterceptor:
         with queue, namespace.cancel_scope:
             try:
                 await serve_queries(
-                    queue, lambda query: view.answer_query(query, self._find_container_networks(namespace))
+                    queue,
+                    lambda query: view.answer_query(
+                        query, self._find_container_networks(namespace), self._find_bridge_names(namespace)
+                    ),
                 )
             except WeaveError as exc:
                 _log_intercept_failure(", ".join(sorted(namespace.macs)), exc)
@@ -216,6 +230,16 @@ class DnsInterceptor:
                 for address in endpoint.addresses
             )
         return namespace.network_names
+
+    def _find_bridge_names(self, namespace: _InterceptedNamespace) -> frozenset[str]:
+        if namespace.bridge_names is None:
+            namespace.bridge_names = frozenset(
+                name
+                for endpoint in self._endpoint_publisher.local_endpoints()
+                if endpoint.mac in namespace.macs
+                for name in self.find_bridge_names.first_result(endpoint.container) or ()
+            )
+        return namespace.bridge_names
 
 
 def _log_intercept_failure(container: object, reason: WeaveError) -> None:

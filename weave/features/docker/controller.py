@@ -20,6 +20,7 @@ from weave.controllers.containers.lifecycle import AttachmentManager
 from weave.controllers.containers.names import NameRegistrar
 from weave.controllers.networks.controller import NetworkController
 from weave.errors import WeaveError
+from weave.features.docker.bridge_names import BridgeNameTracker
 from weave.features.docker.daemon import DockerDaemon
 from weave.features.docker.driver.aliases import DRIVER, socket_path, symlink_legacy_driver_names
 from weave.features.docker.driver.creation import NetworkProvisioner
@@ -68,6 +69,7 @@ class DockerIntegration:
     network_controller: NetworkController
     hairpin_rule: HairpinRule
     forward_policy: ForwardPolicyManager
+    bridge_names: BridgeNameTracker
 
     @property
     def component(self) -> Component:
@@ -123,6 +125,7 @@ class DockerIntegration:
             self.service_labels.handle_event,
         )
         async with trio.open_nursery() as nursery:
+            await nursery.start(self.bridge_names.reconciler.run)
             for task in (self.dns_controller.run, self.driver.run, late_start.run, self.event_watcher.run):
                 await nursery.start(task)
             path = socket_path(plugins, DRIVER)
@@ -171,6 +174,9 @@ def build_docker_integration(
     )
     policy = ForwardPolicyManager(lambda: datapath.has_enabled_forwarding and not settings.no_host_firewall)
     watcher.on_connected.subscribe(policy.on_docker_started, networks.isolation.ensure_rules_loaded)
+    bridge_names = BridgeNameTracker(daemon, networks)
+    watcher.on_connected.subscribe(bridge_names.resync)
+    watcher.on_event.subscribe(bridge_names.handle_event)
     health = DockerHealthTracker(engine, networks)
     watcher.on_connected.subscribe(health.resync)
     watcher.on_event.subscribe(health.handle_event)
@@ -202,4 +208,5 @@ def build_docker_integration(
         networks,
         hairpin,
         policy,
+        bridge_names,
     )

@@ -29,7 +29,7 @@ log = logging.getLogger("weave.docker")
 HttpEvent = TypeVar("HttpEvent", h11.Response, h11.Data)
 
 HEALTH_STATUS = "health_status"
-KINDS = ("start", "rename", "destroy", "die", HEALTH_STATUS)
+KINDS = ("create", "start", "rename", "destroy", "die", "connect", "disconnect", HEALTH_STATUS)
 RETRY_S = 2.0
 STOPPING_S = 1.0
 """The timeout for a response from a daemon that may be shutting down."""
@@ -43,8 +43,9 @@ class ContainerEvent:
     """An event about one container."""
 
     action: str
+    """Docker's action. The action of a network event has the prefix `network-`."""
     container: str
-    """The container's id."""
+    """The container's id; empty for a network event without a container."""
 
 
 class DockerEventWatcher:
@@ -96,7 +97,7 @@ async def _call_subscriber(call: Callable[..., Awaitable[None]], *arguments: obj
 @asynccontextmanager
 async def open_event_stream(socket: Path, version: str) -> AsyncIterator[AsyncIterator[ContainerEvent]]:
     """Open the daemon's event stream. Raise `EnvironmentFailure` when the stream ends."""
-    filters = json.dumps({"type": ["container"], "event": list(KINDS)})
+    filters = json.dumps({"type": ["container", "network"], "event": list(KINDS)})
     target = request_path(f"v{version}", "events", query={"filters": filters})
     http = h11.Connection(h11.CLIENT)
     request = h11.Request(method="GET", target=target, headers=[("Host", "weave"), ("Connection", "close")])
@@ -137,4 +138,6 @@ def parse_event(line: bytes) -> ContainerEvent:
     with translate_parse_errors("an event"):
         event = json.loads(line)
         kind = str(event["Action"]).partition(":")[0]  # as in `health_status: unhealthy`
+        if event.get("Type") == "network":
+            return ContainerEvent(f"network-{kind}", str(event["Actor"]["Attributes"].get("container", "")))
         return ContainerEvent(kind, str(event["Actor"]["ID"]))
