@@ -143,6 +143,19 @@ def test_a_container_gets_its_last_address_again(hosts: DockerHosts) -> None:
     assert address_of(docker, "proxied") == before
 
 
+def test_a_restarted_container_updates_the_neighbour_entries_on_its_host(hosts: DockerHosts) -> None:
+    docker = hosts.docker["h1"]
+    for name in ("arp-client", "arp-server"):
+        docker.run("run", "-d", f"--name={name}", "--network=app", *SLEEP)
+    docker.run("exec", "arp-client", "ping", "-c1", address_of(docker, "arp-server"))
+    docker.run("restart", "-t0", "arp-server")
+    mac = docker.run("inspect", "-f", "{{.NetworkSettings.Networks.app.MacAddress}}", "arp-server").strip()
+    probes.wait_for(
+        lambda: docker.run("exec", "arp-client", "ip", "neigh"), lambda table: mac in table, "the MAC is stale", 15.0
+    )
+    docker.run("rm", "-f", "arp-client", "arp-server")
+
+
 def test_containers_that_start_together_keep_their_previous_ip_in_each_network(hosts: DockerHosts) -> None:
     docker, names = hosts.docker["h1"], ("dual1", "dual2")
 

@@ -1,6 +1,7 @@
 """Complete an attachment after `Join`, in the container's network namespace, which Docker calls its sandbox.
 
-    1. Docker moves the interface into the namespace and configures it. The driver renames the interface on request.
+    1. Docker moves the interface into the namespace and configures it. The driver renames the interface on request,
+       and sends gratuitous ARP, because a restarted container has its previous IP with a new MAC.
     2. If the interface has only a /32 or /128 address, the driver adds a route to the subnet.
     3. If the container was attached under a provisional id, it gets its real id, name and labels.
     4. Once Docker has started the container, the driver registers its DNS names and stores its addresses.
@@ -10,13 +11,14 @@ Docker rejects an interface whose subnet overlaps a route of the container, so t
 
 import logging
 from collections.abc import Callable, Mapping
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
 
 import trio
 
+from weave.addresses import mac_bytes
 from weave.api.address_request import StaticIpRequest
 from weave.api.control import AttachSpec
 from weave.api.errors import Conflict
@@ -32,6 +34,8 @@ from weave.features.docker.names import DockerDnsController
 from weave.labels import is_label_key, is_label_value
 from weave.logs import fields
 from weave.net import Datapath
+from weave.net.containers.frames import gratuitous_arp_ndp_frame
+from weave.net.containers.gratuitous import queue_gratuitous_arp_ndp
 from weave.net.containers.hidden_routes import restore_routes, stash_overlapping_routes
 from weave.net.host.namespace import namespace, run_in_netns_async
 
@@ -138,6 +142,7 @@ class SandboxTracker:
                 await trio.sleep(NAMESPACE_INTERVAL_S)
         if endpoint not in sandbox.attach_specs:
             return
+        await _run_in_netns(sandbox.netns, partial(_announce_addresses, sandbox.attach_specs[endpoint]))
         async with sandbox.container_id_lock:
             if not sandbox.container_name:
                 await self._identify_container(sandbox, endpoint)
@@ -225,6 +230,14 @@ def labels_for_policy_selectors(labels: Mapping[str, str]) -> dict[str, str]:
         for key, value in labels.items()
         if is_label_key(key) and is_label_value(value) and not key.startswith(LABELS_OF_TOOLS)
     }
+
+
+def _announce_addresses(spec: AttachSpec) -> None:
+    """Send gratuitous ARP and NDP for the IPs that Docker has configured. Blocking, in the container's namespace."""
+    ips = [request.cidr.ip for request in spec.address_requests if isinstance(request, StaticIpRequest)]
+    frames = [gratuitous_arp_ndp_frame(mac_bytes(str(spec.mac)), ip.packed) for ip in ips]
+    with ExitStack() as deferred:
+        queue_gratuitous_arp_ndp(spec.interface, frames, deferred)
 
 
 async def _run_in_netns(netns: Path, job: Callable[[], object]) -> object:
