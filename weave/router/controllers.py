@@ -11,7 +11,7 @@ import trio
 
 from store import Store
 from weave import __version__
-from weave.addresses import IPInterface, ip_interface
+from weave.addresses import IPInterface
 from weave.api import codes
 from weave.api.report import EndpointReport
 from weave.cni.plan import RouterCniSettings
@@ -428,9 +428,9 @@ class RouterControllers:
 
     def _local_and_remote_used_ips(self) -> frozenset[IPInterface]:
         """Return the addresses in use on this host and on reachable hosts."""
-        held = {ip_interface(address) for address in self.address_manager.allocated_addresses()}
+        held = self.address_manager.allocated_interfaces()
         endpoints = (*self.endpoint_publisher.local_endpoints(), *self.link_manager.reachable_endpoints())
-        return frozenset(held.union(*(endpoint.addresses for endpoint in endpoints)))
+        return held.union(*(endpoint.addresses for endpoint in endpoints))
 
     def dial_configured_peers(self) -> None:
         """Dial the configured peers. The components for the mesh and IPAM must be running."""

@@ -113,7 +113,8 @@ SERVICE_EMPTY = FindingType(
     "service",
     WARNING,
     "the service {service} has no backends, so it refuses connections",
-    remedy="start containers {selector}, or remove the service: `weave service rm {service}`",
+    remedy="start containers {selector} in the subnet of {addresses}, or remove the service: "
+    "`weave service rm {service}`",
 )
 SERVICE_DRAINING = FindingType(
     "service-draining",

@@ -178,6 +178,10 @@ class AddressManager:
         """Return the local IPAM allocations, by owner."""
         return {} if self._ipam is None else self._ipam.owned()
 
+    def allocated_interfaces(self) -> frozenset[IPInterface]:
+        """Return the local IPAM allocations, each with the prefix length of its subnet."""
+        return frozenset(held for addresses in self.allocations_by_owner().values() for held in addresses)
+
     def allocated_addresses(self) -> frozenset[IPAddress]:
         """Return the addresses that the allocator of this host has assigned."""
         return frozenset(held.ip for addresses in self.allocations_by_owner().values() for held in addresses)

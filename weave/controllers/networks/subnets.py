@@ -42,7 +42,8 @@ def choose_subnet(
     """Choose a subnet of `range_` for the network `name`; return None if no subnet is free.
 
     A candidate is skipped if it overlaps `taken` or contains an address in `used`. An address whose own subnet equals
-    the candidate does not count: another host has just created the same network.
+    the candidate does not count: another host has just created the same network, or the address is a service IP or
+    a host IP that has outlived the network.
     """
     others = [subnet for subnet in taken if subnet.version == range_.version]
     busy = [(int(address.ip), address.network) for address in used if address.version == range_.version]

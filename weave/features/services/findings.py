@@ -96,7 +96,9 @@ def _no_backends_finding(service: ServiceReport) -> Finding:
     selector = (
         f"named {members}" if parse_selector_labels(members) is None else f"labelled {members.removeprefix('label:')}"
     )
-    return codes.SERVICE_EMPTY.finding(service=service["Name"], selector=selector)
+    return codes.SERVICE_EMPTY.finding(
+        service=service["Name"], selector=selector, addresses=" or ".join(service["Addresses"])
+    )
 
 
 def _backends_down_finding(service: ServiceReport) -> Finding:

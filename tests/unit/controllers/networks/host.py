@@ -31,6 +31,7 @@ def build_networks(home: FakeHost, ranges: Sequence[IPNetwork] = (RANGE,)) -> Ne
         dns_standby=StandbyDnsProcess(Path("/nonexistent/weave.sock")),
         synced=InitialGossipSync(ME, expects_peers=False),
         used_addresses=lambda: [
-            address for endpoint in home.endpoint_publisher.local_endpoints() for address in endpoint.addresses
+            *home.address_manager.allocated_interfaces(),
+            *(address for endpoint in home.endpoint_publisher.local_endpoints() for address in endpoint.addresses),
         ],
     )

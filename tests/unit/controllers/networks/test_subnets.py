@@ -3,7 +3,10 @@
 from ipaddress import ip_interface, ip_network
 
 import pytest
+from trio.testing import MockClock
 
+from tests.unit.controllers import host
+from weave.api.address_request import DynamicIpRequest
 from weave.controllers.networks.subnets import choose_subnet, dedicated_subnet_prefix_length
 
 RANGE = ip_network("10.32.0.0/12")
@@ -45,3 +48,10 @@ def test_every_block_is_found_before_the_range_is_full() -> None:
     while (found := choose_subnet("shop", small, taken, [])) is not None:
         taken.append(found)
     assert sorted(taken) == list(small.subnets(new_prefix=28))
+
+
+async def test_a_recreated_network_gets_the_subnet_of_its_service_ip(autojump_clock: MockClock) -> None:
+    async with host.fake_host() as home:
+        subnet = choose_subnet("shop", host.RANGE, [], home.address_manager.allocated_interfaces())
+        await home.address_manager.allocate("weave:service/shop", DynamicIpRequest(subnet))
+        assert choose_subnet("shop", host.RANGE, [], home.address_manager.allocated_interfaces()) == subnet

@@ -35,14 +35,14 @@ def test_a_service_needs_a_container_that_is_up(
 
 
 def test_the_finding_names_what_to_start() -> None:
-    empty = {**SERVICE, "Backends": [], "SecondsDown": START_S}
+    empty = {**SERVICE, "Addresses": ["10.32.0.9"], "Backends": [], "SecondsDown": START_S}
     assert [
         item.text
         for members in ("web", "label:app=web,tier=front")
         for item in service_findings([{**empty, "Of": members}])
     ] == [
-        f"the service front has no backends, so it refuses connections; start containers {text}, or remove the "
-        "service: `weave service rm front`"
+        f"the service front has no backends, so it refuses connections; start containers {text} in the subnet of "
+        "10.32.0.9, or remove the service: `weave service rm front`"
         for text in ("named web", "labelled app=web,tier=front")
     ]
 
