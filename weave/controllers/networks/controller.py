@@ -75,8 +75,17 @@ class NetworkController:
         self._publish_unhealthy_container_ips()
 
     def _publish_unhealthy_container_ips(self) -> None:
+        """Publish the IPs that DNS omits: those of unhealthy containers, and temporary IPs, which clients may cache."""
         containers = frozenset[str]().union(*self._unhealthy_ids_by_runtime.values())
-        endpoints = self._endpoint_publisher.local_endpoints() if containers else ()
-        self.registry.publish_unhealthy_container_ips(
-            [address.ip for endpoint in endpoints if endpoint.container in containers for address in endpoint.addresses]
+        endpoints = (
+            self._endpoint_publisher.local_endpoints()
+            if containers or self.previous_addresses.reserved_ips_by_name
+            else ()
         )
+        unhealthy = [
+            address.ip for endpoint in endpoints if endpoint.container in containers for address in endpoint.addresses
+        ]
+        temporary = self.previous_addresses.find_temporary_ips(
+            endpoint.addresses for endpoint in endpoints if len(endpoint.addresses) > 1
+        )
+        self.registry.publish_unhealthy_container_ips(list(dict.fromkeys([*unhealthy, *temporary])))

@@ -4,7 +4,7 @@ The IPs of a stopped Docker container are *reserved*: IPAM allocates them to no 
 are only *preferred*, because their containers may never return.
 """
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 
 import trio
@@ -86,6 +86,17 @@ class PreviousAddressStore:
             for address in self.preferred_ips_by_name.get(name, ())
             if address not in taken and self._subnet_allocator.find_subnet(address) == subnet
         }
+
+    def find_temporary_ips(self, interfaces: Iterable[Collection[IPInterface]]) -> list[IPAddress]:
+        """Return the IPs that end at the next restart, because their interface has a reserved IP in the same subnet."""
+        reserved = set[IPAddress]().union(*self.reserved_ips_by_name.values())
+        temporary: list[IPAddress] = []
+        for addresses in interfaces:
+            subnets = {address.network for address in addresses if address.ip in reserved}
+            temporary += [
+                address.ip for address in addresses if address.network in subnets and address.ip not in reserved
+            ]
+        return temporary
 
     async def reallocate_previous_ip(self, owner_id: str, address: IPAddress, subnet: IPNetwork) -> IPInterface | None:
         """Allocate a previous IP again; return None if the IP is in use."""

@@ -10,7 +10,7 @@ with no subnets, so that hosts detect when they disagree on whether it has a ded
 A network with the option `scope=host` is published as `NAME@PEER`, so that it merges with no other network.
 
 key    the Docker id of the network; `podman/NAME` for a Podman network; `fixed` for the host's static IPs;
-       `unhealthy` for the IPs of its unhealthy containers
+       `unhealthy` for the IPs that DNS omits: those of unhealthy containers, and temporary primary IPs
 value  map {"n": name, "s": subnets, "f": static IPs, "c": [Compose service, digest of its configuration] pairs,
        "u": unhealthy IPs}; unknown keys are ignored
 """
