@@ -36,6 +36,8 @@ MAX_CHECK_TIMEOUT_S = 10
 """A restarted router updates its service tables only after it has checked every local backend once."""
 LABEL = "weave.service"
 """The Docker label that makes a container a backend of a service."""
+ONE_OFF_LABEL = "com.docker.compose.oneoff"
+"""Is `True` for a container of `docker compose run`, which has the labels of its Compose service."""
 DEFAULT_PORT = ("tcp", 80)
 _NAME = re.compile(r"[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?", re.ASCII)
 _PORT = re.compile(r"([0-9]{1,5})(?::([0-9]{1,5}))?(?:/([a-z]+))?", re.ASCII)
@@ -165,6 +167,8 @@ class ServiceSpec:
         required = parse_selector_labels(self.selector)
         if required is None:
             return self.selector in names
+        if labels.get(ONE_OFF_LABEL) == "True" and ONE_OFF_LABEL not in required:
+            return False
         return all(labels.get(key) == value for key, value in required.items())
 
 

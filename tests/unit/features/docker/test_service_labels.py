@@ -76,3 +76,10 @@ async def test_a_label_without_effect_is_a_warning_until_the_container_is_remove
     assert "weave.service='shop' of container c0ffeec0ffee has no effect" in labels.warnings()[0]
     await labels.handle_event(ContainerEvent("destroy", CONTAINER))
     assert not labels.warnings()
+
+
+@pytest.mark.parametrize(("one_off", "is_backend"), [("True", False), ("False", True)])
+def test_a_container_of_compose_run_is_no_backend(one_off: str, is_backend: bool) -> None:
+    labels = labels_for_policy_selectors({LABEL: "shop 80", "com.docker.compose.oneoff": one_off})
+    assert labels[LABEL] == "shop", "policies still select the container"
+    assert parse_service_label("shop 80").selects_container((), labels) is is_backend

@@ -23,6 +23,7 @@ from weave.api.address_request import StaticIpRequest
 from weave.api.control import AttachSpec
 from weave.api.errors import Conflict
 from weave.api.services import LABEL as SERVICE_LABEL
+from weave.api.services import ONE_OFF_LABEL
 from weave.controllers.containers.leases import read_netns_inode
 from weave.controllers.containers.lifecycle import AttachmentManager
 from weave.errors import EnvironmentFailure, LocalError
@@ -221,11 +222,13 @@ class SandboxTracker:
 def labels_for_policy_selectors(labels: Mapping[str, str]) -> dict[str, str]:
     """Return the container labels that network policies can select on. Omit the labels that Docker's tools add.
 
-    Of the label `weave.service`, only the first word (the service name) is kept.
+    Of the label `weave.service`, only the first word (the service name) is kept. The label of a one-off container is
+    kept too, so that services can exclude the container.
     """
     name = labels.get(SERVICE_LABEL, "").partition(" ")[0]
     labels = {**labels, SERVICE_LABEL: name} if name else labels
-    return {
+    one_off = {ONE_OFF_LABEL: "True"} if labels.get(ONE_OFF_LABEL) == "True" else {}
+    return one_off | {
         key: value
         for key, value in labels.items()
         if is_label_key(key) and is_label_value(value) and not key.startswith(LABELS_OF_TOOLS)
