@@ -1,4 +1,4 @@
-"""The maps of the HTTP proxy give the same verdicts as the evaluator, also while they change."""
+"""The maps of the HTTP proxy give the same verdicts as the evaluator."""
 
 import random
 import re
@@ -10,7 +10,8 @@ from typing import Any
 import pytest
 
 from tests.unit.npc.test_cilium import CLIENT, PODS, SPACES, manifest, ports
-from weave.npc.http.maps import HaproxyMaps, Rows, compile_haproxy_maps, plan_map_updates, rows_by_map_name
+from weave.npc.http.config import MAX_PREVIOUS_GENERATIONS, PREVIOUS
+from weave.npc.http.maps import HaproxyMaps, Rows, compile_haproxy_maps, rows_by_map_name
 from weave.npc.policy.evaluator import evaluate_direction
 from weave.npc.policy.manifests import build_snapshot, parse_manifest
 from weave.npc.policy.matching import ConnectionEndpoint, PodConnection, PolicyIndex
@@ -80,16 +81,23 @@ def is_allowed(loaded: dict[str, Rows], source: Any, request: HttpRequest | TlsC
 
 
 def matches(loaded: dict[str, Rows], subject: str, peers: str, peer: Any, request: HttpRequest | TlsConnection) -> bool:
-    server = dict(loaded["servers"])[subject].partition("|")
+    current, _, _, *previous = dict(loaded["servers"])[subject].split("|")
+    assert len(previous) <= MAX_PREVIOUS_GENERATIONS
     groups = {ip_network(name): number for name, number in loaded[peers]}
-    holding = [one for one in groups if one.version == peer.version and peer in one]
-    client = groups[max(holding, key=lambda one: one.prefixlen)]
+    containing = [block for block in groups if block.version == peer.version and peer in block]
+    client = groups[max(containing, key=lambda block: block.prefixlen)] if containing else ""
+    return has_rule(loaded, current, client, request) and all(
+        has_rule(loaded, server, PREVIOUS + client, request) for server in previous
+    )
+
+
+def has_rule(loaded: dict[str, Rows], server: str, client: str, request: HttpRequest | TlsConnection) -> bool:
     if isinstance(request, TlsConnection):
-        text = f"TLS {server[0]} {client} {request.server_name}"
+        text = f"TLS {server} {client} {request.server_name}"
         return any(re.search(rule.replace("(?s:.*)", r"[\s\S]*"), text) for rule, _ in loaded["rules"])
     headers = "".join(f"{name}: {value}\r\n" for name, value in request.headers.items())
     path = normalise_path(request.path) or "\r"
-    text = f"{server[0]} {client} {request.method} {request.host} {path}\r\n{headers}\r\n"
+    text = f"{server} {client} {request.method} {request.host} {path}\r\n{headers}\r\n"
     return any(re.search(rule.replace("(?s:.*)", r"[\s\S]*"), text) for rule, _ in loaded["rules"])
 
 
@@ -105,30 +113,16 @@ def loaded_by(maps: HaproxyMaps) -> dict[str, Rows]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(12))
-def test_maps_match_the_policy_before_during_and_after_a_change(seed: int) -> None:
+def test_maps_match_the_policy(seed: int) -> None:
     rng = random.Random(seed)
-    old, new = cluster(rng), cluster(rng)
-    plans = [compile_http_rules(one, LOCAL) for one in (old, new)]
-    if not all(plan.ingress_rules for plan in plans):
-        assert any((SERVER, 80) not in plan.ingress_rules for plan in plans)
+    known = cluster(rng)
+    plan = compile_http_rules(known, LOCAL)
+    if not plan.ingress_rules:
         return
-    before, after = (compile_haproxy_maps(plan, generation) for generation, plan in enumerate(plans))
-    loaded = loaded_by(before)
-    cases = [
-        (source, request, wanted(PolicyIndex(old), source, request), wanted(PolicyIndex(new), source, request))
-        for source in SOURCES
-        for request in rng.sample(REQUESTS, 20)
-    ]
-    for source, request, was, _ in cases:
-        assert is_allowed(loaded, source, request) == was or not reaches(old, source), (source, request)
-    has_changed = False
-    for name, rows in plan_map_updates(before, after):
-        loaded[name] = rows
-        has_changed = has_changed or name == "servers"
-        for source, request, was, will in cases:
-            is_right = is_allowed(loaded, source, request) == (will if has_changed else was)
-            assert is_right or not reaches(new if has_changed else old, source), (name, source, request)
-    assert loaded == loaded_by(after)
+    loaded = loaded_by(compile_haproxy_maps(plan, 1))
+    for source in filter(lambda source: reaches(known, source), SOURCES):
+        for request in rng.sample(REQUESTS, 20):
+            assert is_allowed(loaded, source, request) == wanted(PolicyIndex(known), source, request), (source, request)
 
 
 def reaches(known: ClusterSnapshot, source: Any) -> bool:

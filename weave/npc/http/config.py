@@ -67,6 +67,11 @@ DENIAL_LOG_FD = 3
 FILES_FD = 4
 FILES = f"/proc/self/fd/{FILES_FD}"
 """The path by which haproxy opens its files. Its user cannot traverse the real path, so it inherits the directory."""
+MAX_PREVIOUS_GENERATIONS = 3
+"""The number of previous map generations that a request can be evaluated against. A policy change needs one, and each
+further change needs another while the nftables rules fail to load."""
+PREVIOUS = ",previous,"
+"""The prefix of the peer's ids when a request is evaluated against a previous generation."""
 ALLOWED = "Allowed"
 """The verdict in the log line of an allowed HTTP/2 request that got no response."""
 COUNTS = "counts"
@@ -180,7 +185,8 @@ _PREPARE_HTTP = r"""
     acl plain_is_allowed var(txn.plain),map_reg(@FILES@/rules.map) -m found
     acl is_for_origin url_beg / *
     acl is_for_origin fc_http_major 2
-    http-request allow if !has_sender is_plain is_for_origin plain_is_allowed
+    acl is_changing var(txn.server),field(4,|) -m len gt 0
+    http-request allow if !has_sender !is_changing is_plain is_for_origin plain_is_allowed
 
     http-request set-var(txn.method) method
     http-request set-var(txn.target) path
@@ -204,10 +210,16 @@ _EVALUATE = r"""
     @RULE@ set-var-fmt(txn.egress) "@KIND@@EGRESS@ " if has_sender
     acl ingress_allows var(txn.ingress),concat(,txn.request),map_reg(@FILES@/rules.map) -m found
     acl egress_allows var(txn.egress),concat(,txn.request),map_reg(@FILES@/rules.map) -m found
+    acl previous_allows var(txn.previous),concat(,txn.request),map_reg(@FILES@/rules.map) -m found
     @RULE@ set-var(txn.denial) str(Ingress) if has_server !ingress_allows || !has_server !has_sender
     @RULE@ set-var(txn.denial) str(Egress) if has_sender !egress_allows
     acl is_denied var(txn.denial) -m found
     acl by_egress var(txn.denial) -m str Egress
+"""
+_EVALUATE_PREVIOUS = r"""
+    acl has_@SUBJECT@_@FIELD@ var(txn.@SUBJECT@),field(@FIELD@,|) -m len gt 0
+    @RULE@ set-var-fmt(txn.previous) "@KIND@%[var(txn.@SUBJECT@),field(@FIELD@,|)] @PEER@ " if has_@SUBJECT@_@FIELD@
+    @RULE@ set-var(txn.denial) str(@DIRECTION@) if has_@SUBJECT@_@FIELD@ !previous_allows
 """
 _ANSWER_HTTP = r"""
     http-request allow if !is_denied !is_invalid is_for_origin
@@ -304,6 +316,8 @@ _NORMALISED_PATH = (
     f'path,regsub({ENCODED_DELIMITER},%{ord(PLACEHOLDER):02x},g),url_dec,regsub("/([.]?/)+",/,g),regsub(/[.]$,/)'
 )
 """The equivalent of `normalise_path`."""
+_CLIENT_IDS = f"%[var(sess.client),map_ip({FILES}/clients.map)]"
+_SERVER_IDS = f"%[dst,map_ip({FILES}/outside.map)]"
 
 
 def haproxy_thread_count(processors: int) -> int:
@@ -313,12 +327,20 @@ def haproxy_thread_count(processors: int) -> int:
 
 def render_configuration(processors: int, *, has_ipv6: bool) -> str:
     """Return haproxy's configuration."""
+    evaluate = _EVALUATE + "".join(
+        _fill_placeholders(
+            _EVALUATE_PREVIOUS,
+            {"SUBJECT": subject, "DIRECTION": direction, "PEER": PREVIOUS + peer, "FIELD": 4 + index},
+        )
+        for subject, direction, peer in (("server", "Ingress", _CLIENT_IDS), ("sender", "Egress", _SERVER_IDS))
+        for index in range(MAX_PREVIOUS_GENERATIONS)
+    )
     http = _fill_placeholders(
-        _REJECT_MALFORMED + _FIND_SUBJECTS + _PREPARE_HTTP + _EVALUATE + _ANSWER_HTTP,
+        _REJECT_MALFORMED + _FIND_SUBJECTS + _PREPARE_HTTP + evaluate + _ANSWER_HTTP,
         {"RULE": "http-request", "KIND": ""},
     )
     tls = _fill_placeholders(
-        _FIND_SUBJECTS + _PREPARE_TLS + _EVALUATE + _ANSWER_TLS, {"RULE": "tcp-request content", "KIND": "TLS "}
+        _FIND_SUBJECTS + _PREPARE_TLS + evaluate + _ANSWER_TLS, {"RULE": "tcp-request content", "KIND": "TLS "}
     )
     http_frontend = _FRONTEND + http + _CHOOSE_HTTP
     tls_frontend = _FRONTEND + _DETECT_TLS + http + _CHOOSE_TLS + _CHOOSE_HTTP
@@ -368,8 +390,8 @@ def render_configuration(processors: int, *, has_ipv6: bool) -> str:
             "AMBIGUOUS": AMBIGUOUS,
             "NORMALISED_PATH": _NORMALISED_PATH,
             "FILES": FILES,
-            "INGRESS": f"%[var(txn.server),field(1,|)] %[var(sess.client),map_ip({FILES}/clients.map)]",
-            "EGRESS": f"%[var(txn.sender),field(1,|)] %[dst,map_ip({FILES}/outside.map)]",
+            "INGRESS": f"%[var(txn.server),field(1,|)] {_CLIENT_IDS}",
+            "EGRESS": f"%[var(txn.sender),field(1,|)] {_SERVER_IDS}",
             "INVALID": "network policy does not allow CONNECT, absolute URLs or an invalid Host header",
             "DENIED": "denied by network policy %[var(txn.server),field(3,|)]",
         },

@@ -13,8 +13,13 @@ A match cannot span two fields of that string: patterns never match their field'
 misplaced space is rejected. A URL path that servers interpret differently, such as one with a `..` segment, is replaced
 by a carriage return, which only the rules that allow every path match.
 
-haproxy cannot change several maps atomically. So server and client ids carry a generation, and `plan_map_updates`
-orders the updates so that every request sees either only old or only new rules.
+haproxy cannot change several maps atomically, so server and client ids carry a generation. The maps also cannot change
+atomically with the nftables rules, and they rely on the nftables rules of their own generation to drop denied
+connections. So while the nftables rules change, a request must pass every generation that the kernel may have:
+
+    `combine_maps` ──► load the nftables rules ──► the new maps alone
+
+A row of `servers` is `ID|headers|POLICIES`, followed during a change by the server's ids in the previous generations.
 """
 
 import re
@@ -23,6 +28,8 @@ from dataclasses import dataclass
 from itertools import groupby, takewhile
 from operator import eq, itemgetter
 
+from weave.addresses import ip_network
+from weave.npc.http.config import MAX_PREVIOUS_GENERATIONS, PREVIOUS
 from weave.npc.policy.domains import domain_to_regex
 from weave.npc.policy.model import ContentPattern, RequestPattern, ServerNamePattern
 from weave.npc.policy.requests import ANY_PATH, PLACEHOLDER, exclude_chars_from_regex, expanded_regex_length
@@ -40,6 +47,8 @@ _PLAIN_BEGINNING = re.compile(r"[\w/-]{1,40}(?![*+?{])")
 """The literal prefix of a regex. Its length is limited: each character may add a nested group, and PCRE allows 250."""
 _OPEN = "open"
 """The id of a server that no longer has HTTP rules, so that its existing proxied connections continue."""
+_CLOSED = "closed"
+"""An id that no rule matches."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,6 +73,7 @@ def compile_haproxy_maps(plan: HttpRuleset, generation: int, former_servers: Seq
     numbers: dict[object, str] = {}
     servers = []
     rules = [_escape_map_key(f"^{_ANY_KIND}{_OPEN} ")]
+    dropped_peer_rules = []
     for name, server in (
         *((f"{address}:{port}", requests) for (address, port), requests in plan.ingress_rules.items()),
         *((f"{address}>{port}", requests) for (address, port), requests in plan.egress_rules.items()),
@@ -72,6 +82,7 @@ def compile_haproxy_maps(plan: HttpRuleset, generation: int, former_servers: Seq
         if identity not in numbers:
             numbers[identity] = f"{len(numbers)}g{generation}"
             rules += _http_rules_to_map_regexes(numbers[identity], server, generation)
+            dropped_peer_rules.append(_dropped_peers_regex(numbers[identity], server, generation))
         has_headers = any(
             isinstance(pattern, RequestPattern) and pattern.headers
             for opened in server.allowed_requests_by_peer_group.values()
@@ -89,7 +100,18 @@ def compile_haproxy_maps(plan: HttpRuleset, generation: int, former_servers: Seq
         tuple((str(network), f",{group}g{generation},") for network, group in peers.items())
         for peers in (plan.client_group_by_cidr, plan.server_group_by_cidr)
     )
-    return HaproxyMaps(tuple(servers), clients, outside, tuple((rule, "allowed") for rule in rules))
+    return HaproxyMaps(
+        tuple(servers), clients, outside, tuple((rule, "allowed") for rule in rules + dropped_peer_rules)
+    )
+
+
+def _dropped_peers_regex(number: str, server: PortHttpRules, generation: int) -> str:
+    """Return the regex with which a previous generation passes the peers that its nftables rules drop.
+
+    Only a newer generation can admit such a peer. Without this regex, a new client's first request could get a 403.
+    """
+    groups = "|".join(map(str, server.allowed_requests_by_peer_group))
+    return _escape_map_key(f"^{_ANY_KIND}{number} {PREVIOUS}(?![^ ]*,(?:{groups})g{generation},)")
 
 
 def _http_rules_to_map_regexes(number: str, server: PortHttpRules, generation: int) -> Iterator[str]:
@@ -190,28 +212,62 @@ def _sanitize_policy_names(text: str) -> str:
     return "".join(letter for letter in text if letter.isascii() and letter.isprintable() and letter != "|")
 
 
-def plan_map_updates(old: HaproxyMaps, new: HaproxyMaps) -> Iterator[tuple[str, Rows]]:
-    """Yield the haproxy map updates in the order in which they must be loaded."""
-    for name in ("clients", "outside"):
-        before = dict(old.rows(name))
-        after = dict(new.rows(name))
-        yield (
-            name,
-            tuple(
-                (network, _lookup_peer_group(before, network) + _lookup_peer_group(after, network))
-                for network in before | after
-            ),
-        )
-    yield "rules", tuple(dict((*old.rules, *new.rules)).items())
-    yield "servers", new.servers
-    yield "rules", new.rules
-    yield "clients", new.clients
-    yield "outside", new.outside
+def combine_maps(old: HaproxyMaps, new: HaproxyMaps) -> HaproxyMaps:
+    """Return the maps that allow a request only if both `old` and `new` allow it.
+
+    `old` is itself combined if a load of the nftables rules has failed. If haproxy cannot evaluate that many
+    generations, the servers of `old` deny all requests.
+    """
+    if any(len(_server_ids(value)) > MAX_PREVIOUS_GENERATIONS for _, value in old.servers):
+        closed = tuple((name, f"{_CLOSED}||" if _server_ids(value) else value) for name, value in old.servers)
+        old = HaproxyMaps(closed, (), (), ())
+    before = dict(old.servers)
+    after = dict(new.servers)
+    unfiltered = f"{_OPEN}||"
+    return HaproxyMaps(
+        tuple(
+            (name, _combine_server(before.get(name, unfiltered), after.get(name, unfiltered)))
+            for name in before | after
+        ),
+        _combine_peers(dict(old.clients), dict(new.clients)),
+        _combine_peers(dict(old.outside), dict(new.outside)),
+        tuple(dict((*old.rules, *new.rules)).items()),
+    )
 
 
-def _lookup_peer_group(peers: Mapping[str, str], network: str) -> str:
-    """Look up a CIDR block in a haproxy map of clients or servers; fall back to the map's entry for the /0 block."""
-    return peers.get(network) or peers.get("::/0" if ":" in network else "0.0.0.0/0", "")
+def _server_ids(value: str) -> list[str]:
+    """Return the ids in a row of `servers` that can deny a request."""
+    current, _, _, *previous = value.split("|")
+    return [server_id for server_id in (current, *previous) if server_id != _OPEN]
+
+
+def _combine_server(old: str, new: str) -> str:
+    _, old_headers, old_policies, *_ = old.split("|")
+    server_id, headers, policies = new.split("|")
+    return "|".join((server_id, headers or old_headers, policies or old_policies, *_server_ids(old)))
+
+
+def _combine_peers(old: Mapping[str, str], new: Mapping[str, str]) -> Rows:
+    networks = list({**old, **new})
+    groups = zip(networks, _lookup_peer_groups(old, networks), _lookup_peer_groups(new, networks), strict=True)
+    return tuple((network, before + after) for network, before, after in groups)
+
+
+def _lookup_peer_groups(peers: Mapping[str, str], networks: Sequence[str]) -> Iterator[str]:
+    """Look up each CIDR block in a haproxy map of clients or servers, by longest prefix match."""
+    lengths = sorted({int(network.partition("/")[2]) for network in peers}, reverse=True)
+    for network in networks:
+        if network in peers:
+            yield peers[network]
+            continue
+        block = ip_network(network)
+        supernets = (str(block.supernet(new_prefix=length)) for length in lengths if length < block.prefixlen)
+        yield next((peers[supernet] for supernet in supernets if supernet in peers), "")
+
+
+def plan_map_updates(maps: HaproxyMaps, *, is_combined: bool) -> list[tuple[str, Rows]]:
+    """Return the updates that load `maps`, ordered so that `servers` never refers to a missing generation."""
+    return [(name, maps.rows(name)) for name in (reversed(MAPS) if is_combined else MAPS)]
 
 
 def format_map_rows(rows: Rows) -> str:

@@ -39,6 +39,7 @@ from weave.npc.http.host import (
 )
 from weave.npc.http.maps import (
     HaproxyMaps,
+    combine_maps,
     compile_haproxy_maps,
     format_map_rows,
     latest_map_generation,
@@ -170,6 +171,8 @@ class HttpProxy:
     _map_generation: int = 0
     _loaded_ruleset_and_maps: tuple[HttpRuleset | None, HaproxyMaps] | None = None
     """The plan and maps that the proxy has loaded. The plan is None for an adopted proxy."""
+    _uncommitted_maps: HaproxyMaps | None = None
+    """The maps of the loaded plan alone, while the proxy still combines them with previous generations."""
     _routes_and_neighbours: frozenset[str] = frozenset()
     """The routes and neighbours in the namespace of the proxy, as `ip` writes them."""
     _host_ip_by_container_ip: Mapping[str, str] | None = None
@@ -210,6 +213,8 @@ class HttpProxy:
     ) -> ProxyRedirects | None:
         """Load the HTTP rules into haproxy; return the connections to redirect, or None if haproxy is down.
 
+        The previous rules also stay in force until `commit_rules`.
+
         When the first HTTP rule appears, this method waits for haproxy to start. Without that wait, the kernel would
         block the rule's port until haproxy is running.
         """
@@ -230,11 +235,8 @@ class HttpProxy:
             await self._set_routes_and_neighbours(static_routes_and_neighbours(endpoints, joined))
             links = await self._list_non_proxy_bridge_ports()
             self._bridge_port_ifindexes = _links_to_ifindexes(links)
-        except (EnvironmentFailure, OSError) as exc:  # the plan may be half loaded; a new proxy loads all of it
-            log.error("restarting the HTTP proxy", extra=fields(reason=exc))  # noqa: TRY400
-            self._is_ready = False
-            self._kill_reason = str(exc)
-            self._background_tasks_scope.cancel()
+        except (EnvironmentFailure, OSError) as exc:
+            self._restart_after_failed_update(exc)
             return None
         servers = {
             f"{address} . {port}": requests.unfiltered_client_ranges
@@ -256,6 +258,27 @@ class HttpProxy:
             plan.tls_ports,
             map_servers_to_bridge_ports(plan, endpoints, links),
         )
+
+    async def commit_rules(self) -> None:
+        """Remove the previous HTTP rules. Call this only once the kernel has the nftables rules for the new rules."""
+        maps = self._uncommitted_maps
+        if maps is None or not self._is_ready:
+            return
+        try:
+            for name, rows in plan_map_updates(maps, is_combined=False):
+                await self._runtime_client.replace_map(name, rows)
+        except EnvironmentFailure as exc:
+            self._restart_after_failed_update(exc)
+            return
+        self._loaded_ruleset_and_maps = self._http_ruleset, maps
+        self._uncommitted_maps = None
+
+    def _restart_after_failed_update(self, error: Exception) -> None:
+        """Restart the proxy, whose rules may be half loaded; a new proxy loads all rules."""
+        log.error("restarting the HTTP proxy", extra=fields(reason=error))
+        self._is_ready = False
+        self._kill_reason = str(error)
+        self._background_tasks_scope.cancel()
 
     def find_denying_policies(self, denied: DeniedRequest) -> tuple[Direction, str]:
         """Return which rules denied an HTTP request: their direction (ingress or egress) and their policies' names."""
@@ -399,6 +422,7 @@ class HttpProxy:
             path.unlink(missing_ok=True)
         os.mkfifo(self.directory / DENIAL_LOG, 0o600)
         self._loaded_ruleset_and_maps = (self._http_ruleset, maps)
+        self._uncommitted_maps = None
         self._routes_and_neighbours = frozenset()
         self._host_ip_by_container_ip = {}
 
@@ -496,10 +520,11 @@ class HttpProxy:
             desired = compile_haproxy_maps(
                 self._http_ruleset, self._map_generation, tuple(self._previously_proxied_servers)
             )
-            latest = self._http_ruleset
-            for name, rows in plan_map_updates(maps, desired):
+            combined = combine_maps(maps, desired)
+            for name, rows in plan_map_updates(combined, is_combined=True):
                 await self._runtime_client.replace_map(name, rows)
-            self._loaded_ruleset_and_maps = latest, desired
+            self._loaded_ruleset_and_maps = self._http_ruleset, combined
+            self._uncommitted_maps = desired
 
     async def _set_routes_and_neighbours(self, desired: frozenset[str]) -> None:
         """Set routes and neighbours in the namespace of the proxy."""
