@@ -222,6 +222,44 @@ def test_committed_files_skip_the_debounce_and_the_hold(poller: Poller, tmp_path
     assert poller.wait(0) == ["db"]
 
 
+@pytest.mark.parametrize("polls_before_commit", [0, 1])
+@pytest.mark.parametrize("name", ["new.yaml", "db.yaml"])
+@pytest.mark.parametrize("unusable", ["", "404: Not Found", "{", document()[:-5]])
+def test_a_rollback_to_an_unusable_file_restores_the_policies_in_force(
+    poller: Poller, tmp_path: Path, unusable: str, name: str, polls_before_commit: int
+) -> None:
+    path = tmp_path.resolve() / name
+    path.write_text(unusable)
+    assert poller.wait(5) == ["db"]
+    for text in (document("applied"), unusable):
+        path.write_text(text)
+        poller.wait(polls_before_commit * POLL_INTERVAL_S)
+        poller.store.apply(poller.source.poll(poller.now, [str(path)]))
+        assert ("applied" in poller.wait(0)) == (text != unusable)
+    assert poller.wait(5) == ["db"]
+
+
+def test_a_file_that_was_applied_over_an_empty_file_survives_truncation(poller: Poller, tmp_path: Path) -> None:
+    path = tmp_path.resolve() / "new.yaml"
+    path.touch()
+    poller.wait(5)
+    path.write_text(document("applied"))
+    poller.store.apply(poller.source.poll(poller.now, [str(path)]))
+    path.write_text("")
+    assert poller.wait(5) == ["applied", "db"]
+
+
+def test_symlink_loops_are_reported_and_hide_no_policy(tmp_path: Path) -> None:
+    (tmp_path / "db.yaml").write_text(document())
+    for link, target in (("here", "."), ("itself", "itself"), ("a", "b"), ("b", "a")):
+        (tmp_path / link).symlink_to(target)
+    poller = Poller(tmp_path)
+    assert (poller.wait(0), len(poller.store.source_health.skipped_paths)) == (["db"], 3)
+    (tmp_path / "db.yaml").unlink()
+    (tmp_path / "db.yaml").symlink_to("db.yaml")
+    assert (poller.wait(5), poller.store.source_health.is_healthy) == (["db"], False)
+
+
 def test_placeholders_do_not_block_the_start(tmp_path: Path) -> None:
     (tmp_path / "empty.yaml").touch()
     (tmp_path / "text.yaml").write_text("404: Not Found")

@@ -9,6 +9,7 @@ deleted file whose successor has not arrived, a truncated rule, an allow rule wi
 * A file that gives an object a second, different definition is rejected, unless it overrides only allow rules.
 * At start-up there are no previous versions, so nothing takes effect while a file is rejected, or while policies depend
   on an invalid object. A file that was required before the restart is rejected if it has lost its contents.
+* A rollback to a rejected or empty file restores the version that was in force with that file, if there was one.
 * A directory that keeps changing is treated like one with a rejected file, after `MAX_DELAY_S`.
 """
 
@@ -104,6 +105,10 @@ class DirectoryDebouncer:
     _pending_since: float | None = None
     _settled: tuple[DirectoryScan, DirectoryState] | None = None
     """The last poll and its result, if time alone cannot change that result."""
+    _unusable: dict[str, tuple[ManifestFile, FileContents]] = field(default_factory=dict)
+    """The rejected, invalid or empty files of the last poll, each with the version in force."""
+    _replaced: dict[str, tuple[ManifestFile, FileContents]] = field(default_factory=dict)
+    """The last entry in `_unusable` of each file that a usable file has replaced."""
 
     @property
     def applied_names(self) -> list[str]:
@@ -122,10 +127,30 @@ class DirectoryDebouncer:
         """Process a poll. The writer of the `committed` files has declared them complete, so they skip the debounce."""
         if self._settled is not None and self._settled[0] == scan and not committed:
             return self._settled[1]
+        self._restore_rolled_back_files(scan, committed)
         state = self._apply_scan(scan, now, committed)
+        self._record_unusable_files(scan, state)
         is_settled = state.contents is not None and not state.is_pending and not state.held_removals
         self._settled = (scan, state) if is_settled else None
         return state
+
+    def _restore_rolled_back_files(self, scan: DirectoryScan, committed: Set[str]) -> None:
+        """Restore the earlier version of each committed file that is again the unusable file that it had replaced."""
+        for name in sorted(self._replaced.keys() & committed):
+            file, contents = self._replaced[name]
+            if self._applied is not None and scan.files.get(name) == file:
+                self._applied[name] = contents
+                del self._replaced[name]
+
+    def _record_unusable_files(self, scan: DirectoryScan, state: DirectoryState) -> None:
+        unusable = {
+            name: (file, (self._applied or {}).get(name, FileContents()))
+            for name, file in scan.files.items()
+            if name in state.rejected_files or file.contents.faults or not file.contents.objects
+        }
+        replaced = self._replaced | {name: entry for name, entry in self._unusable.items() if name not in unusable}
+        self._replaced = {name: entry for name, entry in replaced.items() if name in scan.files}
+        self._unusable = unusable
 
     def _apply_scan(self, scan: DirectoryScan, now: float, committed: Set[str]) -> DirectoryState:
         in_force = self._required_before_restart if self._applied is None else _objects_by_file(self._applied).keys()
