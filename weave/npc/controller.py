@@ -265,7 +265,7 @@ class PolicyController:
         placed, rules = await self._compile(endpoints)
         compiled = time.perf_counter()
         await self.enforcer.enforce(rules if self._can_log_denials else strip_log_rules(rules))
-        await self.http_proxy.commit_rules()
+        await self.http_proxy.commit_rules(rules)
         self.reconcile_durations = ReconcileDurations(compiled - start, time.perf_counter() - compiled)
         first = bool(self._enforcement_error)
         self.compiler_input = placed

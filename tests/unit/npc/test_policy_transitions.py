@@ -19,10 +19,12 @@ from tests.unit.npc.test_cilium import CLIENT, PODS, SPACES, manifest, ports
 from tests.unit.npc.test_controller import FakeKernel, OnePolicy
 from tests.unit.npc.test_http_maps import ends, matches
 from weave.errors import EnvironmentFailure
+from weave.netlink.sock_diag import TcpSocket, TcpState
 from weave.npc.controller import PolicyController
-from weave.npc.http.config import MAX_PREVIOUS_GENERATIONS
+from weave.npc.http.config import HTTP1_MARK, MAX_PREVIOUS_GENERATIONS
 from weave.npc.http.control import HaproxyRuntimeClient
 from weave.npc.http.maps import MAPS, Rows
+from weave.npc.http.orphans import find_denied_connections
 from weave.npc.http.proxy import HttpProxy
 from weave.npc.kernel.enforcer import RulesetEnforcer, RulesetEnforcerOptions
 from weave.npc.placement import PodSource
@@ -33,7 +35,7 @@ from weave.npc.policy.model import ClusterSnapshot, Direction, NamespacedName, P
 from weave.npc.policy.requests import HttpRequest, TlsConnection
 from weave.npc.ruleset.compiler import LocalPods
 from weave.npc.ruleset.interpreter import NewConnectionPacket, simulate_packet
-from weave.npc.ruleset.model import PolicyRuleset
+from weave.npc.ruleset.model import PolicyRuleset, ProxyRedirects
 
 SERVER_IP, CLIENT_IP, OTHER_IP = (PODS[name].addresses[0] for name in ("server", "client", "other"))
 EXTERNAL_IP = ip_address("198.51.100.1")
@@ -113,9 +115,11 @@ class Host:
         self.rules = PolicyRuleset()
         self.policy = POLICIES[0]
         self.passed_by_step: list[set[int]] = []
+        self.connections: list[TcpSocket] = []
         self.failing_step = 0
         self.is_failed_step_applied = False
         monkeypatch.setattr(HaproxyRuntimeClient, "replace_map", self.replace_map)
+        monkeypatch.setattr(HttpProxy, "_reset_denied_connections", self.reset_denied_connections)
         monkeypatch.setattr(RulesetEnforcer, "enforce", self.enforce)
         monkeypatch.setattr(HttpProxy, "_list_non_proxy_bridge_ports", self.list_ports)
         monkeypatch.setattr(PolicyController, "_build_compiler_input", self.compiler_input)
@@ -123,6 +127,11 @@ class Host:
     def compiler_input(self, _endpoints: object) -> Any:
         built = self.controller._input_builder.build(snapshot(self.policy), (), ())
         return replace(built, cluster=snapshot(self.policy), local_pods=LOCAL)
+
+    def reset_denied_connections(self, rules: PolicyRuleset) -> None:
+        redirects = ProxyRedirects("", {}, local_container_ips=(str(SERVER_IP),))
+        for denied in find_denied_connections(self.connections, replace(rules, proxy_redirects=redirects)):
+            self.connections.remove(denied)
 
     async def list_ports(self) -> list[Any]:
         return []
@@ -211,6 +220,28 @@ async def test_a_failed_map_update_passes_nothing_that_both_policies_deny(host: 
     await host.change(old)
     assert all(passed <= allowed(old) | allowed(new) for passed in await host.change(new, step))
     assert not host.controller.http_proxy._is_ready
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("new", "kept"),
+    [
+        (("none", "none"), [CLIENT_IP, OTHER_IP]),
+        (("deny", "none"), []),
+        (("client-denied", "none"), [OTHER_IP]),
+        (("none", "deny"), [OTHER_IP]),
+    ],
+)
+async def test_denied_connections_are_reset_with_their_pipelined_requests(
+    host: Host, new: Policy, kept: list[Any]
+) -> None:
+    await host.change(("get", "none"))
+    host.connections = [
+        TcpSocket(2, b"", TcpState.ESTABLISHED, SERVER_IP.packed, 80, client.packed, 40000, HTTP1_MARK, 0, 0)
+        for client in (CLIENT_IP, OTHER_IP)
+    ]
+    await host.change(new)
+    assert [ip_address(socket.remote_ip) for socket in host.connections] == kept
 
 
 @pytest.mark.slow

@@ -8,13 +8,16 @@ server are orphaned only when no upstream connection from that client to that se
 
 After a GOAWAY, the upstream connections of open streams remain while the server refuses new connections. haproxy logs
 the refusal with the client's port, and that client connection is reset too, although this aborts its open streams.
+
+A policy change resets the connections that it denies. The kernel drops their packets, but haproxy may already have
+received further requests, and its connections to local servers bypass the nftables rules.
 """
 
 import errno
 import os
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from functools import partial
+from functools import cache, partial
 
 import trio
 
@@ -27,6 +30,9 @@ from weave.netlink.constants import AF_INET, AF_INET6
 from weave.netlink.sock_diag import TcpSocket, TcpState
 from weave.npc.http.config import HTTP1_MARK, HTTP2_MARK
 from weave.npc.http.denial_log import UpstreamConnectFailure
+from weave.npc.policy.model import Direction, Protocol
+from weave.npc.ruleset.interpreter import NewConnectionPacket, simulate_packet
+from weave.npc.ruleset.model import PolicyRuleset
 from weave.system.netns import run_on_new_thread, setns_and_run
 
 POLL_INTERVAL_S = 0.5
@@ -75,6 +81,31 @@ def find_refused_connections(
         if socket.mark == HTTP2_MARK
         if (socket.remote_ip, socket.remote_port, socket.local_ip, socket.local_port) in refused
     ]
+
+
+def find_denied_connections(sockets: Sequence[TcpSocket], rules: PolicyRuleset) -> list[TcpSocket]:
+    """Return the HTTP connections from clients to local servers that the nftables rules deny."""
+    local_ips = rules.proxy_redirects.local_container_ips if rules.proxy_redirects else ()
+    servers = {ip_address(address).packed for address in local_ips}
+
+    @cache
+    def is_allowed(client: bytes, server: bytes, port: int) -> bool:
+        packet = NewConnectionPacket(ip_address(client), ip_address(server), Protocol.TCP, port)
+        return all(simulate_packet(rules, packet, direction).is_allowed for direction in Direction)
+
+    return [
+        socket
+        for socket in sockets
+        if socket.mark in (HTTP1_MARK, HTTP2_MARK) and socket.local_ip in servers
+        if not is_allowed(socket.remote_ip, socket.local_ip, socket.local_port)
+    ]
+
+
+def reset_denied_connections(pid: int, rules: PolicyRuleset) -> None:
+    """Reset the connections that `rules` deny, in the network namespace of a process."""
+    with _open_sock_diag(pid) as netlink:
+        for denied in find_denied_connections(_list_sockets(netlink), rules):
+            _reset_if_idle(netlink, denied, min_idle_s=0.0)
 
 
 async def reset_orphaned_connections(

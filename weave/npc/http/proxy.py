@@ -47,10 +47,10 @@ from weave.npc.http.maps import (
     rows_by_map_name,
 )
 from weave.npc.http.namespace import DENIAL_LOG, FILES_DIRECTORY, PID, WATCHDOG_PID, start_proxy, wait_for_exit
-from weave.npc.http.orphans import reset_orphaned_connections
+from weave.npc.http.orphans import reset_denied_connections, reset_orphaned_connections
 from weave.npc.http.sidecar import request_proxy_start
 from weave.npc.policy.model import Direction, RemoteClusterEndpoint
-from weave.npc.ruleset.model import ProxyRedirects
+from weave.npc.ruleset.model import PolicyRuleset, ProxyRedirects
 from weave.npc.ruleset.requests import HttpRuleset
 from weave.system.commands import first_line, run_program
 
@@ -259,11 +259,12 @@ class HttpProxy:
             map_servers_to_bridge_ports(plan, endpoints, links),
         )
 
-    async def commit_rules(self) -> None:
-        """Remove the previous HTTP rules. Call this only once the kernel has the nftables rules for the new rules."""
+    async def commit_rules(self, enforced: PolicyRuleset) -> None:
+        """Remove the previous HTTP rules. Call this only once the kernel has the new nftables rules, `enforced`."""
         maps = self._uncommitted_maps
         if maps is None or not self._is_ready:
             return
+        self._reset_denied_connections(enforced)
         try:
             for name, rows in plan_map_updates(maps, is_combined=False):
                 await self._runtime_client.replace_map(name, rows)
@@ -272,6 +273,12 @@ class HttpProxy:
             return
         self._loaded_ruleset_and_maps = self._http_ruleset, maps
         self._uncommitted_maps = None
+
+    def _reset_denied_connections(self, enforced: PolicyRuleset) -> None:
+        try:
+            reset_denied_connections(self._read_watchdog_pid(), enforced)
+        except (EnvironmentFailure, OSError) as exc:  # a restart would also close all allowed connections
+            log.warning("cannot reset the proxied connections that the policies now deny", extra=fields(reason=exc))
 
     def _restart_after_failed_update(self, error: Exception) -> None:
         """Restart the proxy, whose rules may be half loaded; a new proxy loads all rules."""
