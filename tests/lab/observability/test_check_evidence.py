@@ -193,6 +193,18 @@ def test_an_nfqueue_without_a_listener_is_named(network: Network) -> None:
         assert network.problems("web", SERVER, "tcp/80") == [("firewall-drops-routed", "broken")]
 
 
+def test_a_short_name_with_only_an_aaaa_record_is_resolved_with_the_search_list(network: Network) -> None:
+    conf = Path("/etc/netns") / namespace(network.net.lab.name, "h1", "web") / "resolv.conf"
+    original = conf.read_text()
+    conf.write_text(f"{original}\nsearch corp.weave.local\n")
+    try:
+        with network.changed("h1", "weave dns add <db6> -h nas.corp.weave.local", "weave dns rm <db6>"):
+            [path] = network.check("web", "nas", "icmp")["Paths"]
+            assert path["Trace"]["To"]["Address"] == network.addresses["db6"]
+    finally:
+        conf.write_text(original)
+
+
 def test_a_client_without_ipv6_is_not_broken(network: Network) -> None:
     sysctl = "sysctl -w net.ipv6.conf.ethwe.disable_ipv6"
     with network.changed("spare", f"{sysctl}=1", f"{sysctl}=0; ip address add <spare6>/64 dev ethwe nodad"):

@@ -18,7 +18,7 @@ from typing import NamedTuple
 
 import trio
 
-from weave.addresses import IPAddress, is_address
+from weave.addresses import IPAddress
 from weave.api import codes
 from weave.api.errors import NotFound
 from weave.api.findings import BROKEN, NOTE, WARNING, Finding
@@ -43,7 +43,6 @@ from weave.features.diagnosis.conclusion import (
     partly_tested_warnings,
 )
 from weave.features.diagnosis.facts import ArpReplies, ComparedHostSettings
-from weave.features.diagnosis.findings.host import EXTERNAL
 from weave.features.diagnosis.findings.mesh import unreachable_hosts, unreachable_hosts_without_containers
 from weave.features.diagnosis.findings.names import stale_record_findings
 from weave.features.diagnosis.findings.network import (
@@ -77,8 +76,9 @@ from weave.features.diagnosis.trace.endpoints import (
     endpoint_at,
     find_endpoint_pairs,
     find_endpoints,
-    is_weave_dns_name,
+    find_source_per_ip_version,
     matches_any_endpoint,
+    may_be_external_name,
     named_endpoint_at,
     refers_to_container,
 )
@@ -117,6 +117,13 @@ STRUCTURED = 2
 """The format version in which a finding has separate fields for cause, fix and evidence."""
 NAME_OVERRIDES = (codes.HOSTS_FILE_CONFLICT, codes.DNS_WRONG_ANSWER)
 """The findings that a client resolves a weave name to another address, such as that of a proxy."""
+NO_ADDRESS_OF_VERSION = (
+    codes.DNS_UPSTREAM_NO_RECORD,
+    codes.DNS_NO_RECORD,
+    codes.DNS_FOREIGN_SERVER,
+    codes.HOSTS_FILE_OK,
+)
+"""The results of a lookup without an address after which the other IP version may still resolve."""
 Flows = Callable[[FlowQuery], Awaitable[Sequence[FlowReport]]]
 
 
@@ -170,15 +177,12 @@ class NetworkChecker:
             unknown = [arg for arg in (source, destination) if arg != LAN and not matches_any_endpoint(status, arg)]
             if (lost := await self._diagnose_detached_containers(unknown)) is not None:
                 return lost
-            if (
-                "." not in destination
-                or is_address(destination)
-                or source in unknown
-                or (is_weave_dns_name(status, destination))
-            ):
+            if source == LAN or source in unknown or not may_be_external_name(status, destination):
                 raise not_found
             resolved = await self._resolve_external_name(status, source, destination)
             if isinstance(resolved, CheckResult):
+                if "." not in destination and resolved.errors:  # more likely the mistyped name of a container
+                    raise NotFound(f"{not_found}. As a DNS name: {resolved.errors[0].cause}")
                 return resolved
             pairs = resolved
         pairs = [
@@ -384,12 +388,15 @@ class NetworkChecker:
 
         Return the source and the destination for each address, or a report of why the name does not resolve.
         """
-        src, _ = find_endpoints(status, source, str(EXTERNAL[4]))
-        if src.is_host or not src.is_local:
-            find_endpoints(status, source, name)  # raises an error that explains what is wrong with the name
-        steps, addresses = await self._path_checker.resolve_name_as_container(status, src, name)
-        if addresses:
-            return [(src, endpoint_at(status, address, name)) for address in dict.fromkeys(addresses)]
+        steps: list[Finding] = []
+        for src in find_source_per_ip_version(status, source):
+            if src.is_host or not src.is_local:
+                find_endpoints(status, source, name)  # raises an error that explains what is wrong with the name
+            steps, addresses = await self._path_checker.resolve_name_as_container(status, src, name)
+            if addresses:
+                return [(src, endpoint_at(status, address, name)) for address in dict.fromkeys(addresses)]
+            if not any(step.has_code(*NO_ADDRESS_OF_VERSION) for step in steps):
+                break
         host = status.nickname
         causes = [replace(finding, severity=BROKEN, host=host) for finding in steps]
         return CheckResult(causes, [host])

@@ -5,6 +5,7 @@ No I/O.
 An argument may match several addresses. Pairs in a common subnet are preferred, and IPv4 comes before IPv6.
 """
 
+import re
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
@@ -147,6 +148,12 @@ def find_endpoint_pairs(
     return sorted([pairs[0], *unassigned, *pairs[1:]], key=lambda pair: pair[0].address.version)
 
 
+def find_source_per_ip_version(status: RouterStatus, source: str) -> list[TraceEndpoint]:
+    """Return the source's first endpoint of each IP version, IPv4 first. Raise `NotFound` if there is none."""
+    by_version = {src.address.version: src for src in reversed(_find_source_endpoints(status, source))}
+    return [by_version[version] for version in sorted(by_version)]
+
+
 def _find_source_endpoints(status: RouterStatus, source: str) -> list[TraceEndpoint]:
     if not (
         senders := [
@@ -198,6 +205,17 @@ def is_weave_dns_name(status: RouterStatus, name: str) -> bool:
         return True
     domains = filter(None, (status.dns.domain, status.dns.cluster_domain))
     return any(f".{name.lower().rstrip('.')}.".endswith(f".{domain}") for domain in domains)
+
+
+def may_be_external_name(status: RouterStatus, arg: str) -> bool:
+    """Return whether an argument may be a DNS name outside weave's domains. A search list may complete a short name."""
+    if is_address(arg) or is_weave_dns_name(status, arg):
+        return False
+    if "." in arg:
+        return True
+    is_host = arg == THIS_HOST or any(arg == peer.nickname for peer in status.peers)
+    is_label = re.fullmatch(r"[A-Za-z0-9_-]{1,63}", arg) is not None
+    return is_label and not is_host and find_service_by_name_or_ip(status, arg) is None
 
 
 def bare_and_qualified_names(dns: DnsStatus, name: str) -> set[str]:
