@@ -205,6 +205,16 @@ def test_a_short_name_with_only_an_aaaa_record_is_resolved_with_the_search_list(
         conf.write_text(original)
 
 
+@pytest.mark.parametrize("match", ["meta skuid 1000", "meta mark & 4 == 4", "th sport 1-1023", "@th,64,8 7"])
+def test_an_allow_list_for_other_clients_is_not_broken(network: Network, match: str) -> None:
+    with network.changed(
+        "web", rule("output", f"{match} accept; add rule inet fw c meta nfproto ipv4 reject"), NO_TABLE
+    ):
+        problems = network.problems("web", "db", "tcp/80")
+    assert problems[0] == ("firewall-matches-client", "doubt")
+    assert {state for _, state in problems} == {"doubt"}
+
+
 def test_a_client_without_ipv6_is_not_broken(network: Network) -> None:
     sysctl = "sysctl -w net.ipv6.conf.ethwe.disable_ipv6"
     with network.changed("spare", f"{sysctl}=1", f"{sysctl}=0; ip address add <spare6>/64 dev ethwe nodad"):

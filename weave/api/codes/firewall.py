@@ -77,3 +77,10 @@ FIREWALL_MATCHES_USER = FindingType(
     "the probes came from root, but {container} filters or redirects {flow} by user, group or cgroup: {rule}",
     remedy="test as the application's user, and remove the rule if it is left over from a sidecar proxy",
 )
+FIREWALL_MATCHES_CLIENT = FindingType(
+    "firewall-matches-client",
+    "firewall",
+    WARNING,
+    "a rule in {place} may stop the probes for {flow}, but accept real clients: {rule}",
+    remedy="test with the real client",
+)

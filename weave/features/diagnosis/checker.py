@@ -398,6 +398,8 @@ class NetworkChecker:
             if not any(step.has_code(*NO_ADDRESS_OF_VERSION) for step in steps):
                 break
         host = status.nickname
+        if any(step.has_code(codes.FIREWALL_MATCHES_CLIENT) for step in steps):
+            return CheckResult([replace(step, host=host) for step in steps], [host], f"{source} may reach {name}")
         causes = [replace(finding, severity=BROKEN, host=host) for finding in steps]
         return CheckResult(causes, [host])
 

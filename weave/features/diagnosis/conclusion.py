@@ -29,6 +29,9 @@ LISTENER_FAULTS = (codes.LISTENER_MISSING, codes.LISTENER_WRONG_ADDRESS)
 THIRD_PARTY_DNAT = (codes.REDIRECTED_BY_HOST, codes.DNAT_BY_HOST, codes.DNAT_IN_CONTAINER)
 FIREWALL_DENIALS = (codes.FIREWALL_DROPS, codes.FIREWALL_DROPS_SOURCE)
 UNSENT_PROBES = (codes.PROBE_ROUTER_UNRESPONSIVE, codes.PROBE_RESPONSE_INVALID)
+UNCERTAIN_DROPS = (codes.FIREWALL_MAY_DROP, codes.FIREWALL_LIMIT)
+LOSSES_BELOW_FIREWALL = (codes.PROBES_LOST_IN_TUNNEL, codes.NEIGHBOUR_UNRESOLVED)
+"""The verdicts on probes that no firewall rule for the probes' flow can cause."""
 DESTINATION_FAULTS = (codes.PROBES_UNANSWERED, codes.ONLY_PROXY_ANSWERED, codes.CONNECTION_REFUSED)
 """The verdicts on probes whose fix is on the destination's host."""
 
@@ -44,6 +47,7 @@ def build_check_result(paths: Sequence[PathCheckResult]) -> CheckResult:
     if inconclusive := (
         _find_exceeded_connection_limits(paths, findings)
         or _mac_filter_findings(paths, findings)
+        or _client_specific_rule_warnings(paths, findings)
         or _unsent_probe_warnings(paths, findings)
     ):
         return CheckResult(
@@ -139,6 +143,39 @@ def _mac_filter_findings(paths: Sequence[PathCheckResult], findings: Sequence[Fi
     if paths[0].trace.source.overlay_endpoint is None and is_stopped_at_ingress and is_unexplained:
         return _trace_steps_as_warnings(paths, codes.FIREWALL_FILTERS_MAC)
     return []
+
+
+def _client_specific_rule_warnings(paths: Sequence[PathCheckResult], findings: Sequence[Finding]) -> list[Finding]:
+    """Return all findings as warnings if a rule that may accept real clients can explain all errors."""
+    errors = [finding for finding in findings if finding.is_broken]
+    is_explained = all(
+        error.has_code(*UNCERTAIN_DROPS) or (error.subject == PACKETS and not error.has_code(*LOSSES_BELOW_FIREWALL))
+        for error in errors
+    )
+    if not (errors and is_explained and any(map(_has_client_specific_rule, paths))):
+        return []
+    traced = (path for path in paths if path.trace.destination.virtual_server is None)
+    if not all(is_path_working(path) or _has_client_specific_rule(path) for path in traced):
+        return []
+    rules = _trace_steps_as_warnings(paths, codes.FIREWALL_MATCHES_CLIENT)
+    others = [finding for finding in findings if not finding.has_code(codes.FIREWALL_MATCHES_CLIENT)]
+    return [*rules, *(_as_unconfirmed(finding) if finding.is_broken else finding for finding in others)]
+
+
+def _as_unconfirmed(error: Finding) -> Finding:
+    remedy = error.remedy and f"only if the real client fails too, {error.remedy}"
+    return replace(error, severity=WARNING, remedy=remedy)
+
+
+def _has_client_specific_rule(path: PathCheckResult) -> bool:
+    """Return whether the path has a rule that may have stopped the probes, but not real clients."""
+    failed = [probes for probes in _probes_that_decide_verdict(path) if probes.verdict.is_broken]
+    has_left_sender = any(hop.probe_count for probes in failed for hop in probes.hops)
+    return any(
+        step.has_code(codes.FIREWALL_MATCHES_CLIENT)
+        or (step.has_code(codes.FIREWALL_MATCHES_USER) and not has_left_sender)
+        for step in path.trace.all_steps()
+    )
 
 
 def _unsent_probe_warnings(paths: Sequence[PathCheckResult], findings: Sequence[Finding]) -> list[Finding]:

@@ -31,12 +31,16 @@ from weave.features.diagnosis.conclusion import (
 )
 from weave.features.diagnosis.facts import FIRST_EPHEMERAL_PORT, ListeningSocket
 from weave.features.diagnosis.findings.names import (
+    DnsResponse,
+    are_all_unresponsive,
+    dns_query_flows,
     dns_resolution_findings,
     escalate_if_dns_down_for_all,
     resolver_file_findings,
     search_list_findings,
 )
 from weave.features.diagnosis.findings.packets import explain_send_error
+from weave.features.diagnosis.firewall.required_flows import client_specific_rule_findings
 from weave.features.diagnosis.gather import kernel, names
 from weave.features.diagnosis.prober import ContainerProber
 from weave.features.diagnosis.results import OneWayTrace, PathCheckResult, ProbeResult, TwoWayTrace
@@ -72,6 +76,7 @@ RESOLVER_FAULTS = (
     codes.DNS_SERVER_DOWN,
     codes.DNS_SERVER_TCP_DOWN,
     codes.DNS_BLOCKED_IN_CONTAINER,
+    codes.FIREWALL_MATCHES_CLIENT,
     codes.DNS_SERVER_ORDER,
     codes.DNS_SERVERS_DISAGREE,
     codes.DNS_FIRST_SERVER_DOWN,
@@ -358,6 +363,8 @@ class PathChecker:
             ),
             files.resolv_conf.servers,
         )
+        if filters := await self._find_client_specific_dns_rules(src, responses):
+            return filters, []
         lost = dst.host if dst and rows and not any(record.is_peer_reachable for record in rows) else ""
         weave_dns = [*map(str, status.bridge.ips), *dns.anycast_server_ips]
         is_in_weave_domain = name.lower().rstrip(".").endswith(f".{dns.domain.rstrip('.')}")
@@ -393,6 +400,19 @@ class PathChecker:
                 src.display_name, answer, await self._reader.run_in_endpoint_netns(src, query)
             )
         return steps, [*map(ip_address, answer.addresses)]
+
+    async def _find_client_specific_dns_rules(
+        self, src: TraceEndpoint, responses: Sequence[DnsResponse]
+    ) -> list[Finding]:
+        """Return a warning if no nameserver responds, and the container's firewall may accept only other queries."""
+        if not are_all_unresponsive(responses) or src.overlay_endpoint is None:
+            return []
+        try:
+            rules = await self._reader.run_in_endpoint_netns(src, kernel.read_ruleset)
+        except WeaveError:  # the caller reports the failed lookup
+            return []
+        queries = dns_query_flows(src.display_name, src.address, src.overlay_endpoint.interface, responses)
+        return [replace(finding, subject="names") for finding in client_specific_rule_findings(rules, queries)]
 
 
 async def _find_tcp_blocked_dns_servers(servers: Sequence[str], name: str, version: int) -> list[str]:

@@ -34,6 +34,7 @@ INTENDED_BLOCKS = (codes.POLICY_DENIES, codes.NETWORKS_ISOLATED, codes.SERVICE_I
 """The faults that apply only to the sender of the probes, and that weave enforces on purpose."""
 ALLOW_LISTS = (codes.FIREWALL_DROPS_SOURCE, codes.FIREWALL_DROPS_ROUTED_SOURCE, codes.FIREWALL_MAY_DROP)
 """The firewall rules that drop the probes, but may accept real clients."""
+PROBE_FILTERS = (codes.CONNECTION_LIMIT, codes.FIREWALL_FILTERS_MAC, codes.FIREWALL_MATCHES_CLIENT)
 INCONCLUSIVE = (codes.VIP_ARP_NOT_TESTED, codes.VIP_PROBES_NOT_SEEN, codes.EGRESS_IP_NOT_SEEN)
 PARTIAL_FAILURES = (codes.PROBES_PARTLY_LOST, codes.HANDSHAKE_INCOMPLETE)
 """The verdicts that are warnings if only one probe failed."""
@@ -93,7 +94,7 @@ def first_unintended_path_fault(result: CheckResult, target: str) -> list[Findin
         return untested[:1]
     if partial := [finding for finding in result.findings if finding.has_code(*PARTIAL_FAILURES) and not result.errors]:
         return partial[:1]
-    rules = [rule for rule in result.findings if rule.has_code(codes.CONNECTION_LIMIT, codes.FIREWALL_FILTERS_MAC)]
+    rules = [rule for rule in result.findings if rule.has_code(*PROBE_FILTERS)]
     return [codes.PROBES_NOT_ALLOWED.finding(rule.host, target=target).with_root_cause(rule) for rule in rules[:1]]
 
 

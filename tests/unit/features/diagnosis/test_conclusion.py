@@ -429,3 +429,10 @@ def test_a_vip_that_loses_one_probe_is_not_ok() -> None:
 
 def test_a_destination_above_a_limit_is_only_partly_tested() -> None:
     assert [len(partly_tested_warnings("c3", "TCP ports", count, 4)) for count in (4, 5)] == [0, 1]
+
+
+def test_a_rule_for_some_clients_explains_lost_probes_but_no_other_fault() -> None:
+    rule = codes.FIREWALL_MATCHES_CLIENT.finding(place="c1", flow="tcp/5432", rule="`meta mark 7 accept`")
+    may_drop = codes.FIREWALL_MAY_DROP.finding(cause="a rule drops tcp/5432", command="nft ...")
+    states = [outcome(path(SHUT, at_source=rule, cause=cause))[0] for cause in (None, may_drop, DROP, DENIAL)]
+    assert states == ["doubt", "doubt", "broken", "broken"]

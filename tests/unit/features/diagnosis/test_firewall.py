@@ -10,6 +10,7 @@ from weave.features.diagnosis.firewall.evaluator import (
     FirewallDrop,
     HookPoint,
     TracedPacket,
+    find_client_specific_rule,
     find_partial_and_full_drops,
     find_rule_limiting_pings,
 )
@@ -298,3 +299,28 @@ def test_a_rule_that_passes_packets_to_a_process_needs_that_process(
     rules = parse_iptables_save(f"*mangle\n:INPUT ACCEPT [0:0]\n-A INPUT -p udp -j {target}", 4)
     findings = firewall_findings(replace(rules, bound_queues=bound), [RequiredFlow(VXLAN, (INPUT,), "VXLAN")])
     assert [finding.code for finding in findings] == expected
+
+
+@pytest.mark.parametrize(
+    ("rules", "is_specific"),
+    [
+        ("-m owner --uid-owner 1000 -j ACCEPT; -j REJECT", True),
+        ("-m owner ! --gid-owner 1000 -j DROP", True),
+        ("-m cgroup ! --path app -j deny", True),
+        ("-m mark --mark 0x7 -j ACCEPT; -j DROP", True),
+        ("-m mark ! --mark 0x7 -j DROP", True),
+        ("-p udp -m udp --sport 1:1023 -j ACCEPT; -j DROP", True),
+        ("-m string --string key --algo bm -j ACCEPT; -j DROP", True),
+        ("-m time --timestart 01:00:00 -j ACCEPT; -j DROP", True),
+        ("-m limit --limit 1/sec -j ACCEPT; -j DROP", True),
+        ("-m owner --uid-owner 1000 -j ACCEPT", False),
+        ("-p tcp -m owner --uid-owner 1000 -j ACCEPT; -j DROP", False),
+        ("-m mark --mark 0x8000/0x8000 -j DROP", False),
+        ("-m limit --limit 1/sec -j log; -j DROP", False),
+        ("-m statistic --mode random --probability 0.5 -j DROP", False),
+    ],
+)
+def test_a_rule_may_distinguish_probes_from_real_clients(rules: str, is_specific: bool) -> None:
+    lines = "".join(f"-A INPUT {rule}\n" for rule in rules.split("; "))
+    ruleset = parse_iptables_save(f"*filter\n:INPUT ACCEPT\n:deny -\n:log -\n-A deny -j DROP\n{lines}", 4)
+    assert bool(find_client_specific_rule(ruleset, VXLAN, [INPUT])) == is_specific

@@ -7,14 +7,17 @@ import re
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass, replace
 
-from weave.addresses import ip_address, is_address
+from weave.addresses import IPAddress, int_to_address, ip_address, is_address
 from weave.api import codes
 from weave.api.findings import BROKEN, WARNING, Finding
 from weave.dns.resolv_conf import parse_name_servers
 from weave.features.diagnosis.findings.host import local_underlay_ips
+from weave.features.diagnosis.firewall.evaluator import TracedPacket
+from weave.features.diagnosis.firewall.required_flows import RequiredFlow, output_hooks
 from weave.features.diagnosis.status import RouterStatus
 
 DEFAULT_NDOTS = 1
+DNS_PORT = 53
 SLOW_UPSTREAM_S = 1.0
 """The threshold for a slow upstream server. A recursive lookup may normally take several hundred milliseconds."""
 UPSTREAM_FIX = "correct the host's /etc/resolv.conf, or select another file with --resolv-conf"
@@ -326,6 +329,19 @@ def fqdn_policy_resolver_findings(status: RouterStatus, display_name: str, conf:
 def are_all_unresponsive(responses: Sequence[DnsResponse]) -> bool:
     """Return whether servers were queried, and none responded."""
     return bool(responses) and all(response.is_unresponsive for response in responses)
+
+
+def dns_query_flows(
+    container: str, source: IPAddress, interface: str, responses: Sequence[DnsResponse]
+) -> Iterator[RequiredFlow]:
+    """Yield the query to each nameserver, as the container's firewall sees it."""
+    for response in responses:
+        if is_address(response.server):
+            server = ip_address(response.server)
+            client = source if source.version == server.version else int_to_address(server.version, 0)
+            query = TracedPacket("tcp" if response.uses_tcp else "udp", DNS_PORT, client, server)
+            hooks = output_hooks(server.version, "lo" if server.is_loopback else interface)
+            yield RequiredFlow(query, hooks, "DNS queries", container=container)
 
 
 def upstream_dns_findings(

@@ -10,7 +10,9 @@ from fnmatch import fnmatchcase
 
 from weave.addresses import IPAddress, ip_address, ip_network
 from weave.features.diagnosis.firewall.ruleset import (
+    CLIENT_MATCHES,
     DESTINATION_TYPE,
+    MARK,
     SAMPLING_MATCHES,
     SOCKET_USER,
     SOURCE_MAC,
@@ -29,6 +31,9 @@ DEAD_QUEUE = "dead-queue"
 """The verdict of a `queue` statement whose queue has no listener. The kernel drops the packet."""
 _XT_VERDICTS = {"REJECT": "reject", "REDIRECT": "redirect", "DNAT": "dnat"}
 _SOCKET_OWNER = (SOCKET_USER, {"meta": {"key": "skgid"}}, {"meta": {"key": "cgroup"}})
+_MARKS = (MARK, {"ct": {"key": "mark"}})
+_TIMES = tuple({"meta": {"key": key}} for key in ("time", "day", "hour"))
+_RATE_MATCHES = SAMPLING_MATCHES - {"statistic"}
 _NUMBERS = {"tcp": 6, "udp": 17, "icmp": 1, "ipv6-icmp": 58, "icmpv6": 58}
 
 
@@ -149,6 +154,62 @@ def find_unevaluated_rule(
         if drop is not None or candidate.verdict not in ("accept", "return", "queue", "notrack")
     )
     return next((candidate for candidate in deciding if any(map(is_wanted, candidate.rule or ()))), None)
+
+
+def find_client_specific_rule(
+    rules: FirewallRuleset, packet: TracedPacket, path: Sequence[HookPoint]
+) -> FirewallDrop | None:
+    """Return a rule because of which the firewall may drop a probe, but accept the same packet from a real client.
+
+    Such a rule matches the user, the group, the cgroup, a mark, the source port, the payload, the time or a rate.
+    """
+    for walk, drop in _walk_base_chains(rules, packet, path):
+        for candidate in walk.unevaluated_rules:
+            rule = candidate.rule or ()
+            matches = [match for match in rule if _evaluate_condition(walk, match) is None and _is_client_match(match)]
+            verdict = _verdict_if_matched(walk, candidate) if matches else ""
+            if verdict in ("drop", "reject") and not any(map(_requires_mark, matches)):
+                return candidate
+            if verdict in ("accept", "return") and drop is not None:
+                return candidate
+    return None
+
+
+def _verdict_if_matched(walk: _ChainTraversal, candidate: FirewallDrop) -> str:
+    """Return the verdict of an unevaluated rule, or of the chain to which the rule jumps."""
+    for _, target in _rule_verdicts(walk, candidate.rule or ()):
+        if called := walk.rules.chains.get((*walk.table_family_and_name, target)):
+            inner = _ChainTraversal(walk.rules, walk.packet, walk.hook_point, walk.table_family_and_name)
+            verdict = _evaluate_chain(inner, called, 1)
+            return verdict.verdict if isinstance(verdict, FirewallDrop) else verdict
+    return candidate.verdict
+
+
+def _matched_field(expression: Json) -> Json:
+    """Return the field that a match or a verdict map reads, without a bit mask; {} for any other expression."""
+    left = expression.get("match", {}).get("left") or expression.get("vmap", {}).get("key")
+    left = left["&"][0] if isinstance(left, dict) and "&" in left else left
+    return left if isinstance(left, dict) else {}
+
+
+def _is_client_match(expression: Json) -> bool:
+    """Return whether an expression matches something in which a probe may differ from the packet of a real client."""
+    left = _matched_field(expression)
+    payload = left.get("payload", {})
+    return (
+        expression.get("xt", {}).get("name") in CLIENT_MATCHES | _RATE_MATCHES
+        or _is_limit_statement(expression)
+        or left in (*_SOCKET_OWNER, *_MARKS, *_TIMES)
+        or "socket" in left
+        or "base" in payload
+        or payload.get("field") == "sport"
+    )
+
+
+def _requires_mark(expression: Json) -> bool:
+    """Return whether an expression matches only marked packets, as in kube-proxy's rule for KUBE-MARK-DROP."""
+    match = expression.get("match", {})
+    return _matched_field(expression) in _MARKS and (match.get("op") == "!=") == (match.get("right") == 0)
 
 
 def is_source_mac_match(expression: Json) -> bool:
@@ -355,6 +416,8 @@ def _conntrack_state(walk: _ChainTraversal) -> str:
 def _header_field_value(packet: TracedPacket, field: Json) -> str | int | bool | None:
     protocol, name = field.get("protocol"), field.get("field")
     family = "ip" if packet.destination.version == 4 else "ip6"
+    if "base" in field:  # raw bytes, such as `@th,64,16`
+        return None
     if protocol == "ether":
         return family if name == "type" else None
     if protocol in ("ip", "ip6"):

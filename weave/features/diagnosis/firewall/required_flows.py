@@ -15,6 +15,7 @@ from weave.features.diagnosis.firewall.evaluator import (
     FirewallDrop,
     HookPoint,
     TracedPacket,
+    find_client_specific_rule,
     find_partial_and_full_drops,
 )
 from weave.features.diagnosis.firewall.ruleset import FirewallRuleset
@@ -70,6 +71,20 @@ def firewall_findings(rules: FirewallRuleset, flows: Iterable[RequiredFlow]) -> 
             dropped.setdefault((drop.chain.display_name, str(drop.rule), drop is partial), []).append((drop, flow))
     for (_, _, is_partial), victims in dropped.items():
         yield _drop_to_finding(rules, *victims[0], _firewall_accept_commands(rules, victims), is_partial=is_partial)
+
+
+def client_specific_rule_findings(rules: FirewallRuleset, flows: Iterable[RequiredFlow]) -> list[Finding]:
+    """Return a warning for the first rule that may treat probes and real clients differently."""
+    for flow in flows:
+        if rule := find_client_specific_rule(rules, flow.packet, flow.hooks):
+            return [
+                codes.FIREWALL_MATCHES_CLIENT.finding(
+                    place=flow.container or "the host's firewall",
+                    flow=flow.packet.display_name,
+                    rule=explanation.describe_rule(rule),
+                )
+            ]
+    return []
 
 
 def _firewall_accept_commands(rules: FirewallRuleset, victims: Sequence[tuple[FirewallDrop, RequiredFlow]]) -> str:

@@ -33,6 +33,10 @@ SOURCE_MAC: Json = {"payload": {"protocol": "ether", "field": "saddr"}}
 """The expression `ether saddr`, which is `-m mac --mac-source` in iptables."""
 SOCKET_USER: Json = {"meta": {"key": "skuid"}}
 """The expression `meta skuid`, which is `-m owner --uid-owner` in iptables."""
+MARK: Json = {"meta": {"key": "mark"}}
+"""The expression `meta mark`, which is `-m mark --mark` in iptables."""
+CLIENT_MATCHES = frozenset({"bpf", "cgroup", "owner", "string", "time", "u32"})
+"""The iptables extensions that match the sending process, the payload or the time."""
 _ICMP_TYPES = {"any": "*", "0": "echo-reply", "8": "echo-request", "128": "echo-request", "129": "echo-reply"}
 SAMPLING_MATCHES = frozenset({"connlimit", "hashlimit", "limit", "recent", "statistic"})
 """The iptables extensions that match only a fraction of the packets, such as rate limits."""
@@ -257,7 +261,9 @@ def _parse_iptables_rule(tokens: Sequence[str], family: str) -> Iterator[Json]:
             if extension in SAMPLING_MATCHES:
                 yield {"xt": {"type": "match", "name": extension}}
         elif option not in _IGNORED and extension not in SAMPLING_MATCHES:
-            yield _parse_iptables_option(option, value, operator, protocol, family)
+            match = _parse_iptables_option(option, value, operator, protocol, family)
+            is_named = match is UNKNOWN_MATCH and extension in CLIENT_MATCHES
+            yield {"xt": {"type": "match", "name": extension}} if is_named else match
         operator = "=="
 
 
@@ -295,6 +301,8 @@ def _parse_iptables_option(option: str, value: str, operator: str, protocol: str
             return _build_match(operator, SOURCE_MAC, value)
         case "--uid-owner":
             return _build_match(operator, SOCKET_USER, value)
+        case "--mark":
+            return _build_match(operator, MARK, 0 if value.partition("/")[0] == "0x0" else value)
         case "--dst-type":
             return _build_match(operator, DESTINATION_TYPE, value.lower().split(","))
         case "--ctstate" | "--state":

@@ -23,6 +23,7 @@ from weave.features.diagnosis.firewall.explanation import describe_rule
 from weave.features.diagnosis.firewall.required_flows import (
     IP,
     RequiredFlow,
+    client_specific_rule_findings,
     firewall_findings,
     forward_hooks,
     input_hooks,
@@ -46,12 +47,11 @@ def packet_filter_steps(path: TraceContext) -> Iterator[Finding]:
         return
     steps = [*_bridge_port_steps(path, kernel.host_netns_facts)]
     if kernel.sender_netns_facts is not None and not path.src.is_host:
-        steps += _socket_owner_rule_steps(path, kernel.sender_netns_facts.firewall_ruleset)
+        rules = kernel.sender_netns_facts.firewall_ruleset
+        steps += _socket_owner_rule_steps(path, rules)
         if not path.flow.all_probes_succeeded:
-            steps += map(
-                path.prefix_command_with_nsenter,
-                firewall_findings(kernel.sender_netns_facts.firewall_ruleset, _sender_netns_flows(path)),
-            )
+            steps += map(path.prefix_command_with_nsenter, firewall_findings(rules, _sender_netns_flows(path)))
+            steps += client_specific_rule_findings(rules, _sender_netns_flows(path))
     uplink = (kernel.host_netns_facts.route_to_external_ip or RouteLookup()).device
     flows: list[RequiredFlow] = []
     if path.dst.overlay_endpoint:
@@ -62,6 +62,8 @@ def packet_filter_steps(path: TraceContext) -> Iterator[Finding]:
         kernel.host_netns_facts.firewall_ruleset, [*flows, *_underlay_flows(path, kernel.host_netns_facts)]
     )
     steps += _source_mac_steps(kernel.host_netns_facts.firewall_ruleset, flows)
+    if not path.flow.all_probes_succeeded:
+        steps += client_specific_rule_findings(kernel.host_netns_facts.firewall_ruleset, flows)
     yield from steps or [codes.FIREWALL_OK.finding(source=path.src.display_name)]
 
 
