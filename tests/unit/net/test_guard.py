@@ -83,3 +83,10 @@ def test_local_containers_are_exempt_before_masquerading() -> None:
     assert table is not None
     assert more is not None
     assert element_diff_script(table, more) == "add element inet weave_nat local4 { 192.0.2.2 }\n"
+
+
+def test_containers_of_a_covering_subnet_are_not_masqueraded() -> None:
+    inner, *others = map(ip_network, ("10.33.1.0/24", "10.32.0.0/12", "10.0.0.0/16", "fd00::/16"))
+    chain = rules(nat_table([inner], bridge="weave", bridge_subnets=[inner, *others]), "source_nat")
+    assert chain[0] == ("accept", "keep sources within 10.32.0.0/12")
+    assert [verdict for verdict, _ in chain[1:]] == ["fully-random"] * 2

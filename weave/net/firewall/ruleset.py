@@ -16,7 +16,7 @@ With br_netfilter, every packet of a container also passes `untracked` and `forw
 chains handle the most frequent packets.
 """
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from contextlib import suppress
 
 from weave.addresses import IPAddress, IPNetwork, ip_network
@@ -137,6 +137,7 @@ def nat_table(
     bridge: str,
     local: frozenset[IPAddress] | None = None,
     joined: Sequence[tuple[IPNetwork, IPNetwork]] = (),
+    bridge_subnets: Collection[IPNetwork] = (),
 ) -> Table | None:
     """Return the nftables table that masquerades these container subnets; None if `subnets` is empty.
 
@@ -151,12 +152,23 @@ def nat_table(
     Each item of `joined` is a pair: the range of all clusters (`--network-range`), and the range of the local cluster.
     Containers of other clusters are not external hosts, and always keep their source. With `local`, packets to other
     clusters are SNATed to their own source IP too.
+
+    Containers in one of the `bridge_subnets` that covers a masqueraded subnet are not external hosts either. Their
+    bridged packets, which br_netfilter shows to the chain without an input interface, keep their source.
     """
-    masquerading = []
+    masquerading: list[str] = []
     identity_snat = []
     for subnet in _sort_subnets(subnets):
         ip = IP[subnet.version]
         comment = f"{MASQUERADE_COMMENT} {subnet}"
+        masquerading[:0] = [
+            commented_rule(
+                f'oifname "{bridge}" iifname != "{bridge}" {ip} saddr {covering} {ip} daddr {subnet} accept',
+                f"keep sources within {covering}",
+            )
+            for covering in _sort_subnets(bridge_subnets)
+            if covering.prefixlen < subnet.prefixlen and subnet.network_address in covering
+        ]
         masquerading += [
             commented_rule(
                 f'oifname "{bridge}" {ip} daddr {subnet} {ip} saddr != {subnet} {MASQUERADE}', f"{comment} in"

@@ -110,5 +110,6 @@ class WeaveFirewallTables:
             bridge=config.bridge,
             local=self.snat_exempt_container_ips,
             joined=config.joined_ranges,
+            bridge_subnets=self.bridge_subnets,
         )
         return [guard] if nat is None else [guard, nat]
