@@ -215,6 +215,15 @@ def test_an_allow_list_for_other_clients_is_not_broken(network: Network, match: 
     assert {state for _, state in problems} == {"doubt"}
 
 
+def test_a_masquerade_rule_that_hides_the_client_is_named(network: Network) -> None:
+    snat = "POSTROUTING -d <db> -p tcp -j MASQUERADE"
+    with (
+        network.changed("h1", f"{BRIDGE_NF}=1; iptables -t nat -A {snat}", f"iptables -t nat -D {snat}; {BRIDGE_NF}=0"),
+        network.changed("db", rule("input", "tcp dport 80 ip saddr != <web> drop"), NO_TABLE),
+    ):
+        assert ("snat-between-containers", "broken") in network.problems("web", "db", "tcp/80")
+
+
 def test_a_client_without_ipv6_is_not_broken(network: Network) -> None:
     sysctl = "sysctl -w net.ipv6.conf.ethwe.disable_ipv6"
     with network.changed("spare", f"{sysctl}=1", f"{sysctl}=0; ip address add <spare6>/64 dev ethwe nodad"):

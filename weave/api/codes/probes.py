@@ -385,3 +385,11 @@ REPLIES_FROM_OTHER_ADDRESS = FindingType(
     "{flow}: the replies come from {actual} instead of {address}, so a connected socket ignores them",
     remedy="bind the server to {address}, or use {actual} as the destination",
 )
+SNAT_BETWEEN_CONTAINERS = FindingType(
+    "snat-between-containers",
+    "packets",
+    BROKEN,
+    "{flow}: a NAT rule on {host} changes the source of {source} to {address}, and the probes get no reply; network "
+    "policy and firewalls see only that address",
+    remedy="exclude traffic within {subnet} from the SNAT or MASQUERADE rule of the other program",
+)

@@ -22,7 +22,7 @@ import trio
 from weave.addresses import IPAddress, is_address
 from weave.api import codes
 from weave.api.check import HopKind
-from weave.api.findings import BROKEN, Finding
+from weave.api.findings import BROKEN, WARNING, Finding
 from weave.clock import sleep_aligned_to_second
 from weave.controllers.component import ComponentRegistry
 from weave.controllers.links.linked_peers import MultiClusterMeshView
@@ -314,6 +314,17 @@ class ContainerProber:
             if entry is not None and entry.server_address == dst.address:
                 is_host_address = kernel.find_route(entry.snat_address).device == "lo"
                 return explain_loss_by_snat(probes, src, entry.snat_address, is_host_address=is_host_address)
+        if verdict.is_broken and not src.is_host and dst.overlay_endpoint and dst.address in (src.subnet or ()):
+            entry = _find_conntrack_entry(sent.outcomes)
+            if entry is not None and entry.server_address == dst.address and entry.snat_address != entry.client_address:
+                return codes.SNAT_BETWEEN_CONTAINERS.finding(
+                    severity=WARNING if flow.startswith("udp/") else BROKEN,  # a UDP server may ignore the probes
+                    flow=flow,
+                    host=src.host,
+                    source=src.display_name,
+                    address=entry.snat_address,
+                    subnet=src.subnet,
+                )
         return verdict
 
     async def _detect_third_party_dnat(
