@@ -95,6 +95,7 @@ FAULTS = [
     Fault("bridge-port-blocked", "h2", f"bridge link set dev {DB_VETH} state 0", suspends_router=True),
     Fault("bridge-port-isolated", "h2", f"bridge link set dev {DB_VETH} isolated on", suspends_router=True),
     Fault("process-stopped", "h2", "true", suspends_router=True, stops_traffic=False),
+    Fault("dns-record-stale", "h1", "weave dns add 10.47.255.9 -h db", checks_path=False, stops_traffic=False),
     Fault("host-drained", "h2", "weave drain", destination="shop", checks_path=False),
     Fault("peer-name-unresolved", "h1", "weave connect nosuch.invalid", checks_path=False, stops_traffic=False),
     # firewalls, tc and IPsec

@@ -224,6 +224,11 @@ def test_a_masquerade_rule_that_hides_the_client_is_named(network: Network) -> N
         assert ("snat-between-containers", "broken") in network.problems("web", "db", "tcp/80")
 
 
+def test_a_firewall_rule_on_a_port_that_is_not_probed_is_a_warning(network: Network) -> None:
+    with network.changed("db", rule("input", "udp dport 80 drop"), NO_TABLE):
+        assert set(network.problems("web", "db")) == {("firewall-drops", "doubt")}
+
+
 def test_a_client_without_ipv6_is_not_broken(network: Network) -> None:
     sysctl = "sysctl -w net.ipv6.conf.ethwe.disable_ipv6"
     with network.changed("spare", f"{sysctl}=1", f"{sysctl}=0; ip address add <spare6>/64 dev ethwe nodad"):

@@ -26,7 +26,8 @@ CLUSTER_SPLIT = FindingType(
     BROKEN,
     "{peer} has this cluster's name and range, but is not connected to this cluster, and may allocate the same "
     "addresses",
-    remedy="if it belongs to this cluster, run `weave connect`, otherwise give it another --cluster-name and "
+    remedy="if it belongs to this cluster, run `weave connect HOST`, "
+    "otherwise give it another --cluster-name and "
     "--ipalloc-range",
 )
 CLUSTER_LEFT = FindingType(
@@ -36,7 +37,8 @@ CLUSTER_LEFT = FindingType(
     "the cluster {cluster} has left the network",
     remedy="remove the cluster options from its routers: run `weave config unset cluster-name network-range "
     "cluster-peer` on each installed host, and `weave cluster name --undo` if that command named the cluster. To "
-    "join again, run `weave cluster join` with a new token. To restore a relay instead, run `weave reset --force` and "
+    "join again, run `weave cluster join TOKEN` with a new token. "
+    "To restore a relay instead, run `weave reset --force` and "
     "`weave install --relay` on the relay, then join each site to it with a new token",
 )
 CLUSTER_NOT_TRACED = FindingType(

@@ -15,7 +15,8 @@ SPOOFED_ADDRESS = FindingType(
     "container",
     BROKEN,
     "{container} sends from {address}, which {status}, so the source guard drops these packets",
-    remedy="assign the address to {container} with `weave attach`, or masquerade the traffic that {container} forwards",
+    remedy="assign the address to {container} with `weave attach CIDR CONTAINER`, or masquerade the traffic that "
+    "{container} forwards",
 )
 INTERFACE_DOWN = FindingType(
     "interface-down",

@@ -22,7 +22,7 @@ DNS_NO_NAMESERVER = FindingType(
     "names",
     WARNING,
     "the resolv.conf of {container} lists no nameserver",
-    remedy="start the container with the options that `weave dns-args` prints",
+    remedy="start the container with the options that `weave dns args` prints",
 )
 DNS_FOREIGN_SERVER_DOWN = FindingType(
     "dns-foreign-server-down",
@@ -30,7 +30,7 @@ DNS_FOREIGN_SERVER_DOWN = FindingType(
     BROKEN,
     "{container} cannot resolve {name}: its nameserver {server} does not respond ({failure}), and it is not "
     "weave DNS ({expected})",
-    remedy="start the container with the options that `weave dns-args` prints",
+    remedy="start the container with the options that `weave dns args` prints",
 )
 DNS_HOST_UNREACHABLE = FindingType(
     "dns-host-unreachable",
@@ -46,7 +46,7 @@ DNS_FOREIGN_SERVER = FindingType(
     BROKEN,
     "{container} cannot resolve {name}: its nameserver {servers} has no record for {queried}, and it is not "
     "weave DNS ({expected})",
-    remedy="start the container with the options that `weave dns-args` prints",
+    remedy="start the container with the options that `weave dns args` prints",
 )
 DNS_NO_RECORD = FindingType(
     "dns-no-record",
@@ -175,7 +175,7 @@ DOMAIN_RULES_UNTRUSTED_DNS = FindingType(
     WARNING,
     "{container} has domain name rules, but queries the nameserver {server} instead of weave DNS, so those "
     "rules allow nothing",
-    remedy="start the container with the options that `weave dns-args` prints",
+    remedy="start the container with the options that `weave dns args` prints",
 )
 DNS_SERVER_ORDER = FindingType(
     "dns-server-order",
@@ -198,7 +198,8 @@ DNS_RECORD_STALE = FindingType(
     "names",
     WARNING,
     "{name} resolves to {address}, which no container, host or service has",
-    remedy="remove the record with `weave dns-remove`",
+    remedy="remove the record",
+    fix_command="weave dns rm {owner} -h {name}",
 )
 DNS_SERVER_TCP_DOWN = FindingType(
     "dns-server-tcp-down",

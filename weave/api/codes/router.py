@@ -31,8 +31,8 @@ LABELS_UNKNOWN = FindingType(
     BROKEN,
     "the labels of container {container} ({addresses}) are unknown, so its traffic is dropped wherever a policy or "
     "egress rule could select it",
-    remedy="if `weave attach` attached it, repeat that command with every --label (if it has none, run `weave detach` "
-    "first); otherwise restart the container",
+    remedy="if `weave attach` attached it, repeat that command with every --label (if it has none, run "
+    "`weave detach {container}` first); otherwise restart the container",
 )
 RANGE_OVERLAPS_ROUTE = FindingType("range-overlaps-route", "router", WARNING, "{message}")
 SLEEVE_FAILED = FindingType("sleeve-failed", "router", WARNING, "{message}")

@@ -11,8 +11,9 @@ from weave.api.client import Client, Refused
 from weave.cli import completion
 from weave.cli.common import GroupWithSuggestions, print_json, router_client, with_output_options
 from weave.cli.containers.resolve import resolve_container_or_raw_id
+from weave.defaults import EXTERN_OWNER_ID
 
-EXTERN = "weave:extern"
+EXTERN = EXTERN_OWNER_ID
 """The owner of names that belong to no container, as in Weave Net."""
 _LIKE_AN_ADDRESS = re.compile(r"\d+(\.\d+){3}(/.*)?|[0-9a-f]*:[0-9a-f]*:[0-9a-f:.]*(/.*)?", re.IGNORECASE)
 

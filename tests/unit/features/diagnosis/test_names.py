@@ -3,15 +3,20 @@
 import socket
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
 from unittest.mock import patch
 
 import pytest
+import trio
 from dnslib import RCODE, RR, DNSRecord
 
 from tests.unit.api.fake import report
 from tests.unit.features.diagnosis.builders import finding
+from tests.unit.features.diagnosis.test_trace_steps import network
 from weave.api import codes
 from weave.dns.limits import UPSTREAM_DEADLINE_S
+from weave.errors import EnvironmentFailure
 from weave.features.diagnosis import host_check
 from weave.features.diagnosis.findings.names import (
     DnsResponse,
@@ -26,6 +31,7 @@ from weave.features.diagnosis.findings.names import (
     upstream_dns_findings,
 )
 from weave.features.diagnosis.gather import names
+from weave.features.diagnosis.path_check import PathChecker
 from weave.features.diagnosis.status import parse_status
 
 WEAVE_DNS = "10.32.0.1"
@@ -315,3 +321,21 @@ def test_a_nameserver_line_with_crlf_is_noticed(
     files = names.find_resolver_files(names.NAMED / tmp_path.name, [])
     assert files is not None
     assert files.has_crlf_nameserver == is_ignored
+
+
+@pytest.mark.parametrize(("is_attached", "expected"), [(True, [codes.ADDRESS_NOT_TESTED.code]), (False, [])])
+def test_a_resolver_that_cannot_be_tested_is_a_warning(is_attached: bool, expected: list[str]) -> None:
+    async def resolv_conf(_: object) -> ResolvConf:
+        return CONF
+
+    def netns_path_of(_: object) -> Path:
+        raise EnvironmentFailure("the network namespace is unknown")
+
+    reported: Any = network()
+    reported["DNS"]["Entries"].append({**reported["DNS"]["Entries"][0], "Hostname": "c1.", "Address": "10.32.0.9"})
+    status = parse_status(reported)
+    host: Any = SimpleNamespace(
+        resolv_conf=resolv_conf, netns_path_of=netns_path_of, is_attached=lambda _: is_attached, virtual_servers=list
+    )
+    findings = trio.run(PathChecker(host, host, host, host, lambda: status, host).check_local_resolvers, status)
+    assert [(fault.code, fault.severity) for fault in findings] == [(code, "doubt") for code in expected]

@@ -6,10 +6,12 @@ No I/O.
 import re
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass, replace
+from shlex import quote
 
 from weave.addresses import IPAddress, int_to_address, ip_address, is_address
 from weave.api import codes
 from weave.api.findings import BROKEN, WARNING, Finding
+from weave.defaults import EXTERN_OWNER_ID
 from weave.dns.resolv_conf import parse_name_servers
 from weave.features.diagnosis.findings.host import local_underlay_ips
 from weave.features.diagnosis.firewall.evaluator import TracedPacket
@@ -21,7 +23,6 @@ DNS_PORT = 53
 SLOW_UPSTREAM_S = 1.0
 """The threshold for a slow upstream server. A recursive lookup may normally take several hundred milliseconds."""
 UPSTREAM_FIX = "correct the host's /etc/resolv.conf, or select another file with --resolv-conf"
-DNS_ARGS_FIX = "start the container with the options that `weave dns-args` prints"
 
 REFUSALS = ("REFUSED", "SERVFAIL")
 SLOW_S = 0.7
@@ -381,7 +382,10 @@ def stale_record_findings(status: RouterStatus, service_ips: Collection[str]) ->
     for record in status.dns_records:
         is_suspect = record.peer == status.peer_name and record.hostname in live_names and record.ip not in used
         if is_suspect and any(ip_address(record.ip) in ipam.range for ipam in status.ipam_statuses):
-            yield codes.DNS_RECORD_STALE.finding(status.nickname, name=record.hostname.rstrip("."), address=record.ip)
+            owner = record.ip if record.container_id == EXTERN_OWNER_ID else f"{record.ip} {quote(record.container_id)}"
+            yield codes.DNS_RECORD_STALE.finding(
+                status.nickname, name=record.hostname.rstrip("."), address=record.ip, owner=owner
+            )
 
 
 def _compare_answer_to_records(
