@@ -29,7 +29,7 @@ from weave.config.settings import Settings
 from weave.controllers.component import ComponentRegistry
 from weave.controllers.links.linked_peers import MultiClusterMeshView
 from weave.controllers.rpc import CHECK, CHECKS_FEATURE, Body, RpcChannel, call_all_hosts
-from weave.errors import LocalError
+from weave.errors import LocalError, WeaveError
 from weave.features.diagnosis.bundles import BundleCollector
 from weave.features.diagnosis.conclusion import (
     build_check_result,
@@ -177,9 +177,14 @@ class NetworkChecker:
             unknown = [arg for arg in (source, destination) if arg != LAN and not matches_any_endpoint(status, arg)]
             if (lost := await self._diagnose_detached_containers(unknown)) is not None:
                 return lost
-            if source == LAN or source in unknown or not may_be_external_name(status, destination):
+            if source in unknown or not may_be_external_name(status, destination):
                 raise not_found
-            resolved = await self._resolve_external_name(status, source, destination)
+            try:
+                resolved = await self._resolve_external_name(status, source, destination)
+            except WeaveError:
+                if "." in destination:
+                    raise
+                raise not_found from None
             if isinstance(resolved, CheckResult):
                 if "." not in destination and resolved.errors:  # more likely the mistyped name of a container
                     raise NotFound(f"{not_found}. As a DNS name: {resolved.errors[0].cause}")
