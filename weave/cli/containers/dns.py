@@ -13,8 +13,6 @@ from weave.cli.common import GroupWithSuggestions, print_json, router_client, wi
 from weave.cli.containers.resolve import resolve_container_or_raw_id
 from weave.defaults import EXTERN_OWNER_ID
 
-EXTERN = EXTERN_OWNER_ID
-"""The owner of names that belong to no container, as in Weave Net."""
 _LIKE_AN_ADDRESS = re.compile(r"\d+(\.\d+){3}(/.*)?|[0-9a-f]*:[0-9a-f]*:[0-9a-f:.]*(/.*)?", re.IGNORECASE)
 
 
@@ -122,7 +120,7 @@ def _parse_record_arguments(arguments: Sequence[str], fqdn: str | None) -> tuple
         return target.owner_id, addresses, fqdn or target.fqdn
     if fqdn is None:
         raise click.UsageError("the DNS name is missing; specify a container or -h NAME")
-    return EXTERN, addresses, fqdn
+    return EXTERN_OWNER_ID, addresses, fqdn
 
 
 def is_address(argument: str) -> bool:

@@ -15,6 +15,7 @@ from weave.addresses import EVERYWHERE, IPAddress, IPInterface, IPNetwork
 from weave.api.address_request import AddressRequest, DynamicIpRequest, StaticIpRequest
 from weave.api.errors import Conflict, FeatureDisabled, NotFound
 from weave.controllers.containers.remote_endpoints import RemoteConflictChecker
+from weave.defaults import EXTERN_OWNER_ID
 from weave.errors import LocalError, WeaveError
 from weave.hooks import Hook, QueryHook
 from weave.ipam import AddressNotHeld, AddressTaken, Allocators, Reservation
@@ -22,8 +23,6 @@ from weave.net import AttachRequest, Datapath, Route
 
 EXPOSE_OWNER_ID = "weave:expose"
 """The IPAM owner of the bridge's addresses, as in Weave Net."""
-EXTERN_OWNER_ID = "weave:extern"
-"""The owner of DNS names that belong to no container, as in Weave Net."""
 
 
 class AddressManager:
