@@ -198,7 +198,8 @@ def test_a_short_name_with_only_an_aaaa_record_is_resolved_with_the_search_list(
     original = conf.read_text()
     conf.write_text(f"{original}\nsearch corp.weave.local\n")
     try:
-        with network.changed("h1", "weave dns add <db6> -h nas.corp.weave.local", "weave dns rm <db6>"):
+        record = "<db6> -h nas.corp.weave.local"
+        with network.changed("h1", f"weave dns add {record}", f"weave dns rm {record}"):
             [path] = network.check("web", "nas", "icmp")["Paths"]
             assert path["Trace"]["To"]["Address"] == network.addresses["db6"]
     finally:

@@ -117,13 +117,6 @@ STRUCTURED = 2
 """The format version in which a finding has separate fields for cause, fix and evidence."""
 NAME_OVERRIDES = (codes.HOSTS_FILE_CONFLICT, codes.DNS_WRONG_ANSWER)
 """The findings that a client resolves a weave name to another address, such as that of a proxy."""
-NO_ADDRESS_OF_VERSION = (
-    codes.DNS_UPSTREAM_NO_RECORD,
-    codes.DNS_NO_RECORD,
-    codes.DNS_FOREIGN_SERVER,
-    codes.HOSTS_FILE_OK,
-)
-"""The results of a lookup without an address after which the other IP version may still resolve."""
 Flows = Callable[[FlowQuery], Awaitable[Sequence[FlowReport]]]
 
 
@@ -400,8 +393,6 @@ class NetworkChecker:
             steps, addresses = await self._path_checker.resolve_name_as_container(status, src, name)
             if addresses:
                 return [(src, endpoint_at(status, address, name)) for address in dict.fromkeys(addresses)]
-            if not any(step.has_code(*NO_ADDRESS_OF_VERSION) for step in steps):
-                break
         host = status.nickname
         if any(step.has_code(codes.FIREWALL_MATCHES_CLIENT) for step in steps):
             return CheckResult([replace(step, host=host) for step in steps], [host], f"{source} may reach {name}")
