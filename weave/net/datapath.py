@@ -461,6 +461,15 @@ class Datapath:
         await self.unexpose(interface)
         await self.remove_bridge_address(interface)
 
+    @property
+    def bridge_index(self) -> int:
+        """Return the interface index of the bridge."""
+        return self._overlay.bridge_index
+
+    async def set_egress_subnets(self, subnets: frozenset[IPNetwork]) -> None:
+        """Make the host's firewall forward these subnets, whose containers use an egress IP of this host."""
+        await self._host_firewall.set_egress_subnets(subnets)
+
     async def set_preserve_client_ips(self, *, wanted: bool) -> None:
         """If `wanted`, preserve the source IPs of external clients of local containers. Call this after each attach.
 

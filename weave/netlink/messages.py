@@ -309,6 +309,11 @@ def add_route(
     return Message(nl.RTM_NEWROUTE, nl.NLM_F_CREATE | nl.NLM_F_EXCL, body + codec.u32(nl.RTA_OIF, index))
 
 
+def delete_route(index: int, destination: IPNetwork, gateway: IPAddress | None, options: Mapping[str, int]) -> Message:
+    """Revert `add_route` with the same arguments."""
+    return Message(nl.RTM_DELROUTE, 0, add_route(index, destination, gateway, options).body)
+
+
 # Forwarding entries and neighbours (hot)
 
 

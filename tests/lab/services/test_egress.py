@@ -151,6 +151,22 @@ def test_containers_use_the_egress_ip_whichever_host_owns_it(net: World, probe: 
     net.until(lambda: {probe.sees("b1"), probe.sees("b2")}, lambda seen: seen == own, "still leave by the address")
 
 
+def test_the_owner_needs_no_address_in_the_subnet_of_a_container(net: World, probe: Probe) -> None:
+    with ExitStack() as stack:
+        net.weave("h2", "expose", "10.2.0.254/24")  # outside the range, so h1 cannot allocate an address there
+        stack.callback(net.weave, "h2", "hide", "10.2.0.254/24")
+        net.container("h2", "legacy", "--default-route", "--label", "app=bank", "10.2.0.5/24")
+        stack.callback(net.lab.remove, "legacy")
+        net.inside(
+            "h1", "nft", "table ip filter { chain FORWARD { type filter hook forward priority 0; policy drop; }; }"
+        )
+        stack.callback(net.inside, "h1", "nft", "delete table ip filter")
+        net.weave("h1", "egress", "add", str(FIXED), "--from", "label:app=bank", "--exclude-host", "h2")
+        stack.callback(net.weave, "h1", "egress", "rm", str(FIXED))
+        net.until(lambda: probe.sees("legacy"), lambda seen: seen == str(FIXED), "the container has no egress")
+    net.until(lambda: net.inside("h1", "ip", "route"), lambda seen: "10.2.0.5" not in seen, "the host route stays")
+
+
 @pytest.mark.usefixtures("probe")
 def test_external_clients_get_replies_and_only_established_connections_are_tracked_for_long(net: World) -> None:
     switch, called = namespace(net.lab.name, SWITCH), "set bridge weave_egress inbound4"

@@ -16,7 +16,7 @@ from math import inf
 import trio
 
 from store import Store
-from weave.addresses import IPAddress, ip_address
+from weave.addresses import IPAddress, IPNetwork, ip_address
 from weave.api import codes
 from weave.api.control import ContainerAttachment
 from weave.api.egress import LABEL, EgressReport, EgressRule
@@ -34,6 +34,7 @@ from weave.controllers.lww import LwwMap
 from weave.controllers.replicated import COMPACT_INTERVAL_S, ReplicatedMap
 from weave.controllers.synced import SYNC_TIMEOUT_S, InitialGossipSync
 from weave.errors import EnvironmentFailure, LocalError, WeaveError
+from weave.features.egress.client_routes import read_host_routes, sync_client_routes
 from weave.features.egress.gossip import RULES
 from weave.features.egress.inbound import InboundConnectionRestorer
 from weave.features.egress.report import duplicate_selector_warnings, egress_reports
@@ -52,6 +53,7 @@ from weave.features.egress.state import (
     egress_exempt_networks,
     find_egress_clients,
     find_source_routes,
+    find_unrouted_clients,
     select_egress_ips,
     source_route_limit_warnings,
     vip_requests,
@@ -184,7 +186,13 @@ class EgressController:
         """The content of the tables; None if there are no tables."""
         self._desired_container_ips = self._applied_container_ips = frozenset[IPAddress]()
         """The IPs of the containers that were known when the tables were described."""
+        self._routed_client_ips = set[IPAddress]()
+        """The containers that may have a host route."""
+        self._may_have_pre_restart_routes = False
+        self._subnets_without_gateway = set[IPNetwork]()
+        """The subnets in which the last allocation of a gateway IP failed."""
         self._create_reconcilers()
+        exposure.on_bridge_addresses_published.subscribe(lambda _addresses: self._client_routes.trigger())
         self._inbound_restorer = InboundConnectionRestorer(self._tables, containers.attachments)
         vips.handover.on_udp_flows_imported.subscribe(self._inbound_restorer.rescan_all_client_connections)
         self._tables.on_applied.subscribe(self._on_tables_applied)
@@ -205,8 +213,11 @@ class EgressController:
             conntrack=self._conntrack,
         )
         self._routes = Reconciler(
-            "egress-routes",
-            self._reconcile_routes,
+            "egress-routes", self._reconcile_routes, impact="containers that bypass their egress IP are not detected"
+        )
+        self._client_routes = Reconciler(
+            "egress-client-routes",
+            self._reconcile_client_routes,
             impact="this host cannot route replies to the containers of its egress IPs",
         )
         self._source_routing = Reconciler(
@@ -231,6 +242,7 @@ class EgressController:
             tasks=(
                 self._tables.run,
                 self._routes.run,
+                self._client_routes.run,
                 self._source_routing.run,
                 self._inbound_restorer.reconciler.run,
                 self._expire_provisional_rules,
@@ -403,6 +415,7 @@ class EgressController:
             and all(self._tables.nft_client.table_schema(table) for table in TABLES)
         )
         loaded_ips = self._read_kernel_egress_ips()
+        self._may_have_pre_restart_routes |= bool(loaded_ips) and self._applied_table_contents is None
         all_clients = self._find_egress_clients() if self._is_egress_in_use else []
         self._vip_requests = vip_requests(self._rules.live_values().values(), all_clients, self._local_peer)
         self._desired_table_contents = (
@@ -429,6 +442,7 @@ class EgressController:
         elif before is not None:
             self._endpoint_publisher.withdraw(self._bridge.egress_mac, EGRESS_CONTAINER, "")
         self._request_vips()  # only now, so that no host owns an egress IP without the tables
+        self._client_routes.trigger()
         self._routes.trigger()
         self._source_routing.trigger()
 
@@ -497,6 +511,43 @@ class EgressController:
                 self._applied_table_contents.source_routes if self._applied_table_contents else (), self._bridge.name
             )
 
+    async def _reconcile_client_routes(self) -> None:
+        """Route replies to each container that this host SNATs, if the bridge has no address in its subnet."""
+        if self._must_keep_pre_restart_tables:
+            return
+        if self._may_have_pre_restart_routes:
+            self._routed_client_ips |= await trio.to_thread.run_sync(read_host_routes, self._datapath.bridge_index)
+            self._may_have_pre_restart_routes = False
+        snat_ips = self._applied_table_contents.snat_ip_by_client if self._applied_table_contents else {}
+        unrouted = find_unrouted_clients(
+            self._find_egress_clients() if snat_ips else (),
+            snat_ips,
+            self._host_exposure.bridge_subnets,
+            self._vip_controller.protected_addresses,
+        )
+        desired = {address.ip for address in unrouted}
+        self._routed_client_ips |= desired
+        if self._routed_client_ips:
+            sync_client_routes(self._datapath.bridge_index, desired, self._routed_client_ips - desired)
+        self._routed_client_ips = desired
+        await self._datapath.set_egress_subnets(frozenset(address.network for address in unrouted))
+
+    async def _allocate_gateway_ips(self, subnets: Collection[IPNetwork]) -> None:
+        """Try to give the bridge an address in each subnet. After a failure, the host routes stay in use."""
+        failed = set[IPNetwork]()
+        for subnet in sorted(subnets, key=str):
+            try:
+                with trio.fail_after(EXPOSE_TIMEOUT_S):
+                    await self._host_exposure.ensure_gateway_address(subnet, masquerade=False)
+            except (WeaveError, trio.TooSlowError) as exc:
+                failed.add(subnet)
+                if subnet not in self._subnets_without_gateway:
+                    log.info(
+                        "no gateway IP in the subnet of an egress client; using host routes",
+                        extra=fields(subnet=subnet, reason=str(exc) or "timed out"),
+                    )
+        self._subnets_without_gateway = failed
+
     async def _reconcile_routes(self) -> None:
         """Reconcile the routing that egress IPs depend on.
 
@@ -505,11 +556,9 @@ class EgressController:
         """
         all_clients = self._find_egress_clients() if self._applied_table_contents else []
         owned = self._vip_controller.owned_vips()
-        with trio.fail_after(EXPOSE_TIMEOUT_S):
-            for subnet in sorted(
-                {client.address.network for client in all_clients if client.egress_ip in owned}, key=str
-            ):
-                await self._host_exposure.ensure_gateway_address(subnet, masquerade=False)
+        await self._allocate_gateway_ips(
+            {client.address.network for client in all_clients if client.egress_ip in owned}
+        )
         local = {
             client.endpoint.container: client.egress_ip
             for client in all_clients

@@ -91,6 +91,25 @@ def block_protected_egress_ips(clients: Iterable[EgressClient], protected: Colle
     return [replace(client, egress_ip=None) if client.egress_ip in protected else client for client in clients]
 
 
+def find_unrouted_clients(
+    clients: Iterable[EgressClient],
+    snat_ips: Collection[IPAddress],
+    bridge_subnets: Collection[IPNetwork],
+    protected: Collection[IPAddress],
+) -> list[IPInterface]:
+    """Return the addresses among `snat_ips` to which the bridge has no connected route.
+
+    Omit protected addresses, because a route to such an address would disconnect a host or the gateway.
+    """
+    return [
+        client.address
+        for client in clients
+        if client.address.ip in snat_ips
+        and client.address.ip not in protected
+        and not any(client.address.ip in subnet for subnet in bridge_subnets)
+    ]
+
+
 def select_egress_ips(rules: Iterable[EgressRule], endpoint: Endpoint) -> dict[int, IPAddress] | None:
     """Return a container's egress IP for each IP version; None if no egress rule or label applies.
 

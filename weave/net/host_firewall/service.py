@@ -61,6 +61,7 @@ class HostFirewall:
         self._repair_log = repairs
         self._exposed_subnets: frozenset[IPNetwork] | None = None
         """None until the first `set_exposed_subnets`, so that the rules of the previous router process stay."""
+        self._egress_subnets = frozenset[IPNetwork]()
         self._last_written_rules: dict[tuple[str, NetfilterHook], LastWrittenRules] = {}
         """The router's last write to each table."""
         self._errors_by_table: dict[str, str] = {}
@@ -75,6 +76,16 @@ class HostFirewall:
             self._exposed_subnets = subnets
             await self.reconcile()
 
+    async def set_egress_subnets(self, subnets: frozenset[IPNetwork]) -> None:
+        """Set the container subnets that this host forwards for an egress IP, although they are not exposed."""
+        if subnets != self._egress_subnets:
+            self._egress_subnets = subnets
+            await self.reconcile()
+
+    @property
+    def _forwarded_subnets(self) -> frozenset[IPNetwork]:
+        return self._egress_subnets.union(self._exposed_subnets or ())
+
     async def reconcile(self) -> None:
         """Read the filter tables of this host, and add the rules that weave's traffic needs."""
         if self._exposed_subnets is None:
@@ -83,10 +94,10 @@ class HostFirewall:
             self._exposed_subnets = None
             await self._apply_rules(NO_RULES)
             return
-        others = inspection.foreign_container_bridges(self._netlink, self._config) if self._exposed_subnets else ()
+        others = inspection.foreign_container_bridges(self._netlink, self._config) if self._forwarded_subnets else ()
         await self._apply_rules(
             {
-                NetfilterHook.FORWARD: forwarding_rules(self._config.bridge, self._exposed_subnets, others),
+                NetfilterHook.FORWARD: forwarding_rules(self._config.bridge, self._forwarded_subnets, others),
                 NetfilterHook.INPUT: input_rules(self._config.bridge, self._config.services),
             }
         )
@@ -158,7 +169,7 @@ class HostFirewall:
 
     async def _update_firewalld(self, *, enabled: bool) -> None:
         changed = (
-            await self._firewalld.reconcile(self._config.bridge, self._exposed_subnets or (), self._config.services)
+            await self._firewalld.reconcile(self._config.bridge, self._forwarded_subnets, self._config.services)
             if enabled
             else await self._firewalld.wipe()
         )

@@ -19,6 +19,7 @@ from weave.features.egress.state import (
     egress_exempt_networks,
     find_egress_clients,
     find_source_routes,
+    find_unrouted_clients,
     source_route_limit_warnings,
     vip_requests,
 )
@@ -197,3 +198,11 @@ def test_clients_of_a_protected_egress_ip_are_blocked() -> None:
     clients = find_egress_clients([BANK], endpoints)
     assert [client.egress_ip for client in block_protected_egress_ips(clients, {FIXED})] == [None, OTHER]
     assert [client.egress_ip for client in block_protected_egress_ips(clients, {OTHER})] == [FIXED, None]
+
+
+def test_only_snat_clients_outside_the_subnets_of_the_bridge_need_a_host_route() -> None:
+    cidrs = ("10.32.0.5/24", "10.32.2.5/24", "10.2.0.1/24", "10.32.3.5/24")
+    clients = find_egress_clients([BANK], [container(cidr, cidr, app="bank") for cidr in cidrs])
+    connected, unrouted, protected, _of_other_owner = (client.address for client in clients)
+    snat_ips = {connected.ip, unrouted.ip, protected.ip}
+    assert find_unrouted_clients(clients, snat_ips, {connected.network}, {protected.ip}) == [unrouted]
