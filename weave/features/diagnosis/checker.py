@@ -315,7 +315,12 @@ class NetworkChecker:
         untested = untested if is_path_working(path) else []
         if src.overlay_endpoint is not None and server is not None and not flow.is_explicit_port:
             untested += server.untested_port_range_warnings()
-        path = replace(path, dns_and_quality_findings=[*path.dns_and_quality_findings, *untested])
+        conflicts = [
+            finding
+            for port, finding in (server.port_conflicts.items() if server else ())
+            if not flow.is_explicit_port or port == (flow.protocol, flow.port)
+        ]
+        path = replace(path, dns_and_quality_findings=[*path.dns_and_quality_findings, *conflicts, *untested])
         if src.overlay_endpoint is None or server is None or path.trace.directions[0].steps:
             return [path]
         if all(probes.is_answered for probes in path.probe_results) and (server.has_client_affinity or not is_thorough):

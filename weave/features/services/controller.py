@@ -22,7 +22,7 @@ from weave.api.errors import Conflict
 from weave.api.findings import Finding
 from weave.api.report import EndpointReport
 from weave.api.samples import Metric, Sample, SampleKind
-from weave.api.services import ServiceReport, ServiceSpec, duplicate_service_warnings
+from weave.api.services import ANY, ServiceReport, ServiceSpec, duplicate_service_warnings
 from weave.api.text.ids import short_id
 from weave.config.settings import Settings
 from weave.controllers.component import Component
@@ -46,6 +46,7 @@ from weave.features.services.external_ips import ExternalIpController
 from weave.features.services.gossip import BACKENDS, DEFINITIONS, DRAINS, Backend, BackendState, Service
 from weave.features.services.local_backends import LocalBackendTracker
 from weave.features.services.namespaces import ServiceClient, attachments_to_clients
+from weave.features.services.port_conflicts import PortConflict
 from weave.features.services.registry import Reserve, ServiceRegistry
 from weave.features.services.report import service_reports
 from weave.features.services.sockets import count_backend_connections, read_established_sockets
@@ -71,6 +72,8 @@ FIRST_REPORT_S = 5.0
 """The time that a newly reachable peer needs to health-check and publish its backends."""
 ATTACH_TIMEOUT_S = 5.0
 """How long the attachment of a container waits for its table."""
+MAX_ALLOCATION_ATTEMPTS = 8
+"""How often `--external-ip any` allocates an IP, if concurrent commands on other hosts choose the same IP and port."""
 
 
 class ServiceController:
@@ -208,7 +211,9 @@ class ServiceController:
             warnings=self._warnings,
             explain_unreachable=self._explain_failure,
             check_only_findings=lambda: findings.service_findings(self.reports()),
-            virtual_servers=lambda: findings.virtual_servers(self.reports()),
+            virtual_servers=lambda: findings.virtual_servers(
+                self.reports(), self._external_ip_controller.port_conflicts()
+            ),
             rejected_message_counts=lambda: (
                 +Counter(
                     {
@@ -232,7 +237,41 @@ class ServiceController:
         if self._name_registrar.is_enabled:
             self._name_registrar.validate_name(spec.name)
         replaced = await self._registry.add(spec, requests, from_label=from_label)
-        service = self._state.definitions.get(spec.name)
+        await self._wait_until_applied(spec.name)
+        await self._resolve_port_conflict(spec)
+        if (report := next(iter(self.reports(spec.name)), None)) is None:
+            raise Conflict(f"the service {spec.name} was removed by a concurrent command")
+        if replaced is not None and (service := self._state.definitions.get(spec.name)) is not None:
+            report["Changes"] = describe_changes(replaced, service)
+        return report
+
+    async def _resolve_port_conflict(self, spec: ServiceSpec) -> None:
+        """Allocate another external IP if a concurrent command took the port; raise `Conflict` if that is impossible.
+
+        The election of the VIP's owner involves all hosts, so their concurrent definitions have arrived by now.
+        """
+        attempts = 1
+        while conflicts := self._port_conflicts_of(spec.name):
+            service = self._state.definitions.get(spec.name)
+            is_current = service is not None and service.spec == spec
+            if ANY not in spec.external_ips or not is_current or attempts == MAX_ALLOCATION_ATTEMPTS:
+                raise Conflict(
+                    f"the service {spec.name} is stored, but {conflicts[0]}; repeat the command with another port or "
+                    "external IP"
+                )
+            attempts += 1
+            await self._registry.add(spec, ())
+            await self._wait_until_applied(spec.name)
+
+    def _port_conflicts_of(self, name: str) -> list[PortConflict]:
+        service = self._state.definitions.get(name)
+        if service is None or not service.external_ips:
+            return []
+        return [conflict for conflict in self._external_ip_controller.port_conflicts() if conflict.service == name]
+
+    async def _wait_until_applied(self, name: str) -> None:
+        """Wait until a stored service works on this host, and its external IPs have owners."""
+        service = self._state.definitions.get(name)
         if service is not None and self._initial_sync_done_at < inf:
             try:
                 await self._sync.reconcile_now()
@@ -242,14 +281,9 @@ class ServiceController:
                     await self._vip_feature.dnat.reconciler.reconcile_now()
             except WeaveError as exc:
                 raise EnvironmentFailure(
-                    f"the service {spec.name} is stored, but does not work on this host: {exc}"
+                    f"the service {name} is stored, but does not work on this host: {exc}"
                 ) from exc
         await self._vip_feature.controller.wait_for_owners(() if service is None else service.external_ips)
-        if (report := next(iter(self.reports(spec.name)), None)) is None:
-            raise Conflict(f"the service {spec.name} was removed by a concurrent command")
-        if replaced is not None and service is not None:
-            report["Changes"] = describe_changes(replaced, service)
-        return report
 
     async def remove(self, name: str) -> None:
         """Remove a service from all hosts."""
@@ -581,6 +615,7 @@ class ServiceController:
     def _warnings(self) -> Iterable[Finding]:
         reports = self.reports()
         yield from (codes.SERVICE_FAULT.finding(message=conflict) for conflict in duplicate_service_warnings(reports))
+        yield from (conflict.to_finding() for conflict in self._external_ip_controller.port_conflicts())
         hosts = [
             (peer.nickname or peer.name, peer.features)
             for peer in self._mesh.core.peers()

@@ -1,6 +1,6 @@
 """The external IPs of services: allocate them, request their VIPs, and compute their backend pools."""
 
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Iterator
 
 from weave.address_ranges import AddressRanges
 from weave.addresses import IPAddress, IPNetwork, parse_address
@@ -9,6 +9,7 @@ from weave.api.services import ANY, ServiceSpec
 from weave.errors import LocalError
 from weave.features.services.balancing import UsableBackendHosts, external_ip_pools
 from weave.features.services.gossip import Service
+from weave.features.services.port_conflicts import PortConflict, find_port_conflicts, lost_port_conflicts
 from weave.features.services.state import ServiceState
 from weave.features.vip.election import VipRequest, merge_requests
 from weave.features.vip.feature import VipFeature
@@ -47,12 +48,33 @@ class ExternalIpController:
             self._validate_external_ip(spec, address)
             if address not in current:
                 await self._vip_controller.check_address_available(address)
+                self._validate_external_ip(spec, address)  # another host may have added a service during the probe
         if ANY in spec.external_ips:
             explicit = {*addresses, *(() if present is None else _explicit_external_ips(present.spec))}
-            addresses += [
-                address for address in current if address not in explicit
-            ] or await self._allocate_from_range()
+            allocated = [address for address in current if address not in explicit]
+            if present is not None and allocated:
+                addresses += [await self._keep_or_reallocate(present, spec, address) for address in allocated]
+            else:
+                addresses += await self._allocate_from_range(self._external_range.families)
         return tuple(sorted(addresses, key=lambda address: (address.version, address.packed)))
+
+    def port_conflicts(self) -> list[PortConflict]:
+        """Return the port conflicts between stored services, each for the service that must move."""
+        return lost_port_conflicts(self._state.definitions.live_values().values())
+
+    async def _keep_or_reallocate(self, present: Service, spec: ServiceSpec, address: IPAddress) -> IPAddress:
+        """Return a service's IP from --external-range, or a new IP if the service has lost a port conflict.
+
+        Raise `Conflict` if `spec` adds a port that another service uses.
+        """
+        services = self._state.services().values()
+        known = {conflict.other_service for conflict in find_port_conflicts(present.spec, address, services)}
+        conflicts = [*find_port_conflicts(spec, address, services)]
+        if any(conflict.other_service in known and conflict.other_service < spec.name for conflict in conflicts):
+            [address] = await self._allocate_from_range([address.version])
+        else:
+            _refuse_port_conflicts(conflict for conflict in conflicts if conflict.other_service not in known)
+        return address
 
     def update_pools_and_vips(
         self, names: Collection[str], hosts: UsableBackendHosts, failed: frozenset[PeerName]
@@ -93,50 +115,46 @@ class ExternalIpController:
             raise LocalError(
                 f"the external IP {address} is in the container range; choose an unused address of the hosts' LAN"
             )
-        for name, other in self._state.services().items():
-            if name == spec.name or address not in other.external_ips:
-                continue
-            if shared := [
-                (port, new.protocol)
-                for new in spec.ports
-                for used in other.spec.ports
-                if (port := new.first_common_port(used))
-            ]:
-                port, protocol = min(shared)
-                raise Conflict(
-                    f"port {port}/{protocol} of {address} is used by the service {name}; choose another "
-                    "port or external IP"
-                )
+        _refuse_port_conflicts(find_port_conflicts(spec, address, self._state.services().values()))
 
-    async def _allocate_from_range(self) -> list[IPAddress]:
-        """Return an unused address of each IP version in --external-range."""
+    async def _allocate_from_range(self, versions: Iterable[int]) -> list[IPAddress]:
+        """Return an unused address of each of these IP versions in --external-range."""
         if not self._external_range:
             raise LocalError(
                 "cannot allocate an external IP, because this router has no --external-range; specify an "
                 "address, or restart the router with that option"
             )
-        used = {
+        return [await self._find_unused_address(version) for version in sorted(versions)]
+
+    def _used_addresses(self) -> set[IPAddress]:
+        return {
             *self._vip_controller.requested_vips(),
             *self._vip_controller.protected_addresses,
             *(address for service in self._state.services().values() for address in service.external_ips),
         }
-        return [await self._find_unused_address(version, used) for version in sorted(self._external_range.families)]
 
-    async def _find_unused_address(self, version: int, used: set[IPAddress]) -> IPAddress:
-        for _ in range(MAX_CONFLICTS):
-            address = self._external_range.first_free(version, used)
+    async def _find_unused_address(self, version: int) -> IPAddress:
+        conflicts = set[IPAddress]()
+        while len(conflicts) < MAX_CONFLICTS:
+            address = self._external_range.first_free(version, self._used_addresses() | conflicts)
             if address is None:
                 raise LocalError(
                     f"--external-range ({self._external_range}) is exhausted; specify an address, or restart the "
                     "router with a larger range"
                 )
-            if not await self._vip_controller.find_address_conflict(address):
+            if await self._vip_controller.find_address_conflict(address):
+                conflicts.add(address)
+            elif address not in self._used_addresses():  # another host may have allocated the address during the probe
                 return address
-            used.add(address)
         raise LocalError(
             f"address conflict: other machines use the first {MAX_CONFLICTS} unallocated addresses of "
             f"--external-range ({self._external_range}); specify an address"
         )
+
+
+def _refuse_port_conflicts(conflicts: Iterator[PortConflict]) -> None:
+    if conflict := next(conflicts, None):
+        raise Conflict(f"{conflict}; choose another port or external IP")
 
 
 def _vip_request(service: Service, serving_hosts: frozenset[PeerName]) -> VipRequest:

@@ -11,12 +11,15 @@ from weave.api.report import EndpointReport
 from weave.api.services import BackendReport, ServiceReport, parse_port, parse_selector_labels
 from weave.api.text.hosts import EXPOSE
 from weave.api.virtual_servers import VirtualServer
+from weave.features.services.port_conflicts import PortConflict
 
 START_S = 30.0
 """The grace period in which the backends of a service may start without causing a finding."""
 
 
-def virtual_servers(services: Iterable[ServiceReport]) -> Iterator[VirtualServer]:
+def virtual_servers(
+    services: Iterable[ServiceReport], conflicts: Collection[PortConflict] = ()
+) -> Iterator[VirtualServer]:
     """Yield each service IP and external IP, with the healthy backends of its address family."""
     for service in services:
         ports = [*map(parse_port, service["Ports"])]
@@ -32,6 +35,11 @@ def virtual_servers(services: Iterable[ServiceReport]) -> Iterator[VirtualServer
                 masqueraded,
                 is_external_ip=text not in service["Addresses"],
                 has_client_affinity=service["Sticky"] or service["Near"],
+                port_conflicts={
+                    (conflict.protocol, conflict.port): conflict.to_finding()
+                    for conflict in conflicts
+                    if (conflict.service, conflict.address) == (service["Name"], address)
+                },
             )
 
 
