@@ -19,7 +19,7 @@ from typing import NamedTuple
 
 import trio
 
-from weave.addresses import IPAddress, is_address
+from weave.addresses import IPAddress, ip_network, is_address
 from weave.api import codes
 from weave.api.check import HopKind
 from weave.api.findings import BROKEN, WARNING, Finding
@@ -424,9 +424,12 @@ class ContainerProber:
     ) -> tuple[ProbeResult, IPAddress] | None:
         """Probe as an external client. Return the result and the source address; None if this host cannot play one.
 
-        It cannot if it has no suitable route, drops the probes, or takes them itself, as kube-proxy does.
+        It cannot if it has no suitable route, drops the probes, or takes them itself, as kube-proxy does. Nor can
+        it if it advertises `dst` by BGP: the upstream router would return some probes, which it drops as martians.
         If `ingress` is an endpoint (a container, or the bridge of the VIP's owner), its host also counts the probes.
         """
+        if str(ip_network(dst.address)) in status.bgp_routes:
+            return None
         route, host = kernel.find_route(dst.address), status.nickname
         is_overlay = route.device == status.bridge.name
         if is_overlay:

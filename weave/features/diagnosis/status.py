@@ -244,6 +244,8 @@ class RouterStatus:
     vip_owners: Mapping[IPAddress, str] = field(default_factory=dict)
     """The nickname of the owner of each VIP; empty for a VIP without an owner."""
     egress_ips: Sequence[EgressIp] = ()
+    bgp_routes: Collection[str] = ()
+    """The prefixes that this host advertises to any BGP peer."""
     raw_report: Report | None = None
     """The unparsed report, for the lookups of services, clusters and names that other commands share."""
 
@@ -280,6 +282,7 @@ def parse_status(report: Report) -> RouterStatus:
             EgressIp(ip_address(rule["Address"]), rule["Holder"], [client["Address"] for client in rule["Clients"]])
             for rule in report.get("Egress", ())
         ],
+        bgp_routes={route for session in report.get("BGP", ()) for route in session["Routes"]},
         raw_report=report,
     )
 

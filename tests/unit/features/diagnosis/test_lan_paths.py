@@ -221,3 +221,12 @@ def test_a_host_that_cannot_flush_the_mac_of_a_vip_sends_no_lan_probes() -> None
         patch("weave.features.diagnosis.prober.open_probes", side_effect=AssertionError("probed with a cached MAC")),
     ):
         assert trio.run(prober.probe_from_lan, status, vip, vip, TracedFlow()) is None
+
+
+def test_a_host_that_advertises_a_vip_by_bgp_sends_no_lan_probes() -> None:
+    session: Any = {"Routes": ["10.32.0.0/13", "192.0.2.50/32"]}
+    status = parse_status({**report(), "BGP": [session]})
+    vip = TraceEndpoint("shop", ip_address("192.0.2.50"), None)
+    prober = ContainerProber(Mock(), Mock(), Mock(), Mock(), Mock())
+    with patch("weave.features.diagnosis.gather.kernel.find_route", side_effect=AssertionError("ECMP returns probes")):
+        assert trio.run(prober.probe_from_lan, status, vip, vip, TracedFlow()) is None
