@@ -7,7 +7,7 @@ backends that this host gossiped before, and no healthy backend drops out in the
 import logging
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
-from math import inf
+from math import ceil, inf
 
 import trio
 
@@ -212,4 +212,5 @@ async def _check_backend(member: _LocalBackend, address: IPAddress, limit: trio.
         failure = await run_health_check(member.attachment, address, member.service.spec.health_check)
     member.health.record_result(failure, trio.current_time())
     if member.service.spec.health_check.kind == "none" and not failure:
-        member.health.next_check_at = inf
+        is_route_checked = member.next_default_route_check_at > -inf
+        member.health.next_check_at = ceil(member.next_default_route_check_at) if is_route_checked else inf

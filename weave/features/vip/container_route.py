@@ -12,8 +12,8 @@ from weave.netlink.messages import get_route
 from weave.netlink.replies import read_route
 from weave.system.resources import raise_if_out_of_resources
 
-ROUTE_CHECK_INTERVAL_S = 30.0
-"""How long a caller may cache the result."""
+ROUTE_CHECK_INTERVAL_S = 5.0
+"""How long a caller may cache the result. A backend whose default route leaves weave is unreachable for that long."""
 
 
 async def routes_through_weave(attachment: ContainerAttachment, destination: IPAddress) -> bool:
