@@ -80,6 +80,7 @@ def _tls_context() -> "ssl.SSLContext":
         raise OutOfResources(f"cannot load OpenSSL for an HTTPS health check: {exc}") from exc
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE
+    context.set_ciphers("DEFAULT")  # Python's list lacks RSA key exchange, and a health check sends no secret
     return context
 
 

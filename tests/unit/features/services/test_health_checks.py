@@ -3,7 +3,7 @@
 import pytest
 from trio.testing import MemoryReceiveStream
 
-from weave.features.services.health_checks import MAX_RESPONSE_BYTES, http_status_error, read_final_status
+from weave.features.services.health_checks import MAX_RESPONSE_BYTES, _tls_context, http_status_error, read_final_status
 
 HINTS = b"HTTP/1.1 103 Early Hints\r\nLink: </a.css>; rel=preload\r\n\r\n"
 OK = b"HTTP/1.1 200 OK\r\n"
@@ -41,3 +41,7 @@ async def test_endless_interim_responses_fail_the_check() -> None:
 
     stream = MemoryReceiveStream(deliver)
     assert http_status_error(await read_final_status(stream)) == "no HTTP response"
+
+
+def test_an_https_check_offers_rsa_key_exchange() -> None:
+    assert "AES128-GCM-SHA256" in {cipher["name"] for cipher in _tls_context().get_ciphers()}
