@@ -142,6 +142,7 @@ class RouterFeatures(RouterControllers):
             containers=self.containers,
             vips=self.vips,
             endpoints=lambda: [*self.endpoint_publisher.local_endpoints(), *self.link_manager.reachable_endpoints()],
+            find_secondary_ips=self.networks.previous_addresses.find_secondary_ips,
             joined_addresses=partial(remote_cluster_container_ips, self),
         )
         self.egress = EgressController(

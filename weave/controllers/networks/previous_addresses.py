@@ -98,6 +98,16 @@ class PreviousAddressStore:
             ]
         return temporary
 
+    def find_secondary_ips(self, interfaces: Iterable[Collection[IPInterface]]) -> set[IPAddress]:
+        """Return the reserved IPs that are secondary addresses, because their interface has a temporary primary IP."""
+        secondary: set[IPAddress] = set()
+        candidates = [addresses for addresses in interfaces if len(addresses) > 1]
+        temporary = set(self.find_temporary_ips(candidates))
+        for addresses in candidates:
+            subnets = {address.network for address in addresses if address.ip in temporary}
+            secondary.update(address.ip for address in addresses if address.network in subnets)
+        return secondary - temporary
+
     async def reallocate_previous_ip(self, owner_id: str, address: IPAddress, subnet: IPNetwork) -> IPInterface | None:
         """Allocate a previous IP again; return None if the IP is in use."""
         with trio.move_on_after(CLAIM_TIMEOUT_S), suppress(Conflict):

@@ -14,7 +14,7 @@ from math import ceil, inf
 import trio
 
 from store import Store
-from weave.addresses import IPAddress
+from weave.addresses import IPAddress, IPInterface
 from weave.api import codes
 from weave.api.address_request import AddressRequest
 from weave.api.control import ContainerAttachment
@@ -96,6 +96,7 @@ class ServiceController:
         containers: AttachmentManager,
         endpoints: Callable[[], Iterable[Endpoint]],
         vips: VipFeature,
+        find_secondary_ips: Callable[[Iterable[Collection[IPInterface]]], Collection[IPAddress]],
         joined_addresses: Callable[[], Iterable[IPAddress]] = tuple,
     ) -> None:
         """`endpoints` lists the containers of all reachable hosts, and `joined_addresses` those of joined clusters."""
@@ -109,6 +110,7 @@ class ServiceController:
         self._attachment_manager = containers
         self._endpoints = endpoints
         self._vip_feature = vips
+        self._find_secondary_ips = find_secondary_ips
         self._state = ServiceState()
         self.on_changed = Hook[[]]()
         """Called when the result of `services_with_local_backends` may have changed."""
@@ -485,7 +487,9 @@ class ServiceController:
             if services
             else []
         )
-        self._local_backends.select_backends(names, services, attachments, self._container_hostnames)
+        # The primary IP is the backend: a server may bind only that IP, and UDP replies have it as their source.
+        secondary_ips = self._find_secondary_ips(attachment.addresses for attachment in attachments)
+        self._local_backends.select_backends(names, services, attachments, self._container_hostnames, secondary_ips)
         self._checks.trigger_at(self._local_backends.next_check_at)
         if self._is_first_health_round_done:
             self._publish_backends()

@@ -86,6 +86,7 @@ class LocalBackendTracker:
         services: Mapping[str, Service],
         attachments: Sequence[ContainerAttachment],
         names_of: Callable[[ContainerAttachment], Collection[str]],
+        excluded_ips: Collection[IPAddress] = (),
     ) -> None:
         """Recompute the local backends of the `changed` services. `services` omits the deleted services.
 
@@ -100,7 +101,8 @@ class LocalBackendTracker:
                 if not service.spec.selects_container(names, labels):
                     continue
                 networks = [address.network for address in service.addresses]
-                for ip in [address.ip for address in attachment.addresses if address.network in networks]:
+                ips = [address.ip for address in attachment.addresses if address.network in networks]
+                for ip in [ip for ip in ips if ip not in excluded_ips]:
                     self._backends_by_service.setdefault(name, {})[ip] = _update_backend(
                         before[name].get(ip), service, attachment
                     )

@@ -17,6 +17,7 @@ from weave.addresses import IPAddress, IPInterface, ip_network, parse_ip_interfa
 from weave.api.address_request import AddressRequest, StaticIpRequest
 from weave.api.control import ContainerAttachment
 from weave.controllers.containers.names import NameRegistrar
+from weave.controllers.networks.previous_addresses import PreviousAddressStore
 from weave.controllers.synced import InitialGossipSync
 from weave.dns import RecordStore
 from weave.errors import EnvironmentFailure, WeaveError
@@ -100,6 +101,9 @@ class Host:
             is_restored=False,
         )
         synced = InitialGossipSync(ME, expects_peers=False)
+        self.previous_addresses = PreviousAddressStore(
+            store, SimpleNamespace(has_ipam_range=False), SimpleNamespace(on_changed=Hook()), SimpleNamespace()
+        )
         self.services = ServiceController(
             settings,
             mesh=mesh,
@@ -114,6 +118,7 @@ class Host:
             exposure=exposure,
             containers=SimpleNamespace(attachments=lambda: self.attachments),
             endpoints=self._endpoints,
+            find_secondary_ips=self.previous_addresses.find_secondary_ips,
             vips=VipFeature(
                 settings, mesh, ME, store, exposure, synced, self._endpoints, drain_store=store, attachments=list
             ),

@@ -53,6 +53,19 @@ async def test_a_failed_health_check_removes_the_backend_without_a_reload(
     assert (await host.backends_in("client"), host.loads) == ({HTTP: {LOCAL, REMOTE}}, loads)
 
 
+@pytest.mark.parametrize(
+    ("previous_ips", "backends"), [(["10.32.0.9"], {LOCAL}), ([], {LOCAL, "10.32.0.9"})], ids=["restarted", "attached"]
+)
+async def test_the_previous_ip_of_a_restarted_container_is_not_a_second_backend(
+    previous_ips: list[str], backends: set[str], host: Host, autojump_clock: MockClock
+) -> None:
+    await host.previous_addresses.reserve_ips("web", tuple(map(parse_address, previous_ips)))
+    web = host.attachments[1]
+    host.attachments[1] = replace(web, addresses=(*web.addresses, parse_ip_interface("10.32.0.9/12")))
+    host.services.containers_changed()
+    assert await host.backends_in("client") == {HTTP: {*backends, REMOTE}}
+
+
 async def test_a_backend_stays_up_until_its_edited_health_check_has_a_result(
     host: Host, monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock
 ) -> None:
