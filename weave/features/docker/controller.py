@@ -119,6 +119,7 @@ class DockerIntegration:
             self.hairpin_rule.recheck_after_docker_restart,
         )
         self.event_watcher.on_event.subscribe(
+            self.driver.handle_event,
             self.dns_controller.handle_event,
             self.reattacher.handle_event,
             self.secondary_networks.handle_event,

@@ -11,13 +11,14 @@ from trio.testing import MockClock, wait_all_tasks_blocked
 
 from tests.unit.controllers.host import FakeHost, fake_host
 from tests.unit.features.docker.test_driver import ENDPOINT, POOL, FakeEngine, call, join, made
-from weave.addresses import parse_ip_interface, parse_network
+from weave.addresses import parse_address, parse_ip_interface, parse_network
 from weave.controllers.containers.addresses import AddressManager
 from weave.controllers.containers.remote_endpoints import RemoteConflictChecker
 from weave.features.docker.driver import sandboxes
 from weave.features.docker.driver.ipam import DEFERRED, UNUSED_S
 from weave.features.docker.driver.network import DockerDriver
 from weave.features.docker.driver.sandboxes import PROVISIONAL
+from weave.features.docker.events import ContainerEvent
 from weave.system.reconciler import running_reconcilers
 
 OTHER = "f" * 64
@@ -101,6 +102,41 @@ async def test_a_container_with_new_primary_ips_keeps_its_previous_ip_in_each_ne
         driver._network_controller.set_unhealthy_containers("docker", frozenset())
         resolved = home.record_store.resolve_in_networks((b"web", *home.record_store.apex), [""])
         assert {answer.address for answer in resolved} == {*reserved}, "DNS returns an IP that the next restart removes"
+
+
+@pytest.mark.parametrize(("previous", "reserved"), [((), "10.32.0.7"), (("10.32.0.5",), "10.32.0.5")])
+async def test_a_restarted_router_reserves_the_ip_of_a_container_that_was_starting(
+    previous: tuple[str, ...], reserved: str, autojump_clock: MockClock
+) -> None:
+    async with fake_host() as home, trio.open_nursery() as nursery:
+        engine = FakeEngine()
+        engine.containers = [listed("web", endpoint=ENDPOINT, state="created")]
+        async with trio.open_nursery() as first_router:
+            driver = made(home, engine)
+            await first_router.start(driver.run)
+            await driver._network_controller.previous_addresses.reserve_ips("web", tuple(map(parse_address, previous)))
+            await join(driver, Address="10.32.0.7")
+            first_router.cancel_scope.cancel()
+        engine.containers = [listed("web", endpoint=ENDPOINT, state="running")]
+        driver = made(home, engine)
+        store = driver._network_controller.previous_addresses
+        await store.load_stored_addresses()
+        await nursery.start(driver.run)
+        await trio.sleep(1)
+        await store.load_stored_addresses()
+        assert store.reserved_ips_by_name == {"web": (parse_address(reserved),)}
+        nursery.cancel_scope.cancel()
+
+
+async def test_a_renamed_container_keeps_its_reserved_ip(autojump_clock: MockClock) -> None:
+    async with running_driver() as (_, engine, driver):
+        await join(driver, Address="10.32.0.7")
+        for action, name in (("start", "web"), ("rename", "shop")):
+            engine.containers = [listed(name, endpoint=ENDPOINT, state="running")]
+            await driver.handle_event(ContainerEvent(action, "c0ffee"))
+            await trio.sleep(3)
+            reserved = driver._network_controller.previous_addresses.reserved_ips_by_name
+            assert reserved == {name: (parse_address("10.32.0.7"),)}
 
 
 async def test_a_new_container_gets_the_address_of_the_removed_container_of_its_name(autojump_clock: MockClock) -> None:

@@ -288,6 +288,24 @@ class DockerIpamDriver:
                 requested += candidates[:1]
         await self._previous_address_store.reserve_ips(name, tuple(requested))
 
+    async def reserve_missing_ips(self, name: str, addresses: Collection[IPAddress]) -> None:
+        """Reserve one of a running container's IPs in each subnet in which the container has no reserved IP.
+
+        An existing reservation is never replaced, because the container's current IP may be temporary. A renamed
+        container has its previous IP among the preferred IPs.
+        """
+        store, find_subnet = self._previous_address_store, self._subnet_allocator.find_subnet
+        reserved = store.reserved_ips_by_name.get(name, ())
+        subnets = {None, *map(find_subnet, reserved)}
+        missing = [address for address in addresses if find_subnet(address) not in subnets]
+        if not missing:
+            return
+        preferred = set[IPAddress]().union(*store.preferred_ips_by_name.values())
+        by_subnet: dict[IPNetwork | None, IPAddress] = {}
+        for address in sorted(missing, key=lambda address: address not in preferred):
+            by_subnet.setdefault(find_subnet(address), address)
+        await store.reserve_ips(name, (*reserved, *by_subnet.values()))
+
     def with_subnet_prefix_length(self, interface: IPInterface) -> IPInterface:
         """Return an address with its network's prefix length, even if Docker was given a /32 or /128."""
         subnet = self._subnet_allocator.find_subnet(interface.ip)

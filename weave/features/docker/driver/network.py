@@ -28,7 +28,7 @@ from weave.controllers.networks.controller import NetworkController
 from weave.controllers.networks.registry import STATIC_IPS, NetworkEntry
 from weave.controllers.networks.spec import parse_options
 from weave.errors import EnvironmentFailure, LocalError, WeaveError
-from weave.features.docker.daemon import DockerDaemon
+from weave.features.docker.daemon import DockerContainerInfo, DockerDaemon
 from weave.features.docker.driver.aliases import DRIVER
 from weave.features.docker.driver.creation import NetworkProvisioner
 from weave.features.docker.driver.interface_names import NAME_OPTION, choose_interface_name
@@ -36,6 +36,7 @@ from weave.features.docker.driver.ipam import UNUSED_S, DockerIpamDriver
 from weave.features.docker.driver.protocol import Handler, Request
 from weave.features.docker.driver.sandboxes import SandboxTracker, labels_for_policy_selectors
 from weave.features.docker.engine import JoiningContainer
+from weave.features.docker.events import ContainerEvent
 from weave.features.docker.hairpin import HairpinRule
 from weave.features.docker.names import NETWORK, DockerDnsController
 from weave.labels import LABELS_UNKNOWN
@@ -147,6 +148,13 @@ class DockerDriver:
             task_status.started()
             await self._reconciler.run()
 
+    async def handle_event(self, event: ContainerEvent) -> None:
+        """Resync after an attached container has started or was renamed, so that its IPs are reserved for its name."""
+        if event.action in ("start", "rename") and any(
+            attachment.container == event.container for attachment in self._attachment_manager.attachments()
+        ):
+            self._schedule_resync()
+
     async def _reconcile(self) -> None:
         await self._ipam_driver.release_ips_on_join_timeout(trio.current_time())
         try:
@@ -183,6 +191,17 @@ class DockerDriver:
             replaced, (network.gateway_and_aux_addresses for network in networks)
         )
         await self._ipam_driver.sync_ip_reservations(containers)
+        await self._reserve_ips_of_running_containers(containers)
+
+    async def _reserve_ips_of_running_containers(self, containers: Sequence[DockerContainerInfo]) -> None:
+        """Reserve the IPs that the background job of `Join` has not stored, because it failed or the router stopped."""
+        attachments = {attachment.network: attachment for attachment in self._attachment_manager.attachments()}
+        for container in containers:
+            networks = [NETWORK + endpoint for endpoint in sorted(container.endpoint_ids) if container.is_running]
+            attached = [attachments[network] for network in networks if network in attachments]
+            await self._ipam_driver.reserve_missing_ips(
+                container.name, [address.ip for attachment in attached for address in attachment.addresses]
+            )
 
     # -- networks -----------------------------------------------------------------------------------------------------
 
