@@ -129,6 +129,7 @@ BASE_CHAINS: dict[str, tuple[BaseChain, ...]] = {
         BaseChain(INBOUND, "dnat_prerouting", -100, "nat"),
         BaseChain(SERVICES, "dnat_prerouting", -100, "nat"),  # only in containers
         BaseChain(PUBLISHED, "mark_hairpin", -95),  # after DNAT
+        BaseChain(EGRESS, "learn_dnat", -95),  # after DNAT
         BaseChain(UPLINKS, "mark_prerouting", -90),  # after DNAT: the host's source routing must not see the VIP
         BaseChain(EGRESS, "mark_inbound", -90),  # after NAT, before the reverse path filters
         BaseChain(PROXY, "arriving", -50),  # after NAT

@@ -11,6 +11,7 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
+from itertools import count
 
 import pytest
 
@@ -22,6 +23,7 @@ from weave.lab.names import SWITCH, UNDERLAY, namespace
 pytestmark = LAB
 OUTSIDE = UNDERLAY.network_address + 252
 FIXED = UNDERLAY.network_address + 240
+CLUSTER_IP = "10.96.0.10"
 PORT = 8443
 HOSTS = ("h1", "h2")
 
@@ -30,6 +32,8 @@ CALL = read_script("tcp/read_quickly")
 STAY = read_script("tcp/read_and_keep_sending")
 ECHO = read_script("tcp/echo_once_server")
 VISIT = read_script("tcp/echo_once_client")
+ECHO_SERVER = read_script("tcp/threaded_echo_server")
+ECHO_CLIENT = read_script("tcp/echo_on_all_connections")
 
 
 class Probe:
@@ -149,6 +153,46 @@ def test_containers_use_the_egress_ip_whichever_host_owns_it(net: World, probe: 
     finally:
         net.weave("h1", "egress", "rm", str(FIXED))
     net.until(lambda: {probe.sees("b1"), probe.sees("b2")}, lambda seen: seen == own, "still leave by the address")
+
+
+def test_connections_that_the_host_dnats_survive_every_change_of_the_egress_ip(net: World) -> None:
+    """A DNAT rule stands in for kube-proxy. Each step opens a connection to a new port, and tests all connections."""
+    backend = json.loads(net.inside("b2", "ip", "-j", "-4", "address", "show", "ethwe"))[0]["addr_info"][0]["local"]
+    ports = count(1)
+    with ExitStack() as stack:
+        net.inside(
+            "h1",
+            "nft",
+            "table ip proxy { chain c { type nat hook prerouting priority -100; "
+            f"ip daddr {CLUSTER_IP} ip protocol tcp dnat to {backend}:{PORT}; }}; }}",
+        )
+        stack.callback(net.inside, "h1", "nft", "delete table ip proxy")
+        server = stack.enter_context(
+            probes.run_in_background(net.lab, "b2", sys.executable, "-ISc", ECHO_SERVER, str(PORT))
+        )
+        assert server.stdout.readline() == "up\n"
+        command, environment = net.lab.command("b1", [sys.executable, "-ISc", ECHO_CLIENT])
+        client = stack.enter_context(
+            subprocess.Popen(command, env=environment, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
+        )
+
+        def echo() -> str:
+            print(CLUSTER_IP, next(ports), file=client.stdin, flush=True)
+            return client.stdout.readline().strip()
+
+        def is_local_owner() -> bool:
+            return str(FIXED) in net.inside("h1", "nft", "list map inet weave_egress snat_to4")
+
+        assert echo() == "open"
+        with ExitStack() as rule:
+            rule.callback(net.weave, "h1", "egress", "rm", str(FIXED))
+            for excluded, expected in (("h1", "h2"), ("h2", "h1"), ("h1", "h2")):
+                net.weave("h1", "egress", "add", str(FIXED), "--from", "label:app=bank", "--exclude-host", excluded)
+                net.until(
+                    lambda: (owner(net), is_local_owner()), (expected, expected == "h1").__eq__, "the IP does not move"
+                )
+                assert echo() == "open", f"with the owner {expected}"
+        assert echo() == "open", "after the removal of the rule"
 
 
 def test_the_owner_needs_no_address_in_the_subnet_of_a_container(net: World, probe: Probe) -> None:

@@ -12,6 +12,11 @@ masquerading them. If no host owns the egress IP, the container's host drops the
 
 Replies to inbound connections are not redirected: the host that did the DNAT has to reverse it.
 
+With br_netfilter, frames in transit to the owner are tracked in `TRANSIT_ZONE`. A connection that this host DNATs, such
+as one to a ClusterIP of kube-proxy, is not in transit. It must stay in the default zone, or it would lose its conntrack
+entry when the owner or the egress rule changes. The zone is chosen before DNAT, so `learn_dnat` records the DNATed
+destinations for `set_zone`. It drops a packet that was in the wrong zone; the retransmission gets the default zone.
+
 The kernel routes a packet before SNAT, so the host's `ip rule from` never sees the egress IP. The owner therefore marks
 the packets of such an egress IP, and `source_routing` sends the marked packets to the same routing table.
 
@@ -49,6 +54,9 @@ NOT_ROUTABLE = tuple(
 _FLOW_SETS = (("inbound", "1d", "called"), ("short_lived", SHORT_TIMEOUT, "brief"), ("outbound_udp", "5m", "opened"))
 """The name, timeout and former name of the sets for: inbound TCP connections; closing inbound TCP connections and
 inbound UDP flows; outbound UDP flows. If a set is full, replies are dropped, never sent with another source."""
+_DNAT_TIMEOUT = "1d"
+"""How long an unused DNATed destination is remembered. Learning the destination again costs one retransmission."""
+_DNAT_PROTOCOLS = ("tcp", "udp", "sctp")
 _ECHO_REPLY = {4: "icmp type echo-reply", 6: "icmpv6 type echo-reply"}
 _MARK_EGRESS = f"meta mark set meta mark | {VIA_EGRESS_IP:#x}"
 _MARK_REPLY = f"meta mark set meta mark | {INBOUND_REPLY:#x}"
@@ -115,6 +123,12 @@ def egress_tables(state: EgressTableContents, bridge: EgressBridge) -> list[Tabl
             ),
             _build_set(f"snat_to{version}", f"type {kind} : {kind};", (f"{ip} : {source}" for ip, source in snat)),
             _build_set(f"allowed{version}", f"type {kind} . {kind};", (f"{ip} . {source}" for ip, source in snat)),
+            NftSet(
+                f"dnat_destinations{version}",
+                f"type {kind} . inet_proto . inet_service; size {MAX_CONNECTIONS}; "
+                f"flags dynamic,timeout; timeout {_DNAT_TIMEOUT};",
+                update_method=SetUpdateMethod.DYNAMIC,
+            ),
         ]
     return [
         Table(EGRESS_REDIRECT, redirect_sets, _egress_redirect_chains(bridge)),
@@ -281,6 +295,20 @@ def _source_route_chains(state: EgressTableContents) -> list[Chain]:
     return [base_chain(EGRESS, chain, body) for chain, body in rules.items() if state.source_routes]
 
 
+def _learn_dnat_rules() -> list[str]:
+    """Return the rules that record DNATed destinations. If the set is full, `update` fails and nothing is dropped."""
+    in_transit = f"ct original zone {TRANSIT_ZONE}"
+    rules = [f"{_IS_UNMARKED} accept", "ct direction reply accept", "ct status & dnat == 0 accept"]
+    for version, ip in IP.items():
+        key = f"ct original {ip} daddr . meta l4proto . ct original proto-dst"
+        learn = f"update @dnat_destinations{version} {{ {key} }}"
+        rules += [
+            f'meta l4proto udp ct original proto-dst 53 {learn} accept comment "a resolver retries only after seconds"',
+            *(f"meta l4proto {protocol} {learn} {in_transit} counter drop" for protocol in _DNAT_PROTOCOLS),
+        ]
+    return rules
+
+
 def _snat_chains(bridge: EgressBridge) -> list[Chain]:
     name = f'"{bridge.name}"'
     to_internal = "{ip} daddr @internal{v} accept"
@@ -289,8 +317,10 @@ def _snat_chains(bridge: EgressBridge) -> list[Chain]:
         for chain, rules in {
             "set_zone": [
                 f"meta mark & {VIA_EGRESS_IP | FROM_EXTERNAL:#x} != {VIA_EGRESS_IP:#x} accept",
+                *_expand_for_ip_versions("{ip} daddr . meta l4proto . th dport @dnat_destinations{v} accept"),
                 f"iifname {name} ether daddr != {bridge.mac} ct original zone set {TRANSIT_ZONE}",
             ],
+            "learn_dnat": _learn_dnat_rules(),
             "snat_egress": [
                 f"{_IS_UNMARKED} accept",
                 f"oifname {name} ct status dnat accept",
