@@ -1,10 +1,10 @@
-# The router, policy controller and sleeve of one host. Run `podman-compose up -d` or `docker compose up -d` here.
+# The router, policy controller and sleeve of one Docker host. Run `docker compose up -d` here.
 #
 #   WEAVE_PEERS="h2 h3"   other hosts to connect to
 #   WEAVE_IMAGE=...       a newer image: `up -d` again replaces router and policy controller. The sleeve keeps running,
 #                         so traffic continues. `weave status` reports when to update it too (WEAVE_SLEEVE_IMAGE).
 #
-# First create /etc/weave/password, the same on all hosts. For Podman, mount /run/podman instead of docker.sock.
+# First create /etc/weave/password, the same on all hosts. For Podman, use compose.podman.yaml.
 services:
   sleeve:
     image: ${WEAVE_SLEEVE_IMAGE:-weave.local/weave:3.0.0rc1}
@@ -28,6 +28,8 @@ services:
     cap_add: [NET_ADMIN, NET_RAW, SYS_NICE, SYS_ADMIN, SYS_PTRACE, SYS_MODULE]
     devices: [/dev/net/tun]
     security_opt: ["label=disable", "apparmor=unconfined"]
+    environment:
+      XTABLES_LOCKFILE: /proc/1/root/run/xtables.lock
     volumes:
       - /etc/weave:/etc/weave
       - /var/lib/weave:/var/lib/weave
@@ -35,3 +37,4 @@ services:
       - /run/netns:/run/netns:rslave
       - /lib/modules:/lib/modules:ro
       - /var/run/docker.sock:/var/run/docker.sock
+      - /run/docker:/run/docker:rslave

@@ -53,8 +53,10 @@ up() {  # up HOST NUMBER
     ip -n "$lab-$1" address add "192.0.2.$2/24" dev eth0
     nsenter --net="/run/netns/$lab-$1" unshare --mount --uts --propagation=private sh -c '
         hostname "$1"
-        mkdir -p /etc/weave /var/lib/weave /run/weave /run/netns /run/podman
-        for private in /etc/weave /var/lib/weave /run/weave /run/netns /run/podman; do mount -t tmpfs tmpfs $private; done
+        for private in /etc/weave /var/lib/weave /run/weave /run/netns /run/podman \
+            /etc/systemd/system /etc/containers/networks /usr/local/lib/netavark; do
+            mkdir -p $private && mount -t tmpfs tmpfs $private
+        done
         mount --make-rshared /run/netns
         touch "$0"; exec sleep 3600' "$place/$1/ready" "$1" &
     init[$1]=$!
@@ -94,6 +96,8 @@ up host1 1
 up host2 2
 echo "containers: the routers start"
 on host1 weave launch
+on host1 /usr/local/lib/netavark/weave info | grep -q api_version
+on host1 test -e /etc/systemd/system/podman-restart.service.wants/weave-containers.service
 on host2 sh -c 'cat > /etc/weave/password' < <(on host1 cat /etc/weave/password)
 on host2 weave launch 192.0.2.1
 for number in 1 2; do
