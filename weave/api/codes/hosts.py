@@ -152,6 +152,13 @@ FILE_LIMIT_REACHED = FindingType(
     remedy="raise the limit (LimitNOFILE in the systemd unit, or `ulimit -n`) and restart the router",
 )
 HOST_NOT_CHECKED = FindingType("host-not-checked", "router", WARNING, "cannot check this host: {error}")
+HOST_CHECK_TIMED_OUT = FindingType(
+    "host-check-timed-out",
+    "probe",
+    WARNING,
+    "the settings of this host were not tested: {error}",
+    remedy="reduce the CPU load of this host",
+)
 ROUTER_NOT_RUNNING = FindingType(
     "router-not-running",
     "router",

@@ -31,7 +31,7 @@ from weave.features.diagnosis.findings.quality import link_quality_findings
 from weave.features.diagnosis.findings.underlay import tc_and_xfrm_findings
 from weave.features.diagnosis.gather import frames, kernel
 from weave.features.diagnosis.gather.names import probe_upstream
-from weave.features.diagnosis.gather.process import find_process, read_disk_facts, read_process_facts
+from weave.features.diagnosis.gather.process import CommandTimeout, find_process, read_disk_facts, read_process_facts
 from weave.features.diagnosis.gather.underlay import arp_scan, local_underlay_macs, nic_macs, read_tc_and_xfrm_state
 from weave.features.diagnosis.link_quality import LinkQualityMeter
 from weave.features.diagnosis.status import DnsStatus, RouterStatus
@@ -93,6 +93,8 @@ class HostChecker:
                     replace(warning, host=host) for warning in await self._npc_client.list_policy_findings()
                 )
                 containers.extend(await self._kernel_reader.read_all_container_facts())
+            except CommandTimeout as exc:
+                findings.append(codes.HOST_CHECK_TIMED_OUT.finding(host, error=exc))
             except WeaveError as exc:
                 findings.append(codes.HOST_NOT_CHECKED.finding(host, error=exc))
             findings.extend(await check_upstream_servers(host, status.dns, self._last_answered_name()))

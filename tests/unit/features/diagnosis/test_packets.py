@@ -372,4 +372,4 @@ def test_an_egress_ip_does_not_pass_if_the_capture_on_its_owner_timed_out() -> N
     probes = ProbeResult("tcp/80", 3, 3, 1.0, hops(4, 4)[:1], step("packets", "ok", "answered"))
     source = TraceEndpoint("web", ip_address("10.32.0.9"), None)
     [warning] = egress_ip_findings(probes, source, ip_address("192.0.2.60"), "h2", None)
-    assert warning.has_code(codes.EGRESS_IP_NOT_SEEN)
+    assert warning.has_code(codes.ADDRESS_NOT_TESTED)

@@ -194,15 +194,19 @@ def egress_ip_findings(
     """Return a finding if answered probes were not seen with the egress IP as their source.
 
     `snat_address` is their source according to conntrack on the host of `source`; None if it is unknown.
-    If the capture on `owner` timed out, the probes count as not seen.
+    If the capture on `owner` failed or timed out, the egress IP is reported as not tested.
     """
-    is_seen = any(hop.probe_count for hop in probes.hops if hop.capture_point.kind is HopKind.EGRESS_IP)
+    captures = [hop for hop in probes.hops if hop.capture_point.kind is HopKind.EGRESS_IP]
+    is_seen = any(hop.probe_count for hop in captures)
     if not probes.is_answered or probes.is_answered_by_http_proxy or is_seen:
         return []
     if snat_address == egress_ip:  # SNAT has changed the source ports, by which the capture recognises probes
         return []
     name = source.display_name
     if snat_address in (None, source.address):
+        if not captures:
+            reason = f"the packet capture on {owner} failed or timed out"
+            return [codes.ADDRESS_NOT_TESTED.finding(target=f"the egress IP {egress_ip}", error=reason)]
         return [codes.EGRESS_IP_NOT_SEEN.finding(address=egress_ip, source=name, owner=owner, mark=VIA_EGRESS_IP)]
     return [
         codes.EGRESS_IP_BYPASSED.finding(

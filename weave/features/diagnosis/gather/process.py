@@ -15,16 +15,20 @@ POLLS, INTERVAL_S = 10, 0.05
 """The number and interval of process state polls. A process counts as stuck only if every poll shows state D."""
 
 
+class CommandTimeout(EnvironmentFailure):
+    """A command whose output the check needs did not finish in time."""
+
+
 def run_command(*command: str, timeout_s: float = COMMAND_TIMEOUT_S, must_finish: bool = False) -> str:
     """Return the output of a command; empty if the command is not installed or fails.
 
-    With `must_finish`, a timeout raises `EnvironmentFailure`, so that missing output cannot pass for a clean result.
+    With `must_finish`, a timeout raises `CommandTimeout`, so that missing output cannot pass for a clean result.
     """
     try:
         done = subprocess.run(command, capture_output=True, text=True, errors="replace", timeout=timeout_s, check=False)
     except subprocess.TimeoutExpired as exc:
         if must_finish:
-            raise EnvironmentFailure(f"`{command[0]}` did not finish in {timeout_s:g} s") from exc
+            raise CommandTimeout(f"`{command[0]}` did not finish in {timeout_s:g} s") from exc
         return ""
     except OSError:
         return ""
