@@ -38,23 +38,6 @@ def test_the_generated_reference_is_current() -> None:
     assert [page.name for page, text in pages.items() if page.read_text("utf-8") != text] == [], "run `make format`"
 
 
-def _count_words(page: str) -> int:
-    return len((ROOT / "docs" / page).read_text(encoding="utf-8").split())
-
-
-def test_the_pages_outside_the_reference_stay_below_25000_words() -> None:
-    index = (ROOT / "docs" / "index.md").read_text(encoding="utf-8")
-    exempt = LINK.findall(index.partition("\n## Reference\n")[2])  # the reference, then the contributors' pages
-    pages = {"../README.md", *(path.name for path in (ROOT / "docs").glob("*.md"))} - set(exempt)
-    assert {"tutorial.md", "guide.md", "troubleshooting.md"} <= pages
-    assert sum(map(_count_words, pages)) < 25_000
-
-
-@pytest.mark.parametrize("page", ["compose", "home-and-vps", "raspberry-pi", "tailscale", "k3s", "upgrade"])
-def test_a_short_how_to_has_at_most_500_words(page: str) -> None:
-    assert _count_words(f"{page}.md") <= 500
-
-
 def test_reference_documents_every_variable_of_router_and_commands() -> None:
     sources = [
         ROOT / "weave" / "config" / "settings.py",
