@@ -7,21 +7,39 @@ cd "$(dirname "$0")/.." && source deploy/common.sh
 
 root=$1
 arch=${ARCH:-$(native_arch)}
-# Not Debian 13: sets created by nft 1.1.2 or newer crash the older nft of a node or of kube-proxy (kubernetes#136786).
-SUITE=bookworm
-PYTHON=3.11
+SUITE=trixie
+PYTHON=3.13
 PACKAGES=(
-    python3 nftables iptables iproute2 kmod haproxy
+    python3 nftables iptables iproute2 kmod haproxy containernetworking-plugins
     base-files base-passwd bash coreutils dash findutils grep libc-bin mount sed util-linux
-    usr-is-merged  # otherwise apt picks usrmerge, which needs 55 MiB of Perl
 )
-BASES=build/rootfs/$SUITE
+# Sets created by nft 1.1.2 or newer crash the older nft of a node or of kube-proxy (kubernetes#136786).
+NFT_SUITE=bookworm
+BASES=build/rootfs
 
-# unpack_base ARCH: unpack the packages into BASES/ARCH. They expire after a day, so that the image gets security updates.
-unpack_base() {
-    mkdir -p "$BASES"
-    find "$BASES" -maxdepth 1 -name "$1.stamp" -mtime +0 -delete
-    scripts/unpack-debian.sh "$SUITE" "$1" "$BASES/$1" "${PACKAGES[@]}"
+# unpack SUITE ARCH PACKAGE...: unpack into BASES/SUITE/ARCH. That expires after a day, so that the image gets security updates.
+unpack() {
+    mkdir -p "$BASES/$1"
+    find "$BASES/$1" -maxdepth 1 -name "$2.stamp" -mtime +0 -delete
+    scripts/unpack-debian.sh "$1" "$2" "$BASES/$1/$2" "${@:3}"
+}
+
+# Replace nft and its library with those of NFT_SUITE. Their dependencies stay those of SUITE.
+downgrade_nft() {
+    local package archives=var/cache/apt/archives
+    for package in nftables libnftables1; do
+        dpkg-deb --fsys-tarfile "$root/$archives/$package"_*.deb | tar --list | grep -v '/$' | (cd "$root" && xargs rm -f)
+        rm "$root/$archives/$package"_*.deb
+        cp "$BASES/$NFT_SUITE/$arch/$archives/$package"_*.deb "$root/$archives"
+        dpkg-deb --fsys-tarfile "$root/$archives/$package"_*.deb | tar --extract --keep-directory-symlink -C "$root"
+    done
+}
+
+# Run the image's Python for this machine's architecture, with the image's C library.
+image_python() {
+    local base; base=$PWD/$BASES/$SUITE/$(native_arch)
+    local libraries=("$base"/usr/lib/*-linux-gnu)
+    "${libraries[0]}"/ld-linux-*.so.? --library-path "${libraries[0]}" "$base/usr/bin/python$PYTHON" "$@"
 }
 
 # Vulnerability scanners and the SBOM read the package list where distroless images have it.
@@ -51,16 +69,19 @@ configure() {
 # Licences stay: they are the files `copyright`.
 prune() {
     find "$root/usr/share/doc" -type f ! -name copyright -delete
+    find "$root/usr/lib/cni" -type f ! -name loopback ! -name portmap -delete
     rm -rf "$root"/usr/share/{bash-completion,info,lintian,locale,man,zsh} "$root"/usr/lib/*-linux-gnu/gconv \
         "$root"/etc/{apt,hostname,resolv.conf} "$root"/var/{cache,lib}/apt "${root:?}"/dev/*
 }
 
 scripts/need.sh mmdebstrap:mmdebstrap musl-gcc:musl-tools || exit 1
 scripts/setup.sh build
-unpack_base "$arch"
-unpack_base "$(native_arch)"
+unpack "$SUITE" "$arch" "${PACKAGES[@]}"
+unpack "$SUITE" "$(native_arch)" "${PACKAGES[@]}"
+unpack "$NFT_SUITE" "$arch" nftables
 rm -rf "$root"
-cp -a "$BASES/$arch" "$root"
+cp -a "$BASES/$SUITE/$arch" "$root"
+downgrade_nft
 record_packages
 configure
 prune
@@ -72,5 +93,5 @@ install -D -m 755 weave/cni/weave-net "$home/cni/weave-net.py"
 if [ "$arch" != "$(native_arch)" ]; then CC=$(compiler_for "$arch") && export CC; fi
 scripts/cni-program.sh "$home/cni/weave-net"
 # Bytecode depends on the Python version, but not on the architecture.
-"$BASES/$(native_arch)/usr/bin/python$PYTHON" -I -B -m compileall -q -j 0 --invalidation-mode unchecked-hash \
+image_python -I -B -m compileall -q --invalidation-mode unchecked-hash \
     -s "$root" -p / "$root/usr/lib/python$PYTHON" "$home/lib/python3"
