@@ -20,7 +20,11 @@ if [ ! -d "$base" ]; then
     echo "fresh: making a minimal system of $suite"
     mkdir -p build/fresh
     rm -rf "$base.new"
-    debootstrap --variant=minbase --include=ca-certificates,git,make "$suite" "$base.new" ${MIRROR:+"$MIRROR"} \
+    options=(--variant=minbase '--include=ca-certificates,git,make')
+    if grep -qs debian-archive "/usr/share/debootstrap/scripts/$suite"; then  # not a suite of Ubuntu
+        options+=("--keyring=$PWD/requirements/debian-archive-keyring.gpg")
+    fi
+    debootstrap "${options[@]}" "$suite" "$base.new" ${MIRROR:+"$MIRROR"} \
         > "$base.log" 2>&1 || fail "debootstrap failed: $(tail -n 1 "$base.log")"
     mv "$base.new" "$base"
 fi

@@ -14,7 +14,7 @@ cd "$(dirname "$0")/.."
 PROGRAMS=$PWD/build/programs
 ROOT=$PROGRAMS/root
 APT=$PROGRAMS/apt
-KEYRING=/usr/share/keyrings/debian-archive-keyring.gpg
+KEYRING=$PWD/requirements/debian-archive-keyring.gpg  # Ubuntu's copy is optional, and lacks the keys of newer releases
 
 is_present() {
     case $1 in
@@ -77,11 +77,11 @@ unpack() {
 download_from_suite() {
     local suite=$1 mirror; shift
     # shellcheck disable=SC2016
-    mirror=$(apt-get indextargets --no-release-info --format '$(REPO_URI)' | grep -m1 '/debian/$') || true
-    [ -n "${MIRROR:-$mirror}" ] || { echo "apt uses no Debian mirror; set MIRROR to the URL of one"; return 1; }
+    mirror=$(apt-get indextargets --format '$(REPO_URI)' 'Origin: Debian' | grep -m1 '/debian/$') || true
+    mirror=${MIRROR:-${mirror:-http://deb.debian.org/debian}}
     local sources=(-o "Dir::Etc::SourceList=$APT/sources.list" -o "Dir::Etc::SourceParts=$APT/none")
     mkdir -p "$APT/none"
-    echo "deb [signed-by=$KEYRING] ${MIRROR:-$mirror} $suite main" > "$APT/sources.list"
+    echo "deb [signed-by=$KEYRING] $mirror $suite main" > "$APT/sources.list"
     private apt-get "${sources[@]}" -qq update || return
     cd "$APT/cache/archives" && private apt-get "${sources[@]}" -qq download "${@/%//$suite}"
 }
