@@ -14,13 +14,31 @@ from typing import Any
 from urllib.parse import quote
 
 
+def debian_release(root: Path) -> str:
+    """Return the version of Debian, such as 13.1."""
+    return (root / "etc/debian_version").read_text().strip()
+
+
 def debian_packages(root: Path) -> Iterator[dict[str, Any]]:
     """Yield a component for each extracted Debian package."""
-    release = (root / "etc/debian_version").read_text().partition(".")[0]
+    major = debian_release(root).partition(".")[0]
     for file in (root / "var/lib/dpkg/status.d").iterdir():
         fields = HeaderParser().parsestr(file.read_text())
-        qualifiers = f"?arch={fields['Architecture']}&distro=debian-{release}"
-        yield component("deb/debian", fields["Package"], fields["Version"], qualifiers)
+        qualifiers = f"?arch={fields['Architecture']}&distro=debian-{major}"
+        properties = source_properties(fields.get("Source", fields["Package"]), fields["Version"])
+        yield component("deb/debian", fields["Package"], fields["Version"], qualifiers) | {"properties": properties}
+
+
+def source_properties(source: str, binary_version: str) -> list[dict[str, str]]:
+    """Return Trivy's properties for the field `Source`, which is NAME or NAME (VERSION).
+
+    Debian's advisories name source packages. Without these properties, Trivy would find none for libssl3, for example.
+    """
+    name, _, version = source.partition(" ")
+    return [
+        {"name": "aquasecurity:trivy:SrcName", "value": name},
+        {"name": "aquasecurity:trivy:SrcVersion", "value": version.strip("()") or binary_version},
+    ]
 
 
 def python_packages(root: Path) -> Iterator[dict[str, Any]]:
@@ -47,12 +65,21 @@ def main(version: str, *roots: str) -> None:
         for package in (*debian_packages(root), *python_packages(root))
     }
     weave = {"type": "application", "name": "weave", "version": version, "licenses": [{"expression": "Apache-2.0"}]}
+    debian = {
+        "type": "operating-system",
+        "bom-ref": "debian",
+        "name": "debian",
+        "version": debian_release(Path(roots[0])),
+    }
     sbom = {
         "bomFormat": "CycloneDX",
         "specVersion": "1.5",
         "version": 1,
         "metadata": {"component": weave},
-        "components": [by_purl[purl] for purl in sorted(by_purl)],
+        "components": [debian, *(by_purl[purl] for purl in sorted(by_purl))],
+        "dependencies": [
+            {"ref": "debian", "dependsOn": sorted(purl for purl in by_purl if purl.startswith("pkg:deb/"))}
+        ],
     }
     json.dump(sbom, sys.stdout, indent=1)
 
