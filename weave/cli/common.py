@@ -74,6 +74,12 @@ def detect_terminal() -> "Terminal | None":
     return Terminal(max(MIN_COLUMNS, shutil.get_terminal_size().columns), is_coloured)
 
 
+def print_token(instruction: str, token: str) -> None:
+    """Print an invitation token. On a terminal it has its own line, for copying; scripts get a single line."""
+    separator = "\n" if sys.stdout.isatty() else " "
+    click.echo(f"{instruction}:{separator}{token}")
+
+
 def suggest_similar_name(argument: str, known: Iterable[str]) -> str:
     """Return `; did you mean ...?` if a mistyped word resembles a known word, otherwise an empty string."""
     from difflib import get_close_matches

@@ -9,7 +9,7 @@ import click
 from weave.api.client import Refused
 from weave.cli import completion
 from weave.cli.allocation_wait import explain_allocation_delay
-from weave.cli.common import print_json, router_client, with_output_options
+from weave.cli.common import print_json, print_token, router_client, with_output_options
 from weave.errors import LocalError, WeaveError
 from weave.system.router_command import SERVICE, SERVICE_OPTIONS, start_command
 
@@ -42,10 +42,11 @@ def invite(as_json: bool) -> None:
         print_json(invitation)
     else:
         id_ = f" (ID {invitation['id']})" if "id" in invitation else ""  # an older router sends no ID
-        click.echo(
+        print_token(
             f"On the other host, run `sh dist/install.sh --join {invitation['host']}` (or, if weave is installed, "
             f"`weave join {invitation['host']}`) and enter this token{id_} within "
-            f"{invitation['valid_s'] // 60} minutes: {invitation['token']}"
+            f"{invitation['valid_s'] // 60} minutes",
+            invitation["token"],
         )
     if not invitation["has_password"]:
         click.echo("weave: this network has no password: any machine that can connect to a host can join", err=True)
