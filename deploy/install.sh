@@ -12,6 +12,16 @@ RELEASE_URL=
 fail() { echo "install.sh: $*" >&2; exit 1; }
 has() { command -v "$1" >/dev/null; }
 
+# quietly COMMAND...: show the command's output only if the command fails.
+quietly() {
+    "$@" </dev/null >"$work/output" 2>&1 || { cat "$work/output" >&2; return 1; }
+}
+
+# installed_version PREFIX: print nothing if weave is not installed there. This works even if weave cannot start.
+installed_version() {
+    sed -n 's/^__version__ = "\(.*\)"$/\1/p' "$1"/lib/python3*/site-packages/weave/__init__.py 2>/dev/null | tail -n 1
+}
+
 find_source() {
     if [ -n "${WEAVE_RELEASE:-}" ]; then
         echo "$WEAVE_RELEASE"
@@ -48,23 +58,47 @@ fetch_verified() {
 install_deb() {
     package=$(fetch_verified "weave_[0-9A-Za-z.+]+_$(dpkg --print-architecture)\\.deb")
     export DEBIAN_FRONTEND=noninteractive
-    apt-get -qq update </dev/null || echo "install.sh: continuing with the old package lists" >&2
+    echo "installing ${package##*/} with apt"
+    quietly apt-get -qq update || echo "install.sh: continuing with the old package lists" >&2
     # The version may be the same or lower: development builds are not ordered, and a rollback installs an older release.
-    apt-get -qq -o DPkg::Lock::Timeout=300 install --yes --allow-downgrades --no-remove --no-install-recommends \
-        "$package" </dev/null || fail "apt cannot install the package; it needs Debian 12, Ubuntu 24.04 or newer"
-    weave=/usr/bin/weave
+    quietly apt-get -q -o DPkg::Lock::Timeout=300 install --yes --allow-downgrades --no-remove --no-install-recommends \
+        "$package" || fail "apt cannot install the package; see above. The package needs Debian 12, Ubuntu 24.04 or newer"
+}
+
+# A new system Python does not find the packages of its predecessor, so they are deleted. The other files stay.
+create_venv() {
+    python3 -c 'import ensurepip, sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null ||
+        fail "weave needs Python 3.11 or newer with the module venv; install it, or use uv as docs/install.md describes"
+    if [ -d /opt/weave/lib ]; then echo "rebuilding /opt/weave for $(python3 --version)"; fi
+    rm -rf /opt/weave/bin/python* /opt/weave/lib/python3* /opt/weave/lib64/python3*
+    python3 -m venv /opt/weave
 }
 
 install_wheel() {
-    python3 -c 'import ensurepip, sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null ||
-        fail "weave needs Python 3.11 or newer with the module venv; install it, or use uv as docs/install.md describes"
     wheel=$(fetch_verified "weave_network-[0-9A-Za-z.+_-]+_$(uname -m)\\.whl")
     pins=$(fetch_verified 'requirements\.txt')
-    [ -x /opt/weave/bin/pip ] || python3 -m venv /opt/weave
+    /opt/weave/bin/pip --version >/dev/null 2>&1 || create_venv
     /opt/weave/bin/pip install --quiet --disable-pip-version-check --require-hashes -r "$pins" </dev/null
     /opt/weave/bin/pip install --quiet --disable-pip-version-check --force-reinstall --no-deps "$wheel" </dev/null
     if has restorecon; then restorecon -R /opt/weave; fi
-    weave=/opt/weave/bin/weave
+}
+
+start_service() {
+    { [ -z "$previous" ] || systemctl try-restart weave weave-npc; } && systemctl enable --quiet --now weave ||
+        fail "weave $current is installed, but does not start; see: journalctl --unit weave --unit weave-npc"
+}
+
+print_result() {
+    if [ "$WEAVE_INSTALL_SCRIPT" = upgrade ]; then
+        echo "replaced weave $previous with $current"
+        if [ -d /run/systemd/system ]; then
+            echo "weave is running; verify the network with: weave check"
+        else
+            echo "a running router keeps the old version until you run: weave restart"
+        fi
+    elif [ -d /run/systemd/system ]; then
+        echo "weave $current is running; try: weave status"
+    fi
 }
 
 usage() {
@@ -94,16 +128,21 @@ main() {
     chmod 755 "$work"  # apt reads the package as another user
     fetch SHA256SUMS
     # A host keeps its method, because its systemd units name the programs of that method.
-    if has apt-get && has dpkg && [ ! -x /opt/weave/bin/weave ]; then install_deb; else install_wheel; fi
+    if has apt-get && has dpkg && [ ! -x /opt/weave/bin/weave ]; then
+        method=deb prefix=/usr/lib/weave
+    else
+        method=wheel prefix=/opt/weave
+    fi
+    previous=$(installed_version $prefix)
+    "install_$method"
+    current=$(installed_version $prefix)
+    if [ "${previous:-$current}" != "$current" ] && [ -e /etc/weave/weave.env ]; then WEAVE_INSTALL_SCRIPT=upgrade; fi
 
     # After `curl | sh`, standard input is this script, and a prompt for the token needs the terminal.
     if [ ! -f "$0" ] && (: </dev/tty) 2>/dev/null; then exec </dev/tty; fi
-    "$weave" install "$@"
-    if [ -d /run/systemd/system ]; then
-        if [ "$weave" != /usr/bin/weave ]; then systemctl try-restart weave weave-npc; fi  # the package does this itself
-        systemctl enable --quiet --now weave
-        echo "weave is running; try: weave status"
-    fi
+    $prefix/bin/weave install "$@"
+    if [ -d /run/systemd/system ]; then start_service; fi
+    print_result
 }
 
 main "$@"

@@ -146,6 +146,10 @@ on host2 python3 -m venv /opt/weave
 enter host2 --ipc sh -c "/opt/weave/bin/pip install --quiet -r dist/requirements.txt &&
     /opt/weave/bin/pip install --quiet dist/weave_network-*_$(uname -m).whl"
 paste host2 "On the first host"
+# A new system Python does not find the packages of the old one.
+on host2 sh -c 'mv /opt/weave/lib/python3.* /opt/weave/lib/python3.10'
+enter host2 --ipc sh dist/install.sh
+on host2 weave status
 on host2 grep -q '^ExecStart=/opt/weave/bin/weave' /etc/systemd/system/weave.service
 on host2 weave reset
 on host1 weave invite > /tmp/invitation

@@ -13,7 +13,7 @@ import click
 
 from weave.api.client import Unreachable
 from weave.api.clusters import CONFLICT, ClusterReport
-from weave.cli.common import GroupWithSuggestions, print_json, router_client, with_output_options
+from weave.cli.common import GroupWithSuggestions, print_json, print_token, router_client, with_output_options
 from weave.errors import EnvironmentFailure, LocalError, WeaveError
 
 if TYPE_CHECKING:
@@ -85,9 +85,10 @@ def invite(as_json: bool) -> None:
     if as_json:
         print_json(invitation)
     else:
-        click.echo(
+        print_token(
             f"On a host of the other cluster, run `weave cluster join {invitation['host']} --name NAME` and enter "
-            f"this token (ID {invitation['id']}) within {invitation['valid_s'] // 60} minutes: {invitation['token']}"
+            f"this token (ID {invitation['id']}) within {invitation['valid_s'] // 60} minutes",
+            invitation["token"],
         )
     if not invitation["has_password"]:
         click.echo("weave: this network has no password: any machine that can connect to a host can join", err=True)
@@ -190,6 +191,7 @@ def _require_password_can_be_saved(password_file: Path | None, root: Path, *, is
 
     Call this before redeeming the invitation token, because the token works only once.
     """
+    from weave.cli.host.install import check_host
     from weave.install import files
 
     if password_file is not None:
@@ -206,7 +208,7 @@ def _require_password_can_be_saved(password_file: Path | None, root: Path, *, is
             "to print the new options instead"
         )
     elif root == Path("/"):
-        files.check_service_can_start(files.installed_package())
+        check_host(files.installed_package(), ())
 
 
 def _reconfigure_and_restart_service(root: Path, network: "JoinSettings", options: dict[str, str]) -> None:

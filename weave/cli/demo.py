@@ -23,8 +23,10 @@ def demo(as_json: bool) -> None:
     programs.add_sbin_to_path()
     programs.require_programs(programs.DEMO_PROGRAMS)
     userns.enter_temporary_namespaces()
+    from weave.install.kernel import check_kernel_options
     from weave.lab.demo import HOSTS, PASSWORD, DemoStep, run_demo, skipped_feature_messages
 
+    check_kernel_options()
     started = time.monotonic()
     is_live = sys.stdout.isatty() and not as_json
     rewind = "\r" if is_live else ""

@@ -76,10 +76,10 @@ def is_in_user_namespace() -> bool:
         return False
 
 
-async def passes_dry_run(text: str) -> bool:
+async def passes_dry_run(text: str, namespace: int | None = None) -> bool:
     """Return whether the kernel would accept a transaction, without running it."""
     try:
-        return (await _run_nft(["-c", "-f", "-"], text.encode(), None)).returncode == 0
+        return (await _run_nft(["-c", "-f", "-"], text.encode(), namespace)).returncode == 0
     except EnvironmentFailure:
         return False
 

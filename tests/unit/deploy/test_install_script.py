@@ -83,3 +83,63 @@ def test_help_installs_nothing(release, arguments):
         ["sh", release / "install.sh", *arguments], env=environment, capture_output=True, text=True, check=True
     )
     assert (process.stdout.startswith("Usage:"), log.exists()) == (True, False)
+
+
+WORKING_APT = """echo "chatter of apt"
+case $* in *install*) mkdir -p "$SITE"; echo "__version__ = \\"$VERSION\\"" > "$SITE/__init__.py" ;; esac"""
+
+
+@pytest.fixture
+def host(release, tmp_path):
+    """Return a function that installs a version on a host with systemd, on which apt succeeds."""
+    script = release / "install.sh"
+    for path in ("/usr/lib/weave", "/etc/weave", "/run/systemd/system"):
+        script.write_text(script.read_text().replace(path, f"{tmp_path}{path}"))
+        (tmp_path / path[1:]).mkdir(parents=True)
+    (tmp_path / "usr/lib/weave/bin").mkdir()
+    for name, body in {
+        "apt-get": WORKING_APT,
+        "systemctl": 'echo "systemctl $1"; test "$1" != "$FAILING"',
+        "usr/lib/weave/bin/weave": f'echo "mode $WEAVE_INSTALL_SCRIPT"; touch {tmp_path}/etc/weave/weave.env',
+    }.items():
+        (tmp_path / name).write_text(f"#!/bin/sh\n{body}\n")
+        (tmp_path / name).chmod(0o755)
+
+    def install_version(version, **variables):
+        site = f"{tmp_path}/usr/lib/weave/lib/python3/site-packages/weave"
+        environment = {"PATH": f"{tmp_path}:{SEARCH_PATH}", "MACHINE": "aarch64", "SITE": site, "VERSION": version}
+        return subprocess.run(["sh", script], env=environment | variables, capture_output=True, text=True, check=False)
+
+    return install_version
+
+
+def test_a_first_installation_hides_the_output_of_apt(host):
+    process = host("3.0.0")
+    assert (process.returncode, process.stderr) == (0, "")
+    assert process.stdout.splitlines()[1:] == [
+        "mode 1",
+        "systemctl enable",
+        "weave 3.0.0 is running; try: weave status",
+    ]
+
+
+def test_the_output_of_a_failing_apt_is_shown(release):
+    (release.parent / "apt-get").write_text("#!/bin/sh\necho 'weave : Depends: python3'; exit 100\n")
+    assert "weave : Depends: python3\ninstall.sh: apt cannot install" in install(release)[0]
+
+
+def test_an_upgrade_restarts_the_services_and_prints_both_versions(host):
+    host("3.0.0")
+    lines = host("3.1.0").stdout.splitlines()
+    assert lines[1:5] == [
+        "mode upgrade",
+        "systemctl try-restart",
+        "systemctl enable",
+        "replaced weave 3.0.0 with 3.1.0",
+    ]
+
+
+def test_an_upgrade_fails_if_the_router_does_not_restart(host):
+    host("3.0.0")
+    process = host("3.1.0", FAILING="try-restart")
+    assert (process.returncode, "3.1.0 is installed, but does not start" in process.stderr) == (1, True)

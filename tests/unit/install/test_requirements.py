@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 
 from weave.errors import EnvironmentFailure
+from weave.install.kernel import REQUIRED_OPTIONS
 from weave.install.requirements import (
     check_architecture,
     check_kernel_version,
@@ -19,6 +20,11 @@ PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["
 
 def test_no_upper_bound_keeps_a_security_update_away() -> None:
     assert [line for line in PROJECT["dependencies"] if "<" in line or "==" in line or "~=" in line] == []
+
+
+def test_the_manual_lists_the_kernel_options_that_are_probed() -> None:
+    rows = "".join(f"| `{option.name}` | {option.purpose} |\n" for option in REQUIRED_OPTIONS)
+    assert f"{rows}\n" in (ROOT / "docs/install.md").read_text(encoding="utf-8")
 
 
 def test_an_outdated_host_gets_an_error_with_the_fix() -> None:

@@ -114,6 +114,17 @@ def _refuse_ipam_range_change(options: Sequence[str], root: Path) -> None:
         clusters.require_ranges(clusters.parse_ranges(ranges), Client().report())
 
 
+def check_host(package: "PackageLayout", options: Sequence[str]) -> None:
+    """Raise `EnvironmentFailure` if the service could not start on this host, with these additional router options."""
+    from weave.install import files, kernel
+
+    files.check_service_can_start(package)
+    try:
+        kernel.check_kernel_options(files.router_arguments_after_install(Path("/"), (), None, options))
+    except kernel.ProbeUnavailable as exc:
+        click.echo(f"weave: {exc}", err=True)
+
+
 def _install_service(peers: Sequence[str], options: Sequence[str], root: Path, *, is_relay: bool) -> None:
     from weave.install import files, validation
     from weave.install.layout import post_install_instructions, start_command
@@ -121,12 +132,13 @@ def _install_service(peers: Sequence[str], options: Sequence[str], root: Path, *
     package = files.installed_package()
     validate_peer_arguments(peers)
     if root == Path("/"):
-        files.check_service_can_start(package)
+        check_host(package, options)
     if options:
         validation.check_systemd_service_options(root, peers, None, options)
         _refuse_ipam_range_change(options, root)
     click.echo("\n".join(files.install(package, root, peers, router_options=options)))
-    is_scripted = bool(os.environ.get("WEAVE_INSTALL_SCRIPT"))
+    script_mode = os.environ.get("WEAVE_INSTALL_SCRIPT")
+    is_scripted = bool(script_mode)
     if root == Path("/") and not is_scripted and shutil.which("haproxy") is None:
         click.echo("policies with HTTP rules need haproxy, which is not installed (Debian: apt install haproxy)")
     if files.is_password_file_missing(root):
@@ -140,6 +152,8 @@ def _install_service(peers: Sequence[str], options: Sequence[str], root: Path, *
     program = _weave_executable(package, root)
     command = start_command(files.router_arguments(root), root, has_systemd=files.has_systemd(root), program=program)
     if not is_relay:
+        if script_mode == "upgrade":
+            return
         start, *other_steps = post_install_instructions(peers, start=command, program=program)
         _print_next_steps(other_steps if is_scripted and files.has_systemd(root) else [start, *other_steps])
         return
@@ -203,7 +217,7 @@ def _join_network(host: str, peers: Sequence[str], options: Sequence[str], root:
         validation.check_systemd_service_options(root, [*all_peers, *network.peer_addresses], network, options)
 
     if root == Path("/"):
-        files.check_service_can_start(package)
+        check_host(package, options)
     membership = find_membership(Client() if root == Path("/") else None, files.state_file_path(root))
     features = {joining.JOINING_PEER: "" if membership is None else membership.local_peer}
     network = joining.fetch_settings(

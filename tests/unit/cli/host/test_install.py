@@ -36,6 +36,21 @@ def test_invite_prints_one_line_with_the_command_and_the_token(router: FakeContr
     assert '"token": "aaaa' in run("invite", "--json").stdout
 
 
+def test_on_a_terminal_the_token_has_its_own_line(
+    router: FakeControl, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setattr("sys.stdout.isatty", lambda: True)
+    weave.main(["invite"], standalone_mode=False)
+    assert capsys.readouterr().out.endswith(f"within 10 minutes:\n{'a' * 32}\n")
+
+
+def test_an_upgrade_by_the_script_prints_no_first_steps(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("WEAVE_INSTALL_SCRIPT", "1")
+    assert "Next:" in join(tmp_path, "").stdout
+    monkeypatch.setenv("WEAVE_INSTALL_SCRIPT", "upgrade")
+    assert "Next:" not in join(tmp_path, "").stdout
+
+
 def test_invite_warns_that_a_network_has_no_password(router: FakeControl, run: Run) -> None:
     router.the_report["Router"]["Encryption"] = False
     assert "no password: any machine that can connect" in run("invite").stderr
