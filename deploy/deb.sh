@@ -5,6 +5,7 @@
 # for all supported Python versions in /usr/lib/weave.
 cd "$(dirname "$0")/.." && source deploy/common.sh
 
+MAINTAINER="The maintainers of weave <maintainers@localhost>"
 out=${1:-dist}
 arch=${ARCH:-$(native_arch)}
 debian_version=$(sed -E 's/^([0-9.]*[0-9])\.?(a|b|rc|dev)/\1~\2/' <<< "$version")
@@ -15,6 +16,7 @@ scripts/setup.sh build
 rm -rf "$root"
 mkdir -p "$root/DEBIAN" "$root/usr/bin" "$root/usr/lib/systemd/system" "$out"
 write_venv "$home" /usr/lib/weave "$arch" "${PYTHONS[@]}"
+ln -sf ../../../bin/python3 "$home/bin/python3"  # Debian wants relative links within /usr
 mv "$home/share" "$root/usr/share"
 for program in weave weave-npc weave-sleeve; do ln -s "../lib/weave/bin/$program" "$root/usr/bin/$program"; done
 for unit in weave weave-npc; do
@@ -22,15 +24,25 @@ for unit in weave weave-npc; do
 done
 install -D -m 755 weave/cni/weave-net "$root/usr/libexec/netavark/weave"
 gzip -9n "$root"/usr/share/man/man1/*.1
-install -D -m 644 LICENSE "$root/usr/share/doc/weave/copyright"
-install -m 755 deploy/debian/* "$root/DEBIAN"
+install -D -m 644 deploy/debian/copyright "$root/usr/share/doc/weave/copyright"
+install -D -m 644 deploy/debian/lintian-overrides "$root/usr/share/lintian/overrides/weave"
+gzip -9n < CHANGELOG.md > "$root/usr/share/doc/weave/NEWS.gz"
+gzip -9n > "$root/usr/share/doc/weave/changelog.gz" <<END
+weave ($debian_version) unstable; urgency=medium
+
+  * See NEWS.gz.
+
+ -- $MAINTAINER  $(date --utc --rfc-email --date="@${SOURCE_DATE_EPOCH:-$(date +%s)}")
+END
+install -m 755 deploy/debian/{pre,post}{inst,rm} "$root/DEBIAN"
+(cd "$root" && find usr -type f -print0 | sort -z | xargs -0 md5sum) > "$root/DEBIAN/md5sums"
 cat > "$root/DEBIAN/control" <<END
 Package: weave
 Version: $debian_version
 Architecture: $arch
-Maintainer: The maintainers of weave <maintainers@localhost>
+Maintainer: $MAINTAINER
 Installed-Size: $(du -sk "$root/usr" | cut -f1)
-Depends: python3 (>= 3.11), python3 (<< 3.15), nftables, kmod, util-linux
+Depends: libc6 (>= 2.$MAX_GLIBC_MINOR), libgcc-s1, python3 (>= 3.11), python3 (<< 3.15), nftables, kmod
 Suggests: haproxy (>= 2.6), iproute2
 Section: net
 Priority: optional

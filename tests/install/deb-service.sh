@@ -48,13 +48,34 @@ dpkg --install dist/weave_*_"$(dpkg --print-architecture)".deb
 test "$before" != "$(systemctl show weave -p MainPID --value)"
 weave ps blue | grep "$address"
 
-# A removal takes the network along and keeps the state; a purge leaves nothing.
+# policy-rc.d forbids the restart.
+before=$(systemctl show weave -p MainPID --value)
+printf '#!/bin/sh\nexit 101\n' > /usr/sbin/policy-rc.d
+chmod 755 /usr/sbin/policy-rc.d
+dpkg --install dist/weave_*_"$(dpkg --print-architecture)".deb
+test "$before" = "$(systemctl show weave -p MainPID --value)"
+rm /usr/sbin/policy-rc.d
+
+# A failed restart is reported, and the package is configured.
+sed -i 's/^WEAVE_PEERS=/&--port=0/' /etc/weave/weave.env
+dpkg --install dist/weave_*_"$(dpkg --print-architecture)".deb 2> /root/warnings
+grep 'did not restart' /root/warnings
+sed -i 's/--port=0$//' /etc/weave/weave.env
+systemctl restart weave
+
+# A removal takes the network along and keeps the state; a purge leaves only the operator's files.
+weave.texlive --version | grep 'TeX Live'
 dpkg --remove weave
+weave --version | grep 'TeX Live'
 ! ip link show weave
 nft list tables | tee /root/tables
 test ! -s /root/tables
 test -s /var/lib/weave/weave.db
-dpkg --purge weave
+echo '# no policy yet' > /etc/weave/policy/shop.yaml
+dpkg --purge weave | grep -x /etc/weave/policy/shop.yaml
+rm /etc/weave/policy/shop.yaml
+rmdir /etc/weave/policy /etc/weave
+dpkg --purge --force-depends texlive-binaries
 find / -xdev \( -path '*weave*' -o -lname '*weave*' \) ! -path "$PWD*" ! -path '/proc/*' ! -path '/sys/*' ! -path '/var/lib/apt/*' \
     ! -path '/run/systemd/*' | tee /root/left
 test ! -s /root/left

@@ -3,5 +3,6 @@
 set -eu
 export DEBIAN_FRONTEND=noninteractive
 apt-get update -qq
+apt-get install -y -qq --no-install-recommends texlive-binaries >/dev/null  # it also has /usr/bin/weave
 apt-get install -y -qq --no-install-recommends ./dist/weave_*_"$(dpkg --print-architecture)".deb
 exec tests/install/booted.sh tests/install/deb-service.sh
