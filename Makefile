@@ -32,7 +32,7 @@ NIGHTLY := test-system test-kubernetes test-vm test-kernels test-arm64 test-hapr
 	test test-labs test-background test-without-labs ci nightly \
 	test-compat test-runtimes test-docker test-chart test-kubernetes test-sanitizers test-bytecode test-tunnels \
 	test-system coverage fuzz test-vm test-kernels test-arm64 test-haproxy test-install test-release test-fresh \
-	release wheel deb image cni
+	release publish wheel deb image cni
 
 ##@ Start
 
@@ -217,6 +217,9 @@ test-install: release test-release  ## install in each way that docs/install.md 
 	@deploy/image.sh build/weave.tar && tests/install/containers.sh build/weave.tar
 
 test-release: setup  ## run the files of `make release` on two fresh hosts, in a cluster, and on emulated arm64 (needs root and micromamba)
+	@scripts/programs.sh release
+	@lintian --fail-on error,warning dist/*.deb
+	@tests/install/publish.sh
 	@scripts/fresh.sh trixie tests/install/readme.sh
 	@tests/install/arm64.sh
 	@$(CLUSTER_PYTEST) tests/kubernetes/test_release.py
@@ -226,8 +229,11 @@ test-fresh:      ## demo and tests in fresh, minimal systems of SUITES (needs ro
 
 ##@ Build
 
-release:         ## build all files of a release in dist/, for x86-64 and arm64 (needs root; REGISTRY names the image)
+release:         ## build all files of a release in dist/, for x86-64 and arm64 (needs root; ARCHES=amd64 builds one)
 	@deploy/release.sh
+
+publish:         ## push the image and the chart in dist/ to the REGISTRY of `make release` (needs micromamba)
+	@deploy/publish.sh
 
 wheel:           ## build the Python package in dist/, with its compiled part
 	@deploy/wheel.sh

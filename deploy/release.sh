@@ -2,10 +2,11 @@
 # Build all files of a release from the current commit into dist/; see docs/releasing.md. `make release` runs this script.
 #
 # REGISTRY names the image repository that the chart and the manifests use. RELEASE_URL is the directory from which
-# install.sh downloads. PARTS limits the build, for example to "wheels chart".
+# install.sh downloads. PARTS limits the build, for example to "wheels chart". ARCHES limits the architectures; only
+# a foreign architecture needs a cross compiler.
 cd "$(dirname "$0")/.." && source deploy/common.sh
 
-ARCHES="amd64 arm64"
+ARCHES=${ARCHES:-amd64 arm64}
 PARTS=${PARTS:-sdist wheels debs image chart manifests installer notes}
 REGISTRY=${REGISTRY:-$DEFAULT_REPOSITORY}
 RELEASE_URL=${RELEASE_URL:-}
@@ -65,6 +66,7 @@ build_notes() { awk '/^## / { sections++ } sections == 1' CHANGELOG.md > "$out/R
 [[ $REGISTRY =~ ^[a-z0-9.-]+(:[0-9]+)?(/[a-z0-9._-]+)+$ ]] ||
     fail "REGISTRY=$REGISTRY is not an image repository without a tag, such as registry.example.com/weave"
 [[ $RELEASE_URL =~ ^(https://[A-Za-z0-9._~:/+%-]+)?$ ]] || fail "RELEASE_URL=$RELEASE_URL is not an https URL of a directory"
+for arch in $ARCHES; do machine_of "$arch" >/dev/null; done
 for part in $PARTS; do declare -F "build_$part" >/dev/null || fail "PARTS has the unknown part $part"; done
 [[ $PARTS != *image* || $(id -u) = 0 ]] || fail "only root can build the image: try sudo"
 umask 022
