@@ -8,11 +8,17 @@ jobs:
   build:
     runs-on: ubuntu-24.04
     timeout-minutes: 90
+    # The tests use Debian's packages of browsers, runtimes and routers, some of which Ubuntu lacks.
+    container:
+      image: debian:12
+      options: --privileged --init --volume /lib/modules:/lib/modules:ro --volume /tmp --volume /var/tmp
     steps:
+      - run: apt-get update && apt-get install -y --no-install-recommends bzip2 ca-certificates git make
+      - run: git config --global --add safe.directory '*'
       - uses: actions/checkout@v4
         with: {fetch-depth: 0, persist-credentials: false}
       - uses: mamba-org/setup-micromamba@v2
-      - run: sudo env "PATH=$PATH" make release test-release REGISTRY="$REGISTRY" RELEASE_URL="$RELEASE_URL"
+      - run: make release test-release REGISTRY="$REGISTRY" RELEASE_URL="$RELEASE_URL"
         env:
           REGISTRY: ${{ vars.REGISTRY }}
           RELEASE_URL: ${{ github.server_url }}/${{ github.repository }}/releases/download/${{ github.ref_name }}
