@@ -2,12 +2,17 @@
 
 Such an assignment hides a dependency, and a second assignment silently replaces the first. Pass a dependency to the
 constructor, or subscribe to a hook (`weave.hooks`). A package may assign the data fields of its own dataclasses.
+
+Also reject import cycles between modules, including imports inside functions and imports for types.
 """
 
 import ast
 import sys
 from collections.abc import Iterable, Iterator, Mapping
+from graphlib import CycleError, TopologicalSorter
 from pathlib import Path
+
+import grimp
 
 PACKAGES = ("weave/router", "weave/controllers", "weave/features")
 LIBRARY_SETTINGS = frozenset({"shield", "deadline", "check_hostname", "verify_mode"})
@@ -38,6 +43,15 @@ def findings(package: Mapping[Path, ast.Module]) -> Iterator[str]:
                 )
 
 
+def import_cycles(imports: Mapping[str, Iterable[str]]) -> list[str]:
+    """Return a message for one import cycle, if there is any. `imports` has the modules that each module imports."""
+    try:
+        TopologicalSorter(imports).prepare()
+    except CycleError as exc:
+        return [f"import cycle: {' -> '.join(reversed(exc.args[1]))}"]
+    return []
+
+
 def main() -> int:
     """Print the findings, and return the exit status."""
     directories = sorted(path.parent for package in PACKAGES for path in Path(package).rglob("__init__.py"))
@@ -46,6 +60,8 @@ def main() -> int:
         for directory in directories
         for message in findings({path: ast.parse(path.read_bytes()) for path in sorted(directory.glob("*.py"))})
     ]
+    graph = grimp.build_graph("weave", "store", cache_dir=None)
+    messages += import_cycles({module: graph.find_modules_directly_imported_by(module) for module in graph.modules})
     sys.stdout.writelines(f"{message}\n" for message in messages)
     return 1 if messages else 0
 

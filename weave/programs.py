@@ -8,13 +8,8 @@ INTERRUPTED = 130
 """The conventional exit status after SIGINT."""
 
 
-def _run_module_main(module: str, *, blocked_imports: tuple[str, ...] = ()) -> NoReturn:
+def _run_module_main(module: str) -> NoReturn:
     try:
-        from weave.system.imports import block_import, defer_unused_modules
-
-        defer_unused_modules()
-        for name in blocked_imports:
-            block_import(name)
         sys.exit(import_module(module).main())
     except KeyboardInterrupt:
         raise SystemExit(INTERRUPTED) from None
@@ -22,7 +17,7 @@ def _run_module_main(module: str, *, blocked_imports: tuple[str, ...] = ()) -> N
 
 def kube() -> NoReturn:
     """Run `weave-kube`, the agent of a Kubernetes node."""
-    _run_module_main("weave.kube.main", blocked_imports=("anyio",))  # 1 MiB; httpcore2 needs it only for asyncio
+    _run_module_main("weave.kube.main")
 
 
 def npc() -> NoReturn:

@@ -105,7 +105,7 @@ class Node:
         self.is_copied = False
         """Whether the disk was copied into place since the last start."""
         self._noted: int | None = None
-        """The last start, as noted beside the disk (`weave.router.state`)."""
+        """The last start, as noted beside the disk (`weave.controllers.peer_state`)."""
         self._deferred: list[Callable[[], None]] = []
         self.life = 0
         self.ends: dict[int, End] = {}

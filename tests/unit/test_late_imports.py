@@ -11,32 +11,22 @@ from pathlib import Path
 
 import pytest
 
-from weave.system.imports import UNUSED_FUNCTIONS, UNUSED_MODULES
-
 ROOT = Path(__file__).parents[2]
 FILES = sorted(path for package in ("weave", "store") for path in (ROOT / package).rglob("*.py"))
 UNUSED = (
     "dnslib",
     "pyroute2",
     "weave.api.client",
-    "weave.features.balancing",
     "weave.features.bgp.controller",
     "weave.features.bgp.session",
     "weave.features.clusters.controller",
     "weave.features.diagnosis.findings",
     "weave.features.diagnosis.service",
     "weave.features.docker.controller",
-    "weave.features.egress.controller",
-    "weave.features.egress.state",
     "weave.features.podman.controller",
     "weave.features.podman.ports",
     "weave.features.policy_rollback.controller",
     "weave.features.revocation.controller",
-    "weave.features.services.controller",
-    "weave.features.services.gossip",
-    "weave.features.vip.controller",
-    "weave.features.vip.election",
-    "weave.features.vip.lan",
     "weave.net.crypt.cleanup",
     "weave.net.crypt.effects",
     "weave.net.crypt.key_messages",
@@ -45,7 +35,7 @@ UNUSED = (
     "weave.netlink.xfrm",
 )
 """Modules that a router imports only for a password, or when the host uses their feature."""
-UNUSED_BY_DAEMONS = (*UNUSED_MODULES, "asyncio", "click", "prometheus_client", "rich", "urllib.request", "yaml")
+UNUSED_BY_DAEMONS = ("click", "prometheus_client", "rich", "urllib.request", "yaml")
 HAS_BUILT_IN_HASHES = bool(find_spec("_sha2") or find_spec("_sha256"))
 
 
@@ -90,41 +80,27 @@ def run_help(program: str) -> str:
 def test_a_router_loads_only_what_every_host_needs() -> None:
     modules = loaded_modules("import weave.router.__main__, weave.router.router")
     assert {"trio", "json"} <= modules
-    assert (
-        modules
-        & {*UNUSED, *UNUSED_FUNCTIONS, *UNUSED_BY_DAEMONS, "ssl", *(["_hashlib"] if HAS_BUILT_IN_HASHES else [])}
-        == set()
-    )
+    assert modules & {*UNUSED, *UNUSED_BY_DAEMONS, "ssl", *(["_hashlib"] if HAS_BUILT_IN_HASHES else [])} == set()
 
 
 def test_the_agent_loads_only_what_every_node_needs() -> None:
     modules = loaded_modules(f"{run_help('kube')}import weave.kube.client, weave.kube.node.agent")
-    assert modules & {*UNUSED_BY_DAEMONS, "anyio", "cryptography", "starlette"} == set()
+    assert modules & {*UNUSED_BY_DAEMONS, "cryptography", "starlette"} == set()
     assert modules & {"weave.kube.exports.controller", "weave.kube.loadbalancers.controller"} == set()
 
 
 def test_the_policy_controller_loads_only_what_every_node_needs() -> None:
-    modules = loaded_modules(
-        f"{run_help('npc')}weave.system.imports.import_starlette_without_asyncio()\n"
-        "import weave.npc.status, weave.npc.source.kubernetes"
-    )
+    modules = loaded_modules(f"{run_help('npc')}import weave.npc.status, weave.npc.source.kubernetes")
     assert modules & {*UNUSED_BY_DAEMONS, "cryptography", "difflib"} == set()
 
 
-def test_deferred_modules_work_at_their_first_use() -> None:
+def test_a_router_loads_ssl_at_its_first_use() -> None:
     modules = loaded_modules(
         "import weave.router.__main__, weave.router.router\n"
         "from weave.features.services.health_checks import _tls_context\n"
-        "_tls_context()\n"
-        "import asyncio.events, http.client, weave.api.metrics, weave.netlink.iproute\n"
-        "assert http.client.responses[404] == 'Not Found'\n"
-        "assert sys.modules['trio._socket']._idna.encode('\\xe4.example') == b'xn--4ca.example'\n"
-        "from starlette import responses\n"
-        "assert responses.guess_type('a.json')[0] == 'application/json'\n"
-        "assert responses.formatdate(0, usegmt=True).endswith('1970 00:00:00 GMT')\n"
-        "asyncio.run(asyncio.sleep(0))"
+        "_tls_context()"
     )
-    assert {"ssl", "asyncio", "http.client", "idna"} <= modules
+    assert "ssl" in modules
 
 
 def test_the_hashes_of_a_router_are_those_of_openssl() -> None:

@@ -1,15 +1,16 @@
 """`Component`: the interface between the router and each controller or feature.
 
-A component lists its tasks, the gossip channels and messages that it handles, and its metrics and warnings. The router
-only iterates over the components, and knows nothing else about them.
+A component lists its tasks, the gossip channels and messages that it handles, its API operations, report rows,
+metrics and warnings. The router only iterates over the components, and knows nothing else about them.
 """
 
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from enum import IntEnum, auto
 from itertools import groupby
-from operator import attrgetter
-from typing import Any
+from operator import attrgetter, itemgetter
+from typing import Any, Generic, TypeVar
 
 import trio
 
@@ -19,6 +20,7 @@ from weave.api.control import ContainerAttachment
 from weave.api.findings import Finding
 from weave.api.report import EndpointReport
 from weave.api.samples import Metric, Sample, SampleKind
+from weave.api.server.operations import Operation
 from weave.api.virtual_servers import VirtualServer
 from weave.hooks import AsyncHook, Hook, QueryHook
 from weave.mesh.gossip.entries import ChannelChange
@@ -28,18 +30,46 @@ from weave.names import PeerName
 from weave.system.reconciler import running_reconcilers
 from weave.wire import Plain
 
+T = TypeVar("T")
+
+
+class Stage(IntEnum):
+    """When a component restores its state and starts. The components of one stage start in the order of their list."""
+
+    BEFORE_MESH = auto()
+    MESH = auto()
+    """The disk, IPAM, DNS and the mesh. They run before the later stages restore their state."""
+    BEFORE_CONTAINERS = auto()
+    CONTAINERS = auto()
+    FEATURES = auto()
+    LINKS = auto()
+    AFTER_LINKS = auto()
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Component:
     """A controller or feature as the router sees it: tasks, event handlers, metrics and warnings."""
 
     name: str
+    stage: Stage | None = None
+    """By default, the stage of the enclosing component, or else `Stage.FEATURES`."""
+    parts: "Sequence[Component]" = ()
+    """The components that this component consists of, in start-up order."""
+    api_operations: Sequence[Operation] = ()
+    report_rows: Callable[[], Mapping[str, object]] = dict
+    """The keys that this component adds to the status report (`weave.api.report.Report`), with their values."""
     restore_state: Callable[[], Awaitable[None]] | None = None
     """Loads the stored state after a restart. The components recover one at a time."""
     tasks: tuple[Callable[..., Awaitable[Any]], ...] = ()
     """Started in this order by `nursery.start`, once all components have recovered."""
+    wait_until_published: Callable[[], Awaitable[None]] | None = None
+    """Returns once the component has replaced the gossip entries of the previous router process."""
+    prepare_stop: Callable[[bool], None] | None = None
+    """Chooses what stays with this host while no router runs. The argument is whether the router will start again."""
     on_graceful_shutdown: Callable[[], Awaitable[None]] | None = None
     """Called during a graceful shutdown, while the mesh is still connected."""
+    on_reset: Callable[[], Awaitable[None]] | None = None
+    """Called after the graceful shutdown, if the host leaves the network."""
     gossip_handlers: Mapping[str, Callable[[Sequence[ChannelChange]], None]] = field(default_factory=dict)
     """The handlers of changed gossip entries, by channel."""
     message_handlers: Mapping[str, Callable[[PeerName, bytes], None]] = field(default_factory=dict)
@@ -77,6 +107,25 @@ class Component:
     """Number of refused entries and messages of other peers, by reason."""
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Feature(Component, Generic[T]):
+    """A component whose controller is a dependency of other features or of the control API."""
+
+    controller: T
+
+
+def in_start_order(components: Iterable[Component]) -> list[tuple[Stage, Component]]:
+    """Return the components and all their parts, each with its stage."""
+
+    def walk(component: Component, default: Stage) -> Iterator[tuple[Stage, Component]]:
+        stage = component.stage or default
+        yield stage, component
+        for part in component.parts:
+            yield from walk(part, stage)
+
+    return sorted((entry for component in components for entry in walk(component, Stage.FEATURES)), key=itemgetter(0))
+
+
 class ComponentRegistry:
     """Dispatches events to the router's components (`Component`), and collects their metrics and warnings."""
 
@@ -111,6 +160,24 @@ class ComponentRegistry:
         if component.prepare_container is not None:
             self.prepare_container.subscribe(component.prepare_container)
 
+    async def wait_until_published(self) -> None:
+        """Wait until all components have replaced the gossip entries of the previous router process."""
+        for wait in [component.wait_until_published for component in self.components]:
+            if wait is not None:
+                await wait()
+
+    def prepare_stop(self, *, is_restart: bool) -> None:
+        """Let all components choose what stays with this host while no router runs."""
+        for component in self.components:
+            if component.prepare_stop is not None:
+                component.prepare_stop(is_restart)
+
+    async def reset(self) -> None:
+        """Notify all components that this host leaves the network."""
+        for component in self.components:
+            if component.on_reset is not None:
+                await component.on_reset()
+
     async def shut_down_gracefully(self) -> None:
         """Run the graceful shutdown of all components concurrently."""
         async with trio.open_nursery() as nursery:
@@ -135,19 +202,19 @@ class ComponentRegistry:
 
     def metrics(self) -> list[Metric]:
         """Return the metrics of all components and of all running reconcilers."""
-        return [*self.component_metrics(), *_reconciler_metrics()]
+        return [*(metric for component in self.components for metric in component.metrics()), *_reconciler_metrics()]
 
-    def component_metrics(self) -> list[Metric]:
-        """Return the metrics of all components."""
-        return [metric for component in self.components for metric in component.metrics()]
+    def api_operations(self) -> list[Operation]:
+        """Return the API operations of all components."""
+        return [operation for component in self.components for operation in component.api_operations]
 
-    def component_warnings(self) -> list[Finding]:
-        """Return the warnings of all components."""
-        return [warning for component in self.components for warning in component.warnings()]
+    def report_rows(self) -> dict[str, object]:
+        """Return the keys that the components add to the status report, with their values."""
+        return {key: rows for component in self.components for key, rows in component.report_rows().items()}
 
     def warnings(self) -> list[Finding]:
         """Return the warnings of all components, and the last error of each failing reconciler, without duplicates."""
-        warnings = self.component_warnings()
+        warnings = [warning for component in self.components for warning in component.warnings()]
         warnings += [
             codes.RECONCILE_FAILED.finding(message=reconciler.error)
             for reconciler in running_reconcilers()

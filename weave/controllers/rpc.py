@@ -2,6 +2,7 @@
 
     request   map {"q": request ID, ...}
     response  map {"a": request ID, ...}
+    refusal   map {"a": 0, "restart": request ID}    no request has the ID 0, so older routers ignore a refusal
 
 The caller defines the other keys. By default, a router handles at most `MAX_CONCURRENT` requests at a time and queues
 `MAX_QUEUED` more. It drops and counts further requests, whose senders time out.
@@ -10,6 +11,7 @@ The caller defines the other keys. By default, a router handles at most `MAX_CON
 import logging
 from collections import Counter
 from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
 from functools import partial
 from typing import TypeVar
 
@@ -34,12 +36,24 @@ CHECKS_FEATURE = "checks"
 """The feature flag with which a router advertises that it handles `CHECK` requests."""
 LAN_PROBES_FEATURE = "lan-probes"
 """The feature flag with which a router advertises that it can send probes as an external client."""
+MUST_RESTART = "cannot load its upgraded package; run `weave restart` on that host"
 MAX_BYTES = 1 << 16
 MAX_QUEUED = 16
 MAX_CONCURRENT = 4
 Body = Mapping[str, object]
 Handler = Callable[[Body], Awaitable[Mapping[str, Plain]]]
 T = TypeVar("T")
+
+
+class PeerMustRestartError(WireError):
+    """A peer cannot handle a request, because its package was replaced while its router ran."""
+
+
+def refuse_until_restart(mesh: MeshService | MultiClusterMeshView, kind: str, peer: PeerName, payload: bytes) -> None:
+    """Refuse a request whose handler this router cannot load. Drop any other message."""
+    with suppress(RemoteError):
+        request = expect_map(unpack(payload, max_bytes=MAX_BYTES), "a request")
+        mesh.send(peer, kind, pack({"a": 0, "restart": expect_int(request.get("q"), "a number")}))
 
 
 async def call_all_hosts(
@@ -59,6 +73,8 @@ async def call_all_hosts(
                 del errors[host]
             except* trio.TooSlowError:
                 log.debug("RPC to a peer timed out", extra=fields(host=host))
+            except* PeerMustRestartError:
+                errors[host] = MUST_RESTART
             except* RemoteError as exc:
                 log.warning("cannot parse the RPC response of a peer", extra=fields(host=host, reason=exc))
                 errors[host] = "answered in a form that this version does not understand"
@@ -90,15 +106,18 @@ class RpcChannel:
         self._pending_calls[key] = send
         try:
             self._mesh.send(peer, self._message_kind, pack({**request, "q": self._last_call_id}))
-            return await receive.receive()
+            response = await receive.receive()
         finally:
             del self._pending_calls[key]
+        if "restart" in response:
+            raise PeerMustRestartError(f"the router {MUST_RESTART}")
+        return response
 
     def receive_message(self, peer: PeerName, payload: bytes) -> None:
         """Process a message from a peer. Drop late responses, and drop requests while the queue is full."""
         try:
             body = expect_map(unpack(payload, max_bytes=MAX_BYTES), f"a message of kind {self._message_kind}")
-            number = expect_int(body.get("q", body.get("a")), "a number")
+            number = expect_int(body.get("q", body.get("restart", body.get("a"))), "a number")
         except RemoteError:
             self.dropped_message_counts[f"malformed {self._message_kind}"] += 1
             return

@@ -158,10 +158,10 @@ def _parse_with_dnslib(data: bytes, offset: int, count: int) -> Edns | None:
 
     Fuzzing made dnslib raise `UnicodeDecodeError`, `RecursionError` and others, so every exception is caught.
     """
-    from dnslib import RR
-    from dnslib.label import DNSBuffer
-
     try:
+        from dnslib import RR  # fails while the package is being replaced; the client then retries without EDNS
+        from dnslib.label import DNSBuffer
+
         buffer = DNSBuffer(data)
         buffer.offset = offset
         records = [RR.parse(buffer) for _ in range(count)]

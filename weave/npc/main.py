@@ -34,7 +34,7 @@ from weave.npc.router_watch import report_policy_required
 from weave.npc.ruleset.nft_text import render_table_deletion
 from weave.npc.source.required_files import RequiredFilesRecord
 from weave.npc.source.store import PolicySource
-from weave.system import imports, process
+from weave.system import process
 from weave.system.router_command import start_advice
 from weave.system.systemd import READY, STOPPING, notify, ping_watchdog
 
@@ -70,7 +70,6 @@ def tune_gc() -> None:
 
 
 async def _run(settings: ControllerSettings) -> None:
-    imports.import_starlette_without_asyncio()
     from weave.npc.status import serve_tcp, serve_unix  # slow to import; usage errors do not need it
 
     if os.geteuid() != 0:

@@ -3,9 +3,7 @@
 try:
     from weave.system import imports
 
-    imports.defer_unused_modules()
     imports.defer_openssl_imports()
-    imports.import_starlette_without_asyncio()
     from weave.router.main import main
 except KeyboardInterrupt:  # ctrl-c while modules are loaded
     raise SystemExit(130) from None

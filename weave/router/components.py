@@ -1,28 +1,53 @@
-"""List the router's components in start-up order, and start them. List the API operations of the features."""
+"""The composition root: build the features on the router's core, list all components, and start them."""
 
-from collections.abc import Sequence
+import os
+from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import replace
 from functools import partial
+from typing import TYPE_CHECKING
 
 import trio
 
 from weave.api import codes
-from weave.api.server.operations import Operation
-from weave.controllers.component import Component, restore_component_states, start_component_tasks
+from weave.api.report import MODE_SLEEVE, Report
+from weave.controllers.cni.server import CniServer
+from weave.controllers.component import (
+    Component,
+    Stage,
+    in_start_order,
+    restore_component_states,
+    start_component_tasks,
+)
 from weave.controllers.links.link_manager import PROVES
 from weave.controllers.names import former_addresses
 from weave.controllers.networks import routes as network_routes
-from weave.features.clusters import routes as cluster_routes
-from weave.features.egress import routes as egress_routes
-from weave.features.exports import routes as export_routes
-from weave.features.flows import routes as flow_routes
-from weave.features.policy_guard import routes as policy_guard_routes
-from weave.features.policy_rollback import routes as policy_routes
-from weave.features.revocation import routes as revocation_routes
-from weave.features.services import routes as service_routes
-from weave.features.vip import routes as vip_routes
+from weave.controllers.report_rows import DnsRecordRowCache
+from weave.controllers.router_core import RouterCore
+from weave.features.bgp import feature as bgp
+from weave.features.clusters import feature as clusters
+from weave.features.diagnosis import feature as diagnosis
+from weave.features.docker import feature as docker
+from weave.features.egress import feature as egress
+from weave.features.exports import feature as exports
+from weave.features.flow_cache import feature as flow_cache
+from weave.features.flows import feature as flows
+from weave.features.hosts import feature as hosts
+from weave.features.networks import feature as networks
+from weave.features.podman import feature as podman
+from weave.features.policy_guard import feature as policy_guard
+from weave.features.policy_rollback import feature as policy_rollback
+from weave.features.revocation import feature as revocation
+from weave.features.services import feature as services
+from weave.features.vip import feature as vip
+from weave.mesh.invitations import JOIN_PREVIEW
 from weave.mesh.limits import FLOOR_DELAY_S
-from weave.router.features import RouterFeatures
-from weave.router.metrics import datapath_metrics, mesh_metrics
+from weave.router.invitation import build_join_settings, public_join_settings
+from weave.router.metrics import datapath_metrics, mesh_metrics, sleeve_metrics
+from weave.router.status_report import status_report
+
+if TYPE_CHECKING:
+    from weave.features.diagnosis.service import DiagnosisService
+    from weave.features.revocation.gate import RevocationAdmissionPolicy
 
 REPUBLISH_TIMEOUT_S = 60.0
 """The longest time for which a starting router keeps the gossip entries of its previous process."""
@@ -30,121 +55,186 @@ SWEEP_MARGIN_S = 1.0
 """The time for the components that publish their entries as soon as the sync ends."""
 
 
-def _first_started_components(router: RouterFeatures, host_lock: Component) -> list[Component]:
-    """Return the components that start first, such as the mesh and IPAM. The others need them to recover state."""
-    components = [
-        host_lock,
-        None if router.revocation_controller is None else router.revocation_controller.admission_component,
-        *router.clusters.mesh_and_name_components,
+class RouterComponents:
+    """Owns the features of a running router. Implements `weave.api.control.ApiComponents`."""
+
+    def __init__(
+        self,
+        core: RouterCore,
+        gate: "RevocationAdmissionPolicy | None",
+        restart: Callable[[str], None],
+        restart_after_upgrade: Callable[[], Awaitable[None]],
+    ) -> None:
+        self.core = core
+        self.is_ready = False
+        self._dns_record_rows = DnsRecordRowCache()
+        self._features = (
+            policy_guard.build(core),
+            vips := vip.build(core),
+            balancer := services.build(core, vips.controller),
+            egress.build(core, vips.controller),
+            bgp.build(core, vips.controller, balancer.controller),
+            directory := hosts.build(core, vips.controller.protect_addresses),
+            secondary := networks.build(core),
+            netavark := podman.build(core, restart_after_upgrade),
+            joined := clusters.build(core, balancer.controller, secondary.controller.pods, restart),
+            exports.build(core, joined.controller, balancer.controller),
+            revocations := revocation.build(core, gate, directory.controller, joined.controller),
+            cache := flow_cache.build(core),
+            counters := flows.build(core, balancer.controller, cache.controller),
+            checks := diagnosis.build(core, self.report, counters.controller, secondary.controller.interfaces),
+            policy_rollback.build(core, restart_after_upgrade),
+            self._container_runtimes_component(),
+            engine := docker.build(core, secondary.controller.interfaces, balancer.controller),
+        )
+        self.address_manager = core.address_manager
+        self.containers = core.containers
+        self.exposure = core.exposure
+        self.name_registrar = core.name_registrar
+        self.kube_service_dns = core.kube_service_dns
+        self.networks = core.networks
+        self.cni = CniServer(secondary.controller.cni_plugins, core.spool.drop_spooled_del, netavark.controller)
+        self.secondary_interfaces = secondary.controller.interfaces
+        self.pod_interfaces = secondary.controller.pods
+        self.hosts = directory.controller
+        self.clusters = joined.controller
+        self.flows = counters.controller
+        self.docker = engine.controller
+        self._diagnosis = checks.controller
+        self._revocations = revocations.controller
+        core.mesh.join_settings_hook.subscribe(self._encode_join_settings)
+        core.mesh.hello_features_hook.subscribe(self._encode_public_join_settings)
+
+    @property
+    def diagnosis(self) -> "DiagnosisService":
+        """Return the service behind `weave check` and `weave trace`, which is loaded on first use."""
+        return self._diagnosis.load()
+
+    def report(self) -> Report:
+        """Return the router's status report."""
+        return status_report(self.core, self._dns_record_rows, is_ready=self.is_ready)
+
+    def set_ready(self, is_ready: bool) -> None:
+        """Set whether the router reports that it is ready for requests."""
+        self.is_ready = is_ready
+
+    async def start(self, nursery: trio.Nursery, host_lock: Component) -> None:
+        """Recover the stored state and start every component."""
+        core = self.core
+        staged = in_start_order([replace(host_lock, stage=Stage.BEFORE_MESH), *_core_components(core), *self._features])
+        base = [component for stage, component in staged if stage <= Stage.MESH]
+        others = [component for stage, component in staged if stage > Stage.MESH]
+        for component in (*base, *others):
+            core.component_registry.add(component)
+        core.mesh.core.add_features(core.component_registry.capabilities())
+        started_at = trio.current_time()
+        core.mesh.core.schedule_stale_entry_sweep(started_at + REPUBLISH_TIMEOUT_S)
+        await restore_component_states(base)
+        await start_component_tasks(nursery, base)
+        core.dial_configured_peers()
+        await restore_component_states(others)
+        core.notify_peers_changed()
+        await start_component_tasks(nursery, others)
+        nursery.start_soon(_schedule_stale_gossip_sweep, core, started_at)
+
+    def prepare_stop(self, *, is_restart: bool) -> None:
+        """Choose the DNS names, VIPs and BGP routes that stay with this host while no router runs.
+
+        Keep no VIP or route if a link uses a sleeve (the userspace tunnel) that stops with the router's pod, because
+        the backends on that peer would be unreachable.
+        """
+        core = self.core
+        if is_restart and core.name_servers is not None and core.networks.dns_interceptor.enable_standby_handover():
+            core.name_servers.announce_graceful_restart()
+        loses_sleeve = "KUBERNETES_SERVICE_HOST" in os.environ and not core.settings.standalone_sleeve
+        if not (loses_sleeve and any(link.mode == MODE_SLEEVE for link in core.link_manager.links)):
+            core.component_registry.prepare_stop(is_restart=is_restart)
+
+    def _container_runtimes_component(self) -> Component:
+        async def run_spooled_requests(task_status: trio.TaskStatus[None]) -> None:
+            await self.core.spool.run(self.cni, task_status=task_status)
+
+        async def remove_docker_networks(force: bool) -> list[str]:
+            return [] if self.docker is None else await self.docker.remove_networks(force=force)
+
+        return Component(
+            name="container runtimes",
+            stage=Stage.AFTER_LINKS,
+            tasks=(run_spooled_requests,),
+            api_operations=network_routes.api_operations(self.core.networks.network_reports, remove_docker_networks),
+        )
+
+    def _encode_public_join_settings(self) -> dict[str, bytes] | None:
+        is_inviting = self.core.mesh.invitations.valid_psks(trio.current_time())
+        return {JOIN_PREVIEW: public_join_settings(self.core.settings).encode()} if is_inviting else None
+
+    def _encode_join_settings(self) -> bytes:
+        passwords = () if self._revocations is None else self._revocations.accepted_passwords
+        settings = replace(self.core.settings, passwords=passwords)
+        return build_join_settings(settings, self.core.mesh.core.peers()).encode()
+
+
+def _core_components(core: RouterCore) -> Sequence[Component]:
+    """Return the components that every router runs."""
+    mesh = (
         Component(
             name="disk",
-            tasks=(router.store_writer.reconciler.run,),
-            warnings=codes.STATE_NOT_STORED.make_warnings_callback(lambda: router.state_store.write_errors),
+            tasks=(core.store_writer.reconciler.run,),
+            warnings=codes.STATE_NOT_STORED.make_warnings_callback(lambda: core.state_store.write_errors),
         ),
-        router.encryption_component,
-        router.ipam_component,
-        former_addresses.build_stale_address_cleanup(router.settings),
-        None if router.name_servers is None else router.name_servers.component,
-        Component(name="mesh", tasks=(router.mesh.run,), metrics=partial(mesh_metrics, router.mesh)),
-        Component(name="announcements", tasks=(router.endpoint_publisher.reconciler.run,)),
-    ]
-    return [component for component in components if component is not None]
-
-
-def _mesh_dependent_components(router: RouterFeatures) -> list[Component]:
-    """Return the components that start once the mesh runs."""
-    components = [
-        router.policy_guard.component,
-        router.synced.component,
-        router.hosts.component,
-        router.name_registrar.component,
-        router.kube_service_dns.component,
-        router.networks.registry.component,
-        router.networks.component,
-        router.vip_features.firewall_component,  # before the exposure, whose recovery rewrites the host's firewall
-        router.host_exposure_component,
-        Component(name="kernel", tasks=(router.datapath.run,), metrics=partial(datapath_metrics, router.datapath)),
-        router.containers_component,
-        router.networks.isolation.component,
-        *router.clusters.route_components,
-        *router.vip_features.components,
-        None if router.bgp is None else router.bgp.component,
+        core.encryption_component,
+        core.ipam_component,
+        former_addresses.build_stale_address_cleanup(core.settings),
+        None if core.name_servers is None else core.name_servers.component,
+        Component(name="mesh", tasks=(core.mesh.run,), metrics=partial(mesh_metrics, core.mesh)),
+        Component(name="announcements", tasks=(core.endpoint_publisher.reconciler.run,)),
+    )
+    containers = (
+        core.name_registrar.component,
+        core.kube_service_dns.component,
+        core.networks.registry.component,
+        core.networks.component,
+        core.host_exposure_component,
+        Component(name="kernel", tasks=(core.datapath.run,), metrics=partial(datapath_metrics, core.datapath)),
+        core.containers_component,
+        core.networks.isolation.component,
         Component(
             name="weave-ipam leases",
-            restore_state=router.leases.load_stored_leases,
-            tasks=(router.leases.garbage_collector.run,),
+            restore_state=core.leases.load_stored_leases,
+            tasks=(core.leases.garbage_collector.run,),
         ),
-        router.secondary_interfaces.component,
-        router.pod_interfaces.component,
-        router.podman.build_component("Podman"),
-        *router.clusters.controller_components,
-        router.clusters.cluster_name_controller.component,
-        router.link_manager.component,
-        *router.clusters.cleanup_components,
-        Component(name="proof of plain VXLAN", tasks=(router.vxlan_prober.run,), capabilities={PROVES: True}),
-        router.direct_routing_component,
-        router.multicast.component,
-        router.sleeve_component,
-        None if router.revocation_controller is None else router.revocation_controller.component,
+    )
+    links = (
+        core.link_manager.component,
+        Component(name="proof of plain VXLAN", tasks=(core.vxlan_prober.run,), capabilities={PROVES: True}),
+        core.direct_routing_component,
+        core.multicast.component,
+        Component(
+            name="sleeve",
+            tasks=(core.sleeve.run,),
+            metrics=partial(sleeve_metrics, core.sleeve),
+            warnings=codes.SLEEVE_FAILED.make_warnings_callback(lambda: [core.sleeve.failure]),
+        ),
         Component(
             name="routes",
-            tasks=(router.range_watch.reconciler.run,),
-            warnings=codes.RANGE_OVERLAPS_ROUTE.make_warnings_callback(lambda: router.range_watch.warnings),
+            tasks=(core.range_watch.reconciler.run,),
+            warnings=codes.RANGE_OVERLAPS_ROUTE.make_warnings_callback(lambda: core.range_watch.warnings),
         ),
-        router.lazy_diagnosis.component,
-        router.flow_cache.component,
-        router.flows.component,
-        router.policy_changes.build_component("policy changes"),
-        Component(name="container runtimes", tasks=(partial(router.spool.run, router.cni),)),
-        None if router.docker is None else router.docker.component,
-    ]
-    return [component for component in components if component is not None]
+    )
+    return (
+        Component(name="control plane", stage=Stage.MESH, parts=[*filter(None, mesh)]),
+        replace(core.synced.component, stage=Stage.BEFORE_CONTAINERS),
+        Component(name="local containers", stage=Stage.CONTAINERS, parts=containers),
+        Component(name="tunnels", stage=Stage.LINKS, parts=links),
+    )
 
 
-async def start_components(router: RouterFeatures, nursery: trio.Nursery, host_lock: Component) -> None:
-    """Recover the stored state and start every component."""
-    base = _first_started_components(router, host_lock)
-    others = _mesh_dependent_components(router)
-    for component in (*base, *others):
-        router.component_registry.add(component)
-    router.mesh.core.add_features(router.component_registry.capabilities())
-    started_at = trio.current_time()
-    router.mesh.core.schedule_stale_entry_sweep(started_at + REPUBLISH_TIMEOUT_S)
-    await restore_component_states(base)
-    await start_component_tasks(nursery, base)
-    router.dial_configured_peers()
-    await restore_component_states(others)
-    router.notify_peers_changed()
-    await start_component_tasks(nursery, others)
-    nursery.start_soon(_schedule_stale_gossip_sweep, router, started_at)
-
-
-async def _schedule_stale_gossip_sweep(router: RouterFeatures, started_at: float) -> None:
+async def _schedule_stale_gossip_sweep(core: RouterCore, started_at: float) -> None:
     """Keep the gossip entries of the previous router process until this process has published its own.
 
     Otherwise, after a slow start, peers would remove this host's backends and elect other owners for its VIPs.
     """
     with trio.move_on_at(started_at + REPUBLISH_TIMEOUT_S):
-        await router.synced.wait()
-        if router.vip_features.loaded is not None:
-            await router.vip_features.loaded.wait_until_published()
-        router.mesh.schedule_stale_entry_sweep(max(started_at + FLOOR_DELAY_S, trio.current_time() + SWEEP_MARGIN_S))
-
-
-def feature_api_operations(router: RouterFeatures) -> Sequence[Operation]:
-    """Return the API operations of all features."""
-    vips = router.vip_features
-    return [
-        *flow_routes.api_operations(router.flows),
-        *policy_guard_routes.api_operations(router.policy_guard),
-        *policy_routes.api_operations(router.policy_changes.start),
-        *service_routes.api_operations(vips.service_reports, vips.start_services),
-        *vip_routes.api_operations(vips.update_load_balancers, vips.start_drain),
-        *egress_routes.api_operations(vips.egress_reports, vips.start_egress),
-        *cluster_routes.api_operations(router.clusters.controller, router.clusters.cluster_name_controller),
-        *revocation_routes.api_operations(
-            router.revocation_controller, router.mesh.invitations, router.clusters.controller
-        ),
-        *export_routes.api_operations(router.clusters.service_export_controller),
-        *network_routes.api_operations(router.networks.network_reports, router.remove_docker_networks),
-    ]
+        await core.synced.wait()
+        await core.component_registry.wait_until_published()
+        core.mesh.schedule_stale_entry_sweep(max(started_at + FLOOR_DELAY_S, trio.current_time() + SWEEP_MARGIN_S))

@@ -16,11 +16,11 @@ from weave.api.control import AttachSpec, ContainerAttachment, DetachSpec, HostA
 from weave.api.errors import Conflict, NotFound, RouterNotReady
 from weave.api.report import EndpointReport, Report
 from weave.api.samples import Metric
+from weave.controllers.peer_state import persist_dial_targets
 from weave.mesh.dialing.dial_address import normalize_address
 from weave.mesh.invitations import TOKEN_BYTES, make_token
-from weave.router.features import RouterFeatures
+from weave.router.components import RouterComponents
 from weave.router.invitation import build_invitation
-from weave.router.state import persist_dial_targets
 
 
 class StopCallback(Protocol):
@@ -33,8 +33,9 @@ class StopCallback(Protocol):
 class RouterControl:
     """Implements `weave.api.control.Control` using the router's components."""
 
-    def __init__(self, components: RouterFeatures, on_stop: StopCallback) -> None:
+    def __init__(self, components: RouterComponents, on_stop: StopCallback) -> None:
         self.components = components
+        self._core = components.core
         self._on_stop = on_stop
         self._dial_targets_lock = trio.Lock()
         """Stores changes to targets in the order of the requests."""
@@ -52,47 +53,47 @@ class RouterControl:
 
     def metrics(self) -> Sequence[Metric]:
         """Return the metrics that are not derived from the status report."""
-        return self.components.component_registry.metrics()
+        return self._core.component_registry.metrics()
 
     # -- mesh -----------------------------------------------------------------------------------------------------
 
     async def connect(self, targets: Sequence[str], *, replace: bool) -> None:
         """Add or replace the connection targets (peer addresses to dial), and persist the list."""
-        self.components.mesh.connect(targets, replace=replace)
+        self._core.mesh.connect(targets, replace=replace)
         async with self._dial_targets_lock:
             await persist_dial_targets(
-                self.components.state_store, targets, (), port=self.components.settings.port, replace=replace
+                self._core.state_store, targets, (), port=self._core.settings.port, replace=replace
             )
 
     async def forget_peer_targets(self, targets: Sequence[str]) -> None:
         """Stop dialling these peer addresses. Unknown addresses are ignored; an invalid address fails the call."""
         for target in targets:
-            normalize_address(target, self.components.settings.port)
-        self.components.mesh.remove_dial_targets(targets)
-        if self.components.inter_cluster is not None:
-            self.components.inter_cluster.remove_dial_targets(targets)
+            normalize_address(target, self._core.settings.port)
+        self._core.mesh.remove_dial_targets(targets)
+        if self._core.inter_cluster is not None:
+            self._core.inter_cluster.remove_dial_targets(targets)
         async with self._dial_targets_lock:
-            await persist_dial_targets(self.components.state_store, (), targets, port=self.components.settings.port)
-        await self.components.store_writer.reconciler.reconcile_now()  # deletes the stored discovered peers
+            await persist_dial_targets(self._core.state_store, (), targets, port=self._core.settings.port)
+        await self._core.store_writer.reconciler.reconcile_now()  # deletes the stored discovered peers
 
     def create_invitation(self) -> Invitation:
         """Create a one-time token with which a new host can join the network.
 
         Fail if the network's password cannot be written to a password file.
         """
-        mesh = self.components.mesh
+        mesh = self._core.mesh
         token = make_token(secrets.token_bytes(TOKEN_BYTES))
         mesh.join_settings_hook.first_result()
         mesh.invitations.add_token(token, trio.current_time())
-        return build_invitation(self.components.settings, mesh.core.peers(), token)
+        return build_invitation(self._core.settings, mesh.core.peers(), token)
 
     async def take_over_ranges(self, peer: str) -> int:
         """Take over the address space of a dead peer, given by name or nickname; return the number of addresses."""
-        ipam = self.components.address_manager.ipam
+        ipam = self._core.address_manager.ipam
         view = [owner for ring in ipam.views() for owner in ring.owners]
         owners = {owner.peer: owner.nickname for owner in view}
         known = {name: nick for name, nick in self.components.hosts.nicknames().items() if name in owners}
-        known |= self.components.mesh.core.nicknames() | {name: nick for name, nick in owners.items() if nick}
+        known |= self._core.mesh.core.nicknames() | {name: nick for name, nick in owners.items() if nick}
         matches = sorted(
             {
                 *(
@@ -109,7 +110,7 @@ class RouterControl:
         if len(dead) == 1:
             matches = dead  # a host that was reinstalled has its old nickname and a new peer name
         unnamed = sorted({owner.peer for owner in view if not owner.reachable and not known.get(owner.peer)})
-        if unnamed and matches == [self.components.local_peer]:
+        if unnamed and matches == [self._core.local_peer]:
             raise Conflict(
                 f"{peer} is this host; if it has lost its state file, specify its old peer name. "
                 f"Unreachable peers without a known nickname: {', '.join(unnamed)}"
@@ -122,14 +123,14 @@ class RouterControl:
 
     async def hand_over_ranges(self) -> None:
         """Hand this peer's IPAM ranges over to another peer. Refuse while another machine runs with this peer's key."""
-        if self.components.mesh.core.is_local_peer_cloned():
+        if self._core.mesh.core.is_local_peer_cloned():
             raise Conflict(
-                f"another machine runs with the key of this peer ({self.components.local_peer}) and allocates the same "
+                f"another machine runs with the key of this peer ({self._core.local_peer}) and allocates the same "
                 "addresses, so the IP ranges cannot be handed over; `weave reset --force` removes this "
                 "router without a handover"
             )
-        if self.components.ipam is not None:
-            await self.components.ipam.hand_over()
+        if self._core.ipam is not None:
+            await self._core.ipam.hand_over()
 
     async def stop(self, *, wipe: bool) -> None:
         """Start the shutdown, without waiting for it to finish."""
@@ -139,20 +140,20 @@ class RouterControl:
 
     async def release(self, owner_id: str, address: IPAddress | None) -> None:
         """Release one or all IPs allocated to `owner_id`. The host's own IPs must be released with `weave hide`."""
-        self.components.address_manager.refuse_reserved_owner_id(owner_id)
-        await self.components.address_manager.release(owner_id, address)
+        self._core.address_manager.refuse_reserved_owner_id(owner_id)
+        await self._core.address_manager.release(owner_id, address)
 
     async def attach(self, spec: AttachSpec) -> ContainerAttachment:
         """Attach a container to the network."""
-        multicast = spec.multicast_route and not self.components.settings.no_multicast_route
-        done = await self.components.containers.attach(replace(spec, multicast_route=multicast))
+        multicast = spec.multicast_route and not self._core.settings.no_multicast_route
+        done = await self._core.containers.attach(replace(spec, multicast_route=multicast))
         if self.components.docker is not None:
             await self.components.docker.reattacher.handle_attach(replace(spec, multicast_route=multicast), done)
         return done
 
     async def detach(self, spec: DetachSpec) -> Sequence[IPInterface]:
         """Detach a container, or remove some of its addresses."""
-        removed = await self.components.containers.detach(spec)
+        removed = await self._core.containers.detach(spec)
         if self.components.docker is not None:
             await self.components.docker.reattacher.handle_detach(spec.container)
         if spec.address_requests:
@@ -166,8 +167,8 @@ class RouterControl:
 
     async def endpoints(self, after: int | None) -> tuple[int, Sequence[EndpointReport]]:
         """Long poll: return the endpoints' change counter and all endpoints, once the counter differs from `after`."""
-        generation = await self.components.endpoint_watch.wait_for_change(after)
-        return generation, self.components.all_endpoints()
+        generation = await self._core.endpoint_watch.wait_for_change(after)
+        return generation, self._core.all_endpoints()
 
     def host_addresses(self) -> tuple[Sequence[HostAddresses], bool]:
         """Return the addresses of all hosts, and whether the list is complete (read from disk or synced with peers)."""
@@ -175,11 +176,11 @@ class RouterControl:
 
     def are_endpoints_synced(self) -> bool:
         """Return whether the router has finished waiting for its peers' state after start-up."""
-        return self.components.synced.is_finished()
+        return self._core.synced.is_finished()
 
     def local_cluster(self) -> LocalClusterReport | None:
         """Return the name and the ranges of the local cluster; None without `--cluster-name`."""
-        settings = self.components.settings
+        settings = self._core.settings
         return (
             None
             if settings.cluster is None
@@ -201,8 +202,8 @@ class RouterControl:
 
     async def ensure_dns_server_address(self) -> IPAddress:
         """Return the address of the DNS server, which is an address of the bridge."""
-        bridge = await self.components.address_manager.ensure_bridge_ip()
-        addresses = (address.ip for address in self.components.datapath.bridge_addresses())
+        bridge = await self._core.address_manager.ensure_bridge_ip()
+        addresses = (address.ip for address in self._core.datapath.bridge_addresses())
         address = next(addresses, None) if bridge is None else bridge.ip
         if address is None:
             raise RouterNotReady(
@@ -214,5 +215,5 @@ class RouterControl:
 
     async def remove_dns_name(self, container: str | None, fqdn: str | None, address: IPAddress | None) -> None:
         """Remove all DNS records that match every given argument."""
-        await self.components.containers.remove_stored_dns_names(container, fqdn, address)
-        await self.components.name_registrar.remove(container, fqdn, address)
+        await self._core.containers.remove_stored_dns_names(container, fqdn, address)
+        await self._core.name_registrar.remove(container, fqdn, address)

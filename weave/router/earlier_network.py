@@ -9,12 +9,12 @@ import logging
 from pathlib import Path
 
 from weave.config.settings import Settings
+from weave.controllers.peer_state import read_start_marker
 from weave.install import environment
 from weave.install.layout import ENVIRONMENT, STARTED, STATE
 from weave.logs import fields
 from weave.net.bridge import devices
 from weave.netlink.connection import Netlink
-from weave.router.state import read_start_marker
 
 log = logging.getLogger("weave.router")
 

@@ -10,9 +10,9 @@ from pathlib import Path
 import trio
 
 from store import StoreError, open_store
+from weave.controllers.peer_state import load_local_peer_state
 from weave.errors import EnvironmentFailure, WeaveError
 from weave.names import PeerName
-from weave.router.state import load_local_peer_state
 
 DATABASE = "weave.db"
 

@@ -32,12 +32,19 @@ from weave.controllers.containers.runtime_copies import ChecksummedFileStore
 from weave.controllers.links import proof_store
 from weave.controllers.names import former_addresses
 from weave.controllers.networks.dns_standby import StandbyDnsProcess
+from weave.controllers.peer_state import LocalPeerState, load_local_peer_state
+from weave.controllers.router_core import RouterCore
 from weave.defaults import LOG_LINK_NAME, RESET_ERROR_NAME
 from weave.errors import EnvironmentFailure, FirewallNotCleaned, LocalError, WeaveError
 from weave.features.clusters.assignment import apply_assignment
 from weave.features.clusters.name_controller import read_assignment
+from weave.features.egress.source_routing import sync_source_routing_rules
 from weave.features.flows.collector import flow_snapshot_path
+from weave.features.revocation.feature import build_gate
 from weave.features.services.cleanup import remove_container_tables
+from weave.features.vip.lan import remove_leftover_vips
+from weave.features.vip.reply_routes import remove_reply_routes
+from weave.features.vip.reverse_path import remove_rp_filter_rules
 from weave.logs import fields
 from weave.mesh.handshake.password import OPEN_PSK, password_to_psk
 from weave.names import PeerName
@@ -47,11 +54,9 @@ from weave.nft.hooks import TableOwner, tables_owned_by
 from weave.nft.runner import remove
 from weave.page import AccessControl, page_routes
 from weave.router import earlier_network, first_start, reserve
-from weave.router.components import feature_api_operations, start_components
+from weave.router.components import RouterComponents
 from weave.router.control import RouterControl
-from weave.router.features import RouterFeatures
 from weave.router.host_lock import HostLock, host_lock
-from weave.router.state import LocalPeerState, load_local_peer_state
 from weave.system.commands import run_program
 from weave.system.systemd import READY, STOPPING, is_unit_stopping_without_restart, notify
 
@@ -68,12 +73,7 @@ CONTENTS = "the identity of this peer and its allocated addresses"
 
 
 async def wipe(
-    settings: Settings,
-    config: DatapathConfig,
-    datapath: Datapath,
-    containers: Sequence[ContainerAttachment],
-    *,
-    may_have_vips: bool,
+    settings: Settings, config: DatapathConfig, datapath: Datapath, containers: Sequence[ContainerAttachment]
 ) -> None:
     """Remove weave's kernel objects and files. Every step is idempotent.
 
@@ -83,7 +83,7 @@ async def wipe(
     error_file = settings.socket.with_name(RESET_ERROR_NAME)
     error_file.unlink(missing_ok=True)
     try:
-        await _remove_kernel_state(settings, config, datapath, containers, may_have_vips=may_have_vips)
+        await _remove_kernel_state(settings, config, datapath, containers)
         _remove_runtime_files(settings)
         await _roll_back_policy_change(settings)
     except Exception as exc:
@@ -100,12 +100,7 @@ def _write_reset_error_file(settings: Settings, message: str) -> None:
 
 
 async def _remove_kernel_state(
-    settings: Settings,
-    config: DatapathConfig,
-    datapath: Datapath,
-    containers: Sequence[ContainerAttachment],
-    *,
-    may_have_vips: bool,
+    settings: Settings, config: DatapathConfig, datapath: Datapath, containers: Sequence[ContainerAttachment]
 ) -> None:
     await end_sleeve(settings.sleeve_socket)
     await remove_container_tables(containers)
@@ -116,10 +111,10 @@ async def _remove_kernel_state(
         _write_reset_error_file(settings, str(exc))
     await _remove_encrypted_links(config)
     await remove(tables_owned_by(TableOwner.ROUTER))
-    if may_have_vips:
-        from weave.router.vip_features import remove_vip_routing
-
-        remove_vip_routing(settings.bridge)
+    remove_reply_routes(settings.bridge)
+    sync_source_routing_rules((), settings.bridge)
+    remove_rp_filter_rules()
+    remove_leftover_vips()
 
 
 async def _remove_encrypted_links(config: DatapathConfig) -> None:
@@ -212,13 +207,6 @@ class Router:
         self._should_wipe_on_stop = self._should_wipe_on_stop or wipe
         self._stop_requested.set()
 
-    def _subscribe_to_restarts(self, components: RouterFeatures) -> None:
-        components.clusters.cluster_name_controller.on_restart_due.subscribe(
-            partial(self._restart, "apply the options of `weave cluster name`")
-        )
-        for feature in (components.vip_features, components.podman, components.policy_changes):
-            feature.on_restart_due.subscribe(self._restart_after_upgrade)
-
     async def _restart_after_upgrade(self) -> None:
         """Restart the router; raise `WeaveError` if a new process would fail, as during the installation."""
         command = [sys.executable, "-P", "-c", "import weave.router.main, weave.router.router"]
@@ -260,7 +248,7 @@ class Router:
             log.warning("cannot read the state file; the reset removes it anyway", extra=fields(reason=exc))
         config = self._datapath_config(me)
         async with host_lock(), Datapath.open(config) as datapath:
-            await wipe(self._settings, config, datapath, containers, may_have_vips=True)
+            await wipe(self._settings, config, datapath, containers)
         remove_state_files(self._settings)
 
     def _datapath_config(
@@ -318,12 +306,13 @@ class Router:
                     _open_secure_links(config, state, psks, datapath, capabilities)
                 )
             prober = await stack.enter_async_context(VxlanProber.open(config))
-            components = RouterFeatures(settings, state, store, datapath, psks, secure, prober)
-            self._subscribe_to_restarts(components)
+            gate = build_gate(settings, me, psks)
+            core = RouterCore(settings, state, store, datapath, psks, secure, prober, gate)
+            components = RouterComponents(core, gate, self._restart, self._restart_after_upgrade)
             async with trio.open_nursery() as nursery:
-                await start_components(components, nursery, lock.component)
+                await components.start(nursery, lock.component)
                 await start_http_servers(
-                    nursery, RouterControl(components, self.stop), feature_api_operations(components), settings
+                    nursery, RouterControl(components, self.stop), core.component_registry.api_operations(), settings
                 )
                 components.set_ready(True)
                 log.info("ready", extra=fields(version=__version__, peer=me, nickname=self._settings.nickname))
@@ -335,21 +324,18 @@ class Router:
                     notify(STOPPING)
                 components.set_ready(False)
                 if not self._should_wipe_on_stop:
-                    components.choose_vips_and_routes_to_keep(
+                    components.prepare_stop(
                         is_restart=self._stop_may_be_restart and not await is_unit_stopping_without_restart()
                     )
                 with trio.move_on_after(LEAVE_S):
-                    await components.component_registry.shut_down_gracefully()
-                if self._should_wipe_on_stop and components.bgp is not None:
-                    await components.bgp.withdraw_all_routes()
-                if (
-                    self._should_wipe_on_stop and not components.mesh.core.is_local_peer_cloned()
-                ):  # the clone still needs this peer's entries
-                    await components.mesh.withdraw_gossip_entries()
+                    await core.component_registry.shut_down_gracefully()
+                if self._should_wipe_on_stop:
+                    await core.component_registry.reset()
+                    if not core.mesh.core.is_local_peer_cloned():  # the clone still needs this peer's entries
+                        await core.mesh.withdraw_gossip_entries()
                 nursery.cancel_scope.cancel()
             if self._should_wipe_on_stop:
-                has_vips = components.vip_features.loaded is not None
-                await wipe(self._settings, config, datapath, await read_attachments(store), may_have_vips=has_vips)
+                await wipe(self._settings, config, datapath, await read_attachments(store))
 
 
 def _open_secure_links(

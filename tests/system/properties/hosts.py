@@ -22,12 +22,12 @@ from tests.system.properties.configuration import (
     host_address,
 )
 from weave.api.client import Client
+from weave.controllers.peer_state import SEED_BYTES, SEED_KEY, SELF_TABLE
 from weave.lab import kernel, probes
 from weave.lab.controllers import npc_log_file
 from weave.lab.lab import Lab
 from weave.lab.names import SWITCH, namespace, underlay_mac
 from weave.lab.state import LabState, lab_directory
-from weave.router.state import SEED_BYTES, SEED_KEY, SELF_TABLE
 
 DEADLINE_S = 60.0
 """For anything that must happen. A busy machine takes many times longer than an idle one."""

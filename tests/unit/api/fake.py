@@ -1,16 +1,18 @@
 """A router that exists in memory alone, and a small report for it."""
 
+import inspect
 import json
 from collections.abc import Mapping, Sequence
 from copy import deepcopy
 from dataclasses import dataclass, field
+from importlib import import_module
 from ipaddress import ip_address, ip_interface, ip_network
 from pathlib import Path
-from types import SimpleNamespace
 from typing import Any, Literal
 
 import trio
 
+import weave.features
 from tests.unit.features.diagnosis.builders import check_report, finding, step
 from weave.addresses import IPAddress, IPInterface, IPNetwork
 from weave.api.address_request import AddressRequest, DynamicIpRequest, StaticIpRequest
@@ -39,13 +41,17 @@ from weave.api.trace import TraceReport, step_to_json
 from weave.api.vip import DrainReport, OpenConnectionCount
 from weave.cni.extra import read_secondary_interface
 from weave.cni.reading import decode_cni_config
+from weave.controllers.networks import routes as network_routes
 from weave.errors import EnvironmentFailure, LocalError
 from weave.mesh.invitations import InvitationStore
-from weave.router.components import feature_api_operations
 
 ME = "7a:9f:eb:b6:0c:6e"
 YOU = "7e:01:02:03:04:05"
 EXPOSE = "weave:expose"
+FEATURE_ROUTES = {
+    path.parent.name: import_module(f"weave.features.{path.parent.name}.routes").api_operations
+    for path in sorted(Path(weave.features.__file__).parent.glob("*/routes.py"))
+}
 
 
 def report(**changes: object) -> Report:
@@ -388,11 +394,7 @@ class FakeControl:
     egress: FakeEgress = field(default_factory=FakeEgress)
     revocation_controller: FakeRevocations = field(default_factory=FakeRevocations)
     invitations: InvitationStore = field(default_factory=InvitationStore)
-    clusters: SimpleNamespace = field(
-        default_factory=lambda: SimpleNamespace(
-            controller=None, service_export_controller=None, cluster_name_controller=FakeClusterName()
-        )
-    )
+    cluster_name: FakeClusterName = field(default_factory=FakeClusterName)
     drain: FakeDrain = field(default_factory=FakeDrain)
     secondary_interfaces: FakeExtras = field(default_factory=FakeExtras)
     pod_interfaces: FakePods = field(default_factory=FakePods)
@@ -406,30 +408,25 @@ class FakeControl:
 
     @property
     def features(self):
-        return feature_api_operations(self)
+        """Return the operations of every feature. A feature that has no fake gets None for its controllers."""
+        fakes = {
+            "clusters": (None, self.cluster_name),
+            "egress": (self.egress,),
+            "flows": (self.flows,),
+            "policy_guard": (self.policy_guard,),
+            "policy_rollback": (self.policy_changes.start,),
+            "revocation": (self.revocation_controller, self.invitations, None),
+            "services": (self.services,),
+            "vip": (self.load_balancers, self.drain),
+        }
+        operations = [*network_routes.api_operations(self.networks.network_reports, self.remove_docker_networks)]
+        for name, build in FEATURE_ROUTES.items():
+            operations += build(*fakes.get(name, [None] * len(inspect.signature(build).parameters)))
+        return operations
 
     address_manager = ipam = containers = exposure = cni = name_registrar = kube_service_dns = diagnosis = (
         support_bundles
-    ) = vip_features = components
-    mesh = components
-
-    def service_reports(self) -> list[ServiceReport]:
-        return self.services.reports()
-
-    def egress_reports(self) -> list[EgressReport]:
-        return self.egress.reports()
-
-    async def start_services(self) -> FakeServices:
-        return self.services
-
-    async def start_egress(self) -> FakeEgress:
-        return self.egress
-
-    async def start_drain(self) -> FakeDrain:
-        return self.drain
-
-    async def update_load_balancers(self, data: bytes) -> Mapping[str, object]:
-        return await self.load_balancers.update_services(data)
+    ) = components
 
     def report(self) -> Report:
         return self.the_report

@@ -1,4 +1,4 @@
-"""A lazy feature is loaded at its first use, and misses no event."""
+"""A lazy feature is loaded at its first use, and no failed import ends the router."""
 
 from pathlib import Path
 
@@ -7,17 +7,10 @@ import trio
 import trio.testing
 
 import weave
-from weave.api.control import ContainerAttachment
 from weave.api.errors import RouterNotReady
 from weave.controllers.component import Component, ComponentRegistry, restore_component_states, start_component_tasks
 from weave.controllers.lazy import LazyFeature
 from weave.errors import EnvironmentFailure
-from weave.mesh.gossip.entries import ChannelChange
-from weave.names import PeerName
-
-PEER = PeerName("02:00:00:00:00:02")
-CHANGES = [ChannelChange(PEER, b"key", b"value")]
-CONTAINER = ContainerAttachment("c1", "ethwe", "02:00:00:00:01:01", (), 1450, None)
 
 
 class RecordingFeature:
@@ -35,27 +28,31 @@ class RecordingFeature:
                 name="feature",
                 restore_state=restore,
                 tasks=(run,),
-                gossip_handlers={"own": lambda _: events.append("own"), "shared": lambda _: events.append("shared")},
-                message_handlers={"ping": lambda _peer, _payload: events.append("ping")},
-                on_peers_changed=lambda peers: events.append(f"{len(peers)} peer"),
-                capabilities={"feature": True},
+                on_containers_changed=lambda: events.append("containers"),
             )
         ]
 
 
 class Host:
-    def __init__(self, *, has_state: bool = False, kinds: tuple[str, ...] = ("ping",)) -> None:
+    def __init__(self, *, has_state: bool = False, may_restart: bool = True, is_installed: bool = True) -> None:
         async def has_previous_state() -> bool:
             return has_state
 
         self.events: list[str] = []
-        self.lazy = LazyFeature(lambda: RecordingFeature(self.events), has_previous_state)
-        self.lazy.on_restart_due.subscribe(self.restart)
-        self.is_installed = True
-        component = self.lazy.build_component(
-            "feature", channels=["own"], shared_channels=["shared"], message_kinds=kinds, capabilities={"feature": True}
+        self.is_installed = is_installed
+        self.registry = ComponentRegistry()
+        self.lazy = LazyFeature(
+            "feature",
+            self.build,
+            self.registry,
+            has_previous_state=has_previous_state,
+            restart=self.restart if may_restart else None,
         )
-        self.registry = ComponentRegistry([component])
+
+    def build(self) -> RecordingFeature:
+        if not self.is_installed:
+            raise ModuleNotFoundError("No module named 'feature'")
+        return RecordingFeature(self.events)
 
     async def restart(self) -> None:
         if not self.is_installed:
@@ -63,75 +60,42 @@ class Host:
         self.events.append("restart")
 
     async def start(self, nursery: trio.Nursery) -> "Host":
-        await restore_component_states(self.registry.components)
-        self.registry.on_peers_changed(frozenset({PEER}))
-        await start_component_tasks(nursery, self.registry.components)
+        await restore_component_states([self.lazy.component])
+        await start_component_tasks(nursery, [self.lazy.component])
         return self
 
 
-async def test_reports_containers_and_shared_channels_do_not_load_a_feature(nursery: trio.Nursery) -> None:
+@pytest.fixture
+def upgraded(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    (tmp_path / "__init__.py").touch()
+    monkeypatch.setattr(weave, "__file__", str(tmp_path / "__init__.py"))
+
+
+async def test_reports_and_containers_do_not_load_a_feature(nursery: trio.Nursery) -> None:
     host = await Host().start(nursery)
-    host.registry.dispatch_gossip_changes("shared", CHANGES)
     host.registry.on_containers_changed()
-    await host.registry.before_attach(CONTAINER)
-    await host.registry.shut_down_gracefully()
-    assert (host.registry.metrics(), host.registry.warnings()) == ([], [])
-    assert host.registry.capabilities() == {"feature": True}
-    assert host.lazy.loaded is None
+    assert (host.registry.metrics(), host.registry.warnings(), host.lazy.loaded) == ([], [], None)
 
 
-async def test_the_first_gossip_entry_loads_a_feature_and_reaches_it(nursery: trio.Nursery) -> None:
-    host = await Host().start(nursery)
-    host.registry.dispatch_gossip_changes("own", CHANGES)
-    host.registry.dispatch_gossip_changes("shared", CHANGES)
-    await trio.testing.wait_all_tasks_blocked()
-    assert host.events == ["1 peer", "own", "shared", "restored", "started"]
-
-
-async def test_the_first_message_loads_a_feature_and_reaches_it(nursery: trio.Nursery) -> None:
-    host = await Host().start(nursery)
-    host.registry.dispatch_message("ping", PEER, b"")
-    assert host.events == ["1 peer", "ping"]
-
-
-async def test_a_request_waits_for_the_tasks_of_a_feature(nursery: trio.Nursery) -> None:
+async def test_a_request_waits_for_the_tasks_of_a_feature_which_then_receives_events(nursery: trio.Nursery) -> None:
     host = await Host().start(nursery)
     assert await host.lazy.start() is await host.lazy.start()
-    assert host.events == ["1 peer", "restored", "started"]
+    host.registry.on_containers_changed()
+    assert host.events == ["restored", "started", "containers"]
 
 
 async def test_the_start_of_the_router_waits_for_a_feature_with_previous_state(nursery: trio.Nursery) -> None:
     host = await Host(has_state=True).start(nursery)
-    assert host.events == ["restored", "1 peer", "started"]
+    assert host.events == ["restored", "started"]
 
 
-async def test_the_start_of_the_router_waits_for_a_feature_with_stored_gossip(nursery: trio.Nursery) -> None:
-    host = Host()
-    host.registry.dispatch_gossip_changes("own", CHANGES)
-    await host.start(nursery)
-    assert host.events == ["own", "restored", "1 peer", "started"]
-
-
-async def test_an_upgraded_router_restarts_instead_of_loading_a_feature(
-    nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+@pytest.mark.usefixtures("upgraded")
+async def test_an_upgraded_router_restarts_once_the_package_is_complete(
+    nursery: trio.Nursery, autojump_clock: trio.abc.Clock
 ) -> None:
-    host = await Host().start(nursery)
-    (tmp_path / "__init__.py").touch()
-    monkeypatch.setattr(weave, "__file__", str(tmp_path / "__init__.py"))
-    host.registry.dispatch_gossip_changes("own", CHANGES)
-    with pytest.raises(RouterNotReady):
-        await host.registry.before_attach(CONTAINER)
-    await trio.testing.wait_all_tasks_blocked()
-    assert host.events == ["restart"]
-
-
-async def test_the_restart_waits_until_the_package_is_installed(
-    nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch, tmp_path: Path, autojump_clock: trio.abc.Clock
-) -> None:
-    host = await Host().start(nursery)
-    monkeypatch.setattr(weave, "__file__", str(tmp_path / "missing.py"))
-    host.is_installed = False
-    host.registry.dispatch_gossip_changes("own", CHANGES)
+    host = await Host(is_installed=False).start(nursery)
+    with pytest.raises(RouterNotReady, match="the router restarts"):
+        await host.lazy.start()
     await trio.sleep(60)
     assert (host.events, len(host.registry.warnings())) == ([], 1)
     host.is_installed = True
@@ -139,6 +103,26 @@ async def test_the_restart_waits_until_the_package_is_installed(
     assert host.events == ["restart"]
 
 
-def test_a_feature_must_declare_what_it_handles() -> None:
-    with pytest.raises(AssertionError):
-        Host(kinds=()).lazy.load()
+@pytest.mark.usefixtures("upgraded")
+async def test_a_feature_that_may_not_restart_the_router_asks_for_a_restart(nursery: trio.Nursery) -> None:
+    host = await Host(may_restart=False).start(nursery)
+    with pytest.raises(RouterNotReady, match="run `weave restart`"):
+        host.lazy.load()
+    await trio.testing.wait_all_tasks_blocked()
+    (warning,) = host.registry.warnings()
+    assert "run `weave restart`" in warning.text
+    assert host.events == []
+
+
+@pytest.mark.parametrize("has_state", [False, True])
+async def test_a_failed_import_is_reported_and_retried(
+    has_state: bool, nursery: trio.Nursery, autojump_clock: trio.abc.Clock
+) -> None:
+    host = await Host(has_state=has_state, is_installed=False).start(nursery)
+    with pytest.raises(RouterNotReady, match="No module named 'feature'; reinstall weave"):
+        await host.lazy.start()
+    await trio.sleep(60)
+    assert len(host.registry.warnings()) == 1
+    host.is_installed = True
+    await trio.sleep(60)
+    assert (host.events, host.registry.warnings()) == (["restored", "started"], [])

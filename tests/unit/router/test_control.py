@@ -15,6 +15,7 @@ from weave.router.control import RouterControl
 def components() -> Any:
     """The components of a router without peers."""
     components = Mock(state_store=MemoryStore(), settings=SimpleNamespace(port=6783))
+    components.core = components
     components.hosts.nicknames = components.mesh.core.nicknames = dict
     components.mesh.core.is_local_peer_cloned.return_value = False
     components.store_writer.reconciler.reconcile_now = AsyncMock()

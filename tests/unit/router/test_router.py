@@ -7,9 +7,9 @@ import trio
 
 from store import MemoryStore
 from weave.config.settings import parse_settings
+from weave.controllers.peer_state import load_local_peer_state
+from weave.controllers.router_core import build_mesh_core
 from weave.mesh.limits import MAX_ADDRESSES
-from weave.router.controllers import build_mesh_core
-from weave.router.state import load_local_peer_state
 
 
 def test_a_host_with_many_addresses_advertises_the_likeliest() -> None:

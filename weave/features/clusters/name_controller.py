@@ -27,7 +27,6 @@ from weave.features.clusters.assignment import (
     read_peer_assignment,
 )
 from weave.features.clusters.gossip import cluster_from_features
-from weave.hooks import Hook
 from weave.mesh.service import MeshService
 from weave.mesh.views import PeerView
 from weave.system.reconciler import Reconciler
@@ -69,13 +68,14 @@ class ClusterNameController:
         store: Store,
         host_addresses: Callable[[], Mapping[IPAddress, str]],
         clusters: "ClusterState | None",
+        restart: Callable[[], None],
     ) -> None:
         """`settings` are those of the running router. `host_addresses` maps this host's IPs to their devices.
 
-        `clusters` is None if the router runs without a cluster name.
+        `clusters` is None if the router runs without a cluster name. `restart` restarts the router, or raises
+        `LocalError` if the restart would fail.
         """
-        self.on_restart_due = Hook[[]]()
-        """Called when the router must restart. A subscriber raises `LocalError` if a restart would fail."""
+        self._restart_router = restart
         self._settings = settings
         self._mesh = mesh
         self._store = store
@@ -200,7 +200,7 @@ class ClusterNameController:
         if trio.current_time() < self._router_restart_at:
             self._reconciler.trigger_at(self._router_restart_at)
         else:
-            self.on_restart_due()
+            self._restart_router()
 
     def _rolling_restart_delay_s(self) -> float:
         """Return this router's slot in the rolling restart, which begins after the request has been answered."""

@@ -15,7 +15,7 @@ from weave.api.samples import Sample, SampleKind
 from weave.api.text.completion import reject_secondary_ips
 from weave.api.trace import TraceReport
 from weave.config.settings import Settings
-from weave.controllers.component import ComponentRegistry
+from weave.controllers.component import Component, ComponentRegistry
 from weave.controllers.containers.lifecycle import AttachmentManager
 from weave.controllers.links.linked_peers import MultiClusterMeshView
 from weave.controllers.rpc import CAPTURE, CHECK, TRACE
@@ -79,17 +79,26 @@ class DiagnosisService:
         self.support_bundles = self.checker.bundle_collector
         self._finding_counts = Counter[tuple[str, str]]()
         self.rpc_channels = {TRACE: self.tracer.rpc, CHECK: self.checker.rpc, CAPTURE: self.checker.capture_server.rpc}
+        self.components = (
+            Component(
+                name="checks",
+                tasks=(self.run,),
+                metrics=self.metrics,
+                rejected_message_counts=self.rpc_rejection_counts,
+            ),
+        )
 
     def rpc_rejection_counts(self) -> Counter[str]:
         """Return the number of dropped RPC messages, by reason."""
         return sum((calls.dropped_message_counts for calls in self.rpc_channels.values()), Counter[str]())
 
-    async def run(self) -> None:
+    async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Handle the requests of other routers until cancelled."""
         async with trio.open_nursery() as nursery:
             for calls in self.rpc_channels.values():
                 nursery.start_soon(calls.run)
             nursery.start_soon(self.checker.capture_server.expire_captures)
+            task_status.started()
 
     async def trace(self, source: str, destination: str, port: str | None) -> TraceReport:
         """Compare the desired and the actual state on the path between two endpoints."""

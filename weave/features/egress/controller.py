@@ -24,7 +24,7 @@ from weave.api.errors import Conflict, NotFound
 from weave.api.vip import vip_configuration_warnings
 from weave.api.virtual_servers import VirtualServer
 from weave.config.settings import Settings
-from weave.controllers.component import Component
+from weave.controllers.component import Component, Stage
 from weave.controllers.containers.endpoint_publisher import EndpointPublisher
 from weave.controllers.containers.endpoints import CHANNEL as ENDPOINTS
 from weave.controllers.containers.exposure import HostExposure
@@ -34,12 +34,10 @@ from weave.controllers.lww import LwwMap
 from weave.controllers.replicated import COMPACT_INTERVAL_S, ReplicatedMap
 from weave.controllers.synced import SYNC_TIMEOUT_S, InitialGossipSync
 from weave.errors import EnvironmentFailure, LocalError, WeaveError
-from weave.features.egress.activation import may_have_egress_label
 from weave.features.egress.client_routes import read_host_routes, sync_client_routes
 from weave.features.egress.forwarded_subnets import ForwardedSubnets
 from weave.features.egress.gossip import RULES
 from weave.features.egress.inbound import InboundConnectionRestorer
-from weave.features.egress.names import EGRESS_CONTAINER, FEATURE, NFT_TABLES
 from weave.features.egress.report import duplicate_selector_warnings, egress_reports
 from weave.features.egress.rule_copies import RuntimeEgressRuleCache
 from weave.features.egress.ruleset import (
@@ -71,7 +69,7 @@ from weave.names import PeerName
 from weave.net import Datapath, Endpoint
 from weave.net.naming import derive_peer_mac
 from weave.nft.conntrack import ConntrackCleaner, StaleEntryFilter
-from weave.nft.hooks import EGRESS
+from weave.nft.hooks import EGRESS, EGRESS_REDIRECT
 from weave.nft.managed import ADVICE, ManagedTable
 from weave.nft.table import IP, Table
 from weave.system.reconciler import Reconciler
@@ -79,7 +77,13 @@ from weave.system.resources import OutOfResources
 
 log = logging.getLogger("weave.egress")
 
+EGRESS_CONTAINER = "weave:egress"
+"""The addressless endpoint that receives egress traffic from other hosts."""
 _MAC_PURPOSE = "egress"
+
+FEATURE = "egress"
+"""The capability that this host advertises, and the source of its VIP requests."""
+TABLES = (EGRESS_REDIRECT, EGRESS)
 DEBOUNCE_S = 0.02
 RESYNC_S = 30.0
 """The resync interval, for changes that cause no event, such as a new host address."""
@@ -150,7 +154,6 @@ class EgressController:
         containers: AttachmentManager,
         remote_endpoints: Callable[[], Iterable[Endpoint]],
         vips: VipController,
-        forwarded_subnets: ForwardedSubnets,
         is_state_outdated: bool,
     ) -> None:
         """`is_state_outdated` means that the state file is new or a backup."""
@@ -170,7 +173,7 @@ class EgressController:
         self._rules = LwwMap[IPAddress, EgressRule]()
         self._replicated_rules = ReplicatedMap(mesh, me, store, RULES, self._rules, self._rules_changed)
         self._rule_cache = RuntimeEgressRuleCache(settings.socket, me, self._rules)
-        self._forwarded_subnets = forwarded_subnets
+        self._forwarded_subnets = ForwardedSubnets(settings.socket, datapath.set_egress_subnets)
         self._bypass_detector = EgressBypassDetector()
         self._egress_labelled_endpoints: set[tuple[PeerName, bytes]] = set()
         """The remote endpoints that have the egress label."""
@@ -205,7 +208,7 @@ class EgressController:
         self._conntrack = ConntrackCleaner("egress", self._build_conntrack_filter)
         self._tables = ManagedTable(
             "egress",
-            NFT_TABLES,
+            TABLES,
             self._desired_tables,
             debounce_s=DEBOUNCE_S,
             impact="egress rules are not applied on this host",
@@ -259,6 +262,16 @@ class EgressController:
             rejected_message_counts=lambda: (
                 +Counter({"malformed egress rule": self._replicated_rules.invalid_entry_count})
             ),
+        )
+
+    @property
+    def firewall_component(self) -> Component:
+        """Return the recovery of the subnets that the host's firewall forwards for egress IPs.
+
+        It must precede the recovery of `weave expose`, which rewrites the host's firewall.
+        """
+        return Component(
+            name="egress firewall", stage=Stage.BEFORE_CONTAINERS, restore_state=self._forwarded_subnets.restore
         )
 
     # --- operations ----------------------------------------------------------------------------------------------
@@ -372,7 +385,7 @@ class EgressController:
 
     def _endpoints_changed(self, changes: Sequence[ChannelChange]) -> None:
         for change in changes:
-            if may_have_egress_label(change):
+            if change.value is not None and LABEL.encode() in change.value:
                 self._egress_labelled_endpoints.add((change.owner, change.key))
             else:
                 self._egress_labelled_endpoints.discard((change.owner, change.key))
@@ -411,7 +424,7 @@ class EgressController:
         self._must_keep_pre_restart_tables = (
             self._must_keep_pre_restart_tables
             and not self._initial_sync.is_finished()
-            and all(self._tables.nft_client.table_schema(table) for table in NFT_TABLES)
+            and all(self._tables.nft_client.table_schema(table) for table in TABLES)
         )
         loaded_ips = self._read_kernel_egress_ips()
         self._may_have_pre_restart_routes |= bool(loaded_ips) and self._applied_table_contents is None

@@ -26,11 +26,6 @@ class ForwardedSubnets:
         self._update_firewall = update_firewall
         self._stored_subnets = frozenset[IPNetwork]()
 
-    @property
-    def has_subnets(self) -> bool:
-        """Return whether the host's firewall forwards any subnet for egress IPs."""
-        return bool(self._stored_subnets)
-
     async def restore(self) -> None:
         """Pass the subnets of the previous router process to the firewall, before the firewall's first write."""
         self._stored_subnets = frozenset(

@@ -9,7 +9,6 @@ from weave.addresses import IPAddress
 from weave.api.egress import MAX_SELECTOR_CHARACTERS, MAX_SELECTORS, EgressRule, parse_egress_rule
 from weave.controllers.lww import ChannelCodec, VersionedValue
 from weave.errors import LocalError
-from weave.features.egress.names import CHANNEL
 from weave.features.vip.gossip import decode_owner_policy, decode_vip, encode_owner_policy
 from weave.wire import Plain, WireError, expect_int, expect_list, expect_map, expect_str, pack, unpack
 
@@ -40,5 +39,5 @@ def decode_rule(address: IPAddress, value: bytes) -> VersionedValue[EgressRule]:
 
 
 RULES: ChannelCodec[IPAddress, VersionedValue[EgressRule]] = ChannelCodec(
-    CHANNEL, lambda address: address.packed, decode_vip, encode_rule, decode_rule
+    "egress", lambda address: address.packed, decode_vip, encode_rule, decode_rule
 )

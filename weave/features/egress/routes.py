@@ -1,49 +1,40 @@
 """The API operations on egress rules."""
 
-from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import TYPE_CHECKING
 
 from weave.addresses import parse_address
-from weave.api.egress import EgressReport, parse_egress_rule, render_egress_rules
+from weave.api.egress import parse_egress_rule, render_egress_rules
 from weave.api.server.operations import ApiCall, ArgumentSpec, ArgumentType, Operation
 from weave.api.server.replies import DONE, ApiReply
+from weave.features.egress.controller import EgressController
 from weave.features.vip.routes import OWNER_FIELDS, read_owner_policy
 
-if TYPE_CHECKING:
-    from weave.features.egress.controller import EgressController
 
-ListRules = Callable[[], list[EgressReport]]
-StartController = Callable[[], Awaitable["EgressController"]]
-
-
-async def _list_rules(reports: ListRules, _call: ApiCall) -> ApiReply:
-    rules = reports()
+async def _list_rules(controller: EgressController, _call: ApiCall) -> ApiReply:
+    rules = controller.reports()
     return ApiReply(render_egress_rules(rules), rules)
 
 
-async def _add_rule(start: StartController, call: ApiCall) -> ApiReply:
-    controller = await start()
+async def _add_rule(controller: EgressController, call: ApiCall) -> ApiReply:
     rule = await controller.add(
         parse_egress_rule(call.path_parameters["address"], call.list_argument("from"), read_owner_policy(call))
     )
     return ApiReply(render_egress_rules([rule]), rule)
 
 
-async def _remove_rule(start: StartController, call: ApiCall) -> ApiReply:
-    controller = await start()
+async def _remove_rule(controller: EgressController, call: ApiCall) -> ApiReply:
     await controller.remove(parse_address(call.path_parameters["address"]))
     return DONE
 
 
-def api_operations(reports: ListRules, start: StartController) -> tuple[Operation, ...]:
+def api_operations(controller: EgressController) -> tuple[Operation, ...]:
     """Return the API operations of this feature."""
     return (
         Operation(
             "GET",
             "/egress",
             "List the egress IPs and their containers",
-            partial(_list_rules, reports),
+            partial(_list_rules, controller),
             "the egress IPs, as text or as JSON",
             openapi_tag="egress",
         ),
@@ -51,7 +42,7 @@ def api_operations(reports: ListRules, start: StartController) -> tuple[Operatio
             "PUT",
             "/egress/{address}",
             "Add or change an egress rule",
-            partial(_add_rule, start),
+            partial(_add_rule, controller),
             "the egress IP and its containers",
             openapi_tag="egress",
             argument_specs=(
@@ -69,7 +60,7 @@ def api_operations(reports: ListRules, start: StartController) -> tuple[Operatio
             "DELETE",
             "/egress/{address}",
             "Remove an egress rule",
-            partial(_remove_rule, start),
+            partial(_remove_rule, controller),
             "nothing",
             openapi_tag="egress",
         ),

@@ -13,9 +13,10 @@ from pathlib import Path
 
 from weave.addresses import IPAddress
 from weave.api.egress import EgressRule
+from weave.controllers import mirrored_store
+from weave.controllers.containers.runtime_copies import ChecksummedFileStore
 from weave.controllers.lww import LwwMap
 from weave.errors import EnvironmentFailure
-from weave.features.egress.activation import rule_copies
 from weave.features.egress.gossip import RULES
 from weave.logs import fields
 from weave.names import PeerName
@@ -31,7 +32,7 @@ class RuntimeEgressRuleCache:
     """Owns the runtime copies of the egress rules, and the provisional entries in `rules`."""
 
     def __init__(self, control_socket: Path, me: PeerName, rules: LwwMap[IPAddress, EgressRule]) -> None:
-        self._tmpfs_store = rule_copies(control_socket)
+        self._tmpfs_store = ChecksummedFileStore(control_socket, f"{mirrored_store.DIRECTORY}/{RULES.channel}")
         self._local_peer = me
         self._rules = rules
         self._provisional_rule_authors: dict[IPAddress, PeerName] = {}

@@ -15,6 +15,7 @@ import trio
 from weave.api.report import FlowCacheReport
 from weave.api.samples import Sample, SampleKind
 from weave.controllers.component import Component
+from weave.controllers.lazy import late_import
 from weave.errors import EnvironmentFailure
 from weave.features.flow_cache.activity import BusyPortDetector, read_packet_counts
 from weave.logs import fields
@@ -153,7 +154,8 @@ class FlowCacheController:
             )
 
     async def _load_programs(self) -> None:
-        from weave.features.flow_cache.cache import FlowCacheManager  # imported late: an idle host needs none of it
+        with late_import("the flow cache"):  # an idle host needs none of it
+            from weave.features.flow_cache.cache import FlowCacheManager
 
         try:
             self._cache_manager = await trio.to_thread.run_sync(FlowCacheManager, self._vxlan_port)

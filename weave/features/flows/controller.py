@@ -18,7 +18,7 @@ from weave.features.flows.messages import (
     encode_flows,
     encode_query,
 )
-from weave.features.services.names import HAS_SERVICES
+from weave.features.services.compatibility import HAS_SERVICES
 from weave.mesh.service import MeshService
 from weave.names import PeerName
 from weave.nft.hooks import FLOWS

@@ -18,7 +18,6 @@ from weave.controllers.component import Component
 from weave.controllers.disk import BackgroundStoreWriter
 from weave.controllers.synced import InitialGossipSync
 from weave.features.hosts.directory import FEATURE, MAX_ADDRESSES, TABLE, HostDirectory, decode_host, encode_addresses
-from weave.hooks import Hook
 from weave.logs import fields
 from weave.mesh.limits import FORGET_AFTER_S
 from weave.mesh.service import MeshService
@@ -59,7 +58,9 @@ class HostAddressController:
         synced: InitialGossipSync,
         ring_owners: Callable[[], Collection[PeerName]],
         on_changed: Callable[[], None],
+        protect_addresses: Callable[[Mapping[IPAddress, str]], None],
     ) -> None:
+        """`protect_addresses` gets the addresses of all hosts and this host's gateways, each with a description."""
         self._mesh = mesh
         self._local_peer = local_peer
         self._bridge = bridge
@@ -72,8 +73,7 @@ class HostAddressController:
         self._host_directory = HostDirectory({})
         self._local_addresses = self._read_addresses()
         self._default_gateways = frozenset[IPAddress]()
-        self.on_addresses_changed = Hook[[Mapping[IPAddress, str]]]()
-        """Called with the addresses of all hosts and this host's default gateways, each with a description."""
+        self._protect_addresses = protect_addresses
         self._host_addresses: list[HostAddresses] = []
         self._is_host_list_complete = False
         self._started_at = trio.current_time()
@@ -159,7 +159,7 @@ class HostAddressController:
             self._on_changed()
 
     def _report_addresses(self) -> None:
-        self.on_addresses_changed(
+        self._protect_addresses(
             dict.fromkeys(self._default_gateways, "the default gateway")
             | self._host_directory.address_users(self._connection_targets)
             | dict.fromkeys(self._local_addresses, "this host")

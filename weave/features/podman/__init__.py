@@ -1,1 +1,3 @@
 """The router's side of the netavark plugin, which is the network driver of Podman 5."""
+
+PORTS_TABLE = "router.published_ports"

@@ -18,7 +18,7 @@ from weave.config.settings import Settings
 from weave.controllers.component import Component
 from weave.controllers.containers.endpoint_publisher import EndpointPublisher
 from weave.errors import EnvironmentFailure
-from weave.features.podman.activation import PORTS_TABLE
+from weave.features.podman import PORTS_TABLE
 from weave.features.podman.ruleset import (
     DnatTarget,
     build_conntrack_filter,

@@ -4,8 +4,11 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 
 from weave.api.text.formatting import abbreviate_list
 from weave.features.services.gossip import Service, legacy_health_check, legacy_port_list
-from weave.features.services.names import HAS_SERVICES, HAS_SERVICES_V2
 
+HAS_SERVICES = "services"
+"""The capability of a router that supports services."""
+HAS_SERVICES_V2 = "services2"
+"""The capability of a router that also supports port ranges, health check options and draining."""
 MAX_NAMES = 10
 """The number of hosts or services that a warning lists."""
 

@@ -40,12 +40,11 @@ from weave.features.services import findings
 from weave.features.services.balancer import BackendPoolInputs, ClientSideLoadBalancer
 from weave.features.services.balancing import UsableBackendHosts
 from weave.features.services.changes import describe_changes
-from weave.features.services.compatibility import version_warnings
+from weave.features.services.compatibility import HAS_SERVICES, HAS_SERVICES_V2, version_warnings
 from weave.features.services.drains import BackendDrainTable
 from weave.features.services.external_ips import ExternalIpController
 from weave.features.services.gossip import BACKENDS, DEFINITIONS, DRAINS, Backend, BackendState, Service
 from weave.features.services.local_backends import LocalBackendTracker
-from weave.features.services.names import HAS_SERVICES, HAS_SERVICES_V2, RESTART_MESSAGE
 from weave.features.services.namespaces import ServiceClient, attachments_to_clients
 from weave.features.services.port_conflicts import PortConflict
 from weave.features.services.registry import Reserve, ServiceRegistry
@@ -67,6 +66,8 @@ RESYNC_S = 30.0
 MIN_REPAIR_INTERVAL_S = 2.0
 REPAIR_INTERVAL_PER_CONTAINER_S = 0.2
 """The tables of many containers are checked less often, up to `RESYNC_S`, which bounds the CPU time of an idle host."""
+RESTART_MESSAGE = "services-restart"
+"""The kind of the message by which a stopping router announces that its backends keep running."""
 FIRST_REPORT_S = 5.0
 """The time that a newly reachable peer needs to health-check and publish its backends."""
 ATTACH_TIMEOUT_S = 5.0

@@ -20,8 +20,8 @@ from weave.controllers.containers.names import NameRegistrar
 from weave.controllers.lww import LwwMap
 from weave.controllers.replicated import ReplicatedMap
 from weave.errors import LocalError, RemoteError
+from weave.features.services.compatibility import HAS_SERVICES_V2
 from weave.features.services.gossip import DRAINS, BackendState
-from weave.features.services.names import HAS_SERVICES_V2
 from weave.features.services.state import ServiceState
 from weave.logs import fields
 from weave.mesh.service import MeshService

@@ -38,7 +38,6 @@ from weave.api.services import (
 from weave.api.vip import check_vip, is_unicast
 from weave.controllers.lww import ChannelCodec, VersionedValue
 from weave.errors import LocalError
-from weave.features.services.names import BACKENDS_CHANNEL, DEFINITIONS_CHANNEL, DRAINS_CHANNEL
 from weave.features.vip.gossip import decode_owner_policy, encode_owner_policy
 from weave.wire import (
     Plain,
@@ -264,15 +263,15 @@ def _decode_drain_key(key: bytes) -> tuple[str, str]:
 
 
 DRAINS: ChannelCodec[tuple[str, str], VersionedValue[bool]] = ChannelCodec(
-    DRAINS_CHANNEL,
+    "drains",
     lambda key: "/".join(key).encode(),
     _decode_drain_key,
     encode_drain,
     lambda _key, value: decode_drain(value),
 )
 DEFINITIONS: ChannelCodec[str, VersionedValue[Service]] = ChannelCodec(
-    DEFINITIONS_CHANNEL, str.encode, bytes.decode, encode_definition, decode_definition
+    "services", str.encode, bytes.decode, encode_definition, decode_definition
 )
 BACKENDS: ChannelCodec[str, tuple[Backend, ...]] = ChannelCodec(
-    BACKENDS_CHANNEL, str.encode, bytes.decode, encode_backends, lambda _name, value: decode_backends(value)
+    "backends", str.encode, bytes.decode, encode_backends, lambda _name, value: decode_backends(value)
 )

@@ -21,13 +21,14 @@ from weave.errors import LocalError
 from weave.features.services.changes import describe_changes
 from weave.features.services.external_ips import ExternalIpController
 from weave.features.services.gossip import MAX_ADDRESSES, Service
-from weave.features.services.names import OWNER_PREFIX
 from weave.features.services.state import ServiceState
 from weave.logs import fields
 from weave.names import PeerName
 
 log = logging.getLogger("weave.services")
 
+OWNER_PREFIX = "weave:service/"
+"""The prefix of the IPAM owner id of a service IP. The service name follows the prefix."""
 PSEUDO_PEER = PeerName("services")
 """The pseudo peer name under which service IPs are reported as in use, so that the allocator skips them."""
 MAX_SERVICES = 1000

@@ -1,8 +1,6 @@
 """The API operations on services."""
 
-from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import TYPE_CHECKING
 
 from weave.api.address_request import parse_address_requests
 from weave.api.server.operations import WAIT_DEADLINE_S, ApiCall, ArgumentSpec, ArgumentType, Operation
@@ -10,7 +8,6 @@ from weave.api.server.replies import DONE, ApiReply
 from weave.api.services import (
     MAX_CHECK_INTERVAL_S,
     MAX_CHECK_TIMEOUT_S,
-    ServiceReport,
     ServiceSpec,
     apply_health_check_options,
     parse_external_ips,
@@ -18,13 +15,8 @@ from weave.api.services import (
     parse_port,
     render_services,
 )
+from weave.features.services.controller import ServiceController
 from weave.features.vip.routes import OWNER_FIELDS, read_owner_policy
-
-if TYPE_CHECKING:
-    from weave.features.services.controller import ServiceController
-
-ListServices = Callable[[], list[ServiceReport]]
-StartController = Callable[[], Awaitable["ServiceController"]]
 
 _SERVICE_FIELDS = (
     ArgumentSpec(
@@ -79,12 +71,12 @@ _SERVICE_FIELDS = (
 )
 
 
-async def _list_services(reports: ListServices, _call: ApiCall) -> ApiReply:
-    services = reports()
+async def _list_services(controller: ServiceController, _call: ApiCall) -> ApiReply:
+    services = controller.reports()
     return ApiReply(render_services(services), services)
 
 
-async def _add_service(start: StartController, call: ApiCall) -> ApiReply:
+async def _add_service(controller: ServiceController, call: ApiCall) -> ApiReply:
     name = call.path_parameters["service"]
     ports = tuple(map(parse_port, call.list_argument("ports")))
     check = apply_health_check_options(
@@ -93,7 +85,6 @@ async def _add_service(start: StartController, call: ApiCall) -> ApiReply:
         call.int_argument("check_interval"),
         call.int_argument("check_timeout"),
     )
-    controller = await start()
     service = await controller.add(
         ServiceSpec(
             name,
@@ -110,14 +101,12 @@ async def _add_service(start: StartController, call: ApiCall) -> ApiReply:
     return ApiReply("\n".join(service["Addresses"]) + "\n", service)
 
 
-async def _remove_service(start: StartController, call: ApiCall) -> ApiReply:
-    controller = await start()
+async def _remove_service(controller: ServiceController, call: ApiCall) -> ApiReply:
     await controller.remove(call.path_parameters["service"])
     return DONE
 
 
-async def _drain_backend(start: StartController, call: ApiCall) -> ApiReply:
-    controller = await start()
+async def _drain_backend(controller: ServiceController, call: ApiCall) -> ApiReply:
     return ApiReply(
         json_value=await controller.set_backend_drained(
             call.path_parameters["service"],
@@ -127,14 +116,14 @@ async def _drain_backend(start: StartController, call: ApiCall) -> ApiReply:
     )
 
 
-def api_operations(reports: ListServices, start: StartController) -> tuple[Operation, ...]:
+def api_operations(controller: ServiceController) -> tuple[Operation, ...]:
     """Return the API operations of this feature."""
     return (
         Operation(
             "GET",
             "/service",
             "List the services and their backends",
-            partial(_list_services, reports),
+            partial(_list_services, controller),
             "the services, as text or as JSON",
             openapi_tag="services",
         ),
@@ -142,7 +131,7 @@ def api_operations(reports: ListServices, start: StartController) -> tuple[Opera
             "PUT",
             "/service/{service}",
             "Add or change a service",
-            partial(_add_service, start),
+            partial(_add_service, controller),
             "the service IPs, which a change keeps, or the service as JSON",
             openapi_tag="services",
             timeout_s=WAIT_DEADLINE_S,
@@ -153,7 +142,7 @@ def api_operations(reports: ListServices, start: StartController) -> tuple[Opera
             "POST",
             "/service/{service}/drain",
             "Drain a backend of a service",
-            partial(_drain_backend, start),
+            partial(_drain_backend, controller),
             "the service as JSON",
             openapi_tag="services",
             timeout_s=WAIT_DEADLINE_S,
@@ -173,7 +162,7 @@ def api_operations(reports: ListServices, start: StartController) -> tuple[Opera
             "DELETE",
             "/service/{service}",
             "Remove a service",
-            partial(_remove_service, start),
+            partial(_remove_service, controller),
             "nothing",
             openapi_tag="services",
         ),

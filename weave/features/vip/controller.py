@@ -48,10 +48,9 @@ from weave.features.vip.eligibility import (
     missing_default_route_reason,
 )
 from weave.features.vip.failover import MonitoredVipGroup, VipOwnerFailureDetector
-from weave.features.vip.gossip import MAX_MACS, HostGossipEntry
+from weave.features.vip.gossip import CHANNEL, MAX_MACS, HostGossipEntry
 from weave.features.vip.handover import ConnectionHandover, Receivers
 from weave.features.vip.interfaces import PROBE_TIMEOUT_S, RENEWAL_S, VipLanManager
-from weave.features.vip.names import CHANNEL
 from weave.features.vip.nic_health import NicHealthMonitor
 from weave.features.vip.reasons import (
     BY_BGP,
@@ -372,6 +371,7 @@ class VipController:
         return unowned_vip_warnings(self.vip_reports())
 
     def _metrics(self) -> Iterable[Metric]:
+        yield Sample("weave_host_drained", "Whether this host is drained.", SampleKind.GAUGE, self._is_drained)
         for vip in self.requested_vips():
             yield Sample(
                 "weave_outside_address_held",

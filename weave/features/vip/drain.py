@@ -18,11 +18,11 @@ from weave.api.vip import DrainReport, OpenConnectionCount, unowned_vip_warnings
 from weave.controllers.component import Component
 from weave.errors import EnvironmentFailure
 from weave.features.vip.controller import VipController
-from weave.features.vip.names import DRAIN_TABLE
 from weave.hooks import AsyncHook, Hook, QueryHook
 
 log = logging.getLogger("weave.vip")
 
+TABLE = "router.drain"
 KEY = b"drained"
 RELEASE_TIMEOUT_S = 10.0
 """Allows for both rounds of a handover, and for the election between them."""
@@ -62,7 +62,7 @@ class HostDrainController:
         async with self._lock:
             owned = self._vips.owned_vips() if is_drained else frozenset()
             with trio.CancelScope(shield=True):  # a client that disconnects must not separate the two steps
-                await self._store.commit([Put(DRAIN_TABLE, KEY, b"") if is_drained else Delete(DRAIN_TABLE, KEY)])
+                await self._store.commit([Put(TABLE, KEY, b"") if is_drained else Delete(TABLE, KEY)])
                 self._apply_drain(is_drained=is_drained)
             log.info("host drained" if is_drained else "host drain undone")
             with trio.move_on_after(RELEASE_TIMEOUT_S) as scope:
@@ -117,6 +117,6 @@ class HostDrainController:
                 )
 
     async def _restore_drain_state(self) -> None:
-        if KEY in await self._store.read(DRAIN_TABLE):
+        if KEY in await self._store.read(TABLE):
             log.warning("this host is drained; to end the maintenance, run `weave drain --undo`")
             self._apply_drain(is_drained=True)

@@ -23,10 +23,9 @@ from weave.errors import WeaveError
 from weave.features.vip.claims import VipClaimTable
 from weave.features.vip.election import highest_term_claimant
 from weave.features.vip.eligibility import Nic
-from weave.features.vip.gossip import decode_vip
+from weave.features.vip.gossip import CHANNEL, decode_vip
 from weave.features.vip.interfaces import PROBE_TIMEOUT_S, VipLanManager
 from weave.features.vip.lan import LEASE_S
-from weave.features.vip.names import CHANNEL
 from weave.features.vip.reasons import NO_INTERFACE
 from weave.hooks import Hook
 from weave.logs import fields

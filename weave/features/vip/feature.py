@@ -1,22 +1,18 @@
 """Build the VIP feature: the election, the DNAT tables, and the Kubernetes LoadBalancer services."""
 
-from collections.abc import Callable, Collection, Iterable
+import os
+from collections.abc import Collection, Mapping
 
-from store import Store
-from weave.addresses import IPAddress
-from weave.api.control import ContainerAttachment
-from weave.config.settings import Settings
-from weave.controllers.containers.exposure import HostExposure
-from weave.controllers.synced import InitialGossipSync
+from weave.addresses import IPAddress, is_address, parse_address
+from weave.controllers.component import Feature
+from weave.controllers.router_core import RouterCore
+from weave.features.vip import routes
 from weave.features.vip.controller import VipController, poll_until
 from weave.features.vip.dnat import DnatController
 from weave.features.vip.drain import HostDrainController
 from weave.features.vip.load_balancers import LoadBalancerServiceTracker
 from weave.features.vip.reply_routes import ReplyRouteController
 from weave.features.vip.reverse_path import RpFilterRuleController
-from weave.mesh.service import MeshService
-from weave.names import PeerName
-from weave.net import Endpoint
 
 
 class VipFeature:
@@ -25,27 +21,24 @@ class VipFeature:
     The features for services and egress IPs request their VIPs from the attribute `controller`.
     """
 
-    def __init__(
-        self,
-        settings: Settings,
-        mesh: MeshService,
-        me: PeerName,
-        store: Store,
-        exposure: HostExposure,
-        synced: InitialGossipSync,
-        endpoints: Callable[[], Iterable[Endpoint]],
-        *,
-        drain_store: Store,
-        attachments: Callable[[], Iterable[ContainerAttachment]],
-    ) -> None:
-        self.controller = VipController(settings, mesh, me, exposure, synced)
+    def __init__(self, core: RouterCore) -> None:
+        settings, mesh, me = core.settings, core.mesh, core.local_peer
+        self.controller = VipController(settings, mesh, me, core.exposure, core.synced)
         self.dnat = DnatController(
-            settings.container_ranges, settings.bridge, mesh, me, self.controller, endpoints, attachments
+            settings.container_ranges,
+            settings.bridge,
+            mesh,
+            me,
+            self.controller,
+            lambda: [*core.endpoint_publisher.local_endpoints(), *core.link_manager.endpoints()],
+            core.containers.attachments,
         )
+        # Otherwise the replies of backends are masqueraded.
+        core.datapath.restore_table_before_snat(self.dnat.return_path_nft_tables)
         reply_routes = ReplyRouteController(settings.bridge, [peer.address for peer in settings.bgp_peers])
         self.dnat.on_vips_changed.subscribe(reply_routes.set_vips)
         self.load_balancers = LoadBalancerServiceTracker(
-            store,
+            core.state_store,
             self.controller,
             self.dnat,
             settings.nickname,
@@ -53,7 +46,7 @@ class VipFeature:
         )
         for source in ("services", "kubernetes"):
             self.controller.require_nft_tables_for_vips(source, self.dnat.reconciler)
-        self.drain = HostDrainController(drain_store, self.controller, settings.nickname)
+        self.drain = HostDrainController(core.mirrored_store, self.controller, settings.nickname)
         self.components = (
             self.drain.component,
             self.controller.handover.component,
@@ -64,7 +57,7 @@ class VipFeature:
             self.load_balancers.component,
         )
 
-    def prepare_stop(self, *, is_restart: bool) -> None:
+    def prepare_stop(self, is_restart: bool) -> None:
         """Choose the VIPs that stay on this host after the shutdown. All others are handed over.
 
         The VIPs of LoadBalancer services always stay, because Kubernetes starts the router again.
@@ -72,6 +65,13 @@ class VipFeature:
         self.controller.keep_vips_at_shutdown(
             self.controller.requested_vips() if is_restart else self.load_balancers.vips
         )
+
+    def protect_addresses(self, users: Mapping[IPAddress, str]) -> None:
+        """Keep VIPs off these addresses, and off the API server's address if the router runs in a pod."""
+        api_server = os.environ.get("KUBERNETES_SERVICE_HOST", "")
+        if is_address(api_server):
+            users = {parse_address(api_server): "the Kubernetes API server", **users}
+        self.controller.set_protected_addresses(users)
 
     def advertised_vips(self, local_containers: Collection[IPAddress]) -> frozenset[IPAddress]:
         """Return the VIPs to advertise by BGP: VIPs that have a local backend and no eligible owner."""
@@ -88,3 +88,16 @@ class VipFeature:
         """Wait until `advertised_vips` reflects all currently requested VIPs."""
         await self.controller.wait_until_claims_published()
         await poll_until(self.dnat.are_rules_up_to_date)
+
+
+def build(core: RouterCore) -> Feature[VipFeature]:
+    """Build the VIP election, external IPs and `weave drain`."""
+    vips = VipFeature(core)
+    return Feature(
+        name="VIPs",
+        controller=vips,
+        parts=vips.components,
+        api_operations=routes.api_operations(vips.load_balancers, vips.drain),
+        report_rows=lambda: {"Outside": vips.controller.vip_reports(), "Drained": vips.controller.drained_hosts()},
+        prepare_stop=vips.prepare_stop,
+    )

@@ -16,7 +16,6 @@ from weave.api.vip import MAX_NAMED_HOSTS, MAX_NICKNAME_CHARACTERS, VipOwnerPoli
 from weave.controllers.lww import ChannelCodec
 from weave.errors import LocalError
 from weave.features.vip.election import VipClaim
-from weave.features.vip.names import CHANNEL
 from weave.features.vip.reasons import BY_BGP, PARTITIONED, TEMPLATES, IneligibilityCode, IneligibilityReason
 from weave.wire import (
     Plain,
@@ -31,6 +30,8 @@ from weave.wire import (
     unpack,
 )
 
+CHANNEL = "outside"
+"""The name of the gossip channel, and of the RPC by which a standby confirms an owner's failure."""
 HOST_KEY = b"m"
 MAX_REASON_CHARACTERS = 200
 MAX_REASON_DATA = 8

@@ -25,7 +25,6 @@ from weave.controllers.rpc import Body, RpcChannel, call_all_hosts
 from weave.errors import EnvironmentFailure, WeaveError
 from weave.features.vip import conntrack
 from weave.features.vip.gossip import decode_vip
-from weave.features.vip.names import CONNTRACK
 from weave.features.vip.nat_entries import (
     decode_entries,
     encode_entries,
@@ -43,6 +42,8 @@ from weave.wire import Plain, WireError, expect_bool, expect_bytes, expect_list,
 
 log = logging.getLogger("weave.vip")
 
+CONNTRACK = "conntrack"
+"""The message kind of the RPC, and the capability of the routers that handle it."""
 ROUND_TIMEOUT_S = 3.0
 """How long the entries may delay the move of a VIP."""
 ENTRIES_PER_REQUEST = 500

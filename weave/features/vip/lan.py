@@ -24,7 +24,7 @@ from ipaddress import IPv4Address, IPv6Address
 
 from weave.addresses import IPAddress, IPNetwork, ip_network
 from weave.features.vip.eligibility import LanSnapshot, Nic
-from weave.features.vip.names import RULE_PRIORITY
+from weave.features.vip.uplinks import RULE_PRIORITY
 from weave.net.host import inspection
 from weave.net.host.inspection import read_ip_rules
 from weave.net.host.sysctl import enabled_ip_versions, kernel_supports_ipv6

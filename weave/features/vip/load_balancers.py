@@ -22,13 +22,13 @@ from weave.features.vip.load_balancer_spec import (
     vip_requests,
     virtual_servers,
 )
-from weave.features.vip.names import LOAD_BALANCER_TABLE
 from weave.features.vip.report import find_vips_without_eligible_host
 from weave.logs import fields
 from weave.names import PeerName
 
 log = logging.getLogger("weave.vip")
 
+TABLE = "router.load_balancers"
 SOURCE = "kubernetes"
 MAX_SERVICES = 4096
 """The maximum number of services in one message from the Kubernetes agent."""
@@ -111,7 +111,7 @@ class LoadBalancerServiceTracker:
 
     async def load_stored_services(self) -> None:
         """Load the services that the previous router process stored."""
-        for key, document in sorted((await self._store.read(LOAD_BALANCER_TABLE)).items()):
+        for key, document in sorted((await self._store.read(TABLE)).items()):
             try:
                 self._services[key.decode()] = parse_service(decode_cni_config(document))
             except LocalError as exc:  # written by another version; the agent sends it again
@@ -157,10 +157,10 @@ class LoadBalancerServiceTracker:
 
     async def _store_changes(self, changed: Mapping[str, JsonFields], gone: set[str]) -> None:
         rows: list[Change] = [
-            Put(LOAD_BALANCER_TABLE, name.encode(), json.dumps(document.values).encode())
+            Put(TABLE, name.encode(), json.dumps(document.values).encode())
             for name, document in sorted(changed.items())
         ]
-        rows += [Delete(LOAD_BALANCER_TABLE, name.encode()) for name in sorted(gone)]
+        rows += [Delete(TABLE, name.encode()) for name in sorted(gone)]
         if rows:
             await self._store.commit(rows)
 

@@ -9,10 +9,10 @@ import trio
 
 from weave.addresses import IPAddress
 from weave.controllers.component import Component
-from weave.features.vip.names import RULE_PRIORITY
 from weave.features.vip.uplinks import (
     FIRST_TABLE,
     MAX_UPLINKS,
+    RULE_PRIORITY,
     Uplink,
     find_secondary_uplinks,
     is_routing_change,

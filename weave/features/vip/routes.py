@@ -1,18 +1,12 @@
 """The API operations that drain this host, and that sync the LoadBalancer services of Kubernetes."""
 
-from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
-from typing import TYPE_CHECKING
 
 from weave.api.server.operations import WAIT_DEADLINE_S, ApiCall, ArgumentSpec, ArgumentType, Operation
 from weave.api.server.replies import ApiReply
 from weave.api.vip import VipOwnerPolicy, parse_owner_policy
-
-if TYPE_CHECKING:
-    from weave.features.vip.drain import HostDrainController
-
-StartDrain = Callable[[], Awaitable["HostDrainController"]]
-UpdateLoadBalancers = Callable[[bytes], Awaitable[Mapping[str, object]]]
+from weave.features.vip.drain import HostDrainController
+from weave.features.vip.load_balancers import LoadBalancerServiceTracker
 
 OWNER_FIELDS = (
     ArgumentSpec("prefer_hosts", ArgumentType.TEXTS, "The nicknames of the preferred owners of the VIP.", ("h1",)),
@@ -26,28 +20,26 @@ def read_owner_policy(call: ApiCall) -> VipOwnerPolicy:
     return parse_owner_policy(call.list_argument("prefer_hosts"), call.list_argument("exclude_hosts"))
 
 
-async def _update_load_balancers(update: UpdateLoadBalancers, call: ApiCall) -> ApiReply:
-    return ApiReply(json_value=await update(call.body))
+async def _update_load_balancers(controller: LoadBalancerServiceTracker, call: ApiCall) -> ApiReply:
+    return ApiReply(json_value=await controller.update_services(call.body))
 
 
-async def _set_host_drain(start_drain: StartDrain, _call: ApiCall, *, is_drained: bool) -> ApiReply:
-    drain = await start_drain()
+async def _set_host_drain(drain: HostDrainController, _call: ApiCall, *, is_drained: bool) -> ApiReply:
     return ApiReply(json_value=await drain.set_drained(is_drained=is_drained))
 
 
-async def _drain_report(start_drain: StartDrain, _call: ApiCall) -> ApiReply:
-    drain = await start_drain()
+async def _drain_report(drain: HostDrainController, _call: ApiCall) -> ApiReply:
     return ApiReply(json_value=await drain.report())
 
 
-def api_operations(update: UpdateLoadBalancers, start_drain: StartDrain) -> tuple[Operation, ...]:
+def api_operations(controller: LoadBalancerServiceTracker, drain: HostDrainController) -> tuple[Operation, ...]:
     """Return the API operations of this feature."""
     return (
         Operation(
             "POST",
             "/load-balancers",
             "Sync the LoadBalancer services",
-            partial(_update_load_balancers, update),
+            partial(_update_load_balancers, controller),
             "`complete`: the router has all services; `held`: the VIPs that this host owns; `vacant`: why other "
             "VIPs have no owner",
             openapi_tag="services",
@@ -57,7 +49,7 @@ def api_operations(update: UpdateLoadBalancers, start_drain: StartDrain) -> tupl
             "GET",
             "/drain",
             "Count the connections of this drained host",
-            partial(_drain_report, start_drain),
+            partial(_drain_report, drain),
             "`Drained`, and the `Connections` that still depend on this host",
             openapi_tag="services",
         ),
@@ -65,7 +57,7 @@ def api_operations(update: UpdateLoadBalancers, start_drain: StartDrain) -> tupl
             "PUT",
             "/drain",
             "Drain this host",
-            partial(_set_host_drain, start_drain, is_drained=True),
+            partial(_set_host_drain, drain, is_drained=True),
             "the released VIPs with their new owners, the remaining connections, and warnings",
             openapi_tag="services",
             timeout_s=WAIT_DEADLINE_S,
@@ -74,7 +66,7 @@ def api_operations(update: UpdateLoadBalancers, start_drain: StartDrain) -> tupl
             "DELETE",
             "/drain",
             "Undo the drain of this host",
-            partial(_set_host_drain, start_drain, is_drained=False),
+            partial(_set_host_drain, drain, is_drained=False),
             "`Drained`: false",
             openapi_tag="services",
         ),

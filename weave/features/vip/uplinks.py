@@ -25,6 +25,7 @@ MAX_UPLINKS = 15
 """The number of nonzero values of `UPLINK_MASK`."""
 FIRST_TABLE = 6790
 """The routing table of an uplink is this number plus the uplink's number."""
+RULE_PRIORITY = 6790
 ROUTER_TIMEOUT = "10m"
 MAX_ROUTERS = 16
 

@@ -305,7 +305,7 @@ async def test_names_survive_an_interface_that_ended_while_no_router_ran(autojum
 
 async def test_a_name_that_was_removed_does_not_come_back(autojump_clock: MockClock) -> None:
     async with fake_host() as made:
-        control = RouterControl(made, on_stop=None)
+        control = RouterControl(SimpleNamespace(core=made), on_stop=None)
         await made.containers.attach(spec(fqdns=["web.weave.local", "www.weave.local"]))
         await control.remove_dns_name("blue", "WEB.weave.local.", None)
         await made.containers.attach(spec("blue", "10.32.0.99/24", default_fqdn="blue.weave.local"))
@@ -352,7 +352,7 @@ async def test_nothing_is_given_away_while_another_machine_has_our_key(autojump_
     async with fake_host() as made:
         core = SimpleNamespace(is_local_peer_cloned=lambda: True)
         components = SimpleNamespace(local_peer=ME, mesh=SimpleNamespace(core=core), ipam=made.address_manager.ipam)
-        control = RouterControl(components, on_stop=None)
+        control = RouterControl(SimpleNamespace(core=components), on_stop=None)
         with pytest.raises(Conflict, match=r"another machine runs with the key .*--force"):
             await control.hand_over_ranges()
         assert made.service.view().owners[0].peer == ME
@@ -364,7 +364,7 @@ async def test_nothing_is_given_away_while_another_machine_has_our_key(autojump_
 async def test_what_is_no_container_is_not_treated_as_one(ident: str, instead: str, autojump_clock: MockClock) -> None:
     async with fake_host() as made:
         components = SimpleNamespace(address_manager=made.address_manager)
-        control = RouterControl(components, on_stop=None)
+        control = RouterControl(SimpleNamespace(core=components), on_stop=None)
         before = await made.state()
         assert made.service.owned() == {"weave:expose": list(made.kernel.bridge)}
         for job in (

@@ -46,8 +46,8 @@ class Host:
             WriteErrorTrackingStore(self.store),
             lambda: {ip_address(address): "eth0"},
             clusters,
+            self.restart_due.set,
         )
-        self.names.on_restart_due.subscribe(self.restart_due.set)
         self.mesh.on_peers_changed.subscribe(
             lambda: self.names.component.on_peers_changed(self.mesh.core.reachable_peers())
         )

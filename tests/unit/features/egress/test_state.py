@@ -11,8 +11,9 @@ from weave.api.egress import LABEL, EgressRule, parse_egress_rule
 from weave.api.vip import VipOwnerPolicy
 from weave.controllers.containers.addresses import EXPOSE_OWNER_ID
 from weave.controllers.lww import LwwMap, VersionedValue
+from weave.controllers.report_rows import EndpointRowCache
+from weave.features.egress.controller import EGRESS_CONTAINER
 from weave.features.egress.gossip import decode_rule, encode_rule
-from weave.features.egress.names import EGRESS_CONTAINER
 from weave.features.egress.report import duplicate_selector_warnings, egress_reports
 from weave.features.egress.state import (
     block_protected_egress_ips,
@@ -29,7 +30,6 @@ from weave.mesh.views import PeerView
 from weave.names import PeerName
 from weave.net import Endpoint
 from weave.netlink.policy_routing import Rule
-from weave.router.report_rows import EndpointRowCache
 from weave.wire import WireError, pack
 
 H1, H2, H3 = (PeerName(f"00:00:00:00:00:0{number}") for number in (1, 2, 3))

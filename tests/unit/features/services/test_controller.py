@@ -17,9 +17,8 @@ from weave.errors import EnvironmentFailure, LocalError
 from weave.features.balancing.frontend_table import EMPTY
 from weave.features.balancing.pools import Frontend
 from weave.features.services import balancer, local_backends, registry
-from weave.features.services.controller import RESYNC_S
+from weave.features.services.controller import RESTART_MESSAGE, RESYNC_S
 from weave.features.services.gossip import Backend, BackendState
-from weave.features.services.names import RESTART_MESSAGE
 from weave.features.vip.load_balancers import LoadBalancerServiceTracker
 from weave.nft.hooks import SERVICES
 from weave.nft.table import TableSchema, table_deletion_script

@@ -9,7 +9,7 @@ from weave.api.errors import Conflict, NotFound
 from weave.api.services import parse_service_label
 from weave.controllers.lww import VersionedValue
 from weave.features.services.changes import describe_changes
-from weave.features.services.compatibility import version_warnings
+from weave.features.services.compatibility import HAS_SERVICES, HAS_SERVICES_V2, version_warnings
 from weave.features.services.drains import find_container
 from weave.features.services.gossip import (
     Backend,
@@ -20,7 +20,6 @@ from weave.features.services.gossip import (
     encode_backends,
     encode_definition,
 )
-from weave.features.services.names import HAS_SERVICES, HAS_SERVICES_V2
 from weave.wire import expect_map, unpack
 
 HOSTS = [("h1", {HAS_SERVICES, HAS_SERVICES_V2}), ("h2", {HAS_SERVICES}), ("h3", set[str]())]

@@ -17,8 +17,7 @@ from weave.features.vip.controller import VipController, poll_until
 from weave.features.vip.dnat import DnatController
 from weave.features.vip.election import VipClaim
 from weave.features.vip.former_backends import local_ports_of_connections
-from weave.features.vip.gossip import encode_claim
-from weave.features.vip.names import CHANNEL
+from weave.features.vip.gossip import CHANNEL, encode_claim
 from weave.hooks import Hook
 from weave.mesh.gossip.entries import ChannelChange
 from weave.names import PeerName

@@ -12,8 +12,7 @@ from tests.unit.features.vip.test_nat_entries import HOST, TCP, VIP
 from weave.addresses import IPAddress
 from weave.errors import EnvironmentFailure
 from weave.features.vip import conntrack
-from weave.features.vip.handover import ENTRIES_PER_REQUEST, ROUND_TIMEOUT_S, ConnectionHandover
-from weave.features.vip.names import CONNTRACK
+from weave.features.vip.handover import CONNTRACK, ENTRIES_PER_REQUEST, ROUND_TIMEOUT_S, ConnectionHandover
 from weave.names import PeerName
 from weave.netlink.conntrack import NatEntry
 

@@ -1,4 +1,4 @@
-"""Build the controllers that every router runs, and route events between them. Features depend on these controllers."""
+"""`RouterCore`: the controllers that every router runs, and the events between them. Features are built on it."""
 
 import random
 import secrets
@@ -11,8 +11,7 @@ import trio
 
 from store import Store
 from weave import __version__
-from weave.addresses import IPInterface
-from weave.api import codes
+from weave.addresses import IPAddress, IPInterface
 from weave.api.report import EndpointReport
 from weave.cni.plan import RouterCniSettings
 from weave.config.settings import Settings
@@ -42,18 +41,25 @@ from weave.controllers.containers.remote_endpoints import (
 from weave.controllers.containers.removed_names import DnsNameTombstones
 from weave.controllers.containers.runtime_copies import ChecksummedFileStore
 from weave.controllers.disk import BackgroundStoreWriter, WriteErrorTrackingStore
+from weave.controllers.gossip_rules import IPAM_CHANNEL, RETENTION, gossip_decoders_by_channel
 from weave.controllers.links.link_manager import CAN_SLEEVE, CAN_VXLAN, CARRIES, ENCRYPTED, PROVES, LinkManager
 from weave.controllers.links.linked_peers import MultiClusterMeshView
 from weave.controllers.links.multicast import PUBLISHES_GROUPS, MulticastController
 from weave.controllers.links.relays import KIND as STANDBY_KIND
 from weave.controllers.links.underlay import LocalLinkCapabilities
+from weave.controllers.mirrored_store import MirroredStore
 from weave.controllers.names.name_servers import ANSWERS_NAMES, DnsServerController
 from weave.controllers.names.service_names import KubernetesDnsController
+from weave.controllers.networks.controller import NetworkController
+from weave.controllers.networks.dns_standby import StandbyDnsProcess
+from weave.controllers.networks.isolation import NetworkIsolation
+from weave.controllers.networks.registry import NetworkRegistry
+from weave.controllers.peer_state import LocalPeerState, incarnation_store_write
+from weave.controllers.report_rows import EndpointRowCache
 from weave.controllers.rpc import CAPTURE
 from weave.controllers.synced import InitialGossipSync
 from weave.dns import RecordStore
 from weave.dns.cluster.zone import ClusterZone
-from weave.features.flows.controller import COUNTS_FLOWS, KEEPS_FLOW_HISTORY
 from weave.ipam import Allocators
 from weave.ipam.bootstrap.modes import RejoinMode
 from weave.mesh.core import MeshCore
@@ -65,6 +71,7 @@ from weave.mesh.effects import (
     ResumedFromSuspend,
     UnknownSelfOriginatedEntries,
 )
+from weave.mesh.gate import AdmissionPolicy
 from weave.mesh.gossip.departed import COLLECTS_DEPARTED
 from weave.mesh.gossip.entries import ChannelChange
 from weave.mesh.identity import KeyVerifier
@@ -85,15 +92,10 @@ from weave.net import (
     sleeve_psk,
 )
 from weave.nft.admission import has_policy_table
-from weave.router.gossip_rules import IPAM_CHANNEL, RETENTION, gossip_decoders_by_channel
-from weave.router.metrics import sleeve_metrics
-from weave.router.report_rows import EndpointRowCache
-from weave.router.state import LocalPeerState, incarnation_store_write
 from weave.system.reconciler import Reconciler
 
 if TYPE_CHECKING:
     from weave.controllers.links.direct import DirectRoutingController
-    from weave.features.revocation.gate import RevocationAdmissionPolicy
     from weave.net import SecureLinks
 
 IPAM_KIND = "ipam"
@@ -167,8 +169,6 @@ def build_mesh_core(
                 CAN_VXLAN: not settings.no_vxlan,
                 CARRIES: datapath.carries,
                 ANSWERS_NAMES: not settings.no_dns,
-                COUNTS_FLOWS: not settings.no_flows,
-                KEEPS_FLOW_HISTORY: not settings.no_flows,
                 **({} if secure is None else features_of(secure.claim)),
             },
             trusted_subnets=tuple(str(subnet) for subnet in settings.trusted_subnets),
@@ -182,18 +182,7 @@ def build_mesh_core(
     )
 
 
-def _build_admission_policy(
-    me: PeerName, passwords: Sequence[str], psks: tuple[bytes, ...], previous: Sequence[str]
-) -> "RevocationAdmissionPolicy | None":
-    """Return the keys of a network whose password `weave revoke` can replace; None without a password."""
-    if not passwords:
-        return None
-    from weave.features.revocation.gate import RevocationAdmissionPolicy
-
-    return RevocationAdmissionPolicy(me, passwords, psks, previous)
-
-
-class RouterControllers:
+class RouterCore:
     """Owns the mesh, IPAM, DNS, the datapath, and the controllers that connect them."""
 
     def __init__(
@@ -205,8 +194,11 @@ class RouterControllers:
         psks: tuple[bytes, ...],
         secure: "SecureLinks | None",
         prober: VxlanProber,
+        admission_policy: AdmissionPolicy | None,
     ) -> None:
+        """`admission_policy` supplies the mesh's keys, if they can change while the router runs."""
         self.settings = settings
+        self.state = state
         self.local_peer = state.identity.public.name
         self.mesh_instance_id = secrets.randbits(UID_BITS)
         self.dial_targets = [*settings.peers, *state.dial_targets]
@@ -215,20 +207,21 @@ class RouterControllers:
         self.secure_links = secure
         self.vxlan_prober = prober
         self.store_writer = BackgroundStoreWriter(self.state_store)
+        self.mirrored_store = MirroredStore(self.state_store, settings.socket, is_outdated=state.is_new_or_restored)
         self.component_registry = ComponentRegistry()
-        self._build_mesh(state, psks)
+        self._build_mesh(state, psks, admission_policy)
         self._build_ipam(state)
         self._build_link_controllers(state, psks)
         self._build_dns(state)
         self._build_container_controllers(state)
         self._subscribe_controllers()
+        self._build_networks()
 
-    def _build_mesh(self, state: LocalPeerState, psks: tuple[bytes, ...]) -> None:
+    def _build_mesh(
+        self, state: LocalPeerState, psks: tuple[bytes, ...], admission_policy: AdmissionPolicy | None
+    ) -> None:
         settings = self.settings
         build_core = partial(build_mesh_core, settings, state, self.mesh_instance_id, self.datapath, self.secure_links)
-        self.revocation_gate = _build_admission_policy(
-            self.local_peer, settings.passwords, psks, settings.previous_passwords
-        )
         self.mesh = MeshService(
             state.identity,
             build_core(),
@@ -240,7 +233,7 @@ class RouterControllers:
                 uid=self.mesh_instance_id,
                 trusted_subnets=settings.trusted_subnets,
             ),
-            self.revocation_gate,
+            admission_policy,
         )
         self.inter_cluster = (
             None if settings.cluster is None else InterClusterService(self.mesh, build_core(is_inter_cluster=True))
@@ -376,6 +369,30 @@ class RouterControllers:
         )
         self._endpoint_rows = EndpointRowCache(self.local_peer)
 
+    def _build_networks(self) -> None:
+        settings = self.settings
+        registry = NetworkRegistry(self.mirrored_store, self.mesh, self.local_peer)
+        isolation = NetworkIsolation(
+            registry,
+            self.containers,
+            settings.bridge,
+            self.datapath.bridge_mac,
+            self.exposure,
+            settings.container_ranges,
+        )
+        self.networks = NetworkController(
+            registry=registry,
+            isolation=isolation,
+            store=self.state_store,
+            address_manager=self.address_manager,
+            name_registrar=self.name_registrar,
+            endpoint_publisher=self.endpoint_publisher,
+            ranges=settings.ipalloc_range,
+            used_addresses=self._local_and_remote_used_ips,
+            dns_standby=StandbyDnsProcess(settings.socket),
+            synced=self.synced,
+        )
+
     def all_endpoints(self) -> list[EndpointReport]:
         """Return the status report's rows for the container interfaces of all hosts."""
         return self._endpoint_rows.rows(
@@ -392,25 +409,24 @@ class RouterControllers:
             settings.direct_subnets, settings.ipalloc_range, self.datapath.create_direct_links(settings.ipalloc_range)
         )
 
-    def _cni_settings(self) -> RouterCniSettings:
-        settings = self.settings
-        return RouterCniSettings(
-            bridge=settings.bridge,
-            ipam_ranges=settings.ipalloc_range,
-            default_subnets=settings.ipalloc_default_subnet,
-            dns_domain="" if settings.no_dns else settings.dns_domain,
-        )
-
-    def _build_cni_add_preconditions(self) -> CniAddPreconditions:
+    def build_cni_add_preconditions(self) -> CniAddPreconditions:
+        """Return the checks that must pass before a runtime may add a container."""
         return CniAddPreconditions(
             self.address_manager,
             lambda: self.link_manager.datapath_error,
             lambda: not self.settings.expect_npc or has_policy_table(),
         )
 
-    def _build_cni_plugins(self) -> Mapping[str, CniPlugin]:
-        settings, host = self.settings, self._cni_settings()
-        readiness = self._build_cni_add_preconditions()
+    def build_cni_plugins(self) -> Mapping[str, CniPlugin]:
+        """Return the router's side of the CNI plugins, by name."""
+        settings = self.settings
+        host = RouterCniSettings(
+            bridge=settings.bridge,
+            ipam_ranges=settings.ipalloc_range,
+            default_subnets=settings.ipalloc_default_subnet,
+            dns_domain="" if settings.no_dns else settings.dns_domain,
+        )
+        readiness = self.build_cni_add_preconditions()
         return {
             "weave-net": WeaveNetPlugin(
                 host=host,
@@ -494,16 +510,6 @@ class RouterControllers:
             return Component(name="direct links", tasks=(self.datapath.remove_direct_links,))
         return self.link_manager.direct_routing.component
 
-    @property
-    def sleeve_component(self) -> Component:
-        """Return the task that supervises the sleeve process."""
-        return Component(
-            name="sleeve",
-            tasks=(self.sleeve.run,),
-            metrics=partial(sleeve_metrics, self.sleeve),
-            warnings=codes.SLEEVE_FAILED.make_warnings_callback(lambda: [self.sleeve.failure]),
-        )
-
     def _subscribe_controllers(self) -> None:
         """Subscribe to the hooks of the mesh, the tunnels and the controllers."""
         self.endpoint_publisher.on_local_endpoints_changed.subscribe(
@@ -557,6 +563,16 @@ class RouterControllers:
                 )
             )
             self.ipam.peers_changed(reachable, self.mesh.core.nicknames())
+
+    def joined_cluster_container_ips(self) -> list[IPAddress]:
+        """Return the IPs of the reachable containers of joined clusters."""
+        reachable = self.linked.reachable_or_tunnel_only_peers()
+        return [
+            address.ip
+            for endpoint in self.link_manager.joined_cluster_endpoints.endpoints()
+            if endpoint.peer in reachable
+            for address in endpoint.addresses
+        ]
 
     def notify_peers_changed(self) -> None:
         """Notify all components of the reachable peers."""

@@ -9,8 +9,7 @@ import trio
 
 from store import MemoryStore
 from store.changes import Put
-from weave.errors import LocalError
-from weave.router.state import (
+from weave.controllers.peer_state import (
     SEED_KEY,
     SELF_TABLE,
     LocalPeerState,
@@ -18,6 +17,7 @@ from weave.router.state import (
     load_local_peer_state,
     persist_dial_targets,
 )
+from weave.errors import LocalError
 
 PORT = 6783
 

@@ -25,7 +25,7 @@ TARGETS_TABLE = "router.targets"
 SEED_KEY = b"identity"
 INCARNATION_KEY = b"incarnation"
 NOTED_KEY = b"noted"
-"""This row exists if each start is also recorded in the marker file (`weave.router.state`)."""
+"""This row exists if each start is also recorded in the marker file (`weave.controllers.peer_state`)."""
 EVIDENCE_KEY = b"earlier_network"
 """This row names the evidence of an earlier network that the router found when it created the identity."""
 SEED_BYTES = 32

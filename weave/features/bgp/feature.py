@@ -1,0 +1,43 @@
+"""Register the BGP speaker with the router. Few hosts use BGP, so only they import it."""
+
+from dataclasses import replace
+from random import SystemRandom
+
+from weave.controllers.component import Component
+from weave.controllers.router_core import RouterCore
+from weave.features.services.controller import ServiceController
+from weave.features.vip.feature import VipFeature
+
+
+def build(core: RouterCore, vips: VipFeature, services: ServiceController) -> Component:
+    """Build the BGP speaker, if the router has BGP peers."""
+    if not core.settings.bgp_peers:
+        return Component(name="BGP", report_rows=lambda: {"BGP": []})
+    from weave.features.bgp.anycast import AnycastAddressTracker
+    from weave.features.bgp.controller import BgpSpeaker
+    from weave.features.bgp.sources import RouteSources
+
+    sources = RouteSources(core.ipam, core.endpoint_publisher, core.exposure, services, vips)
+    speaker = BgpSpeaker(
+        core.settings.bgp_peers,
+        core.settings.bgp_asn,
+        core.local_peer,
+        routes=sources.prefixes_to_advertise,
+        host_addresses=core.datapath.addresses_by_stability,
+        rng=SystemRandom(),
+        ready=sources.wait_until_ready,
+        anycast=AnycastAddressTracker(core.mesh, core.local_peer, vips.controller.handover.exchange_conntrack_entries),
+    )
+    vips.drain.on_drain_changed.subscribe(speaker.set_host_drained)
+    vips.drain.update_bgp_routes.subscribe(speaker.reconcile_routes_now)
+
+    def prepare_stop(is_restart: bool) -> None:
+        if is_restart:
+            speaker.prepare_graceful_restart()
+
+    return replace(
+        speaker.component,
+        report_rows=lambda: {"BGP": speaker.session_reports()},
+        prepare_stop=prepare_stop,
+        on_reset=speaker.withdraw_all_routes,
+    )

@@ -1,0 +1,34 @@
+"""Register egress IPs with the router."""
+
+from dataclasses import replace
+
+from weave.controllers.component import Component
+from weave.controllers.router_core import RouterCore
+from weave.features.egress import routes
+from weave.features.egress.controller import EGRESS_CONTAINER, EgressController
+from weave.features.vip.feature import VipFeature
+
+
+def build(core: RouterCore, vips: VipFeature) -> Component:
+    """Build the egress controller, which requests its egress IPs from `vips`."""
+    core.address_manager.reserve_owner_id(EGRESS_CONTAINER, "is the egress gateway; use `weave egress`")
+    egress = EgressController(
+        core.settings,
+        mesh=core.mesh,
+        me=core.local_peer,
+        store=core.state_store,
+        synced=core.synced,
+        datapath=core.datapath,
+        endpoint_publisher=core.endpoint_publisher,
+        exposure=core.exposure,
+        containers=core.containers,
+        remote_endpoints=core.link_manager.endpoints,
+        vips=vips.controller,
+        is_state_outdated=core.state.is_new_or_restored,
+    )
+    return replace(
+        egress.component,
+        parts=(egress.firewall_component,),
+        api_operations=routes.api_operations(egress),
+        report_rows=lambda: {"Egress": egress.reports()},
+    )

@@ -1,0 +1,65 @@
+"""Register Podman with the router. Its modules are loaded at the first use."""
+
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import TYPE_CHECKING
+
+from weave.cni.request import RawCniRequest
+from weave.controllers.component import Feature
+from weave.controllers.lazy import LazyFeature
+from weave.controllers.networks.registry import PODMAN_PREFIX
+from weave.controllers.router_core import RouterCore
+from weave.features.podman import PORTS_TABLE
+from weave.nft.hooks import PUBLISHED
+from weave.nft.presence import may_have_any_table
+
+if TYPE_CHECKING:
+    from weave.features.podman.plugin import NetavarkPlugin
+
+
+def build(
+    core: RouterCore, restart: Callable[[], Awaitable[None]]
+) -> Feature[Callable[[RawCniRequest], Awaitable[str]]]:
+    """Build the handler of netavark's requests. `restart` restarts the router after an upgrade."""
+    podman = LazyFeature(
+        "Podman support",
+        partial(_build_plugin, core),
+        core.component_registry,
+        has_previous_state=partial(_has_podman_state, core),
+        restart=restart,
+    )
+
+    async def handle_request(request: RawCniRequest) -> str:
+        return await (await podman.start()).handle_request(request)
+
+    return Feature(name="Podman", controller=handle_request, parts=(podman.component,))
+
+
+async def _has_podman_state(core: RouterCore) -> bool:
+    """Return whether this host has a network, a gateway, a container or a published port of Podman."""
+    return bool(
+        core.networks.registry.local_podman_networks
+        or core.exposure.snat_gateway_subnets
+        or any((attachment.network or "").startswith(PODMAN_PREFIX) for attachment in core.containers.attachments())
+        or await core.state_store.read(PORTS_TABLE)
+        or may_have_any_table((PUBLISHED,))
+    )
+
+
+def _build_plugin(core: RouterCore) -> "NetavarkPlugin":
+    from weave.features.podman.controller import PodmanController
+    from weave.features.podman.plugin import NetavarkPlugin
+    from weave.features.podman.ports import PublishedPortController
+
+    settings = core.settings
+    return NetavarkPlugin(
+        networks=core.networks,
+        controller=PodmanController(core.networks, core.containers, core.exposure),
+        containers=core.containers,
+        address_manager=core.address_manager,
+        exposure=core.exposure,
+        ports=PublishedPortController(core.state_store, core.endpoint_publisher, core.datapath, settings),
+        readiness=core.build_cni_add_preconditions(),
+        dns_domain="" if settings.no_dns else settings.dns_domain,
+        upstream_servers=lambda: () if core.name_servers is None else core.name_servers.server.upstreams,
+    )

@@ -1,0 +1,14 @@
+"""Register the policy guard with the router."""
+
+from dataclasses import replace
+
+from weave.controllers.component import Component, Stage
+from weave.controllers.router_core import RouterCore
+from weave.features.policy_guard import routes
+from weave.features.policy_guard.controller import PolicyFailClosedGuard
+
+
+def build(core: RouterCore) -> Component:
+    """Build the guard, which must block the containers before the router recovers them."""
+    guard = PolicyFailClosedGuard(core.settings.database_path)
+    return replace(guard.component, stage=Stage.BEFORE_CONTAINERS, api_operations=routes.api_operations(guard))

@@ -1,0 +1,47 @@
+"""Register services with the router."""
+
+from weave.controllers.component import Feature
+from weave.controllers.router_core import RouterCore
+from weave.features.services import routes
+from weave.features.services.controller import ServiceController
+from weave.features.vip.feature import VipFeature
+
+
+def build(core: RouterCore, vips: VipFeature) -> Feature[ServiceController]:
+    """Build the service controller, which requests its external IPs from `vips`."""
+    services = ServiceController(
+        core.settings,
+        mesh=core.mesh,
+        me=core.local_peer,
+        store=core.state_store,
+        synced=core.synced,
+        datapath=core.datapath,
+        ipam=core.ipam,
+        address_manager=core.address_manager,
+        reserve=core.on_remote_addresses_changed,
+        name_registrar=core.name_registrar,
+        exposure=core.exposure,
+        containers=core.containers,
+        vips=vips,
+        endpoints=lambda: [*core.endpoint_publisher.local_endpoints(), *core.link_manager.reachable_endpoints()],
+        find_secondary_ips=core.networks.previous_addresses.find_secondary_ips,
+        joined_addresses=core.joined_cluster_container_ips,
+    )
+
+    async def wait_until_published() -> None:
+        await services.wait_until_ready()
+        await vips.controller.wait_until_claims_published()  # the claims for the external IPs of these services
+
+    def prepare_stop(is_restart: bool) -> None:
+        if is_restart or vips.load_balancers.has_local_sticky_pod:  # Kubernetes starts the router again
+            services.announce_graceful_restart()
+
+    return Feature(
+        name="services",
+        controller=services,
+        parts=(services.component,),
+        api_operations=routes.api_operations(services),
+        report_rows=lambda: {"Services": services.reports()},
+        wait_until_published=wait_until_published,
+        prepare_stop=prepare_stop,
+    )
