@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from bench import handmade, rivals
+from bench.handmade import wait_for_ping
 from bench.harness import CannotMeasure, need_program, need_root, scratch
 from bench.iperf import servers
 from bench.processes import cpu_seconds
@@ -69,12 +70,7 @@ def arena(name: str, *, with_nebula: bool = True, with_relayed: bool = False) ->
         lab.up(3 if with_relayed else 2, options=OPTIONS)
         lab.run("h1", "p1")
         address = lab.run("h2", "p2")[0].partition("/")[0]
-        probes.wait_for(
-            lambda: lab.execute("p1", "ping", "-c1", "-W1", address).returncode,
-            lambda status: status == 0,
-            "no ping through the sleeve",
-            SETTLE_DEADLINE_S,
-        )
+        wait_for_ping(namespace(lab.name, "h1", "p1"), address)
         pids = tuple(sleeve_pid(namespace(lab.name, host)) for host in ("h1", "h2"))
         sides = {SLEEVE: Side(SLEEVE, namespace(lab.name, "h1", "p1"), namespace(lab.name, "h2", "p2"), address, pids)}
         if with_relayed:

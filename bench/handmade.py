@@ -7,12 +7,13 @@ the VXLAN can be something else than the underlay (`bench.handmade_sealed`).
 """
 
 import subprocess
-import time
 from collections.abc import Callable
 from dataclasses import dataclass
+from functools import partial
 
 from bench.harness import CannotMeasure
-from weave.lab import kernel
+from weave.errors import EnvironmentFailure
+from weave.lab import kernel, probes
 from weave.lab.names import SWITCH, UNDERLAY, host_name, namespace, underlay_address, underlay_mac
 
 FIRST_NUMBER = 202
@@ -53,11 +54,11 @@ def build(lab: str, mtu: int, *, first: int = FIRST_NUMBER, below: Below = under
 
 def wait_for_ping(netns: str, address: str) -> None:
     """Wait until an address answers a ping from a namespace; raise `CannotMeasure` after the deadline."""
-    deadline = time.monotonic() + PING_DEADLINE_S
-    command = kernel.inside(netns, "ping", "-c1", "-W1", address)
-    while subprocess.run(command, capture_output=True, check=False).returncode:
-        if time.monotonic() > deadline:
-            raise CannotMeasure(f"no ping from {netns} to {address}")
+    ping = partial(subprocess.run, kernel.inside(netns, "ping", "-c1", "-W1", address), capture_output=True)
+    try:
+        probes.wait_for(ping, lambda done: not done.returncode, f"no ping from {netns} to {address}", PING_DEADLINE_S)
+    except EnvironmentFailure as exc:
+        raise CannotMeasure(str(exc)) from exc
 
 
 def bare_host(lab: str, number: int) -> str:

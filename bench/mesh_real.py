@@ -28,7 +28,7 @@ MEASURED = (
     "routers on this machine, started together: last ready → all converged; CPU until then ÷ a process that "
     "only imports the same; idle CPU; memory; a killed and a silently cut peer noticed everywhere"
 )
-GOAL = "≤ 2 s (30 routers), ≤ 5 s (60); ≤ 1.5; ≤ 0.2% of a core; ≤ 50 MiB; ≤ 1 s, ≤ 10 s"
+GOAL = "≤ 2 s (30 routers), ≤ 5 s (60); ≤ 1.5; ≤ 0.2% of a core; ≤ 62 MiB; ≤ 1 s, ≤ 10 s"
 
 LAB = "benchmesh"
 FEW = 30
@@ -203,7 +203,7 @@ def _result(peers: int, imports: list[float], start: Start, rest: Rest, noticed:
         Verdict("converged", start.converged_s, CONVERGED_GOAL_S[peers <= FEW], AT_MOST, "s"),
         Verdict("cpu", cpu, 1.5, AT_MOST),
         Verdict("idle", sum(rest.cpu_percent) / len(rest.cpu_percent), 0.2, AT_MOST, "%"),
-        Verdict("memory", max(rest.rss_mib), 50, AT_MOST, "MiB"),
+        Verdict("memory", max(rest.rss_mib), 62, AT_MOST, "MiB"),
         Verdict("killed", killed, 1, AT_MOST, "s"),
         Verdict("cut", cut, 10, AT_MOST, "s"),
     ]

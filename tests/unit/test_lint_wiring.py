@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from scripts.lint_wiring import findings
+from scripts.lint_wiring import findings, import_cycles
 
 RECORD = "@dataclass\nclass Neighbour:\n    since: float\n    on_up: Callable[[], None]\n"
 
@@ -24,3 +24,8 @@ RECORD = "@dataclass\nclass Neighbour:\n    since: float\n    on_up: Callable[[]
 )
 def test_only_assignments_to_other_objects_are_rejected(statement, count):
     assert len(list(findings({Path("feature.py"): ast.parse(RECORD + statement)}))) == count
+
+
+def test_an_import_cycle_is_named() -> None:
+    assert import_cycles({"a": ["b"], "b": ["c"]}) == []
+    assert import_cycles({"a": ["b"], "b": ["c"], "c": ["a"]}) == ["import cycle: a -> b -> c -> a"]

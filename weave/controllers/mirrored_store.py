@@ -6,14 +6,13 @@ because an earlier release may have changed the file during a rollback.
 """
 
 from collections.abc import Sequence
+from functools import partial
 from pathlib import Path
 
 from store import Store
 from store.changes import Change, Put
-from weave.controllers.containers.runtime_copies import ChecksummedFileStore
+from weave.controllers.runtime_table import RuntimeDirectory, RuntimeTable
 from weave.wire import expect_bytes, expect_list, pack, unpack
-
-DIRECTORY = "tables"
 
 
 class MirroredStore:
@@ -28,14 +27,12 @@ class MirroredStore:
     async def read(self, table: str) -> dict[bytes, bytes]:
         """Return all rows of the table, and make the state file and the mirror equal."""
         copies = self._mirror_for_table(table)
-        if self._is_state_file_outdated and (
-            mirrored := [_decode_mirrored_row(table, value) for value in copies.read()]
-        ):
+        if self._is_state_file_outdated and (mirrored := copies.read()):
             await self._store.commit(mirrored)
         rows = await self._store.read(table)
         copies.retain_only(rows)
         for key, value in rows.items():
-            copies.write(key, pack([key, value]))
+            copies.write(key, Put(table, key, value))
         return rows
 
     async def commit(self, changes: Sequence[Change]) -> None:
@@ -43,12 +40,18 @@ class MirroredStore:
         await self._store.commit(changes)
         for change in changes:
             if isinstance(change, Put):
-                self._mirror_for_table(change.table).write(change.key, pack([change.key, change.value]))
+                self._mirror_for_table(change.table).write(change.key, change)
             else:
                 self._mirror_for_table(change.table).delete(change.key)
 
-    def _mirror_for_table(self, table: str) -> ChecksummedFileStore:
-        return ChecksummedFileStore(self._control_socket, f"{DIRECTORY}/{table}")
+    def _mirror_for_table(self, table: str) -> RuntimeTable[Put]:
+        return RuntimeTable(
+            self._control_socket,
+            RuntimeDirectory.TABLES,
+            table,
+            encode=lambda row: pack([row.key, row.value]),
+            decode=partial(_decode_mirrored_row, table),
+        )
 
 
 def _decode_mirrored_row(table: str, copy: bytes) -> Put:

@@ -96,15 +96,18 @@ class LocalPeerState:
     mesh_tables: Mapping[str, Mapping[bytes, bytes]]
     """The stored entries of the durable channels, and the discovered peers."""
     is_restored_or_copied: bool = False
-    """Whether the state file was restored or copied. It may be outdated, or from another machine."""
+    """Whether the state file was restored or copied. Another machine may then have the same address space."""
     inter_cluster_mesh_tables: Mapping[str, Mapping[bytes, bytes]] = field(default_factory=dict)
     """The stored entries of the inter-cluster mesh; empty unless the last router process had a `--cluster-name`."""
     state_file_loss_evidence: str = ""
     """The evidence that this host has lost an earlier state file; empty if there was none."""
 
     @property
-    def is_new_or_restored(self) -> bool:
-        """Return whether the kernel or the peers may have newer state, because the state file is restored or new."""
+    def is_outdated(self) -> bool:
+        """Return whether the kernel or the peers may have newer state, because the state file is restored or new.
+
+        The runtime copies then take precedence over the state file.
+        """
         return self.is_restored_or_copied or self.is_first_start
 
     @property

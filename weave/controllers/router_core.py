@@ -32,6 +32,7 @@ from weave.controllers.containers.leases import IpamLeases
 from weave.controllers.containers.lifecycle import AttachmentManager
 from weave.controllers.containers.names import NameRegistrar
 from weave.controllers.containers.range_watch import RouteOverlapMonitor
+from weave.controllers.containers.records import attachment_copies
 from weave.controllers.containers.remote_endpoints import (
     Announced,
     GossipedAddressTracker,
@@ -39,7 +40,6 @@ from weave.controllers.containers.remote_endpoints import (
     announced_addresses,
 )
 from weave.controllers.containers.removed_names import DnsNameTombstones
-from weave.controllers.containers.runtime_copies import ChecksummedFileStore
 from weave.controllers.disk import BackgroundStoreWriter, WriteErrorTrackingStore
 from weave.controllers.gossip_rules import IPAM_CHANNEL, RETENTION, gossip_decoders_by_channel
 from weave.controllers.links.link_manager import CAN_SLEEVE, CAN_VXLAN, CARRIES, ENCRYPTED, PROVES, LinkManager
@@ -207,7 +207,7 @@ class RouterCore:
         self.secure_links = secure
         self.vxlan_prober = prober
         self.store_writer = BackgroundStoreWriter(self.state_store)
-        self.mirrored_store = MirroredStore(self.state_store, settings.socket, is_outdated=state.is_new_or_restored)
+        self.mirrored_store = MirroredStore(self.state_store, settings.socket, is_outdated=state.is_outdated)
         self.component_registry = ComponentRegistry()
         self._build_mesh(state, psks, admission_policy)
         self._build_ipam(state)
@@ -270,7 +270,7 @@ class RouterCore:
         settings = self.settings
         datapath = self.datapath
         self.sleeve = SleeveClient(sleeve_config(settings, state, datapath, psks))
-        self.multicast = MulticastController(self.local_peer, self.mesh, datapath)
+        self.multicast = MulticastController(self.local_peer, self.mesh, datapath, self._schedule_link_reconcile)
         self.link_manager = LinkManager(
             settings,
             self.linked,
@@ -281,7 +281,11 @@ class RouterCore:
             self.vxlan_prober,
             self.secure_links,
             self._build_direct_routing(),
+            on_links_updated=self.notify_peers_changed,
         )
+
+    def _schedule_link_reconcile(self) -> None:
+        self.link_manager.schedule_reconcile()
 
     def _build_dns(self, state: LocalPeerState) -> None:
         settings = self.settings
@@ -306,7 +310,7 @@ class RouterCore:
             record_store=self.record_store,
             local_peer=self.local_peer,
             removed=DnsNameTombstones(settings.socket),
-            is_restored=state.is_restored_or_copied,
+            is_outdated=state.is_outdated,
         )
         self.kube_service_dns = KubernetesDnsController(self.state_store, self.record_store, cluster_zone)
         self.name_servers = (
@@ -323,9 +327,9 @@ class RouterCore:
         )
         if self.record_store is not None:
             self.record_store.is_syncing.subscribe(lambda: not self.synced.is_finished())
-            # Without its state, a host of a joined cluster would resolve local names to other clusters.
-            is_outdated = state.is_restored_or_copied or (state.is_first_start and settings.cluster is not None)
-            self.record_store.is_outdated.subscribe(lambda: is_outdated and not self.synced.is_finished())
+            # A new state file has no stale names, but a host of a joined cluster would resolve local names remotely.
+            may_answer_wrongly = state.is_outdated and (state.is_restored_or_copied or settings.cluster is not None)
+            self.record_store.is_outdated.subscribe(lambda: may_answer_wrongly and not self.synced.is_finished())
 
     def _build_container_controllers(self, state: LocalPeerState) -> None:
         settings = self.settings
@@ -353,8 +357,10 @@ class RouterCore:
             endpoint_publisher=self.endpoint_publisher,
             admission=PolicyReadinessGate(datapath),
             remote_endpoints=remote_endpoints,
-            copies=ChecksummedFileStore(settings.socket),
-            is_restored=state.is_restored_or_copied,
+            copies=attachment_copies(settings.socket),
+            is_outdated=state.is_outdated,
+            before_attach=self.component_registry.before_attach,
+            after_attach=self.component_registry.prepare_container,
         )
         self.leases = IpamLeases(self.state_store, self.address_manager)
         self.range_watch = RouteOverlapMonitor(
@@ -515,8 +521,6 @@ class RouterCore:
         self.endpoint_publisher.on_local_endpoints_changed.subscribe(
             self._on_local_endpoints_changed, self.component_registry.on_containers_changed
         )
-        self.containers.before_attach.subscribe(self.component_registry.before_attach)
-        self.containers.after_attach.subscribe(self.component_registry.prepare_container)
         self.mesh.peer_admission_hook.subscribe(self.component_registry.peer_refusal_reason.first_result)
         self.mesh.on_channel_changed.subscribe(self.component_registry.dispatch_gossip_changes)
         self.mesh.on_unicast.subscribe(self.component_registry.dispatch_message)
@@ -531,8 +535,6 @@ class RouterCore:
             self.secure_links.on_changed.subscribe(self.link_manager.schedule_reconcile)
         if self.name_servers is not None:
             self.exposure.on_bridge_addresses_published.subscribe(self.name_servers.set_bridge_addresses)
-        self.link_manager.on_links_updated.subscribe(self.notify_peers_changed)
-        self.multicast.on_changed.subscribe(self.link_manager.schedule_reconcile)
         self.vxlan_prober.on_changed.subscribe(self.link_manager.schedule_reconcile)
         self.sleeve.on_change.subscribe(self.link_manager.schedule_reconcile)
         if self.link_manager.direct_routing is not None:

@@ -24,16 +24,12 @@ from weave.api.server.serve import serve, serve_metrics_port
 from weave.config.clusters import refuse_host_ip_in_network_range
 from weave.config.open_ports import required_inbound_ports
 from weave.config.settings import Settings
-from weave.controllers import mirrored_store
 from weave.controllers.cni import spool
-from weave.controllers.containers.records import read_assigned_addresses, read_attachments
-from weave.controllers.containers.removed_names import DnsNameTombstones
-from weave.controllers.containers.runtime_copies import ChecksummedFileStore
-from weave.controllers.links import proof_store
-from weave.controllers.names import former_addresses
+from weave.controllers.containers.records import attachment_copies, read_assigned_addresses, read_attachments
 from weave.controllers.networks.dns_standby import StandbyDnsProcess
 from weave.controllers.peer_state import LocalPeerState, load_local_peer_state
 from weave.controllers.router_core import RouterCore
+from weave.controllers.runtime_table import wipe_runtime_tables
 from weave.defaults import LOG_LINK_NAME, RESET_ERROR_NAME
 from weave.errors import EnvironmentFailure, FirewallNotCleaned, LocalError, WeaveError
 from weave.features.clusters.assignment import apply_assignment
@@ -133,11 +129,8 @@ async def _roll_back_policy_change(settings: Settings) -> None:
 
 def _remove_runtime_files(settings: Settings) -> None:
     flow_snapshot_path(settings.socket).unlink(missing_ok=True)
-    ChecksummedFileStore(settings.socket).wipe()
-    DnsNameTombstones(settings.socket).wipe()
     StandbyDnsProcess(settings.socket).stop_serving_all()
-    for directory in (mirrored_store.DIRECTORY, former_addresses.DIRECTORY, proof_store.DIRECTORY):
-        ChecksummedFileStore(settings.socket, directory).wipe()
+    wipe_runtime_tables(settings.socket)
     spool.remove_cni_del_spool(settings.socket.parent)
 
 
@@ -290,7 +283,7 @@ class Router:
         capabilities = self._probe_capabilities()
         config = self._datapath_config(me, capabilities)
         async with AsyncExitStack() as stack:
-            grants = await read_assigned_addresses(store, ChecksummedFileStore(self._settings.socket))
+            grants = await read_assigned_addresses(store, attachment_copies(self._settings.socket))
             datapath = await stack.enter_async_context(Datapath.open(config, grants=grants))
             host_addresses = datapath.host_addresses()
             if not any(state.inter_cluster_mesh_tables.values()):

@@ -16,7 +16,7 @@ from store import MemoryStore
 from store.changes import Change
 from weave.addresses import IPAddress, IPInterface, IPNetwork
 from weave.api.address_request import parse_address_requests
-from weave.api.control import AttachSpec
+from weave.api.control import AttachSpec, ContainerAttachment
 from weave.controllers.containers import exposure, records
 from weave.controllers.containers import names as name_registrar
 from weave.controllers.containers.addresses import AddressManager
@@ -25,11 +25,13 @@ from weave.controllers.containers.endpoint_publisher import EndpointPublisher
 from weave.controllers.containers.exposure import HostExposure
 from weave.controllers.containers.lifecycle import AttachmentManager
 from weave.controllers.containers.names import NameRegistrar
+from weave.controllers.containers.records import attachment_copies
 from weave.controllers.containers.remote_endpoints import RemoteConflictChecker
 from weave.controllers.containers.removed_names import DnsNameTombstones
-from weave.controllers.containers.runtime_copies import ChecksummedFileStore
+from weave.controllers.runtime_table import RuntimeTable
 from weave.dns import RecordStore
 from weave.errors import EnvironmentFailure
+from weave.hooks import AsyncHook
 from weave.ipam import Allocators, IpamService, SeedMode
 from weave.names import PeerName
 from weave.net import Attachment, AttachRequest, BridgeState, ContainerLinkState, Endpoint
@@ -221,7 +223,7 @@ class FakeHost:
     exposure: HostExposure
     remote: list[Endpoint]
     """The endpoints of other hosts."""
-    copies: ChecksummedFileStore
+    copies: RuntimeTable[ContainerAttachment]
 
     async def state(self) -> object:
         """Return everything that there is of containers, addresses and names, to be compared."""
@@ -244,7 +246,7 @@ class FakeHost:
 async def fake_host(*, has_bridge: bool = True) -> AsyncIterator[FakeHost]:
     """Run a host alone, which owns the range; its bridge has an address, unless it shall have none yet."""
     with TemporaryDirectory() as directory:
-        copies = ChecksummedFileStore(Path(directory) / "weave.sock")
+        copies = attachment_copies(Path(directory) / "weave.sock")
         async with fake_router(SlowStore(), FakeKernel(), copies, has_bridge=has_bridge) as made:
             yield made
 
@@ -253,10 +255,10 @@ async def fake_host(*, has_bridge: bool = True) -> AsyncIterator[FakeHost]:
 async def fake_router(
     store: MemoryStore,
     kernel: FakeKernel,
-    copies: ChecksummedFileStore,
+    copies: RuntimeTable[ContainerAttachment],
     *,
     has_bridge: bool = True,
-    is_restored: bool = False,
+    is_outdated: bool = False,
     domain: str = "weave.local.",
 ) -> AsyncIterator[FakeHost]:
     """Start a router on the state file, the kernel and the runtime directory that an earlier router has left."""
@@ -285,7 +287,7 @@ async def fake_router(
         record_store=record_store,
         local_peer=ME,
         removed=DnsNameTombstones(copies.directory),
-        is_restored=is_restored,
+        is_outdated=is_outdated,
     )
     endpoint_publisher = EndpointPublisher(mesh, ME)  # type: ignore[arg-type]
     async with trio.open_nursery() as nursery:
@@ -308,7 +310,9 @@ async def fake_router(
                 admission=PolicyReadinessGate(kernel),  # type: ignore[arg-type]
                 remote_endpoints=RemoteConflictChecker(lambda: remote),
                 copies=copies,
-                is_restored=is_restored,
+                before_attach=AsyncHook(),
+                after_attach=AsyncHook(),
+                is_outdated=is_outdated,
             ),
             HostExposure(
                 store=store,

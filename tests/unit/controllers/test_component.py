@@ -5,7 +5,7 @@ from collections import Counter
 import pytest
 
 from weave.api import codes
-from weave.controllers.component import Component, ComponentRegistry
+from weave.controllers.component import Component, ComponentRegistry, Stage, in_start_order
 from weave.errors import EnvironmentFailure
 from weave.names import PeerName
 from weave.system.reconciler import Reconciler
@@ -72,3 +72,11 @@ async def test_a_failing_reconciler_appears_in_warnings_and_metrics(nursery) -> 
         (f"weave_reconcile_{name}", (("reconciler", "egress"),), 1)
         for name in ("passes_total", "failures_total", "failing")
     }
+
+
+def test_components_start_by_stage_and_parts_inherit_their_stage() -> None:
+    late = Component(
+        name="late", stage=Stage.AFTER_LINKS, parts=[Component(name="part"), Component(name="gate", stage=Stage.MESH)]
+    )
+    ordered = in_start_order([late, Component(name="b"), Component(name="a")])
+    assert [component.name for _stage, component in ordered] == ["gate", "b", "a", "late", "part"]

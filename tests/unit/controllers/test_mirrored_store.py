@@ -6,8 +6,8 @@ import pytest
 
 from store import MemoryStore
 from store.changes import Delete, Put
-from weave.controllers.containers.runtime_copies import ChecksummedFileStore
-from weave.controllers.mirrored_store import DIRECTORY, MirroredStore
+from weave.controllers.mirrored_store import MirroredStore
+from weave.controllers.runtime_table import wipe_runtime_tables
 
 TABLE = "router.networks"
 
@@ -34,5 +34,5 @@ async def test_a_wipe_removes_the_mirror_of_every_table(tmp_path: Path) -> None:
     socket = tmp_path / "weave.sock"
     await MirroredStore(MemoryStore(), socket, is_outdated=False).commit([Put(TABLE, b"key", b"value")])
     for _ in range(2):
-        ChecksummedFileStore(socket, DIRECTORY).wipe()
+        wipe_runtime_tables(socket)
     assert list(tmp_path.iterdir()) == []

@@ -1,12 +1,14 @@
 """Requests between routers, and the handling of invalid messages."""
 
 from collections.abc import Mapping
+from functools import partial
+from types import SimpleNamespace
 
 import pytest
 import trio
 from trio.testing import MockClock
 
-from weave.controllers.rpc import MAX_QUEUED, Body, RpcChannel, call_all_hosts
+from weave.controllers.rpc import MAX_QUEUED, Body, RpcChannel, call_all_hosts, refuse_until_restart
 from weave.errors import RemoteError
 from weave.names import PeerName
 from weave.wire import Plain, WireError, pack
@@ -110,3 +112,10 @@ async def test_each_host_responds_or_is_reported_missing(autojump_clock: MockClo
         "hurried": "did not answer within 3 s",
         "mute": "did not answer within 3 s",
     }
+
+
+async def test_a_peer_that_cannot_load_its_handler_asks_for_a_restart(wire: Wire, autojump_clock: MockClock) -> None:
+    wire.ends[H2] = SimpleNamespace(receive_message=partial(refuse_until_restart, wire.from_(H2), "test"))
+    responses, errors = await call_all_hosts({"h2": H2}, lambda peer, _host: wire.ends[H1].call(peer, {"n": 1}), 5)
+    assert responses == {}
+    assert "run `weave restart`" in errors["h2"]

@@ -5,7 +5,7 @@ containers. Garbage collection detaches containers whose interface no longer exi
 """
 
 import logging
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import AsyncExitStack, suppress
 from dataclasses import replace
 from functools import partial
@@ -37,8 +37,7 @@ from weave.controllers.containers.records import (
 from weave.controllers.containers.recovery import ContainerRecovery
 from weave.controllers.containers.remote_endpoints import RemoteConflictChecker
 from weave.controllers.containers.rollback import rollback_on_error, run_concurrently, shield_from_cancellation
-from weave.controllers.containers.runtime_copies import ChecksummedFileStore
-from weave.hooks import AsyncHook
+from weave.controllers.runtime_table import RuntimeTable
 from weave.ipam import Reservation
 from weave.labels import LABELS_UNKNOWN, Labels, check_labels
 from weave.logs import fields
@@ -67,17 +66,23 @@ class AttachmentManager:
         endpoint_publisher: EndpointPublisher,
         admission: PolicyReadinessGate,
         remote_endpoints: RemoteConflictChecker,
-        copies: ChecksummedFileStore,
-        is_restored: bool,
+        copies: RuntimeTable[ContainerAttachment],
+        is_outdated: bool,
+        before_attach: Callable[[ContainerAttachment], Awaitable[None]],
+        after_attach: Callable[[ContainerAttachment], Awaitable[None]],
     ) -> None:
-        """`is_restored` is true if the state file is a backup."""
+        """`is_outdated` means that the state file is new or a backup.
+
+        `before_attach` is awaited before a container is connected, or gets more addresses. `after_attach` is awaited
+        before a new container is used.
+        """
         self._datapath = datapath
         self._address_manager = address_manager
         self._name_registrar = name_registrar
         self._endpoint_publisher = endpoint_publisher
         self._policy_gate = admission
         self._conflict_checker = remote_endpoints
-        self._attachment_records = AttachmentRecords(store, copies, endpoint_publisher, is_restored=is_restored)
+        self._attachment_records = AttachmentRecords(store, copies, endpoint_publisher, is_outdated=is_outdated)
         self._attachments = self._attachment_records.attachments
         self._container_locks = ContainerLocks()
         self.recovery = ContainerRecovery(
@@ -99,10 +104,8 @@ class AttachmentManager:
             resync_s=GC_RESYNC_S,
         )
         self.deleted_interface_tracker = DeletedInterfaceTracker()
-        self.before_attach = AsyncHook[[ContainerAttachment]]()
-        """Awaited before a container is connected, or gets more addresses."""
-        self.after_attach = AsyncHook[[ContainerAttachment]]()
-        """Awaited before a new container is used."""
+        self._before_attach = before_attach
+        self._after_attach = after_attach
 
     def findings(self) -> Iterable[Finding]:
         """Return a finding of `weave check` for each running container that has lost its weave interface."""
@@ -168,7 +171,7 @@ class AttachmentManager:
                 self._refuse_duplicate_mac(spec, planned.mac)
             self._endpoint_publisher.check_publishable(attachment_to_endpoint(planned))
             names = self._prepare_dns_registration(planned)
-            await self.before_attach(planned)
+            await self._before_attach(planned)
             veth_pair: list[KernelAttachment] = []
             undo.push_async_callback(self._roll_back_record, planned, before, names)
             await run_concurrently(
@@ -194,7 +197,7 @@ class AttachmentManager:
             self._attachments[attachment_key(attachment)] = attachment
             self._name_registrar.publish_committed_names(names)
             await self._policy_gate.wait_for_policy(attachment.container, [address.ip for address in addresses])
-            await self.after_attach(attachment)
+            await self._after_attach(attachment)
         if before is None or before.addresses != attachment.addresses:
             log.info(
                 "attached",

@@ -48,11 +48,11 @@ class NameRegistrar:
         record_store: RecordStore | None,
         local_peer: PeerName,
         removed: DnsNameTombstones,
-        is_restored: bool,
+        is_outdated: bool,
     ) -> None:
-        """`is_restored` means that the state file is a backup, which may have names that were removed since."""
+        """`is_outdated` means that the state file is new, or a backup that may have names that were removed since."""
         self._tombstones = removed
-        self._is_restored_from_backup = is_restored
+        self._is_state_outdated = is_outdated
         self._store = store
         self._mesh = mesh
         self._record_store = record_store
@@ -92,7 +92,7 @@ class NameRegistrar:
 
     async def republish_stored_names(self) -> None:
         """Publish the stored names again after a restart."""
-        if self._is_restored_from_backup and self._tombstones.removed_record_keys:
+        if self._is_state_outdated and self._tombstones.removed_record_keys:
             await self._store.commit([Delete(TABLE, key) for key in self._tombstones.removed_record_keys])
         if self._record_store is not None:
             await self._move_stored_names(self._record_store.domain)
@@ -103,7 +103,7 @@ class NameRegistrar:
         """Record the current domain in the state file, and move the names of former domains to it."""
         self._known_domains |= {key.decode(errors="replace") for key in await self._store.read(DOMAINS_TABLE)}
         changes: list[Change] = [] if domain in self._known_domains else [Put(DOMAINS_TABLE, domain.encode(), b"")]
-        removed_keys = set(self._tombstones.removed_record_keys if self._is_restored_from_backup else ())
+        removed_keys = set(self._tombstones.removed_record_keys if self._is_state_outdated else ())
         for key, value in sorted((await self._store.read(TABLE)).items()):
             try:
                 entry = decode_name_entry(key, value)

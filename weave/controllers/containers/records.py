@@ -1,7 +1,7 @@
 """Keep the attachment records of this host in memory, in the state file and in its runtime copies."""
 
 from collections.abc import AsyncIterator, Collection, Sequence
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
@@ -12,7 +12,7 @@ from store.changes import Change, Delete, Put
 from weave.addresses import parse_address, parse_ip_interface, strip_zone_id
 from weave.api.control import DEFAULT_INTERFACE, ContainerAttachment
 from weave.controllers.containers.endpoint_publisher import EndpointPublisher
-from weave.controllers.containers.runtime_copies import ChecksummedFileStore
+from weave.controllers.runtime_table import RuntimeDirectory, RuntimeTable
 from weave.errors import LocalError, WeaveError
 from weave.labels import LABELS_UNKNOWN, check_labels
 from weave.net import AssignedAddresses, Endpoint
@@ -59,14 +59,19 @@ class AttachmentRecords:
     """Stores this host's attachments: one record for each container interface that is attached to weave."""
 
     def __init__(
-        self, store: Store, copies: ChecksummedFileStore, endpoint_publisher: EndpointPublisher, *, is_restored: bool
+        self,
+        store: Store,
+        copies: RuntimeTable[ContainerAttachment],
+        endpoint_publisher: EndpointPublisher,
+        *,
+        is_outdated: bool,
     ) -> None:
-        """`is_restored` is true if the state file is a backup, whose records may be outdated."""
+        """`is_outdated` means that the state file is new or a backup."""
         self.attachments: dict[Key, ContainerAttachment] = {}
         self._store = store
         self._tmpfs_store = copies
         self._endpoint_publisher = endpoint_publisher
-        self._is_restored_from_backup = is_restored
+        self._is_state_outdated = is_outdated
 
     async def read_from_state_file(self) -> dict[Key, ContainerAttachment]:
         """Return the attachments in the state file."""
@@ -77,7 +82,7 @@ class AttachmentRecords:
         copies = await _read_tmpfs_copies(self._store, self._tmpfs_store)
         stored = await self.read_from_state_file()
         if (
-            not self._is_restored_from_backup
+            not self._is_state_outdated
         ):  # at an upgrade, a copy without labels does not erase the earlier release's record
             for key, row in (await _read_legacy_attachments(self._store)).items():
                 if key in copies and not copies[key].labels and set(copies[key].addresses) == set(row.addresses):
@@ -92,12 +97,12 @@ class AttachmentRecords:
         if row.netns is None and not row.labels:  # an earlier release found the container without a record
             return False
         # A runtime sets the labels once for each container ID, but `weave attach` can change them, and reuses IDs.
-        return row.network is not None or not self._is_restored_from_backup
+        return row.network is not None or not self._is_state_outdated
 
     async def write(self, attachment: ContainerAttachment, names: Sequence[Change] = ()) -> None:
         """Store an attachment and changes to its DNS names in one transaction. The copy is never the older record."""
         row = _attachment_to_row(attachment)
-        self._tmpfs_store.write(row.key, row.value)
+        self._tmpfs_store.write(row.key, attachment)
         await self._store.commit([row, *names])
 
     async def delete(self, attachment: ContainerAttachment, names: Sequence[Change] = ()) -> None:
@@ -116,11 +121,18 @@ class AttachmentRecords:
         rows = {key: _attachment_to_row(attachment) for key, attachment in self.attachments.items()}
         self._tmpfs_store.retain_only(rows[key].key for key in running)
         for key in running:
-            self._tmpfs_store.write(rows[key].key, rows[key].value)
+            self._tmpfs_store.write(rows[key].key, self.attachments[key])
         stored = await self._store.read(TABLE)
         changes = [row for row in rows.values() if stored.get(row.key) != row.value]
         if changes or not await self._store.read(UPGRADED.table):
             await self._store.commit([*changes, UPGRADED])
+
+
+def attachment_copies(control_socket: Path) -> RuntimeTable[ContainerAttachment]:
+    """Return the runtime copies of the attachments."""
+    return RuntimeTable(
+        control_socket, RuntimeDirectory.ATTACHMENTS, encode=_encode_attachment, decode=_decode_attachment
+    )
 
 
 def mark_labels_unknown(attachment: ContainerAttachment) -> ContainerAttachment:
@@ -128,17 +140,13 @@ def mark_labels_unknown(attachment: ContainerAttachment) -> ContainerAttachment:
     return replace(attachment, labels={LABELS_UNKNOWN: "true"})
 
 
-async def _read_tmpfs_copies(store: Store, copies: ChecksummedFileStore) -> dict[Key, ContainerAttachment]:
+async def _read_tmpfs_copies(store: Store, copies: RuntimeTable[ContainerAttachment]) -> dict[Key, ContainerAttachment]:
     """Return the runtime copies, except those that became outdated during a rollback.
 
     An earlier release updates only the state file, so its row in an upgraded file is newer than the copy. In a file
     that was never upgraded, its row is from a backup.
     """
-    current: dict[Key, ContainerAttachment] = {}
-    for value in copies.read():
-        with suppress(LocalError):  # the format of a later release
-            attachment = _decode_attachment(value)
-            current[attachment_key(attachment)] = attachment
+    current = {attachment_key(attachment): attachment for attachment in copies.read()}
     if await store.read(UPGRADED.table):
         for key in await _read_legacy_attachments(store):
             current.pop(key, None)
@@ -154,7 +162,9 @@ async def _read_legacy_attachments(store: Store) -> dict[Key, ContainerAttachmen
     return {attachment_key(row): row for row in rows if row.netns is not None}
 
 
-async def read_assigned_addresses(store: Store, copies: ChecksummedFileStore) -> dict[Key, AssignedAddresses]:
+async def read_assigned_addresses(
+    store: Store, copies: RuntimeTable[ContainerAttachment]
+) -> dict[Key, AssignedAddresses]:
     """Return the recorded MACs and addresses of all attachments, for the datapath to adopt after a restart."""
     rows = [*await read_attachments(store), *(await _read_tmpfs_copies(store, copies)).values()]
     return {attachment_key(row): AssignedAddresses(row.mac, row.addresses) for row in rows}

@@ -6,7 +6,7 @@ The tombstones are in the runtime directory, which is not part of a backup. They
 from collections.abc import Iterable
 from pathlib import Path
 
-from weave.controllers.containers.runtime_copies import ChecksummedFileStore
+from weave.controllers.runtime_table import RuntimeDirectory, RuntimeTable
 
 MAX_TOMBSTONES = 1024
 """Older tombstones are dropped. Each change rewrites all tombstones, which are 40 KiB at this limit."""
@@ -17,10 +17,13 @@ class DnsNameTombstones:
     """The gossip keys of the most recently removed names."""
 
     def __init__(self, control_socket: Path) -> None:
-        self._tmpfs_store = ChecksummedFileStore(control_socket, "removed-names")
-        self.removed_record_keys = [
-            bytes.fromhex(word) for value in self._tmpfs_store.read() for word in value.decode().split()
-        ]
+        self._copies = RuntimeTable[list[bytes]](
+            control_socket,
+            RuntimeDirectory.REMOVED_NAMES,
+            encode=lambda keys: " ".join(key.hex() for key in keys).encode(),
+            decode=lambda text: [*map(bytes.fromhex, text.decode().split())],
+        )
+        self.removed_record_keys = [key for keys in self._copies.read() for key in keys]
 
     def add(self, keys: Iterable[bytes]) -> None:
         """Record that these names were removed."""
@@ -31,13 +34,6 @@ class DnsNameTombstones:
         if key in self.removed_record_keys:
             self._write([other for other in self.removed_record_keys if other != key])
 
-    def wipe(self) -> None:
-        """Delete the directory of the tombstones."""
-        self._tmpfs_store.wipe()
-
     def _write(self, keys: list[bytes]) -> None:
         self.removed_record_keys = keys
-        if keys:
-            self._tmpfs_store.write(_FILE_KEY, " ".join(key.hex() for key in keys).encode())
-        else:
-            self._tmpfs_store.delete(_FILE_KEY)
+        self._copies.write(_FILE_KEY, keys)

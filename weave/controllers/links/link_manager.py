@@ -42,7 +42,6 @@ from weave.controllers.links.underlay import (
     wants_encrypted_tunnel,
 )
 from weave.errors import EnvironmentFailure, RemoteError
-from weave.hooks import Hook
 from weave.logs import fields
 from weave.mesh.gossip.entries import ChannelChange
 from weave.mesh.identity import static_key_of
@@ -108,6 +107,8 @@ class LinkManager:
         prober: VxlanProber,
         secure: "SecureLinks | None" = None,
         direct: "DirectRoutingController | None" = None,
+        *,
+        on_links_updated: Callable[[], None],
     ) -> None:
         self.rejected_endpoint_counts: Counter[str] = Counter()
         self.links: list[LinkDecision] = []
@@ -115,7 +116,7 @@ class LinkManager:
         """The mode of the link to each reachable peer, and since when."""
         self.datapath_error: str | None = None
         """Why the kernel could not be programmed for any peer. Errors of single devices are not included."""
-        self.on_links_updated = Hook[[]]()
+        self._on_links_updated = on_links_updated
         self._settings = settings
         self._mesh = mesh
         self._datapath = datapath
@@ -509,7 +510,7 @@ class LinkManager:
                         ),
                     )
             self.links = links
-            self.on_links_updated()
+            self._on_links_updated()
 
     def _record_mode_changes(self, links: Sequence[LinkDecision]) -> None:
         """Record the time at which each reachable peer's link entered its current mode."""

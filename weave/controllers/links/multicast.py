@@ -17,7 +17,7 @@ value  an empty map; unknown keys are skipped
 """
 
 import logging
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
 from itertools import chain, repeat
 from math import inf
 
@@ -26,7 +26,6 @@ import trio
 from weave.controllers.component import Component
 from weave.controllers.containers.endpoints import MAC_BYTES
 from weave.errors import EnvironmentFailure
-from weave.hooks import Hook
 from weave.logs import fields
 from weave.mesh.gossip.entries import ChannelChange
 from weave.mesh.service import MeshService
@@ -120,10 +119,12 @@ class GroupMembershipTable:
 class MulticastController:
     """Publishes this host's multicast group memberships, and tracks the memberships of other hosts."""
 
-    def __init__(self, own_name: PeerName, mesh: MeshService, datapath: Datapath) -> None:
+    def __init__(
+        self, own_name: PeerName, mesh: MeshService, datapath: Datapath, on_changed: Callable[[], None]
+    ) -> None:
         self.membership_table = GroupMembershipTable()
         self.invalid_entry_count = 0
-        self.on_changed = Hook[[]]()
+        self._on_changed = on_changed
         self._local_peer = own_name
         self._mesh = mesh
         self._datapath = datapath
@@ -152,7 +153,7 @@ class MulticastController:
             self.invalid_entry_count += not self.membership_table.set_membership(
                 change.owner, change.key, is_member=change.value is not None
             )
-        self.on_changed()
+        self._on_changed()
 
     def receivers_by_group(self, remotes: Collection[PeerName], peers: Sequence[PeerView]) -> Receivers:
         """Map multicast groups to the peers that must receive their traffic. Omit groups that are flooded."""
@@ -193,4 +194,4 @@ class MulticastController:
         for key in sorted(self._published_groups - desired):
             self._mesh.publish(CHANNEL, key, None)
         self._published_groups = desired
-        self.on_changed()
+        self._on_changed()

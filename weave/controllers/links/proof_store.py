@@ -8,12 +8,11 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from weave.addresses import IPAddress, IPNetwork, parse_address
-from weave.controllers.containers.runtime_copies import ChecksummedFileStore
 from weave.controllers.links.address_proof import verified_peer_addresses
+from weave.controllers.runtime_table import RuntimeDirectory, RuntimeTable
 from weave.mesh.views import PeerView
 from weave.names import PeerName
 
-DIRECTORY = "address-proofs"
 KEY = b"proofs"
 
 
@@ -22,7 +21,9 @@ class VerifiedAddressStore:
 
     def __init__(self, control_socket: Path) -> None:
         self.verified_address_by_peer: Mapping[PeerName, IPAddress] = {}
-        self._tmpfs_store = ChecksummedFileStore(control_socket, DIRECTORY)
+        self._tmpfs_store = RuntimeTable(
+            control_socket, RuntimeDirectory.ADDRESS_PROOFS, encode=_encode, decode=_decode
+        )
         self._pre_restart_addresses: dict[PeerName, IPAddress] = {}
         """The previous router process's proofs of the peers that gossip has not delivered yet."""
         self._stored_addresses: dict[PeerName, IPAddress] = {}
@@ -32,8 +33,7 @@ class VerifiedAddressStore:
         if not trusted_subnets:
             self._tmpfs_store.wipe()
             return
-        rows = (line.split() for copy in self._tmpfs_store.read() for line in copy.decode().splitlines())
-        self._stored_addresses = {PeerName(peer): parse_address(address) for peer, address in rows}
+        self._stored_addresses = next(iter(self._tmpfs_store.read()), {})
         self._pre_restart_addresses = dict(self._stored_addresses)
 
     def update(self, views: Sequence[PeerView], trusted_subnets: Sequence[IPNetwork]) -> None:
@@ -48,11 +48,16 @@ class VerifiedAddressStore:
         if proofs == self._stored_addresses:
             return
         self._stored_addresses = proofs
-        if proofs:
-            self._tmpfs_store.write(KEY, "".join(f"{peer} {address}\n" for peer, address in proofs.items()).encode())
-        else:
-            self._tmpfs_store.delete(KEY)
+        self._tmpfs_store.write(KEY, proofs)
 
     def drop_pre_restart_addresses(self) -> None:
         """Drop the inherited proofs, when the previous router process's FDB entries are gone."""
         self._pre_restart_addresses.clear()
+
+
+def _encode(proofs: dict[PeerName, IPAddress]) -> bytes:
+    return "".join(f"{peer} {address}\n" for peer, address in proofs.items()).encode()
+
+
+def _decode(text: bytes) -> dict[PeerName, IPAddress]:
+    return {PeerName(peer): parse_address(address) for peer, address in map(str.split, text.decode().splitlines())}

@@ -6,15 +6,13 @@ addresses of the bridge they are, so the router lists them in the runtime direct
 
 from functools import partial
 
-from weave.addresses import parse_address
+from weave.addresses import IPAddress, parse_address
 from weave.config.settings import Settings
 from weave.controllers.component import Component
-from weave.controllers.containers.runtime_copies import ChecksummedFileStore
+from weave.controllers.runtime_table import RuntimeDirectory, RuntimeTable
 from weave.net.bridge.dns_address import remove_from_bridge
 from weave.nft.hooks import DNS
 from weave.nft.runner import remove
-
-DIRECTORY = "dns-addresses"
 
 
 def build_stale_address_cleanup(settings: Settings) -> Component:
@@ -23,12 +21,21 @@ def build_stale_address_cleanup(settings: Settings) -> Component:
 
 
 async def _remove_stale_dns_addresses(settings: Settings) -> None:
-    copies = ChecksummedFileStore(settings.socket, DIRECTORY)
-    configured = [] if settings.no_dns else [str(address).encode() for address in settings.dns_addresses]
-    if former := [parse_address(text.decode()) for text in copies.read() if text not in configured]:
+    copies = RuntimeTable(
+        settings.socket,
+        RuntimeDirectory.DNS_ADDRESSES,
+        encode=_encode,
+        decode=lambda text: parse_address(text.decode()),
+    )
+    configured = () if settings.no_dns else settings.dns_addresses
+    if former := [address for address in copies.read() if address not in configured]:
         remove_from_bridge(settings.bridge, former)
     if not configured:
         await remove([DNS])
-    copies.retain_only(configured)
-    for text in configured:
-        copies.write(text, text)
+    copies.retain_only(map(_encode, configured))
+    for address in configured:
+        copies.write(_encode(address), address)
+
+
+def _encode(address: IPAddress) -> bytes:
+    return str(address).encode()

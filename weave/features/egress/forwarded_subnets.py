@@ -9,10 +9,8 @@ from collections.abc import Awaitable, Callable
 from pathlib import Path
 
 from weave.addresses import IPNetwork, parse_network
-from weave.controllers import mirrored_store
-from weave.controllers.containers.runtime_copies import ChecksummedFileStore
+from weave.controllers.runtime_table import RuntimeDirectory, RuntimeTable
 
-DIRECTORY = f"{mirrored_store.DIRECTORY}/egress-subnets"
 KEY = b"subnets"
 
 
@@ -22,22 +20,26 @@ class ForwardedSubnets:
     def __init__(
         self, control_socket: Path, update_firewall: Callable[[frozenset[IPNetwork]], Awaitable[None]]
     ) -> None:
-        self._tmpfs_store = ChecksummedFileStore(control_socket, DIRECTORY)
+        self._tmpfs_store = RuntimeTable[frozenset[IPNetwork]](
+            control_socket,
+            RuntimeDirectory.TABLES,
+            "egress-subnets",
+            encode=lambda subnets: " ".join(sorted(map(str, subnets))).encode(),
+            decode=lambda text: frozenset(map(parse_network, text.decode().split())),
+        )
         self._update_firewall = update_firewall
         self._stored_subnets = frozenset[IPNetwork]()
 
     async def restore(self) -> None:
         """Pass the subnets of the previous router process to the firewall, before the firewall's first write."""
-        self._stored_subnets = frozenset(
-            parse_network(subnet) for copy in self._tmpfs_store.read() for subnet in copy.decode().split()
-        )
+        self._stored_subnets = next(iter(self._tmpfs_store.read()), frozenset())
         await self._update_firewall(self._stored_subnets)
 
     async def replace(self, subnets: frozenset[IPNetwork]) -> None:
         """Store the subnets if they have changed, and pass them to the firewall."""
         if subnets != self._stored_subnets:
             if subnets:
-                self._tmpfs_store.write(KEY, " ".join(sorted(map(str, subnets))).encode())
+                self._tmpfs_store.write(KEY, subnets)
             else:
                 self._tmpfs_store.wipe()
             self._stored_subnets = subnets

@@ -9,13 +9,13 @@ The rules that this host wrote itself end with the sync with any peer.
 
 import logging
 from collections.abc import Collection, Iterable
+from dataclasses import dataclass
 from pathlib import Path
 
 from weave.addresses import IPAddress
 from weave.api.egress import EgressRule
-from weave.controllers import mirrored_store
-from weave.controllers.containers.runtime_copies import ChecksummedFileStore
-from weave.controllers.lww import LwwMap
+from weave.controllers.lww import LwwMap, VersionedValue
+from weave.controllers.runtime_table import RuntimeDirectory, RuntimeTable
 from weave.errors import EnvironmentFailure
 from weave.features.egress.gossip import RULES
 from weave.logs import fields
@@ -28,11 +28,35 @@ _PROVISIONAL = PeerName("provisional")
 """The writer of the provisional entries. It sorts after all peer names, so a peer's entry wins a tie."""
 
 
+@dataclass(frozen=True, slots=True)
+class _RuleCopy:
+    address: IPAddress
+    entry: VersionedValue[EgressRule]
+    author: PeerName
+    is_provisional: bool
+
+    def encode(self) -> bytes:
+        return pack([RULES.encode_key(self.address), RULES.encode(self.entry), self.author, self.is_provisional])
+
+    @staticmethod
+    def decode(copy: bytes) -> "_RuleCopy":
+        key, value, author, is_provisional = expect_list(unpack(copy), "the copy of an egress rule", size=4)
+        address = RULES.decode_key(expect_bytes(key, "an egress IP"))
+        return _RuleCopy(
+            address,
+            RULES.decode(address, expect_bytes(value, "an egress rule")),
+            PeerName(expect_str(author, "a peer name")),
+            expect_bool(is_provisional, "the state of an egress rule"),
+        )
+
+
 class RuntimeEgressRuleCache:
     """Owns the runtime copies of the egress rules, and the provisional entries in `rules`."""
 
     def __init__(self, control_socket: Path, me: PeerName, rules: LwwMap[IPAddress, EgressRule]) -> None:
-        self._tmpfs_store = ChecksummedFileStore(control_socket, f"{mirrored_store.DIRECTORY}/{RULES.channel}")
+        self._tmpfs_store = RuntimeTable(
+            control_socket, RuntimeDirectory.TABLES, RULES.channel, encode=_RuleCopy.encode, decode=_RuleCopy.decode
+        )
         self._local_peer = me
         self._rules = rules
         self._provisional_rule_authors: dict[IPAddress, PeerName] = {}
@@ -51,11 +75,9 @@ class RuntimeEgressRuleCache:
     def load_cached_rules(self, *, is_state_outdated: bool) -> None:
         """Add the copies that are newer than an outdated state file, and those that were provisional before."""
         for copy in self._tmpfs_store.read():
-            key, value, author, is_provisional = expect_list(unpack(copy), "the copy of an egress rule", size=4)
-            if is_state_outdated or expect_bool(is_provisional, "the state of an egress rule"):
-                address = RULES.decode_key(expect_bytes(key, "an egress IP"))
-                self._rules.set(_PROVISIONAL, address, RULES.decode(address, expect_bytes(value, "an egress rule")))
-                self._provisional_rule_authors[address] = PeerName(expect_str(author, "a peer name"))
+            if is_state_outdated or copy.is_provisional:
+                self._rules.set(_PROVISIONAL, copy.address, copy.entry)
+                self._provisional_rule_authors[copy.address] = copy.author
         self._is_cache_loaded = True
         self._tmpfs_store.retain_only(map(RULES.encode_key, self._rules.all_keys()))
         self.cache_rules([*self._rules.all_keys()])
@@ -94,4 +116,4 @@ class RuntimeEgressRuleCache:
             return
         writer, entry = winner
         author = self._provisional_rule_authors.get(address, writer)
-        self._tmpfs_store.write(key, pack([key, RULES.encode(entry), author, writer == _PROVISIONAL]))
+        self._tmpfs_store.write(key, _RuleCopy(address, entry, author, writer == _PROVISIONAL))

@@ -164,17 +164,12 @@ class ServiceController:
         self._sync = Reconciler(
             "services", self._reconcile, impact="services are not updated on this host", debounce_s=DEBOUNCE_S
         )
-        self._resync = Reconciler(
-            "services-resync", self._resync_all, resync_s=RESYNC_S, impact="services are not resynced"
-        )
+        self._resync = Reconciler("services-resync", self._resync_all, impact="services are not resynced")
         self._repair = Reconciler(
             "services-repair", self._repair_container_tables, impact="the service table of a container is not repaired"
         )
         self._garbage_collection = Reconciler(
-            "services-gc",
-            self._collect_garbage,
-            resync_s=COMPACT_INTERVAL_S,
-            impact="unused service IPs are not released",
+            "services-gc", self._collect_garbage, impact="unused service IPs are not released"
         )
 
     def _subscribe_to_hooks(self, vips: VipFeature, exposure: HostExposure) -> None:
@@ -516,7 +511,21 @@ class ServiceController:
             if not self._is_ready.is_set() and self._local_backends.are_all_checked:
                 self._is_ready.set()
 
+    def _schedule_periodic_passes(self) -> None:
+        """Schedule the next resync, which calls this method again. A host without any service or VIP sleeps."""
+        if (
+            self._state.definitions.all_keys()
+            or self._state.imported_backend_pools
+            or self._drains.has_entries
+            or self._vip_feature.controller.requested_vips()
+            or self._registry.has_allocated_ips
+        ):
+            now = trio.current_time()
+            for reconciler, interval_s in ((self._resync, RESYNC_S), (self._garbage_collection, COMPACT_INTERVAL_S)):
+                reconciler.trigger_at((now // interval_s + 1) * interval_s)  # shares the wake-up of other loops
+
     async def _update_tables(self) -> None:
+        self._schedule_periodic_passes()
         self._report_restarting_peers()
         hosts = self._usable_backend_hosts()
         failed = self._vip_feature.controller.recently_failed_owners()

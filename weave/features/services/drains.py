@@ -128,6 +128,11 @@ class BackendDrainTable:
             if key[0] == service:
                 await self.replicated_drains.put(key, None)
 
+    @property
+    def has_entries(self) -> bool:
+        """Return whether there is any drain or tombstone."""
+        return bool(self._drains.all_keys())
+
     async def collect_garbage(self) -> None:
         """Compact the gossip channel `drains`, and delete this peer's entries for services that no longer exist.
 

@@ -98,6 +98,11 @@ class ServiceRegistry:
             log.info("service removed", extra=fields(service=name))
             await self._release_unused_ips()
 
+    @property
+    def has_allocated_ips(self) -> bool:
+        """Return whether this host's allocator holds any service IP."""
+        return any(owner.startswith(OWNER_PREFIX) for owner in self._address_manager.allocations_by_owner())
+
     async def collect_garbage(self) -> None:
         """Compact the service definitions, and release the service IPs that are no longer used.
 

@@ -35,7 +35,6 @@ from weave.features.vip.ruleset import (
     missing_backend_set_elements,
     return_path_tables,
 )
-from weave.hooks import Hook
 from weave.mesh.gossip.entries import ChannelChange
 from weave.mesh.service import MeshService
 from weave.names import PeerName
@@ -70,8 +69,13 @@ class DnatController:
         vips: VipController,
         endpoints: Callable[[], Iterable[Endpoint]],
         attachments: Callable[[], Iterable[ContainerAttachment]] = tuple,
+        *,
+        on_vips_changed: Callable[[frozenset[IPAddress]], None],
     ) -> None:
-        """`ranges` are the container ranges. `endpoints` returns the endpoints of all hosts."""
+        """`ranges` are the container ranges. `endpoints` returns the endpoints of all hosts.
+
+        `on_vips_changed` is called with all external IPs when a frontend is added or removed.
+        """
         self._container_ranges = tuple(ranges)
         self._bridge = bridge
         self._mesh = mesh
@@ -83,8 +87,7 @@ class DnatController:
         """The former backends that had no open connections at the last check."""
         self._idle_former_backends: set[IPAddress] = set()
         """The former backends that the next reconcile removes from the return path."""
-        self.on_vips_changed = Hook[[frozenset[IPAddress]]]()
-        """Called with all external IPs when a frontend is added or removed."""
+        self._on_vips_changed = on_vips_changed
         self._pool_registry = PoolRegistry()
         self._backend_tracker = BackendTracker()
         self._incomplete_pool_sources: set[str] = set()
@@ -209,7 +212,7 @@ class DnatController:
         self._last_vip_owners = self._vip_owners()
         self._ingress_relay_table.trigger()
         if before is None or before.backends_by_frontend.keys() != path.backends_by_frontend.keys():
-            self.on_vips_changed(frozenset(frontend.address for frontend in path.backends_by_frontend))
+            self._on_vips_changed(frozenset(frontend.address for frontend in path.backends_by_frontend))
         # The first packet of a connection fixes its SNAT, so the SNAT rules must be loaded before the DNAT rules.
         self._is_waiting_for_snat_rules = (
             before is None

@@ -24,6 +24,7 @@ class VipFeature:
     def __init__(self, core: RouterCore) -> None:
         settings, mesh, me = core.settings, core.mesh, core.local_peer
         self.controller = VipController(settings, mesh, me, core.exposure, core.synced)
+        reply_routes = ReplyRouteController(settings.bridge, [peer.address for peer in settings.bgp_peers])
         self.dnat = DnatController(
             settings.container_ranges,
             settings.bridge,
@@ -32,11 +33,10 @@ class VipFeature:
             self.controller,
             lambda: [*core.endpoint_publisher.local_endpoints(), *core.link_manager.endpoints()],
             core.containers.attachments,
+            on_vips_changed=reply_routes.set_vips,
         )
         # Otherwise the replies of backends are masqueraded.
         core.datapath.restore_table_before_snat(self.dnat.return_path_nft_tables)
-        reply_routes = ReplyRouteController(settings.bridge, [peer.address for peer in settings.bgp_peers])
-        self.dnat.on_vips_changed.subscribe(reply_routes.set_vips)
         self.load_balancers = LoadBalancerServiceTracker(
             core.state_store,
             self.controller,

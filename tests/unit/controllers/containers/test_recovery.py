@@ -9,7 +9,7 @@ from store.changes import Put
 from tests.unit.controllers.host import FakeKernel, SlowStore, fake_router, spec
 from weave.api.control import DetachSpec
 from weave.controllers.containers import names, records
-from weave.controllers.containers.runtime_copies import ChecksummedFileStore
+from weave.controllers.containers.records import attachment_copies
 from weave.labels import LABELS_UNKNOWN
 from weave.wire import pack, unpack
 
@@ -21,7 +21,7 @@ TABLES = (records.TABLE, records.UPGRADED.table, names.TABLE, "ipam.ring", "ipam
 @pytest.fixture
 def start(tmp_path):
     """Return a function that starts a router on a state file. All routers share one host."""
-    kernel, copies = FakeKernel(), ChecksummedFileStore(tmp_path / "weave.sock")
+    kernel, copies = FakeKernel(), attachment_copies(tmp_path / "weave.sock")
     return lambda store, **options: fake_router(store, kernel, copies, **options)
 
 
@@ -66,7 +66,7 @@ async def test_running_containers_override_an_outdated_state_file(start, tables)
         await host.containers.attach(labelled("blue", "db", "10.32.0.6/24"))
         await host.containers.attach(labelled("added", "web", "10.32.0.5/24"))
         before = await host.state()
-    async with start(backup, is_restored=bool(tables)) as host:
+    async with start(backup, is_outdated=bool(tables)) as host:
         await host.containers.recovery.claim_orphaned_addresses()
         assert await host.state() == before
         assert not list(host.containers.recovery.warnings())
@@ -78,7 +78,7 @@ async def test_without_a_copy_labels_are_unknown_until_they_are_given_again(star
     async with start(SlowStore()) as host:
         await host.containers.attach(labelled("blue", "db"))
     damage(*host.copies.directory.iterdir())
-    async with start(await backup_of(host.store, tables), is_restored=bool(tables)) as host:
+    async with start(await backup_of(host.store, tables), is_outdated=bool(tables)) as host:
         await host.containers.recovery.claim_orphaned_addresses()
     async with start(host.store) as host:
         await host.containers.attach(spec("blue"))
@@ -103,13 +103,13 @@ async def test_an_upgrade_copies_the_records_of_an_earlier_release(start):
         assert labels_of(host) == [{"app": "web"}]
 
 
-@pytest.mark.parametrize(("is_restored", "labels"), [(False, {"app": "db"}), (True, {})])
-async def test_a_copy_without_labels_overrides_an_earlier_release_only_after_a_restore(start, is_restored, labels):
+@pytest.mark.parametrize(("is_outdated", "labels"), [(False, {"app": "db"}), (True, {})])
+async def test_a_copy_without_labels_overrides_an_earlier_release_only_after_a_restore(start, is_outdated, labels):
     async with start(SlowStore()) as host:
         await host.containers.attach(spec("blue"))
     await write_as_earlier_release(host.store, labels={"app": "db"})
     backup = await backup_of(host.store, set(TABLES) - {records.UPGRADED.table})
-    async with start(backup, is_restored=is_restored) as host:
+    async with start(backup, is_outdated=is_outdated) as host:
         assert labels_of(host) == [labels]
 
 
@@ -156,7 +156,7 @@ async def test_a_restore_revives_no_removed_name(start, is_added_again):
         await host.name_registrar.remove(None, "printer", None)
         if is_added_again:
             await host.name_registrar.add("weave:extern", "printer", address)
-    async with start(backup, is_restored=True) as host:
+    async with start(backup, is_outdated=True) as host:
         assert host.name_registrar.resolve("printer") == ([address] if is_added_again else [])
 
 
@@ -190,5 +190,5 @@ async def test_a_restore_after_a_change_of_the_domain_revives_no_removed_name(st
         backup = await backup_of(host.store)
     async with start(host.store, domain="weave.internal.") as host:
         await host.name_registrar.remove(None, "printer", None)
-    async with start(backup, is_restored=True, domain="weave.internal.") as host:
+    async with start(backup, is_outdated=True, domain="weave.internal.") as host:
         assert host.record_store.entries() == []

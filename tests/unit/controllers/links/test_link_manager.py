@@ -178,8 +178,9 @@ class Host:
             self.datapath,
             self.sleeve,
             LocalLinkCapabilities(supports_sleeve=True),
-            MulticastController(ME, self.mesh, self.datapath),
+            MulticastController(ME, self.mesh, self.datapath, lambda: None),
             self.prober,
+            on_links_updated=lambda: None,
         )
 
     @asynccontextmanager

@@ -98,7 +98,7 @@ class Host:
             record_store=RecordStore(me=ME, ranges=settings.container_ranges),
             local_peer=ME,
             removed=SimpleNamespace(add=lambda _keys: None, discard=lambda _key: None),
-            is_restored=False,
+            is_outdated=False,
         )
         synced = InitialGossipSync(ME, expects_peers=False)
         self.previous_addresses = PreviousAddressStore(

@@ -22,6 +22,7 @@ from weave.features.services.gossip import Backend, BackendState
 from weave.features.vip.load_balancers import LoadBalancerServiceTracker
 from weave.nft.hooks import SERVICES
 from weave.nft.table import TableSchema, table_deletion_script
+from weave.system.reconciler import running_reconcilers
 
 SHOP = ServiceSpec("shop", (ServicePort(80, 8080),), "label:app=web", HealthCheck("tcp", 8080))
 SERVICE_IP = parse_address("10.32.1.1")
@@ -242,3 +243,20 @@ async def test_load_balancers_learn_of_a_restarting_peer_at_once_and_for_a_limit
     assert reports[-1] == ({PEER}, True)
     await trio.sleep(RESTART_S + 1)
     assert reports[-1] == (set(), False)
+
+
+async def test_the_loops_sleep_until_there_is_a_service(
+    monkeypatch: pytest.MonkeyPatch, nursery: trio.Nursery, autojump_clock: MockClock
+) -> None:
+    async def loops_that_wake() -> set[str]:
+        await trio.sleep(10 * RESYNC_S)
+        before = {loop: loop.reconcile_count for loop in running_reconcilers()}
+        await trio.sleep(2 * RESYNC_S)
+        return {loop.name for loop, count in before.items() if loop.reconcile_count > count}
+
+    host = Host(monkeypatch)
+    host.attach("web", LOCAL, app="web")
+    await host.start(nursery)
+    assert await loops_that_wake() == set()
+    await host.services.add(SHOP)
+    assert await loops_that_wake() >= {"services", "services-resync", "services-gc"}

@@ -48,7 +48,15 @@ class Host:
             InitialGossipSync(self.me, expects_peers=False),
         )
         self.endpoints: list[Endpoint] = []
-        self.dnat = DnatController([ip_network("10.32.0.0/12")], "weave", mesh, self.me, self.vips, self.endpoints.copy)
+        self.dnat = DnatController(
+            [ip_network("10.32.0.0/12")],
+            "weave",
+            mesh,
+            self.me,
+            self.vips,
+            self.endpoints.copy,
+            on_vips_changed=lambda _vips: None,
+        )
 
     async def start(self, nursery: trio.Nursery) -> None:
         for task in self.dnat.component.tasks:
