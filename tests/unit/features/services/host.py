@@ -120,7 +120,19 @@ class Host:
             endpoints=self._endpoints,
             find_secondary_ips=self.previous_addresses.find_secondary_ips,
             vips=VipFeature(
-                settings, mesh, ME, store, exposure, synced, self._endpoints, drain_store=store, attachments=list
+                SimpleNamespace(
+                    settings=settings,
+                    mesh=mesh,
+                    local_peer=ME,
+                    state_store=store,
+                    mirrored_store=store,
+                    exposure=exposure,
+                    synced=synced,
+                    endpoint_publisher=SimpleNamespace(local_endpoints=list),
+                    link_manager=SimpleNamespace(endpoints=self._endpoints),
+                    containers=SimpleNamespace(attachments=list),
+                    datapath=SimpleNamespace(restore_table_before_snat=lambda _table: None),
+                )
             ),
         )
 
