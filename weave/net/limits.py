@@ -64,9 +64,6 @@ RESYNC_INTERVAL_S = 600.0
 against bugs. With 6,000 containers, it takes a tenth of a second."""
 DEVICE_RESYNC_INTERVAL_S = 300.0
 """Interval of the resync of devices and addresses while the kernel reports no change. It only guards against bugs."""
-MAX_REMOVED_NEIGHBOURS = 4096
-"""Number of removed addresses whose MAC is kept. If such an address returns with another MAC, the local containers get
-a gratuitous ARP."""
 KERNEL_JOBS = 4
 """Maximum number of concurrent veth operations, and so of attaches (1 ms each) in one pass of the event loop. The
 kernel serialises most of the work; the rest waits for RCU."""

@@ -122,8 +122,6 @@ class Overlay:
         self._multicast_receivers: Receivers = {}
         self._underlay_ip_versions = {4}
         """The IP versions of the underlay for which a device is desired."""
-        self._macs_of_removed_ips: dict[Packed, Mac] = {}
-        """The last MAC of each removed address, oldest first."""
         self._tunnel_ifindex_by_ip_version: dict[int, int] = {}
         """The index of each device that exists, by IP version of the underlay."""
         self._device_errors: Mapping[str, EnvironmentFailure] = {}
@@ -459,30 +457,21 @@ class Overlay:
     async def _apply_change(self, change: ForwardingChange) -> None:
         if not change:
             return
-        moved = self._gratuitous_arp_nd_frames(change)
         self._is_forwarding_cache_stale = True
         for _ in self.forwarding_table.apply(change):
             await trio.lowlevel.checkpoint()
         self._is_forwarding_cache_stale = False
-        if moved and self.local_macs_and_ips.container_macs_by_ip:
-            await run_in_netns_async(self._netns_fd, partial(queue_gratuitous_arp_ndp, self._config.bridge, moved))
+        if self.local_macs_and_ips.container_macs_by_ip and (frames := self._gratuitous_arp_nd_frames(change)):
+            await run_in_netns_async(self._netns_fd, partial(queue_gratuitous_arp_ndp, self._config.bridge, frames))
 
     def _gratuitous_arp_nd_frames(self, change: ForwardingChange) -> list[bytes]:
-        """Return gratuitous ARP and ND frames that notify local containers of remote IPs whose MAC has changed.
+        """Return gratuitous ARP and ND frames that notify local containers of remote IPs that are new or have moved.
 
-        The gratuitous ARP and ND frames of the remote container do not arrive, because the bridge suppresses them.
+        The gratuitous ARP and ND frames of the remote container do not arrive, because the bridge suppresses them. A
+        container may have cached an earlier MAC of any new IP, also from before this router started.
         """
-        known = self.forwarding_table.cached_entries.neighbours
-        frames = [
-            gratuitous_arp_ndp_frame(mac, ip)
-            for ip, mac in change.neighbours
-            if known.get(ip, self._macs_of_removed_ips.pop(ip, mac)) != mac
-            and ip not in self.local_macs_and_ips.container_macs_by_ip
-        ]
-        self._macs_of_removed_ips.update(change.stale_neighbours)
-        while len(self._macs_of_removed_ips) > limits.MAX_REMOVED_NEIGHBOURS:
-            del self._macs_of_removed_ips[next(iter(self._macs_of_removed_ips))]
-        return frames
+        local_ips = self.local_macs_and_ips.container_macs_by_ip
+        return [gratuitous_arp_ndp_frame(mac, ip) for ip, mac in change.neighbours if ip not in local_ips]
 
 
 def _tunnel_ip_version(remote: Remote) -> int:
