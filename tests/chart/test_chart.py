@@ -412,10 +412,14 @@ def test_no_router_starts_without_the_named_secret():
 def test_a_distribution_gets_the_settings_of_its_overlay(distribution):
     documents = render({"distribution": distribution})
     patches = yaml.safe_load((DEPLOY / "overlays" / distribution / "kustomization.yaml").read_text())["patches"]
-    options, *daemon_sets = (yaml.safe_load(patch["patch"]) for patch in patches)
+    [options] = (yaml.safe_load(patch["patch"]) for patch in patches)
     assert options["data"].items() <= find(documents, "ConfigMap", "weave-net-options")["data"].items()
-    for daemon_set in daemon_sets:
-        assert all(each in pod_of(documents)["volumes"] for each in daemon_set["spec"]["template"]["spec"]["volumes"])
+    assert pod_of(documents)["volumes"] == pod_of(render({}))["volumes"], "without flannel, containerd has its defaults"
+
+
+def test_the_agent_can_follow_the_symlinks_in_the_plugin_directory_of_k3s():
+    volumes = pod_of(render({"cni": {"binDir": "/var/lib/rancher/k3s/data/cni"}}))["volumes"]
+    assert {"name": "k3s-data", "hostPath": {"path": "/var/lib/rancher/k3s/data"}} in volumes
 
 
 def test_in_another_namespace_only_the_coredns_roles_are_in_kube_system():

@@ -8,7 +8,7 @@ image:
   # Names of Secrets with registry credentials.
   pullSecrets: []
 
-# k3s or rke2: use the pod range and the CNI directories of that distribution.
+# k3s or rke2: use the pod range of that distribution.
 distribution: ""
 
 # The pod range: one CIDR, or an IPv4 and an IPv6 CIDR for dual stack. It cannot change after the installation.

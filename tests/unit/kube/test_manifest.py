@@ -1,6 +1,5 @@
 """The manifests: what they ask for is what the programs need, no less and no more."""
 
-from ipaddress import ip_network
 from pathlib import Path
 
 import pytest
@@ -241,26 +240,13 @@ def test_every_overlay_is_tried():
     ]
 
 
-def test_on_rke2_pods_are_not_in_the_range_of_services():
-    found = yaml.safe_load((DEPLOY / "overlays" / "rke2" / "kustomization.yaml").read_text())
-    [patch] = found["patches"]
+@pytest.mark.parametrize("distribution", ["k3s", "rke2"])
+def test_the_overlay_of_a_distribution_changes_only_the_pod_range(distribution):
+    """k3s sets its own CNI directories only while flannel is on (k3s-io/k3s, pkg/executor/embed/embed.go)."""
+    overlay = yaml.safe_load((DEPLOY / "overlays" / distribution / "kustomization.yaml").read_text())
+    [patch] = overlay["patches"]
     environ = {**yaml.safe_load(patch["patch"])["data"], "NODE_NAME": "n1", "KUBERNETES_SERVICE_HOST": "10.43.0.1"}
     assert not parse_options(["router"], environ).pod_range_conflict_error
-
-
-def test_k3s_overlay_sets_the_pod_range_and_cni_directories():
-    found = yaml.safe_load((DEPLOY / "overlays" / "k3s" / "kustomization.yaml").read_text())
-    options, daemon_set = (yaml.safe_load(patch["patch"]) for patch in found["patches"])
-    pods = ip_network(parse_options(["router"], {**options["data"], "NODE_NAME": "n1"}).ipam_range)
-    assert not pods.overlaps(ip_network("10.43.0.0/16"))
-    spec = daemon_set["spec"]["template"]["spec"]
-    assert {volume["name"]: volume["hostPath"]["path"] for volume in spec["volumes"]} == {
-        "cni-bin": "/var/lib/rancher/k3s/data/cni",
-        "cni-conf": "/var/lib/rancher/k3s/agent/etc/cni/net.d",
-        "k3s-data": "/var/lib/rancher/k3s/data",
-    }
-    [mount] = spec["containers"][0]["volumeMounts"]
-    assert mount["mountPath"] == "/var/lib/rancher/k3s/data", "the links of k3s are absolute"
 
 
 def test_the_sleeve_has_a_pod_of_its_own_where_the_router_starts_none():

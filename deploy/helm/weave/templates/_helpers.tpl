@@ -108,9 +108,8 @@ it has all capabilities of the proxy's container. */}}
 {{- end }}
 
 {{- define "weave.cniVolumes" -}}
-{{- $k3s := eq .Values.distribution "k3s" }}
-{{- $bin := .Values.cni.binDir | default (ternary "/var/lib/rancher/k3s/data/cni" "/opt/cni/bin" $k3s) }}
-{{- $conf := .Values.cni.confDir | default (ternary "/var/lib/rancher/k3s/agent/etc/cni/net.d" "/etc/cni/net.d" $k3s) -}}
+{{- $bin := .Values.cni.binDir | default "/opt/cni/bin" }}
+{{- $conf := .Values.cni.confDir | default "/etc/cni/net.d" -}}
 - {name: cni-bin, hostPath: {path: {{ quote $bin }}, type: DirectoryOrCreate}}
 - {name: cni-conf, hostPath: {path: {{ quote $conf }}, type: DirectoryOrCreate}}
 {{- end }}

@@ -1,5 +1,5 @@
 {{- $policy := .Values.networkPolicy.enabled }}
-{{- $k3s := eq .Values.distribution "k3s" }}
+{{- $k3s := hasPrefix "/var/lib/rancher/k3s/data/" (.Values.cni.binDir | default "") }}
 {{- $secret := .Values.encryption.existingSecret | default "weave-password" }}
 {{- $options := include "weave.options" . }}
 {{- $annotations := dict }}
