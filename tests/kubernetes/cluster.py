@@ -30,6 +30,11 @@ class Cluster(BareCluster):
         with ThreadPoolExecutor() as pool:
             list(pool.map(load, self.nodes))
 
+    def install_reference_plugins(self, *names: str) -> None:
+        """Give every node its own copy of some reference CNI plugins."""
+        for node in self.nodes:
+            self.on(node, "cp", *(f"/usr/lib/cni/{name}" for name in names), "/opt/cni/bin")
+
     def objects(self, *args: str) -> list[dict[str, Any]]:
         """Return what `kubectl get` lists."""
         listed = json.loads(self.kubectl("get", *args, "-o", "json"))

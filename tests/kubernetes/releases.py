@@ -10,6 +10,8 @@ from tests.programs import MACHINE_PATH, PROJECT
 BUILDS = PROJECT / "build" / "releases"
 BUILD_DEADLINE_S = 900
 REPOSITORY = "weave.local/weave"
+NODE_PLUGINS = ("loopback", "portmap")
+"""The reference CNI plugins that earlier releases expect on a node."""
 
 
 def _git(*words: str) -> bytes:

@@ -165,6 +165,7 @@ spec: {type: NodePort, selector: {app: web}, ports: [{port: 80, targetPort: 8080
 
 def test_09_a_host_port_is_forwarded_to_its_pod(workload: Workload) -> None:
     cluster = workload.cluster
+    assert "portmap" in cluster.on("n2", "ls", "/opt/cni/bin/weave-plugins"), "the node has no portmap of its own"
     cluster.apply(
         pod("hostport", "n2", ("/server",), labels="{app: hostport}", ports="[{containerPort: 8080, hostPort: 9080}]")
     )

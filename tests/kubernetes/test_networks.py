@@ -90,6 +90,7 @@ def networks(cluster: Cluster) -> Iterator[Cluster]:
         "the kind is missing",
         READY_S,
     )
+    cluster.install_reference_plugins("macvlan", "host-local", "tuning")
     for plugin, command in ("babble", "echo rubbish"), ("hang", "exec sleep 600"):
         program = f"/opt/cni/bin/{plugin}"
         cluster.on(NODE, "sh", "-c", f"echo '#!/bin/sh\n{command}' >{program}; chmod +x {program}")

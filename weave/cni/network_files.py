@@ -14,13 +14,18 @@ MAX_FILES = 256
 
 def read_cni_configs(directory: Path) -> Iterator[JsonFields]:
     """Yield the CNI configurations in a directory; skip files that are unreadable, too long or not JSON."""
+    return (configuration for _, configuration in read_cni_configs_by_file(directory))
+
+
+def read_cni_configs_by_file(directory: Path) -> Iterator[tuple[str, JsonFields]]:
+    """Yield each configuration of `read_cni_configs` with the name of its file."""
     try:
         paths = sorted(path for path in directory.iterdir() if path.suffix in SUFFIXES)
     except OSError:
         return
     for path in paths[:MAX_FILES]:
         try:
-            yield decode_cni_config(read_file(path, MAX_CONFIGURATION_BYTES))
+            yield path.name, decode_cni_config(read_file(path, MAX_CONFIGURATION_BYTES))
         except (CniError, OSError):
             continue
 

@@ -43,10 +43,8 @@ bind log/containers /var/log/containers
 mount --bind "$disk/hosts" /etc/hosts
 mount --bind "$disk/resolv.conf" /etc/resolv.conf
 mount --make-rshared /
+# As on k3s and RKE2 without their own pod network, /opt/cni/bin starts empty (k3s-io/k3s#219, rancher/rke2#7981).
 mkdir -p /etc/cni/net.d /opt/cni/bin /var/lib/kubelet/manifests
-for plugin in /usr/lib/cni/*; do
-    [ -e "/opt/cni/bin/${plugin##*/}" ] || cp "$plugin" /opt/cni/bin
-done
 
 sysctl -qw net.ipv4.ip_forward=1 net.ipv4.conf.all.rp_filter=0
 sysctl -qw --ignore net.bridge.bridge-nf-call-iptables=1

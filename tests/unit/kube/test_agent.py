@@ -66,6 +66,8 @@ class Scene:
                 str(path / "npc.sock"),
                 "--cni-source",
                 str(source),
+                "--cni-reference-source",
+                str(path / "reference"),
                 "--cni-bin",
                 str(path / "bin"),
                 "--cni-conf",
@@ -169,6 +171,16 @@ async def test_agent_is_unready_while_it_cannot_restore_a_cni_file(scene):
         scene.conflist.unlink()
         await until(lambda: not scene.ready.exists())
         assert not scene.conflist.exists()
+
+
+async def test_agent_is_unready_while_another_cni_configuration_overrides_weave(scene):
+    flannel = scene.conflist.with_name("10-flannel.conflist")
+    async with scene.playing():
+        await until(scene.ready.exists)
+        flannel.write_text('{"name": "cbr0", "plugins": [{"type": "flannel"}]}')
+        await until(lambda: not scene.ready.exists())
+        flannel.unlink()
+        await until(scene.ready.exists)
 
 
 async def test_unready_router_removes_the_ready_file_but_not_the_plugin(scene):

@@ -19,7 +19,7 @@ def paths(tmp_path):
     source = tmp_path / "image" / "weave-net"
     source.parent.mkdir()
     source.write_bytes(b"\x7fELF")
-    return CniPaths(source, tmp_path / "bin", tmp_path / "net.d")
+    return CniPaths(source, tmp_path / "bin", tmp_path / "net.d", source.parent)
 
 
 def configured(paths):

@@ -19,6 +19,20 @@ SPOOFED_ADDRESS = FindingType(
     remedy="assign the address to {container} with `weave attach CIDR CONTAINER`, or masquerade the traffic that "
     "{container} forwards",
 )
+CNI_CONFIG_OVERRIDDEN = FindingType(
+    "cni-config-overridden",
+    "container",
+    BROKEN,
+    "new pods bypass weave and its network policies, because the container runtime uses the CNI configuration {file}",
+    remedy="uninstall the other pod network, and remove {file} from the node's /etc/cni/net.d",
+)
+PODS_NOT_ATTACHED = FindingType(
+    "pods-not-attached",
+    "container",
+    BROKEN,
+    "running pods are not attached to weave, so its network policies do not apply to them: {pods}",
+    remedy="delete these pods, so that they are recreated on the weave network",
+)
 INTERFACE_DOWN = FindingType(
     "interface-down",
     "container",

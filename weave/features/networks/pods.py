@@ -11,13 +11,15 @@ clusters.
 
 import json
 import logging
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
 
 import trio
 
 from store import Store
 from store.changes import Change, Delete, Put
+from weave.api import codes
+from weave.api.findings import THIS_HOST, Finding
 from weave.cni.errors import CniError, ErrorCode
 from weave.cni.extra import SecondaryInterfaceSpec, read_secondary_interface
 from weave.cni.reading import JsonFields, decode_cni_config, invalid_config_error
@@ -34,6 +36,8 @@ AGENT_TIMEOUT_S = 3.0
 LOG_WAIT_S = 0.1
 """The threshold above which a pod's wait for the agent is logged."""
 MAX_PODS = 4096
+MAX_NAMED_PODS = 5
+"""A finding names this many pods, and counts the rest."""
 log = logging.getLogger("weave.cni")
 
 
@@ -71,11 +75,14 @@ class PodNetworkSelectionStore:
         self._pods_seen_in_full_sync: set[str] = set()
         """The pods that the current full sync has listed so far."""
         self._pods_changed = trio.Event()
+        self._bypass_findings: list[Finding] = []
 
     @property
     def component(self) -> Component:
-        """Return the startup step that loads the pods' networks from the state file."""
-        return Component(name="networks of pods", restore_state=self.load_stored_selections)
+        """Return the startup step that loads the pods' networks from the state file, and the agent's findings."""
+        return Component(
+            name="networks of pods", restore_state=self.load_stored_selections, warnings=lambda: self._bypass_findings
+        )
 
     def watch_labels(self, on_changed: Callable[[], None]) -> None:
         """Keep the pod and namespace labels that the Kubernetes agent reports; call `on_changed` when they change."""
@@ -107,9 +114,11 @@ class PodNetworkSelectionStore:
         """Apply an update from the Kubernetes agent. Return whether a full sync has completed since the router started.
 
         The update's keys are `changed` (pods), `gone` (names of deleted pods) and `used` (true if the agent reports
-        every pod). A full sync is one or more updates; the first has `begins` and the last has `ends`.
+        every pod). A full sync is one or more updates; the first has `begins` and the last has `ends`. Every
+        update has `overridingConfig` and `unattached`: the CNI configuration and the pods that bypass weave.
         """
         top = decode_cni_config(data)
+        self._bypass_findings = [*_read_bypass_findings(top)]
         if top.get_bool("begins"):
             self._pods_seen_in_full_sync = set()
         items = top.get_objects("changed", MAX_PODS)
@@ -220,6 +229,14 @@ class PodNetworkSelectionStore:
         kubelet appends the node name to the name of a static pod.
         """
         return "-" not in uid if uid else pod.endswith(f"-{self._node}")
+
+
+def _read_bypass_findings(update: JsonFields) -> Iterator[Finding]:
+    if name := update.get_string("overridingConfig"):
+        yield codes.CNI_CONFIG_OVERRIDDEN.finding(THIS_HOST, file=name)
+    if pods := update.get_strings("unattached"):
+        others = f" and {len(pods) - MAX_NAMED_PODS} more" if len(pods) > MAX_NAMED_PODS else ""
+        yield codes.PODS_NOT_ATTACHED.finding(THIS_HOST, pods=", ".join(pods[:MAX_NAMED_PODS]) + others)
 
 
 def _read_selection(document: JsonFields) -> PodNetworkSelection:

@@ -30,6 +30,7 @@ from weave.kube.networks.plans import (
     has_networks_annotation,
 )
 from weave.kube.node.clients import RouterClient
+from weave.kube.node.cni_monitor import CniMonitor
 from weave.kube.node.options import NodeOptions
 from weave.kube.resource import (
     CUSTOM_RESOURCE_DEFINITIONS,
@@ -189,13 +190,20 @@ class SecondaryNetworkController:
     """The controller for the secondary networks of the local pods."""
 
     def __init__(
-        self, options: NodeOptions, client: KubeClient, router: RouterClient, rng: random.Random, pods: Informer[Object]
+        self,
+        options: NodeOptions,
+        client: KubeClient,
+        router: RouterClient,
+        rng: random.Random,
+        pods: Informer[Object],
+        cni_monitor: CniMonitor,
     ) -> None:
         self._options = options
         self._client = client
         self._router = router
         self._rng = rng
         self._pods = pods
+        self._cni_monitor = cni_monitor
         self._attachment_definitions = Informer(identity_parser)
         self._namespaces = Informer(identity_parser)
         self._pods_sent_to_router: dict[str, Document] | None = None
@@ -255,7 +263,9 @@ class SecondaryNetworkController:
             None,
         )  # if this pass fails halfway, the next pass does a full sync
         for message in list(build_router_sync_messages(desired, sent)) or [{}]:
-            is_complete = await self._router.send_pod_interfaces({**message, "used": True})
+            is_complete = await self._router.send_pod_interfaces(
+                {**message, **self._cni_monitor.report(), "used": True}
+            )
         if is_complete:
             self._pods_sent_to_router = desired
         elif sent is not None:  # the router has restarted

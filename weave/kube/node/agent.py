@@ -23,8 +23,9 @@ from weave.kube.informer import Informer, ObjectUpdate, identity_parser
 from weave.kube.names.controller import run_dns_controllers
 from weave.kube.networks.controller import SecondaryNetworkController
 from weave.kube.node.clients import PolicyControllerClient, RouterClient
-from weave.kube.node.cni_install import CniPaths, find_missing_file, install
-from weave.kube.node.files import remove_file, write_file
+from weave.kube.node.cni_install import CniPaths, find_missing_file, find_portmap_directory, install
+from weave.kube.node.cni_monitor import CniMonitor
+from weave.kube.node.files import remove_file, write_file, write_if_changed
 from weave.kube.node.join import SavedMembership
 from weave.kube.node.nodes import NodeView, choose_peer_addresses, network_unavailable_patch, read_node
 from weave.kube.node.options import NodeOptions
@@ -56,7 +57,9 @@ class Agent:
         self._router = RouterClient(options.socket)
         self._policy_client = PolicyControllerClient(options.npc_socket)
         self._nodes = Informer(read_node)
-        self._cni_paths = CniPaths(options.cni_source, options.cni_bin, options.cni_conf)
+        self._cni_paths = CniPaths(options.cni_source, options.cni_bin, options.cni_conf, options.cni_reference_source)
+        self._pods = Informer(identity_parser)
+        self._cni_monitor = CniMonitor(options.cni_conf, self._router, self._pods)
         self._is_router_ready = False
         self._is_ready_for_pods = False
         """Pods can start on this node."""
@@ -91,7 +94,7 @@ class Agent:
         client = self._client
         rng = self._rng
         remove_file(options.ready_file)
-        pods = Informer(identity_parser)
+        pods = self._pods
         async with trio.open_nursery() as nursery:
             nursery.start_soon(partial(list_and_watch, client, NODES, self._nodes.apply, rng=rng))
             nursery.start_soon(
@@ -109,10 +112,13 @@ class Agent:
                 self._peer_address_reconciler,
                 self._network_condition_reconciler,
                 self._reclaim_reconciler,
+                self._cni_monitor.reconciler,
             ):
                 nursery.start_soon(reconciler.run)
             nursery.start_soon(run_dns_controllers, options, client, self._router, rng, pods, self._nodes)
-            nursery.start_soon(SecondaryNetworkController(options, client, self._router, rng, pods).run)
+            nursery.start_soon(
+                SecondaryNetworkController(options, client, self._router, rng, pods, self._cni_monitor).run
+            )
             nursery.start_soon(
                 self._run_load_balancers if options.external_ip_pools.all_ranges else self._clear_load_balancers
             )
@@ -161,6 +167,7 @@ class Agent:
                 self._mark_not_ready()
             if not self._is_ready_for_pods:
                 await self._prepare_node_for_pods()
+            await self._update_ready_file()
         else:
             self._sent_peer_addresses = None
             if self._is_ready_for_pods:
@@ -179,7 +186,8 @@ class Agent:
                 f"waiting for the policy controller at {self._options.npc_socket} to load its "
                 "rules; to run without network policy, set EXPECT_NPC=0"
             )
-        await trio.to_thread.run_sync(self._install_cni, await query_portmap_cni_versions(self._cni_paths.bin_dir))
+        portmap_versions = await query_portmap_cni_versions(find_portmap_directory(self._cni_paths))
+        await trio.to_thread.run_sync(self._install_cni, portmap_versions)
         self._is_ready_for_pods = True
         self._network_condition_node_uid = None
         self._network_condition_reconciler.trigger()
@@ -191,7 +199,16 @@ class Agent:
                 "not overwriting the CNI configuration: it was edited manually",
                 extra=fields(directory=self._cni_paths.conf_dir),
             )
-        write_file(self._options.ready_file, b"", 0o600)
+
+    async def _update_ready_file(self) -> None:
+        """Report the agent as ready, unless new pods would bypass weave."""
+        if name := await self._cni_monitor.check_config():
+            remove_file(self._options.ready_file)
+            raise EnvironmentFailure(
+                f"new pods bypass weave and its network policies, because the container runtime uses {name} "
+                "in the node's CNI configuration directory; remove that file"
+            )
+        write_if_changed(self._options.ready_file, b"", 0o600)
 
     def _mark_not_ready(self) -> None:
         remove_file(self._options.ready_file)

@@ -13,8 +13,8 @@ from pathlib import Path
 
 from weave.cni.versions import VERSIONS
 from weave.errors import EnvironmentFailure
-from weave.kube.node import portmap
-from weave.kube.node.files import read_file, remove_file, write_file
+from weave.kube.node import portmap, reference_plugins
+from weave.kube.node.files import EXECUTABLE, READABLE, read_file, remove_file, write_if_changed
 
 PLUGINS = ("weave-net", "weave-ipam")
 CONFLIST = "10-weave.conflist"
@@ -24,8 +24,6 @@ CNI_VERSIONS = ("0.4.0", "1.0.0", "1.1.0")
 """A recent runtime picks the newest version that it supports from this list; an older one uses `CNI_VERSION`."""
 CAPABILITIES = ("bandwidth", "ips", "mac", "dns", "aliases")
 SEAL = "weaveSeal"
-EXECUTABLE = 0o755
-READABLE = 0o644
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,6 +33,14 @@ class CniPaths:
     plugin_source: Path
     bin_dir: Path
     conf_dir: Path
+    reference_source: Path = reference_plugins.DEFAULT_SOURCE
+    """The directory from which `loopback` and `portmap` are installed."""
+
+
+def find_portmap_directory(paths: CniPaths) -> Path:
+    """Return the directory that has the `portmap` which pods use after `install`: the node's own, or weave's."""
+    is_provided = portmap.NAME in reference_plugins.provided_by_weave(paths.reference_source, paths.bin_dir)
+    return paths.reference_source if is_provided else paths.bin_dir
 
 
 def render_conflist(*, hairpin: bool, portmap_versions: Sequence[str] | None) -> str:
@@ -79,20 +85,22 @@ def install(paths: CniPaths, *, hairpin: bool, portmap_versions: Sequence[str] |
             f"the CNI plugin {paths.plugin_source} is missing; the image is incomplete, or --cni-source is wrong"
         )
     for plugin in PLUGINS:
-        _write_if_changed(paths.bin_dir / plugin, content, EXECUTABLE)
+        write_if_changed(paths.bin_dir / plugin, content, EXECUTABLE)
+    reference_plugins.install_missing(paths.reference_source, paths.bin_dir)
     path = paths.conf_dir / CONFLIST
     before = read_file(path)
     if before and not _has_valid_checksum(before):
         _require_json(path, before)
         return False
     desired = render_conflist(hairpin=hairpin, portmap_versions=portmap_versions)
-    _write_if_changed(path, desired.encode(), READABLE)
+    write_if_changed(path, desired.encode(), READABLE)
     return True
 
 
 def find_missing_file(paths: CniPaths) -> Path | None:
     """Return a CNI plugin or configuration file of `install` that is missing or empty; None if there is none."""
-    return next((path for path in _installed_files(paths) if _is_missing_or_empty(path)), None)
+    files = (*_installed_files(paths), *reference_plugins.installed_files(paths.reference_source, paths.bin_dir))
+    return next((path for path in files if _is_missing_or_empty(path)), None)
 
 
 def _is_missing_or_empty(path: Path) -> bool:
@@ -120,11 +128,7 @@ def purge(paths: CniPaths) -> None:
     """Remove the CNI plugins and the CNI configuration, even if an operator has edited the configuration."""
     for path in _installed_files(paths):
         remove_file(path)
-
-
-def _write_if_changed(path: Path, content: bytes, mode: int) -> None:
-    if read_file(path) != content:
-        write_file(path, content, mode)
+    reference_plugins.remove(paths.bin_dir)
 
 
 def _require_json(path: Path, content: bytes) -> None:

@@ -9,6 +9,8 @@ from weave.system import text_files
 
 MAX_FILE_BYTES = 64 << 20
 """The largest file that the agent reads is the executable of the CNI plugin."""
+EXECUTABLE = 0o755
+READABLE = 0o644
 
 
 def write_file(path: Path, content: bytes, mode: int) -> None:
@@ -31,6 +33,12 @@ def write_file(path: Path, content: bytes, mode: int) -> None:
         raise EnvironmentFailure(
             f"cannot write {path}: {exc.strerror}; check that the directory is mounted and the disk is not full"
         ) from exc
+
+
+def write_if_changed(path: Path, content: bytes, mode: int) -> None:
+    """Write a file atomically, unless it has this content already."""
+    if read_file(path) != content:
+        write_file(path, content, mode)
 
 
 def read_file(path: Path) -> bytes | None:

@@ -15,6 +15,7 @@ from weave.addresses import IPNetwork, parse_address, parse_network
 from weave.defaults import DEFAULT_NPC_SOCKET, DEFAULT_SOCKET, LOG_LEVELS
 from weave.errors import LocalError
 from weave.kube.loadbalancers.pool_config import PoolConfig, pool_config_from_environment
+from weave.kube.node import reference_plugins
 from weave.kube.resource import as_text
 
 DEFAULT_RANGE = "10.32.0.0/12"
@@ -134,6 +135,7 @@ class NodeOptions:
     """The mounted key of a Secret with the password; the file may be missing, unless `requires_secret` is set."""
     requires_secret: bool
     cni_source: Path
+    cni_reference_source: Path
     cni_bin: Path
     cni_conf: Path
     hairpin: bool
@@ -273,6 +275,13 @@ def build_parser() -> argparse.ArgumentParser:
         help="the plugin's executable (default: %(default)s)",
     )
     add(
+        "--cni-reference-source",
+        type=Path,
+        default=reference_plugins.DEFAULT_SOURCE,
+        metavar="DIR",
+        help="directory with loopback and portmap, for a node that lacks them (default: %(default)s)",
+    )
+    add(
         "--cni-bin",
         type=Path,
         default=Path("/opt/cni/bin"),
@@ -325,6 +334,7 @@ def parse_options(argv: Sequence[str], environ: Mapping[str, str]) -> NodeOption
         secret_file=args.secret_file,
         requires_secret=args.require_secret,
         cni_source=args.cni_source,
+        cni_reference_source=args.cni_reference_source,
         cni_bin=args.cni_bin,
         cni_conf=args.cni_conf,
         hairpin=is_env_enabled(environ, "HAIRPIN_MODE", default=True),
