@@ -24,6 +24,7 @@ from typing import Any, TypeVar
 
 import pytest
 
+from tests.lab.forking import ForkingLab
 from weave.errors import EnvironmentFailure
 from weave.lab import kernel, probes
 from weave.lab.lab import Lab, temporary_lab
@@ -258,7 +259,7 @@ def world(name: str, hosts: int = 3, options: Sequence[str] = TRUSTED) -> Iterat
 def fresh(name: str) -> Iterator[World]:
     """Provide a lab without hosts while the block runs. An exception gets the routers' logs as a note."""
     with temporary_lab(name) as lab:
-        made = World(lab)
+        made = World(ForkingLab(lab.name))
         try:
             yield made
         except Exception as exc:

@@ -199,9 +199,9 @@ def rows(database: Path) -> dict[str, int]:
 
 
 def resident(net: World, host: str) -> int:
-    """Return the memory of a router, in KiB."""
+    """Return the anonymous memory of a router, in KiB."""
     status = Path(f"/proc/{net.pid(host)}/status").read_text()
-    return int(next(line.split()[1] for line in status.splitlines() if line.startswith("VmRSS:")))
+    return int(next(line.split()[1] for line in status.splitlines() if line.startswith("RssAnon:")))
 
 
 GET = read_script("http/get_local_metrics")

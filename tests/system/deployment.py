@@ -18,6 +18,7 @@ from typing import Any
 from unittest import mock
 
 from tests.lab.dockerd import IMAGE, Dockerd
+from tests.lab.forking import ForkingLab
 from tests.lab.releases import release
 from tests.lab.world import World
 from tests.system import agent
@@ -65,7 +66,7 @@ LINK_OPTIONS = {
 }
 
 
-class ClustersLab(Lab):
+class ClustersLab(ForkingLab):
     """A lab in which a router's peers are only the hosts of its own cluster."""
 
     def _start_router(self, state: LabState, name: str, *, initial_peers: int) -> None:

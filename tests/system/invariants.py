@@ -29,7 +29,7 @@ def usage(lab: Lab) -> Usage:
     assert router is not None
     status = dict(re.findall(r"(\w+):\s+(\d+)", Path(f"/proc/{router.pid}/status").read_text()))
     return {
-        "MiB of memory": int(status["VmRSS"]) // 1024,
+        "MiB of memory": int(status["RssAnon"]) // 1024,
         "threads": int(status["Threads"]),
         "file descriptors": len(os.listdir(f"/proc/{router.pid}/fd")),
     }

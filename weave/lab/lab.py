@@ -16,11 +16,11 @@ import signal
 import subprocess
 import sys
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
+from typing import IO, Any
 
 from weave.api.client import Client
 from weave.config.settings import strip_password_argument
@@ -345,10 +345,7 @@ class Lab:
             raise LocalError(f"the router of {name} is already running (pid {host.router.pid})")
         others = [str(underlay_address(other.number)) for other in state.peers_of(name)]
         options, secret = strip_password_argument(host.options)
-        words = [
-            sys.executable,
-            "-m",
-            "weave.router",
+        arguments = [
             "--nickname",
             name,
             "--state-dir",
@@ -360,25 +357,32 @@ class Lab:
             *others,
         ]
         if initial_peers and not any(option.startswith("--ipalloc-init") for option in host.options):
-            words.append(f"--ipalloc-init=consensus={initial_peers}")
+            arguments.append(f"--ipalloc-init=consensus={initial_peers}")
         environment = {**os.environ, **({} if secret is None else {"WEAVE_PASSWORD": secret})}
         with self.log_file(name).open("ab") as output:
-            child = subprocess.Popen(
-                kernel.inside(namespace(self.name, name), *words),
-                env=environment,
-                stdin=subprocess.DEVNULL,
-                stdout=output,
-                stderr=output,
-                start_new_session=True,
-            )
+            pid = self._spawn_router(namespace(self.name, name), arguments, environment, output)
+        started = start_time(pid)
+        if started is None:
+            raise EnvironmentFailure(f"the router of {name} exited immediately; see {self.log_file(name)}")
+        host.router = LabProcess(pid, started)
+        state.hosts[name] = host
+
+    def _spawn_router(
+        self, netns: str, arguments: Sequence[str], environment: Mapping[str, str], log: IO[bytes]
+    ) -> int:
+        """Start a router process in a network namespace, and return its PID."""
+        child = subprocess.Popen(
+            kernel.inside(netns, sys.executable, "-m", "weave.router", *arguments),
+            env=environment,
+            stdin=subprocess.DEVNULL,
+            stdout=log,
+            stderr=log,
+            start_new_session=True,
+        )
         for pid in list(_children):
             _reap(pid)
         _children[child.pid] = child
-        started = start_time(child.pid)
-        if started is None:
-            raise EnvironmentFailure(f"the router of {name} exited immediately; see {self.log_file(name)}")
-        host.router = LabProcess(child.pid, started)
-        state.hosts[name] = host
+        return child.pid
 
     def _wait_ready(self, name: str, deadline_s: float = ROUTER_READY_DEADLINE_S) -> None:
         router = load(self.name).hosts[name].router

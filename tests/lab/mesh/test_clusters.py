@@ -17,12 +17,12 @@ from pathlib import Path
 
 import pytest
 
+from tests.lab.forking import ForkingLab
 from tests.lab.policy import Controllers
 from tests.lab.releases import weave_release
 from tests.lab.world import LAB, World, fresh
 from tests.scripts import read_script
 from weave.lab import kernel, probes
-from weave.lab.lab import Lab
 from weave.lab.names import SWITCH, UNDERLAY, namespace, underlay_address, underlay_mac
 from weave.lab.state import LabHost, LabState, lab_directory
 
@@ -45,7 +45,7 @@ ASK = "import socket, sys; print(socket.create_connection((sys.argv[1], 7000), 5
 EXPORT = read_script("router/post_exports")
 
 
-class SitesLab(Lab):
+class SitesLab(ForkingLab):
     """A lab whose hosts are behind the NAT gateway of their site, and connect only to the peers in their options."""
 
     release = Path()

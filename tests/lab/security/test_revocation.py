@@ -14,10 +14,10 @@ from pathlib import Path
 
 import pytest
 
+from tests.lab.forking import ForkingLab
 from tests.lab.world import LAB, PASSWORD, SECRET, TRUSTED, World, fresh, names_of
 from weave.install import joining
 from weave.lab import probes
-from weave.lab.lab import Lab
 from weave.lab.names import underlay_address
 from weave.lab.state import LabState
 from weave.mesh.handshake.reasons import RefusalReason
@@ -28,7 +28,7 @@ REMAINING = ("h1", "h2")
 FETCH_PASSWORD = f"import sys, {joining.__name__} as j; print(j.fetch_settings(*sys.argv[1:]).password)"
 
 
-class IsolatedLab(Lab):
+class IsolatedLab(ForkingLab):
     """A lab whose routers connect only to the peers in their options."""
 
     def _start_router(self, state: LabState, name: str, *, initial_peers: int) -> None:

@@ -305,8 +305,9 @@ def test_a_failed_session_is_explained(rack: Rack) -> None:
 
 
 def resident_kib(pid: int) -> int:
-    """Return the memory that a process uses."""
-    return int(Path(f"/proc/{pid}/statm").read_text().split()[1]) * resource.getpagesize() // 1024
+    """Return the anonymous memory of a process. A forked router maps the pages of its libraries at their first use."""
+    _, resident, file_backed, *_ = map(int, Path(f"/proc/{pid}/statm").read_text().split())
+    return (resident - file_backed) * resource.getpagesize() // 1024
 
 
 @pytest.mark.needs("/usr/lib/frr/zebra", "/usr/lib/frr/bgpd")

@@ -11,6 +11,7 @@ from pathlib import Path
 import trio
 
 from store import Put, open_store
+from tests.lab.forking import ForkingLab
 from tests.system.properties.configuration import (
     FIRST_HOST,
     HOSTS,
@@ -25,7 +26,6 @@ from weave.api.client import Client
 from weave.controllers.peer_state import SEED_BYTES, SEED_KEY, SELF_TABLE
 from weave.lab import kernel, probes
 from weave.lab.controllers import npc_log_file
-from weave.lab.lab import Lab
 from weave.lab.names import SWITCH, namespace, underlay_mac
 from weave.lab.state import LabState, lab_directory
 
@@ -40,7 +40,7 @@ WEST = ["--ipalloc-range=10.32.0.0/15,fd00:32::/64", "--ipalloc-default-subnet=1
 EAST = ["--ipalloc-range=10.48.0.0/15,fd00:33::/64", "--ipalloc-default-subnet=10.48.0.0/16,fd00:33::/64"]
 
 
-class Hosts(Lab):
+class Hosts(ForkingLab):
     """A lab in which each router has its own options, and a peer name that is the same in every lab."""
 
     def __init__(self, name: str) -> None:
