@@ -7,11 +7,12 @@ SEED ?= 1
 SOAK_EVENTS ?= 30
 CHAOS_ROUNDS ?= 10
 LAB_JOBS ?= 5
+LARGE_LAB_JOBS ?= 4
 LAB_DIRECTORIES := tests/lab tests/system tests/conformance/cni
 OTHER_DIRECTORIES := tests/unit tests/sim tests/store_faults tests/fuzz tests/conformance/policy
 BY_GROUP := --dist loadgroup --no-loadscope-reorder
-# Collecting all tests would take longer than most of these tests.
-TIMING_TESTS = $(shell grep -rl --include='test_*.py' mark.timing tests | sort)
+MARKERS := not (exhaustive or compat)
+BACKGROUND := test-without-labs
 COVERAGE_TESTS ?= $(OTHER_DIRECTORIES) $(LAB_DIRECTORIES)
 DOCKER_VERSIONS ?= installed 26 28
 DOCKER_TESTS ?= tests/lab/runtimes/test_docker_networks.py tests/lab/runtimes/test_compose.py tests/docker
@@ -29,7 +30,7 @@ CLUSTER_PYTEST = $(PY) -m pytest --timeout=900 --timeout-method=thread
 NIGHTLY := test-system test-kubernetes test-vm test-kernels test-arm64 test-haproxy test-docker test-install coverage fuzz
 .PHONY: help demo setup setup-check docs clean \
 	check test-fast format lint lint-fast lint-web manifests bytecode lock bench \
-	test test-labs test-background test-without-labs ci nightly \
+	test test-all test-labs test-background test-without-labs ci nightly \
 	test-compat test-runtimes test-docker test-chart test-kubernetes test-sanitizers test-bytecode test-tunnels \
 	test-system coverage fuzz test-vm test-kernels test-arm64 test-haproxy test-install test-release test-fresh \
 	release publish wheel deb image cni
@@ -64,7 +65,7 @@ check: setup-check  ## lint, types and the fast tests, in under 2 minutes (no ro
 	@$(MAKE) --no-print-directory --jobs=2 --output-sync lint-fast test-fast
 
 test-fast: setup-check
-	@$(PY) -m pytest -q tests/unit -m "not (lab or slow or timing or needs)" -n auto --maxprocesses 4 --dist worksteal
+	@$(PY) -m pytest -q tests/unit -m "not (lab or slow or exhaustive or needs)" -n auto --maxprocesses 4 --dist worksteal
 
 format: setup-check  ## format the code, sort its imports, and regenerate docs/reference/
 	@$(PY) -m ruff check --select I --fix --quiet .
@@ -105,26 +106,26 @@ bench:           ## list the benches; run one with: .venv/bin/python -m bench NA
 
 ##@ Test
 
-# Lab tests wait more than they compute, so five run at a time; tests/schedule.py groups and orders them. Lint and the
-# other tests use the remaining CPU time, at a lower priority. Tests that assert a duration run last, two at a time. Only
-# they get a second attempt, alone.
-test: setup      ## the test suite: unit, properties, simulation, store faults, the real kernel (needs root)
-	@$(PY) -m compileall -q -j 0 weave store  # otherwise the first fifteen routers all compile the same modules
-	@failed=; $(MAKE) --no-print-directory --jobs=2 --keep-going test-labs test-background || failed=yes; \
-	$(PY) -m pytest $(TIMING_TESTS) -m timing -n 2 $(BY_GROUP) \
-		|| { [ $$? = 1 ] && $(PY) -m pytest $(TIMING_TESTS) -m timing --last-failed --last-failed-no-failures none; } \
-		|| failed=yes; \
-	test -z "$$failed"
+# Lab tests wait more than they compute, so several run at a time; tests/schedule.py groups and orders them. The other
+# tests use the remaining CPU time, at a lower priority.
+test: setup      ## every feature: unit, properties, simulation, store faults, the real kernel (needs root, and 10 minutes)
+	@$(PY) -m compileall -q -j 0 weave store  # otherwise the first processes all compile the same modules
+	@$(MAKE) --no-print-directory --jobs=2 --keep-going test-labs test-background
+
+# The labs of this second pass are larger, so fewer run at a time.
+test-all: test   ## `make test`, then lint and the tests marked `exhaustive` or `compat` (needs root, and 30 minutes)
+	@$(MAKE) --no-print-directory --jobs=2 --keep-going test-labs test-background \
+		MARKERS="(exhaustive or compat) and not variant" LAB_JOBS=$(LARGE_LAB_JOBS) BACKGROUND="lint test-without-labs"
 
 test-labs: setup
-	@$(PY) -m pytest $(LAB_DIRECTORIES) -m "not (timing or compat)" -n $(LAB_JOBS) $(BY_GROUP) --durations=10
+	@$(PY) -m pytest $(LAB_DIRECTORIES) -m "$(MARKERS)" -n $(LAB_JOBS) $(BY_GROUP) --durations=10
 
 test-background: setup
-	@output=$$(nice -n 5 $(MAKE) --no-print-directory --keep-going lint test-without-labs 2>&1); status=$$?; \
+	@output=$$(nice -n 5 $(MAKE) --no-print-directory --keep-going $(BACKGROUND) 2>&1); status=$$?; \
 	printf '\n%s\n' "$$output"; exit $$status
 
 test-without-labs: setup
-	@$(PY) -m pytest $(OTHER_DIRECTORIES) -m "not timing" -n 2 --dist worksteal
+	@$(PY) -m pytest $(OTHER_DIRECTORIES) -m "$(MARKERS)" -n 2 --dist worksteal
 
 ci:              ## what CI runs; a test that cannot run fails (needs root and micromamba, and an hour)
 	@.ci/run
@@ -134,8 +135,8 @@ nightly:         ## the slow tests that CI leaves out (needs root and micromamba
 
 ##@ Parts of CI
 
-test-compat: setup  ## Compose, host firewalls, CNI conformance, rolling upgrades, long labs (needs root, and 12 minutes)
-	@$(PY) -m pytest $(LAB_DIRECTORIES) -m "compat and not (timing or variant)" -n 3 $(BY_GROUP)
+test-compat: setup  ## only the `compat` tests of test-all: Compose, host firewalls, CNI conformance, rolling upgrades (needs root)
+	@$(PY) -m pytest $(LAB_DIRECTORIES) -m "compat and not variant" -n $(LARGE_LAB_JOBS) $(BY_GROUP)
 
 test-runtimes: setup  ## the same scenarios with Docker, with Podman 5, and with one host of each (needs root)
 	@scripts/programs.sh podman-5
@@ -179,12 +180,12 @@ test-system: setup  ## all features at once, in the labs that SEED chooses; then
 	@$(PY) -m tests.system.joined_sites
 	@$(PY) -m pytest tests/system/test_maintenance.py tests/lab/mesh/test_rolling_upgrade.py
 
-# Measuring slows a process down and imports modules, so the tests of durations and of imports are left out. Rootless labs
+# Measuring slows a process down and imports modules, so the tests of start-up time and of imports are left out. Rootless labs
 # write their data as another user.
 coverage: setup  ## branch coverage per package of COVERAGE_TESTS, with the processes that they start (needs root)
 	@$(PY) -m compileall -q -j 0 weave store
 	@rm -rf build/coverage && mkdir -p build && mkdir -m 1777 build/coverage
-	@PYTHONPATH=$(CURDIR)/scripts/coverage $(PY) -m pytest $(COVERAGE_TESTS) -m "not (timing or compat)" \
+	@PYTHONPATH=$(CURDIR)/scripts/coverage $(PY) -m pytest $(COVERAGE_TESTS) -m "not compat" \
 		--deselect tests/unit/cli/test_startup.py --deselect tests/unit/store/test_imports.py \
 		--deselect tests/unit/test_late_imports.py \
 		--timeout=900 -n $(LAB_JOBS) $(BY_GROUP); status=$$?; \

@@ -5,6 +5,7 @@ A group is one file, because the tests of a file share a lab. There are two exce
 finish at about the same time.
 """
 
+from collections.abc import Sequence
 from zlib import crc32
 
 import pytest
@@ -12,27 +13,52 @@ import pytest
 SHARED = "shared"
 LONGEST_FIRST = (
     "matrix-0",
-    "test_check",
+    "test_kinds",
+    "test_maintenance",
+    "test_check_evidence",
     "matrix-1",
-    "test_restart",
-    SHARED,
+    "test_clusters",
+    "test_firewalls",
     "matrix-2",
     "test_cni_conformance",
-    "test_service_recovery",
     "test_docker_networks",
-    "test_fallback",
-    "test_reboot",
-    "test_leaving",
+    "matrix-3",
     "test_docker",
-    "test_passwords",
+    "matrix-4",
+    "test_rolling_upgrade",
+    "matrix-5",
+    "matrix-7",
+    "matrix-8",
+    "matrix-9",
+    SHARED,
     "test_docker_driver",
-    "test_policy",
+    "test_check",
     "test_policy_http",
-    "test_balancing",
+    "test_policy",
+    "test_restart",
+    "matrix-6",
+    "test_outside",
     "test_sleeve",
+    "test_fallback",
+    "test_balancing",
+    "test_leaving",
+    "test_service_recovery",
     "history-independence",
+    "test_healthy",
+    "test_spoofing",
+    "test_passwords",
+    "test_reboot",
+    "test_bgp",
+    "restart-equivalence",
 )
-"""The groups that take more than a minute. A matrix lab is numbered here by its rank in length."""
+"""The groups that take about a minute or more. A matrix lab is numbered here by its rank in length."""
+
+
+def sample(cases: Sequence[object], *, every: int) -> list[object]:
+    """Return the parameters of a test, of which `make test` runs every n-th. The others are marked `exhaustive`."""
+    return [
+        pytest.param(case, marks=pytest.mark.exhaustive) if index % every else case for index, case in enumerate(cases)
+    ]
 
 
 def arrange(items: list[pytest.Item]) -> None:
@@ -45,6 +71,6 @@ def arrange(items: list[pytest.Item]) -> None:
 
 
 def _rank(item: pytest.Item) -> tuple[int, int]:
-    """Return the sort key of a test. A hash orders the short groups, so that the matrix labs do not all run at once."""
+    """Return the sort key of a test. A hash orders the short groups."""
     [group] = next(item.iter_markers("xdist_group")).args
     return LONGEST_FIRST.index(group) if group in LONGEST_FIRST else len(LONGEST_FIRST), crc32(group.encode())

@@ -10,7 +10,7 @@ pytestmark = pytest.mark.slow
 PEERS = 9
 
 
-@pytest.mark.parametrize("seed", [1, 2])
+@pytest.mark.parametrize("seed", [1, pytest.param(2, marks=pytest.mark.exhaustive)])
 def test_joined_clusters_give_no_address_twice(seed: int) -> None:
     summary = joined_clusters(World(seed), PEERS)
     assert all(summary.values()), summary

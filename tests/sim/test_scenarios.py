@@ -24,7 +24,7 @@ SIZES = [
 
 
 @pytest.mark.parametrize(("scenario", "peers"), SIZES)
-@pytest.mark.parametrize("seed", [1, 2])
+@pytest.mark.parametrize("seed", [1, pytest.param(2, marks=pytest.mark.exhaustive)])
 def test_scenario(scenario: str, peers: int, seed: int) -> None:
     scenarios.SCENARIOS[scenario](World(seed), peers)
 

@@ -3,10 +3,12 @@
 `python -m tests.system.churn` runs more cycles.
 """
 
+import pytest
+
 from tests.lab.world import LAB
 from tests.system.churn import churn
 
-pytestmark = LAB
+pytestmark = [*LAB, pytest.mark.exhaustive]
 
 
 def test_nothing_is_left_of_containers_that_came_and_went() -> None:

@@ -9,7 +9,7 @@ import pytest
 from tests.lab.world import LAB
 from tests.system.healthy import false_alarms, healthy
 
-pytestmark = LAB
+pytestmark = [*LAB, pytest.mark.exhaustive]
 
 
 @pytest.mark.parametrize("kind", ["password", "ipv6", "rmpeer"])

@@ -10,8 +10,8 @@ TIMEOUT_S = 1200
 """A lab whose cells fail waits for the deadline of each."""
 SCENARIOS = plan(DEFAULT_SEED)
 LONGEST_FIRST = sorted(range(len(SCENARIOS)), key=lambda index: -len(SCENARIOS[index].events))
-COMPAT_LAB_COUNT = 5
-"""`make test-compat` runs this many of the longest labs, which keeps `make test` below 20 minutes."""
+QUICK_LAB = 3
+"""The only lab of `make test`. It takes the least CPU time, and has the sleeve, policy and a second cluster."""
 
 pytestmark = [
     *LAB,
@@ -24,7 +24,7 @@ pytestmark = [
 
 def marks_for_rank(rank: int) -> list[pytest.MarkDecorator]:
     group = pytest.mark.xdist_group(f"matrix-{rank}")
-    return [group, pytest.mark.compat] if rank < COMPAT_LAB_COUNT else [group]
+    return [group] if LONGEST_FIRST[rank] == QUICK_LAB else [group, pytest.mark.exhaustive]
 
 
 @pytest.mark.parametrize(

@@ -84,6 +84,7 @@ def falls_to_sleeve(net: World, here: str, there: str, address: str, deadline_s:
     )
 
 
+@pytest.mark.exhaustive
 def test_partitioned_hosts_relay_through_a_third_host_until_the_link_recovers(net: World) -> None:
     net.lab.cut("h1", "h3")
     try:
@@ -136,6 +137,7 @@ def test_blocked_vxlan_falls_back_to_a_direct_sleeve_and_recovers(net: World, wh
     direct(net)
 
 
+@pytest.mark.exhaustive
 def test_lossy_vxlan_falls_back_to_a_relayed_sleeve_and_recovers(net: World) -> None:
     switch = namespace(net.lab.name, SWITCH)
     kernel.run("ip", "netns", "exec", switch, "nft", "-f", "-", stdin=LOSE)
@@ -150,6 +152,7 @@ def test_lossy_vxlan_falls_back_to_a_relayed_sleeve_and_recovers(net: World) -> 
     direct(net, LOSSY_S)
 
 
+@pytest.mark.exhaustive
 def test_a_restarted_router_avoids_a_path_that_failed_before(net: World) -> None:
     net.lab.cut("h1", "h3")
     try:

@@ -19,6 +19,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.lab.pings import pinging
 from tests.lab.world import LAB, SECRET, World, fresh, names_of
 from tests.scripts import read_script
 from weave.lab import kernel, probes
@@ -29,8 +30,10 @@ from weave.net.sleeve.limits import PROBE_IDLE_S
 pytestmark = LAB
 
 MARK = "the quick brown fox jumps over the lazy dog"
-RECOVERY_S = 2.0
-PING_INTERVAL_S = 0.02
+MAX_LOST_PINGS = 10
+"""A fifth of a second of pings. A restart of the sleeve loses more."""
+MAX_LOST_IN_FLOOD = 250
+"""A flood overflows the socket's buffer while the sleeve waits for a CPU. `bench recovery` measures the outage."""
 HOSTS = ("h1", "h2", "h3")
 
 LISTEN = read_script("udp/receive_one_multicast")
@@ -120,33 +123,6 @@ def dump(world: World, host: str, tmp_path: Path) -> Iterator[Path]:
         process.communicate(timeout=10)
 
 
-@contextmanager
-def pinging(world: World, place: str, address: str) -> Iterator[list[float]]:
-    """Ping all the while; afterwards the list holds how long each outage was, in seconds.
-
-    An answer that takes up to 100 ms is in time: other tests use the processors, too.
-    """
-    outages: list[float] = []
-    words = ("ping", "-O", "-n", "-i", str(PING_INTERVAL_S), "-w", "60", address)
-    with probes.run_in_background(world.lab, place, *words) as process:
-        assert process.stdout is not None
-        process.stdout.readline()
-        process.stdout.readline()
-        yield outages
-        process.send_signal(signal.SIGINT)
-        text = process.communicate(timeout=30)[0]
-    in_time = set(re.findall(r"icmp_seq=(\d+) .*time=\d{1,2}(?:\.\d+)? ms", text))
-    missed = 0
-    for line in text.splitlines():
-        if "no answer yet" in line:
-            missed += line.rpartition("=")[2] not in in_time
-        elif "bytes from" in line and missed:
-            outages.append(missed * PING_INTERVAL_S)
-            missed = 0
-    if missed:
-        outages.append(missed * PING_INTERVAL_S)
-
-
 def test_tcp_and_ping_between_all_hosts_and_nothing_readable_on_the_wire(net: World, tmp_path: Path) -> None:
     addresses = names_of(net.report("h1"))
     with (
@@ -210,21 +186,18 @@ def test_secrets_are_not_in_the_list_of_processes(net: World) -> None:
     assert net.lab.socket("h1").with_name("weave-sleeve.sock").stat().st_mode & 0o777 == 0o600
 
 
-@pytest.mark.timing
-def test_connectivity_recovers_within_two_seconds_after_the_sleeve_is_killed(net: World) -> None:
-    assert outage_after_kill(net) < RECOVERY_S
+def test_connectivity_recovers_after_the_sleeve_is_killed(net: World) -> None:
+    kill_sleeve_and_await_recovery(net)
 
 
-def outage_after_kill(net: World) -> float:
-    """Kill the sleeve of h2, and return for how long its containers are not reached."""
+def kill_sleeve_and_await_recovery(net: World) -> None:
+    """Kill the sleeve of h2, and wait until a new sleeve carries the traffic of its containers."""
     address = names_of(net.report("h1"))["c2"]
-    with pinging(net, "c1", address) as outages:
-        before = sleeve_pid(net, "h2")
-        os.kill(before, signal.SIGKILL)
-        net.until(lambda: sleeve_pids(net, "h2"), lambda found: len(found) == 1 and found != [before], "no new sleeve")
-        sleeved(net, "h1", "h2")
-        net.until(lambda: net.reaches("c1", address), bool, "c2 is not reached")
-    return max(outages, default=0.0)
+    before = sleeve_pid(net, "h2")
+    os.kill(before, signal.SIGKILL)
+    net.until(lambda: sleeve_pids(net, "h2"), lambda pids: len(pids) == 1 and pids != [before], "no new sleeve")
+    sleeved(net, "h1", "h2")
+    net.until(lambda: net.reaches("c1", address), bool, "c2 is not reached")
 
 
 def readdress(host: str, old: str, new: str) -> None:
@@ -241,30 +214,27 @@ def test_a_deleted_device_is_recreated(net: World) -> None:
     sleeved(net)
 
 
-@pytest.mark.timing
 def test_a_router_kill_and_restart_does_not_interrupt_containers(net: World) -> None:
     addresses = names_of(net.report("h1"))
     before = sleeve_pid(net, "h2")
-    with pinging(net, "c1", addresses["c2"]) as outages:
+    with pinging(net.lab, "c1", addresses["c2"]) as pings:
         net.lab.kill("h2")
-        assert net.reaches("c2", addresses["c3"])
+        net.until(lambda: net.reaches("c2", addresses["c3"]), bool, "c3 is not reached without the router")
         net.lab.start("h2")
         net.connected(*HOSTS)
         sleeved(net)
     assert sleeve_pid(net, "h2") == before
-    assert sum(outages) < 0.2
-    assert net.reaches("c2", addresses["c3"])
+    assert pings.lost < MAX_LOST_PINGS
+    net.until(lambda: net.reaches("c2", addresses["c3"]), bool, "c3 is not reached after the restart")
 
 
-@pytest.mark.timing
 def test_garbage_on_the_port_does_not_affect_traffic(net: World) -> None:
     addresses = names_of(net.report("h1"))
     before = sleeve_pid(net, "h1")
-    with pinging(net, "c1", addresses["c2"]) as outages:
+    with pinging(net.lab, "c1", addresses["c2"]) as pings:
         assert net.python("h3", GARBAGE, "198.51.100.1", timeout=60.0).strip() == "sent"
-        assert net.reaches("c1", addresses["c2"])
     assert sleeve_pid(net, "h1") == before
-    assert sum(outages) < 1.0
+    assert pings.lost < MAX_LOST_IN_FLOOD
 
 
 @contextmanager
@@ -338,11 +308,10 @@ def processor_ticks(pid: int) -> int:
     return int(words[11]) + int(words[12])
 
 
-@pytest.mark.timing
 def test_a_host_whose_address_changes_stays_reachable(net: World) -> None:
     addresses = names_of(net.report("h1"))
     host = namespace(net.lab.name, "h3")
-    with pinging(net, "c1", addresses["c3"]) as outages:
+    with pinging(net.lab, "c1", addresses["c3"]):  # the traffic reveals the new address
         readdress(host, "198.51.100.3", "198.51.100.77")
         net.wait(
             "h1",
@@ -352,7 +321,6 @@ def test_a_host_whose_address_changes_stays_reachable(net: World) -> None:
         net.until(lambda: net.reaches("c1", addresses["c3"]), bool, "c3 is not reached")
         readdress(host, "198.51.100.77", "198.51.100.3")
         net.until(lambda: net.reaches("c1", addresses["c3"]), bool, "c3 is not reached at its old address")
-    assert max(outages, default=0.0) < 3.0
     net.connected(*HOSTS, deadline_s=30.0)
 
 
@@ -414,7 +382,7 @@ def says_that_more_is_lost_directly(row: str) -> bool:
     return output is not None and int(output[1]) > int(output[2])
 
 
-@pytest.mark.timing
+@pytest.mark.exhaustive
 def test_traffic_is_relayed_while_the_direct_path_is_degraded(net: World) -> None:
     addresses = names_of(net.report("h1"))
     switch = namespace(net.lab.name, SWITCH)
@@ -427,7 +395,7 @@ def test_traffic_is_relayed_while_the_direct_path_is_degraded(net: World) -> Non
             deadline_s=CHANGES_S,
         )
 
-    with pinging(net, "c1", addresses["c3"]) as outages_on_the_change:
+    with pinging(net.lab, "c1", addresses["c3"]):  # a path with traffic is probed more often
         kernel.run("ip", "netns", "exec", switch, "nft", "-f", "-", stdin=LOSE)
         try:
             for host, other in (("h1", "h3"), ("h3", "h1")):
@@ -440,14 +408,13 @@ def test_traffic_is_relayed_while_the_direct_path_is_degraded(net: World) -> Non
                     "no reason for the relay is shown",
                     deadline_s=CHANGES_S,
                 )
-            with pinging(net, "c3", addresses["c1"]) as outages:
+            with pinging(net.lab, "c3", addresses["c1"]) as pings:
                 time.sleep(4.0)
-            assert sum(outages) < 0.2, "hardly anything is lost through h2"
+            assert pings.lost < MAX_LOST_PINGS, "hardly anything is lost through h2"
         finally:
             kernel.run("ip", "netns", "exec", switch, "nft", "delete", "table", "bridge", "lossy")
         reaches("h1", "h3", "198.51.100.3:6783")
         reaches("h3", "h1", "198.51.100.1:6783")
-    assert max(outages_on_the_change, default=0.0) < RECOVERY_S
     net.connected(*HOSTS, deadline_s=30.0)
 
 

@@ -12,7 +12,14 @@ from contextlib import contextmanager
 
 import pytest
 
-from tests.lab.datapath.test_sleeve import RECOVERY_S, outage_after_kill, pinging, sleeve_pid, sleeve_pids, sleeved
+from tests.lab.datapath.test_sleeve import (
+    MAX_LOST_PINGS,
+    kill_sleeve_and_await_recovery,
+    sleeve_pid,
+    sleeve_pids,
+    sleeved,
+)
+from tests.lab.pings import pinging
 from tests.lab.world import LAB, SECRET, World, names_of, world
 from weave.lab import kernel
 from weave.lab.names import namespace
@@ -67,23 +74,21 @@ def test_a_router_reports_a_missing_sleeve(net: World) -> None:
 
 
 @pytest.mark.usefixtures("sleeves")
-@pytest.mark.timing
 def test_a_standalone_sleeve_survives_a_kill_of_the_router_and_its_children(net: World) -> None:
     before = sleeve_pid(net, "h2")
     assert parent_of(before) != net.pid("h2")
-    with pinging(net, "c1", names_of(net.report("h1"))["c2"]) as outages:
+    with pinging(net.lab, "c1", names_of(net.report("h1"))["c2"]) as pings:
         net.lab.kill("h2")
         net.lab.start("h2")
         net.connected(*HOSTS)
         sleeved(net, *HOSTS)
     assert sleeve_pid(net, "h2") == before
-    assert sum(outages) < 0.2
+    assert pings.lost < MAX_LOST_PINGS
 
 
 @pytest.mark.usefixtures("sleeves")
-@pytest.mark.timing
 def test_a_sleeve_that_is_killed_is_started_again(net: World) -> None:
-    assert outage_after_kill(net) < RECOVERY_S
+    kill_sleeve_and_await_recovery(net)
 
 
 def test_a_sleeve_exits_with_its_supervisor(net: World) -> None:

@@ -34,7 +34,11 @@ def moved(name: str, options: tuple[str, ...]) -> Iterator[World]:
 
 @pytest.mark.parametrize(
     ("options", "mode", "mtu"),
-    [((), "vxlan", 1430), ((*SECRET, f"--trusted-subnets={UNDERLAY6}"), "vxlan", 1430), (SECRET, "sleeve", 1430)],
+    [
+        ((), "vxlan", 1430),
+        pytest.param((*SECRET, f"--trusted-subnets={UNDERLAY6}"), "vxlan", 1430, marks=pytest.mark.exhaustive),
+        (SECRET, "sleeve", 1430),
+    ],
     ids=["open", "trusted", "sealed"],
 )
 def test_containers_communicate_over_an_ipv6_underlay(options: tuple[str, ...], mode: str, mtu: int) -> None:

@@ -16,9 +16,11 @@ import pytest
 from tests.lab.traffic import OUTSIDE, talking
 from tests.lab.world import LAB, TRUSTED, World, fresh
 from tests.programs import package_file
+from weave.defaults import RESET_ERROR_NAME
 from weave.lab import kernel
 from weave.lab.lab import ETC_NETNS
 from weave.lab.names import namespace
+from weave.lab.state import load
 
 pytestmark = [*LAB, pytest.mark.compat, pytest.mark.needs("ufw", "firewalld", "firewall-cmd", "dbus-daemon")]
 BUS = """<busconfig><type>system</type><listen>unix:path={path}</listen><auth>EXTERNAL</auth><policy context="default">
@@ -140,8 +142,7 @@ def net(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[World]:
         yield made
 
 
-# `weave reset` gives the router 15 s, and removing weave from firewalld takes seconds of CPU time.
-@pytest.fixture(params=[Ufw, RejectingUfw, pytest.param(Firewalld, marks=pytest.mark.timing)])
+@pytest.fixture(params=[Ufw, RejectingUfw, Firewalld])
 def firewall(request: pytest.FixtureRequest, net: World, tmp_path: Path) -> Iterator[Firewall]:
     made = request.param(net, tmp_path)
     try:
@@ -158,6 +159,19 @@ def resolves(net: World) -> bool:
 def works(net: World) -> bool:
     """Return whether traffic that a firewall blocks by default passes: containers, DNS and egress."""
     return net.reaches("a", "a2") and net.reaches("b", "a") and resolves(net) and net.reaches("a", OUTSIDE)
+
+
+def reset(net: World) -> None:
+    """Run `weave reset` on h1, and wait for the router's exit.
+
+    The command waits for 15 s. On a busy machine, the router needs longer to remove weave from firewalld.
+    """
+    router = load(net.lab.name).hosts["h1"].router
+    assert router is not None
+    done = net.lab.execute("h1", "weave", "reset", "--force", timeout=STARTED_S)
+    assert done.returncode == 0 or "the router is still running" in done.stderr, done.stderr
+    net.until(lambda: router.has_exited, bool, "the router does not exit", STARTED_S)
+    assert not net.lab.socket("h1").with_name(RESET_ERROR_NAME).exists()
 
 
 @pytest.mark.timeout(360)  # firewalld starts twice and reloads several times, each for seconds of CPU time
@@ -179,5 +193,5 @@ def test_containers_have_connectivity_with_every_host_firewall(net: World, firew
     net.connected("h1", "h2")
     net.until(lambda: works(net), bool, "the firewall started before the router blocks containers", STARTED_S)
     assert "weave" in firewall.rules().lower()
-    net.weave("h1", "reset", "--force")
+    reset(net)
     assert "weave" not in firewall.rules().lower()

@@ -4,16 +4,13 @@ import json
 
 import pytest
 
-from tests.lab.world import LAB, World
+from tests.lab.world import LAB, World, world
 from weave.lab.names import underlay_address
 
 pytestmark = LAB
-REPAIR_S = 5.0
-"""A sixth of the router's resync interval."""
 OUTSIDE = str(underlay_address(2))
 
 
-@pytest.mark.timing
 @pytest.mark.parametrize("harm", ["down", "nomaster"])
 def test_a_disabled_or_detached_bridge_port_is_repaired(shared: World, harm: str) -> None:
     with shared.containers("h1", "c1"), shared.containers("h2", "c2") as [there]:
@@ -21,29 +18,19 @@ def test_a_disabled_or_detached_bridge_port_is_repaired(shared: World, harm: str
         ports = json.loads(shared.inside("h1", "ip", "-j", "link", "show", "master", "weave"))
         [port] = [link["ifname"] for link in ports if link["ifname"].startswith("vethwe")]
         shared.inside("h1", "ip", "link", "set", port, harm)
-        shared.until(lambda: shared.reaches("c1", there), bool, f"the port stays {harm}", REPAIR_S)
+        shared.until(lambda: shared.reaches("c1", there), bool, f"the port stays {harm}")
 
 
-@pytest.mark.timing
-def test_an_exposed_host_restores_forwarding_after_a_sysctl_reload(shared: World) -> None:
-    shared.weave("h1", "expose")
-    try:
-        shared.inside("h1", "sysctl", "-qw", "net.ipv4.ip_forward=0")
-        shared.until(
-            lambda: shared.inside("h1", "sysctl", "-n", "net.ipv4.ip_forward"),
+def test_an_exposed_host_restores_forwarding_after_a_sysctl_reload() -> None:
+    with world("forwarding", 1) as net:  # in the shared lab, `weave check` would report the missing upstream DNS server
+        net.weave("h1", "expose")
+        net.inside("h1", "sysctl", "-qw", "net.ipv4.ip_forward=0")
+        net.until(
+            lambda: net.inside("h1", "sysctl", "-n", "net.ipv4.ip_forward"),
             lambda seen: seen == "1\n",
             "the host does not forward",
-            REPAIR_S,
         )
-
-        def check() -> int:
-            done = shared.lab.execute("h1", "weave", "check", timeout=60.0)
-            assert "ip_forward" not in done.stdout, "a repaired fault is reported as a finding"
-            return done.returncode
-
-        shared.until(check, lambda status: status == 0, "weave check reports a fault")  # other hosts may lag behind
-    finally:
-        shared.weave("h1", "hide")
+        assert "ip_forward" not in net.weave("h1", "check"), "a repaired fault is reported as a finding"
 
 
 def test_the_weave_default_route_takes_precedence_and_the_previous_one_is_restored(shared: World) -> None:

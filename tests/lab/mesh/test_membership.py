@@ -12,8 +12,8 @@ from weave.lab import probes
 
 pytestmark = LAB
 HOSTS = ("h1", "h2", "h3")
-HALF_WAY_S, NOTICED_S = 5.0, 10.0
-"""Half of the time within which a silent host must be declared dead, and the whole time."""
+HALF_WAY_S = 5.0
+"""Half of the time within which a silent host is declared dead. `bench recovery` measures that time."""
 
 
 @pytest.fixture(scope="module")
@@ -170,8 +170,7 @@ def shown_as_unreachable(net: World, here: str, there: str) -> None:
     assert "unreachable!" in net.weave(here, "status", "ipam")
 
 
-@pytest.mark.timing
-def test_a_partition_is_detected_in_time_despite_pending_gossip(net: World) -> None:
+def test_a_partition_is_detected_despite_pending_gossip(net: World) -> None:
     """Unacknowledged data keeps the kernel from sending TCP keepalives."""
     net.connected(*HOSTS)
     net.lab.cut("h1", "h2")
@@ -183,6 +182,6 @@ def test_a_partition_is_detected_in_time_despite_pending_gossip(net: World) -> N
                 net.weave("h1", verb, "192.0.2.78", "-h", "said-late.weave.local")
         return net.report("h1")
 
-    net.until(say_late, lambda seen: "h2" not in probes.connected_peers(seen), "did not notice the cut", NOTICED_S)
+    net.until(say_late, lambda seen: "h2" not in probes.connected_peers(seen), "did not notice the cut", SILENCE_S)
     net.lab.heal()
     net.connected(*HOSTS, deadline_s=SILENCE_S)

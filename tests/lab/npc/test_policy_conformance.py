@@ -10,7 +10,7 @@ from tests.conformance.policy.runner import run
 from tests.conformance.policy.suites import cases
 from tests.lab.world import LAB
 
-pytestmark = LAB
+pytestmark = [*LAB, pytest.mark.exhaustive]
 EVERY = 20
 CASES = list(cases())[::EVERY]
 

@@ -7,11 +7,13 @@ import sys
 from collections.abc import Iterator
 from pathlib import Path
 
+import pytest
+
 from tests.lab.world import LAB
 from weave.lab.lab import temporary_lab
 from weave.npc.explain.terminal_wording import reword_for_terminal
 
-pytestmark = LAB
+pytestmark = [*LAB, pytest.mark.exhaustive]
 PAGE = Path(__file__).resolve().parents[3] / "docs" / "policy.md"
 ADDRESS = re.compile(r"\b10(\.\d+){3}\b")
 

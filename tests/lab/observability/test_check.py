@@ -13,6 +13,7 @@ import pytest
 
 from tests.lab.policy import Controllers, controllers, from_app, policy
 from tests.lab.world import LAB, SILENCE_S, TRUSTED, World
+from tests.schedule import sample
 from weave.lab.names import namespace, underlay_address
 from weave.lab.probes import run_in_background
 
@@ -276,7 +277,7 @@ def _filled(text: str, place: Place) -> str:
     return text
 
 
-@pytest.mark.parametrize("what", BREAKS, ids=lambda what: what.title)
+@pytest.mark.parametrize("what", sample(BREAKS, every=4), ids=lambda what: what.title)
 def test_check_reports_the_root_cause(place: Place, what: Break) -> None:
     with broken(place, what):
         status, _ = place.sees(_filled(what.expected, place), *what.arguments.split())

@@ -178,6 +178,7 @@ async def add_zones(path: Path) -> None:
             )
 
 
+@pytest.mark.exhaustive
 def test_a_state_file_with_zone_identifiers_opens(hosts: World) -> None:
     hosts.weave("h1", "expose", "fd00:99::1/64")
     hosts.container("h1", "db", "fd00:99::2/64")

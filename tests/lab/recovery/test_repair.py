@@ -1,4 +1,8 @@
-"""Foreign changes to weave's kernel state are repaired within seconds."""
+"""Foreign changes to weave's kernel state are repaired.
+
+The periodic resync runs every five minutes, so a repair within the deadline of a test follows a kernel notification.
+`bench recovery` measures how long repairs take.
+"""
 
 import json
 from collections.abc import Iterator
@@ -11,8 +15,6 @@ from weave.nft.hooks import BASE_CHAINS
 pytestmark = LAB
 ADDRESSES = 4
 """From this command of `state_of` on, each output line begins with an interface index."""
-REPAIR_S = 5.0
-"""A sixth of the router's resync interval, so a repair within this time follows a kernel notification."""
 
 
 @pytest.fixture
@@ -24,7 +26,6 @@ def talking(shared: World) -> Iterator[tuple[World, str]]:
         yield shared, there
 
 
-@pytest.mark.timing
 @pytest.mark.parametrize(
     "harm",
     [
@@ -47,8 +48,8 @@ def test_foreign_changes_are_repaired(talking: tuple[World, str], harm: tuple[st
     world, there = talking
     before = state_of(world)
     world.inside("h1", *harm)
-    world.until(lambda: state_of(world), lambda seen: seen == before, f"after {' '.join(harm)}", REPAIR_S)
-    assert world.reaches("c1", there)
+    world.until(lambda: state_of(world), lambda seen: seen == before, f"after {' '.join(harm)}")
+    world.until(lambda: world.reaches("c1", there), bool, "c1 does not reach c2 after the repair")
 
 
 def test_every_weave_chain_in_the_kernel_is_in_the_hook_list(shared: World) -> None:

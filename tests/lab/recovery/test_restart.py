@@ -90,6 +90,7 @@ def streaming(net: World, client: str, server: str) -> Iterator[None]:
             assert int(output) > 100
 
 
+@pytest.mark.exhaustive
 def test_all_routers_can_die_at_once_and_return_one_by_one(net: World) -> None:
     addresses = names_of(net.report("h1"))
     before = net.agreed(*HOSTS)
@@ -219,6 +220,7 @@ def damaged(path: Path, how: str) -> bytes:
     return whole
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("how", ["garbage", "half", "flipped"])
 def test_a_damaged_state_file_is_refused_with_advice_and_left_alone(stopped: World, how: str) -> None:
     path = stopped.state("h3") / "weave.db"
@@ -233,6 +235,7 @@ def test_a_damaged_state_file_is_refused_with_advice_and_left_alone(stopped: Wor
         path.write_bytes(whole)
 
 
+@pytest.mark.exhaustive
 def test_the_state_of_another_range_is_refused(stopped: World) -> None:
     output = stopped.refused("h3", *launch_words(stopped, "h3", "--ipalloc-range", "10.64.0.0/12"))
     assert "10.32.0.0/12" in output
@@ -247,6 +250,7 @@ def test_a_second_router_on_the_same_state_is_refused(net: World) -> None:
     net.connected(*HOSTS)
 
 
+@pytest.mark.exhaustive
 def test_invalid_options_are_reported_before_anything_starts(stopped: World) -> None:
     for words, complaint in (
         (["--ipalloc-range", "10.32.0.0"], "10.32.0.0"),

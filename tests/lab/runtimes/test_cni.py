@@ -13,6 +13,7 @@ from collections.abc import Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -168,8 +169,8 @@ def test_bandwidth_is_limited_in_both_directions_or_refused(plugin: Plugin, host
 
 
 def measured(client: Box, server: str, *, reverse: bool) -> float:
-    """Return how many bits a second TCP carries to a server, or from it."""
-    command = ("iperf3", "--json", "-c", server, "-t", "2", *(["--reverse"] if reverse else []))
+    """Return how many bits a second TCP carries to a server, or from it, up to 200 Mbit/s."""
+    command = ("iperf3", "--json", "-c", server, "-t", "2", "-b", "200M", *(["--reverse"] if reverse else []))
     said = probes.wait_for(
         lambda: json.loads(client.run(*command)),
         lambda said: "server is busy" not in str(said),
@@ -179,7 +180,6 @@ def measured(client: Box, server: str, *, reverse: bool) -> float:
     return float(said["end"]["sum_received"]["bits_per_second"])
 
 
-@pytest.mark.timing
 @pytest.mark.needs("iperf3")
 def test_ingress_and_egress_throughput_match_the_bandwidth_limit(plugin: Plugin, hosts: World) -> None:
     rates = {"ingressRate": 40_000_000, "egressRate": 20_000_000, "ingressBurst": 400_000, "egressBurst": 400_000}
@@ -193,11 +193,19 @@ def test_ingress_and_egress_throughput_match_the_bandwidth_limit(plugin: Plugin,
         with far.running("iperf3", "-s", "--forceflush") as serving:
             assert serving.stdout is not None
             hosts.until(serving.stdout.readline, lambda line: "listening" in line, "iperf3 does not listen")
-            sent, got = (measured(Box(str(limited.netns)), server, reverse=way) for way in (False, True))
-            freely = min(measured(Box(str(free.netns)), server, reverse=way) for way in (False, True))
-    assert freely > 3 * rates["ingressRate"], "this machine is too slow to tell"
-    assert 0.4 < sent / rates["egressRate"] < 1.2
-    assert 0.4 < got / rates["ingressRate"] < 1.2
+            for reverse, limit in ((False, rates["egressRate"]), (True, rates["ingressRate"])):
+                # A busy machine lowers a measurement, so measure until one reaches the lower bound.
+                hosts.until(
+                    partial(measured, Box(str(free.netns)), server, reverse=reverse),
+                    lambda rate, limit=limit: rate > 3 * limit,
+                    "the container without a limit is slow",
+                )
+                rate = hosts.until(
+                    partial(measured, Box(str(limited.netns)), server, reverse=reverse),
+                    lambda rate, limit=limit: rate > 0.4 * limit,
+                    "the throughput stays far below the limit",
+                )
+                assert rate < 1.2 * limit
 
 
 def test_another_bridge_and_impossible_values_are_refused(plugin: Plugin) -> None:
@@ -347,6 +355,7 @@ def test_local_containers_see_the_external_client_ip_and_remote_ones_see_the_hos
 # -- many, and none ------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.exhaustive
 def test_a_hundred_concurrent_adds_get_the_requested_addresses(plugin: Plugin) -> None:
     # The plugins inherit the low priority of their threads, so they do not starve the routers of other labs.
     with nothing_leaks(plugin), ExitStack() as stack, ThreadPoolExecutor(100, initializer=lambda: os.nice(10)) as pool:

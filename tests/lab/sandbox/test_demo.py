@@ -4,13 +4,15 @@ import json
 import subprocess
 import sys
 
+import pytest
+
 from tests.lab.world import LAB
 from weave.lab.demo import LAB as LAB_OF_DEMO
 from weave.lab.lab import ETC_NETNS, all_labs
 from weave.lab.names import PREFIX
 from weave.lab.state import is_lab_name_reserved
 
-pytestmark = LAB
+pytestmark = [*LAB, pytest.mark.exhaustive]
 
 
 def test_every_step_of_the_demo_passes_and_nothing_is_left() -> None:

@@ -13,10 +13,10 @@ from tests.scripts import read_script
 from weave.lab import probes
 from weave.lab.names import underlay_address
 
-pytestmark = LAB
+pytestmark = [*LAB, pytest.mark.exhaustive]
 VICTIM, GONE = str(underlay_address(1)), str(underlay_address(3))
 RSS_GROWTH = 24 << 20
-"""How much an attack may cost for good: buffers that the allocator keeps, pages of code used for the first time."""
+"""How much an attack may cost for good: buffers that the allocator keeps."""
 UNKNOWN_PEER = read_script("malformed/handshakes")
 SILENT = read_script("malformed/idle_connections")
 DNS_NOISE = read_script("malformed/dns_queries")
@@ -68,7 +68,7 @@ def unharmed(net: World) -> Iterator[None]:
 
 def memory_of(net: World) -> int:
     with open(f"/proc/{net.pid('h1')}/status", encoding="ascii") as status:
-        [kilobytes] = re.findall(r"VmRSS:\s+(\d+) kB", status.read())
+        [kilobytes] = re.findall(r"RssAnon:\s+(\d+) kB", status.read())
     return int(kilobytes) << 10
 
 

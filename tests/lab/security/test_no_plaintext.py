@@ -20,7 +20,7 @@ from tests.scripts import read_script
 from weave.lab import kernel, probes
 from weave.lab.names import SWITCH, namespace
 
-pytestmark = LAB
+pytestmark = [*LAB, pytest.mark.exhaustive]
 
 MARK = "nothing of this may ever be read on the wire"
 SHOUT = read_script("udp/broadcast_forever")

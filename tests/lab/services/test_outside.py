@@ -259,6 +259,7 @@ def wait_for_egress(lan: Outside, egress_ip: str, server: str) -> None:
     )
 
 
+@pytest.mark.exhaustive
 def test_vips_work_on_a_nic_with_source_routing(lan: Outside) -> None:
     h1 = namespace(lan.net.lab.name, "h1")
     with client_behind_second_nic(lan), ExitStack() as stack:
@@ -310,6 +311,7 @@ def firewalld_and_source_routing(lan: Outside, host: str) -> Iterator[None]:
         yield
 
 
+@pytest.mark.exhaustive
 def test_ipv6_vips_pass_the_reverse_path_filter_of_firewalld(lan: Outside) -> None:
     egress_ip, off_link = "fd00:51::211", "fd00:91::91"
     with ExitStack() as stack:
@@ -324,6 +326,7 @@ def test_ipv6_vips_pass_the_reverse_path_filter_of_firewalld(lan: Outside) -> No
         move_vip_of_masqueraded_connection(lan, "fd00:51::212")
 
 
+@pytest.mark.exhaustive
 def test_ipv4_vips_pass_the_reverse_path_filters_of_nixos(lan: Outside) -> None:
     net, egress_ip = lan.net, "198.51.100.211"
     with ExitStack() as stack:
@@ -496,6 +499,7 @@ def test_address_of_another_machine_is_rejected_with_its_mac(lan: Outside) -> No
     assert "the host h2" in lan.net.refused("h1", "service", "add", "other", "80", "--outside", "198.51.100.2")
 
 
+@pytest.mark.exhaustive
 def test_a_host_that_takes_a_vip_as_its_address_stays_reachable(lan: Outside) -> None:
     net = lan.net
     external_ip, egress_ip = taken = "198.51.100.230", "198.51.100.231"
@@ -615,6 +619,7 @@ def second_lan(lan: Outside) -> Iterator[None]:
         run_ip(lan.netns, "link delete lan2", *(f"link delete {host}" for host in HOSTS))
 
 
+@pytest.mark.exhaustive
 def test_a_vip_leaves_a_second_nic_that_loses_the_lan_but_keeps_its_carrier(lan: Outside) -> None:
     def wait_for_owner(hosts: set[str]) -> None:
         lan.net.until(lambda: lan.holder(SECOND_NIC_VIP, "h1"), hosts.__contains__, f"the owner is not in {hosts}")

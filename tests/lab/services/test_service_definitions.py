@@ -12,7 +12,7 @@ from tests.scripts import read_script
 from tests.unit.kube.certificates import certificate
 from weave.lab import probes
 
-pytestmark = LAB
+pytestmark = [*LAB, pytest.mark.exhaustive]
 BACKENDS = {"web1": "h1", "web2": "h2"}
 SERVE = read_script("http/tls_backend")
 ASK = read_script("tcp/read_30_times")

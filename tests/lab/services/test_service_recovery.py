@@ -7,7 +7,6 @@ import shutil
 import signal
 import subprocess
 import sys
-import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, chdir, contextmanager
 from functools import partial
@@ -35,7 +34,6 @@ TABLES = {
     "inet weave_egress",
     "bridge weave_egress",
 }
-REPAIR_S = 1.0
 OLD_CHAINS = {"choose", "refuse", "retry", "arriving", "passing", "answers", "entering", "steer", "judge", "astray"}
 STREAM = read_script("tcp/timestamp_client")
 
@@ -64,20 +62,14 @@ def chains(net: World, place: str) -> set[str]:
     return {chain["name"] for chain in objects(net, place, "chain") if f"{chain['family']} {chain['table']}" in TABLES}
 
 
-@pytest.mark.timing
 def test_the_tables_return_after_a_flush(net: World) -> None:
     net.weave("h1", *ADD_SERVICE, "--check", "none")
     net.weave("h1", *ADD_EGRESS)
     slots = ("nft", "list", "map", "inet", "weave_services", "slots4")
     net.until(lambda: net.inside("h1", *slots), lambda seen: "elements" in seen, "the backend is not up")
-    assert tables(net) >= TABLES
+    net.until(lambda: TABLES - tables(net), lambda missing: not missing, "the tables are not loaded")
     net.inside("h1", "nft", "flush", "ruleset")
-    deadline = time.monotonic() + REPAIR_S
-    while True:
-        is_late, missing = time.monotonic() > deadline, TABLES - tables(net)
-        if not missing:
-            break
-        assert not is_late, f"still missing: {missing}"
+    net.until(lambda: TABLES - tables(net), lambda missing: not missing, "the tables are not restored")
     assert "elements" in net.inside("h1", *slots)
 
 

@@ -16,6 +16,7 @@ def test_a_disruption_opens_nothing_and_splits_nothing() -> None:
     restart.check(restart.plan(RESTART_SEED))
 
 
+@pytest.mark.exhaustive
 @pytest.mark.xdist_group("history-independence")
 def test_the_kernel_state_does_not_depend_on_the_history() -> None:
     independence.check(independence.plan(HISTORY_SEED))

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 import trio
+import trio.testing
 
 from tests.unit.api.fake import FakeControl
 from tests.unit.api.harness import DEADLINE_S, converse, read_all, request, running_server
@@ -231,7 +232,7 @@ def test_in_flight_response_is_delivered_during_shutdown(path: Path) -> None:
     trio.run(main)
 
 
-@pytest.mark.timing
+@pytest.mark.slow
 def test_end_is_not_held_up_by_clients(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(server, "GRACE_S", 0.2)
 
@@ -257,7 +258,7 @@ def test_end_is_not_held_up_by_clients(path: Path, monkeypatch: pytest.MonkeyPat
         for stream in held:
             await stream.aclose()
 
-    trio.run(main)
+    trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))
 
 
 def test_public_port_shows_status_and_nothing_else() -> None:

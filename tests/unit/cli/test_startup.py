@@ -1,10 +1,8 @@
 """`weave status` must feel instant: what a command does not need is not imported."""
 
-import os
+import resource
 import subprocess
 import sys
-import time
-from pathlib import Path
 
 import pytest
 
@@ -39,14 +37,17 @@ def test_command_imports_nothing_heavy(words: list[str], router: FakeControl) ->
     assert done.stderr.split() == []
 
 
-@pytest.mark.timing
-def test_status_costs_little_more_than_python_itself(router: FakeControl, tmp_path: Path) -> None:
-    def best(*words: str) -> float:
-        times = []
-        for _ in range(5):
-            before = time.perf_counter()
-            subprocess.run([sys.executable, *words], stdout=subprocess.DEVNULL, check=True, env=os.environ)
-            times.append(time.perf_counter() - before)
-        return min(times)
+@pytest.mark.slow
+def test_status_takes_little_more_cpu_time_than_python_itself(router: FakeControl) -> None:
+    status, baseline = zip(
+        *((cpu_time_s("-m", "weave", "status"), cpu_time_s("-c", "import click")) for _ in range(5)), strict=True
+    )
+    assert min(status) < 4 * min(baseline)
 
-    assert best("-m", "weave", "status") < 4 * best("-c", "import click")
+
+def cpu_time_s(*arguments: str) -> float:
+    """Run Python, and return its CPU time. Unlike the elapsed time, it does not include waiting for a CPU."""
+    before = resource.getrusage(resource.RUSAGE_CHILDREN)
+    subprocess.run([sys.executable, *arguments], stdout=subprocess.DEVNULL, check=True)
+    after = resource.getrusage(resource.RUSAGE_CHILDREN)
+    return after.ru_utime + after.ru_stime - before.ru_utime - before.ru_stime

@@ -69,6 +69,7 @@ PLANTED: dict[str, tuple[object, str, Callable[..., object]]] = {
 }
 
 
+@pytest.mark.exhaustive
 @pytest.mark.slow
 @pytest.mark.parametrize("bug", PLANTED)
 def test_planted_bug_is_found(bug: str) -> None:

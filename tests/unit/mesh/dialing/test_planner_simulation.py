@@ -139,6 +139,7 @@ def test_mesh_is_one_again_after_peers_died_and_came_back() -> None:
     assert len(world.component(0)) == 60
 
 
+@pytest.mark.exhaustive
 @pytest.mark.slow
 def test_peers_behind_nat_join_without_inbound_connections() -> None:
     world = World(60, seed=4, reach=lambda _, other: other < 30)
@@ -161,7 +162,7 @@ def test_dead_seed_leaves_the_mesh_connected_and_is_retried_forever() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("count", [6, 36])
+@pytest.mark.parametrize("count", [6, pytest.param(36, marks=pytest.mark.exhaustive)])
 def test_partition_heals_without_the_seed(count: int) -> None:
     is_split = False
     world = World(count, seed=7, reach=lambda one, other: not is_split or one % 2 == other % 2)

@@ -156,7 +156,7 @@ def test_keys_change_on_both_ends_at_the_same_record(monkeypatch: pytest.MonkeyP
     assert same_key == [True] * 3 + [False] * 7
 
 
-@pytest.mark.timing
+@pytest.mark.slow
 def test_chunk_of_many_small_records_costs_linear_time() -> None:
     def cost(count: int) -> float:
         here, there = session_pair()
