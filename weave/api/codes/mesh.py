@@ -155,6 +155,13 @@ ROUTER_UNRESPONSIVE = FindingType(
     remedy="check the router's state and log on that host",
     fix_command="weave status",
 )
+ROUTER_MUST_RESTART = FindingType(
+    "router-must-restart",
+    "router",
+    WARNING,
+    "{host} was not checked, because its weave package was replaced while its router ran",
+    remedy="run `weave restart` on {host}",
+)
 ROUTER_OUTDATED = FindingType(
     "router-outdated",
     "router",

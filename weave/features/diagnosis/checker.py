@@ -29,7 +29,7 @@ from weave.api.virtual_servers import VirtualServer, vip_without_backends_warnin
 from weave.config.settings import Settings
 from weave.controllers.component import ComponentRegistry
 from weave.controllers.links.linked_peers import MultiClusterMeshView
-from weave.controllers.rpc import CHECK, CHECKS_FEATURE, Body, RpcChannel, call_all_hosts
+from weave.controllers.rpc import CHECK, CHECKS_FEATURE, Body, PeerMustRestartError, RpcChannel, call_all_hosts
 from weave.errors import LocalError, WeaveError
 from weave.features.diagnosis.bundles import BundleCollector
 from weave.features.diagnosis.capture import CaptureServer
@@ -515,15 +515,26 @@ class NetworkChecker:
         targets = [peer for peer in self._mesh.core.peers() if peer.reachable and not peer.is_self]
         display_names = unique_peer_display_names({peer.name: peer.nickname for peer in targets})
         old = sorted(display_names[peer.name] for peer in targets if CHECKS_FEATURE not in peer.features)
+        must_restart: list[str] = []
+
+        async def query_host(peer: PeerName, name: str) -> HostCheckResponse | None:
+            try:
+                response = await self._query_host(peer, name)
+            except* PeerMustRestartError:
+                must_restart.append(name)
+                response = None
+            return response
+
         async with trio.open_nursery() as nursery:
             nursery.start_soon(check_host)
             nursery.start_soon(check_network)
-            responses, missing = await call_all_hosts(
+            replies, missing = await call_all_hosts(
                 {display_names[peer.name]: peer.name for peer in targets if CHECKS_FEATURE in peer.features},
-                self._query_host,
+                query_host,
                 TIMEOUT_S + EXTRA_TIMEOUT_S,
             )
-        unresponsive, responses = sorted(missing), dict(sorted(responses.items()))
+        unresponsive = sorted(missing)
+        responses = {name: reply for name, reply in sorted(replies.items()) if reply is not None}
         remote_settings = {name: response.settings for name, response in responses.items()}
         all_settings = {**settings, **remote_settings}
         remote = [finding for response in responses.values() for finding in response.findings]
@@ -536,6 +547,7 @@ class NetworkChecker:
             *proxy_arp_findings(host, arp_replies, all_settings, failing),
             *default_route_findings(status.vip_owners, all_settings),
             *(codes.ROUTER_UNRESPONSIVE.finding(name, other_host=host, host=name) for name in unresponsive),
+            *(codes.ROUTER_MUST_RESTART.finding(name, host=name) for name in sorted(must_restart)),
             *(codes.ROUTER_OUTDATED.finding(name, host=name) for name in old),
         ]
         checked, unused = [host, *responses], hosts_possibly_off_on_purpose(status)
@@ -543,7 +555,11 @@ class NetworkChecker:
         return CheckResult(
             omit_unconfirmed_loss_causes(merge_findings(findings)),
             checked_hosts=checked,
-            unresponsive_hosts=[*unresponsive, *(name for name in unreachable_hosts(status) if name not in unused)],
+            unresponsive_hosts=[
+                *unresponsive,
+                *sorted(must_restart),
+                *(name for name in unreachable_hosts(status) if name not in unused),
+            ],
             summary=summarise_mesh_size(status, 1 + len(responses)),
         )
 
