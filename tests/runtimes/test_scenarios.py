@@ -166,6 +166,15 @@ def test_a_subnet_or_static_ip_of_another_network_is_refused(site: Site) -> None
     assert m1.get("m2") == "m2"
 
 
+def test_a_container_starts_with_its_labels_and_defines_its_service(site: Site) -> None:
+    options = ("--network=mesh", "--label=tier=web", "--label=weave.service=labelled 80")
+    with site.server("h2", "backend", *options), site.server("h1", "client", "--network=mesh") as client:
+        endpoints = site.net.report("h2")["Endpoints"]
+        assert [row["NickName"] for row in endpoints if row["Labels"].get("tier") == "web"] == ["h2"]
+        site.expect(lambda: client.get("labelled"), "backend")
+    site.net.lab.execute("h2", "weave", "service", "rm", "labelled").check_returncode()
+
+
 def assert_only_published_ports_are_open(site: Site) -> None:
     assert site.get_from(SWITCH, "198.51.100.1:8080") == SHOP_ANSWER
     assert site.get_from(SWITCH, "198.51.100.2:8081") == "api(shop-db)"
@@ -294,12 +303,6 @@ class TestDifferences:
                         later_addresses.add(later.address(network))
             is_reserved.append(address not in later_addresses)
         assert is_reserved == [True, False]
-
-    def test_labels(self, running_site: Site) -> None:
-        options = ("--network=mesh", "--label=tier=web")
-        with running_site.server("h1", "labelled", *options), running_site.server("h2", "labelled", *options):
-            endpoints = running_site.net.agreed("h1", "h2") and running_site.net.report("h1")["Endpoints"]
-            assert [row["NickName"] for row in endpoints if row["Labels"].get("tier")] == ["h1"]
 
     def test_renamed_container(self, running_site: Site) -> None:
         m1, m2 = (running_site.containers[name] for name in ("m1", "m2"))

@@ -18,7 +18,7 @@ from weave.config.settings import Settings
 from weave.controllers.change_counter import GenerationCounter
 from weave.controllers.cni import spool
 from weave.controllers.cni.ipam import IpamPlugin
-from weave.controllers.cni.net import WeaveNetPlugin
+from weave.controllers.cni.net import RuntimeLabelsHook, WeaveNetPlugin
 from weave.controllers.cni.readiness import CniAddPreconditions
 from weave.controllers.cni.server import CniPlugin
 from weave.controllers.cni.spool import CniDelSpool
@@ -332,6 +332,7 @@ class RouterCore:
             self.record_store.is_outdated.subscribe(lambda: may_answer_wrongly and not self.synced.is_finished())
 
     def _build_container_controllers(self, state: LocalPeerState) -> None:
+        self.runtime_labels = RuntimeLabelsHook()
         settings = self.settings
         datapath = self.datapath
         remote_endpoints = RemoteConflictChecker(self.link_manager.reachable_endpoints, self.mesh.core.nicknames)
@@ -442,6 +443,7 @@ class RouterCore:
                 containers=self.containers,
                 readiness=readiness,
                 mount_namespace=settings.plugin_mount_namespace,
+                runtime_labels=self.runtime_labels,
             ),
             "weave-ipam": IpamPlugin(
                 host=host, address_manager=self.address_manager, leases=self.leases, readiness=readiness

@@ -76,7 +76,7 @@ class RouterComponents:
             bgp.build(core, vips.controller, balancer.controller),
             directory := hosts.build(core, vips.controller.protect_addresses),
             secondary := networks.build(core),
-            netavark := podman.build(core, restart_after_upgrade),
+            netavark := podman.build(core, partial(balancer.controller.add, from_label=True), restart_after_upgrade),
             joined := clusters.build(core, balancer.controller, secondary.controller.pods, restart),
             exports.build(core, joined.controller, balancer.controller),
             revocations := revocation.build(core, gate, directory.controller, joined.controller),

@@ -153,6 +153,22 @@ def test_a_container_gets_address_and_name_and_leaves_nothing(podman: Podman) ->
         )
 
 
+def test_containers_and_pods_have_their_labels(podman: Podman) -> None:
+    def list_apps() -> set[str]:
+        return {row["Labels"].get("app") for row in podman.hosts.report("h1")["Endpoints"]} - {None}
+
+    with podman.running("labelled", "--label=app=db"):
+        assert list_apps() == {"db"}
+    infra = (f"--infra-image={IMAGE}", "--infra-command=sleep 600")
+    podman.run("pod", "create", "--network=weave", "--name=shop", *infra)
+    try:
+        podman.run("pod", "start", "shop")
+        podman.run("create", "--pod=shop", "--label=app=shop", IMAGE, "true")
+        podman.hosts.until(list_apps, lambda apps: apps == {"shop"}, "the label of a container that joined a pod")
+    finally:
+        podman.run("pod", "rm", "--force", "--time=0", "shop")
+
+
 def test_check_reports_a_container_that_has_lost_its_interface(podman: Podman) -> None:
     hosts = podman.hosts
     with hosts.containers("h2", "client"), podman.running("cut", "--cap-add=NET_ADMIN"):

@@ -6,7 +6,7 @@ by container and interface, so that a container can have several; the network's 
 
 import logging
 import os
-from collections.abc import Sequence
+from collections.abc import Awaitable, Sequence
 from contextlib import AsyncExitStack
 from functools import partial
 from pathlib import Path
@@ -31,12 +31,17 @@ from weave.controllers.containers.records import ipam_owner_id
 from weave.controllers.containers.rollback import rollback_on_error
 from weave.dns.labels import qualify_name
 from weave.errors import LocalError, WeaveError
+from weave.hooks import QueryHook
+from weave.labels import Labels
 from weave.logs import fields
 from weave.net import BandwidthLimit, Datapath
 
 log = logging.getLogger("weave.cni")
 
 BITS = 8
+
+RuntimeLabelsHook = QueryHook[[str, Path], Awaitable[Labels]]
+"""Asks for the labels that a runtime has for a container id and a network namespace, but does not pass to a plugin."""
 
 
 class WeaveNetPlugin:
@@ -52,9 +57,11 @@ class WeaveNetPlugin:
         containers: AttachmentManager,
         readiness: CniAddPreconditions,
         mount_namespace: Path | None = None,
+        runtime_labels: RuntimeLabelsHook | None = None,
     ) -> None:
         """Delegated IPAM plugins run in `mount_namespace`, if it is set."""
         self._run_delegated_plugin = partial(run_delegated_plugin, mount_namespace=mount_namespace)
+        self._runtime_labels = runtime_labels or RuntimeLabelsHook()
         self._settings = host
         self._datapath = datapath
         self._address_manager = address_manager
@@ -83,7 +90,8 @@ class WeaveNetPlugin:
                 else plan.fill_default_next_hops(delegated.routes, gateways),
                 requests,
             )
-            attachment = await self._attachment_manager.attach(self._build_attach_spec(call, requests, routes))
+            spec = self._build_attach_spec(call, requests, routes, await self._collect_labels(call))
+            attachment = await self._attachment_manager.attach(spec)
             undo.push_async_callback(self._attachment_manager.detach, DetachSpec(call.container, call.interface))
             await self._limit_bandwidth(call)
         result = self._build_result(call, attachment, gateways, routes, NO_DNS if delegated is None else delegated.dns)
@@ -182,8 +190,13 @@ class WeaveNetPlugin:
             gateways.setdefault(subnet.version, address.ip)
         return gateways
 
+    async def _collect_labels(self, call: CniCall) -> Labels:
+        """Return the container's labels. Those of the CNI request take precedence over those of the runtime."""
+        reading = self._runtime_labels.first_result(call.container, Path(call.netns))
+        return {**({} if reading is None else await reading), **plan.container_labels(call)}
+
     def _build_attach_spec(
-        self, call: CniCall, requests: Sequence[AddressRequest], routes: Sequence[ResultRoute]
+        self, call: CniCall, requests: Sequence[AddressRequest], routes: Sequence[ResultRoute], labels: Labels
     ) -> AttachSpec:
         conf = call.conf
         is_explicit = conf.ipam.routes is not None or not conf.ipam.is_weave_ipam
@@ -200,7 +213,7 @@ class WeaveNetPlugin:
             routes=spec_routes if is_explicit else (),
             routes_if_absent=() if is_explicit else spec_routes,
             multicast_route=False,
-            labels=plan.container_labels(call),
+            labels=labels,
             network=conf.name,
             fail_if_exists=True,
         )

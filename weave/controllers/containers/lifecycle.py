@@ -378,6 +378,15 @@ class AttachmentManager:
                 await self._attachment_records.delete(held)
                 self._attachments.pop((container, interface), None)
 
+    async def set_labels(self, container: str, interface: str, labels: Labels) -> None:
+        """Replace the labels of an interface, if it is attached."""
+        async with self._container_locks.hold(container):
+            attachment = self._attachments.get((container, interface))
+            if attachment is not None and attachment.labels != labels:
+                relabelled = replace(attachment, labels=check_labels(labels))
+                self._endpoint_publisher.check_publishable(attachment_to_endpoint(relabelled))
+                await self._attachment_records.persist_and_announce(relabelled)
+
     async def remove_stored_dns_names(self, container: str | None, fqdn: str | None, address: IPAddress | None) -> None:
         """Remove DNS names from the attachment records, so that the names are not registered again.
 

@@ -18,6 +18,7 @@ from weave.controllers.component import Component
 from weave.controllers.containers.addresses import AddressManager
 from weave.controllers.containers.lifecycle import AttachmentManager
 from weave.controllers.containers.names import NameRegistrar
+from weave.controllers.containers.runtime_labels import DefineService
 from weave.controllers.networks.controller import NetworkController
 from weave.errors import WeaveError
 from weave.features.docker.bridge_names import BridgeNameTracker
@@ -37,7 +38,7 @@ from weave.features.docker.late_start import start_failed_containers
 from weave.features.docker.names import DockerDnsController
 from weave.features.docker.reattach import ContainerReattacher
 from weave.features.docker.removal import remove_networks
-from weave.features.docker.service_labels import DefineService, ServiceLabelController
+from weave.features.docker.service_labels import ServiceLabelController
 from weave.features.networks.controller import SecondaryInterfaceController
 from weave.logs import fields
 from weave.names import PeerName

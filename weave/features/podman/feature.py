@@ -2,14 +2,18 @@
 
 from collections.abc import Awaitable, Callable
 from functools import partial
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 from weave.cni.request import RawCniRequest
 from weave.controllers.component import Feature
+from weave.controllers.containers.runtime_labels import DefineService
 from weave.controllers.lazy import LazyFeature
 from weave.controllers.networks.registry import PODMAN_PREFIX
 from weave.controllers.router_core import RouterCore
 from weave.features.podman import PORTS_TABLE
+from weave.features.podman.identity import is_podman_attachment, is_podman_cni_container
+from weave.labels import Labels
 from weave.nft.hooks import PUBLISHED
 from weave.nft.presence import may_have_any_table
 
@@ -18,12 +22,12 @@ if TYPE_CHECKING:
 
 
 def build(
-    core: RouterCore, restart: Callable[[], Awaitable[None]]
+    core: RouterCore, define_service: DefineService, restart: Callable[[], Awaitable[None]]
 ) -> Feature[Callable[[RawCniRequest], Awaitable[str]]]:
     """Build the handler of netavark's requests. `restart` restarts the router after an upgrade."""
     podman = LazyFeature(
         "Podman support",
-        partial(_build_plugin, core),
+        partial(_build_plugin, core, define_service),
         core.component_registry,
         has_previous_state=partial(_has_podman_state, core),
         restart=restart,
@@ -32,6 +36,13 @@ def build(
     async def handle_request(request: RawCniRequest) -> str:
         return await (await podman.start()).handle_request(request)
 
+    async def read_labels(container: str) -> Labels:
+        return await (await podman.start()).labels.read_labels(container)
+
+    def read_cni_labels(container: str, netns: Path) -> Awaitable[Labels] | None:
+        return read_labels(container) if is_podman_cni_container(container, netns) else None
+
+    core.runtime_labels.subscribe(read_cni_labels)
     return Feature(name="Podman", controller=handle_request, parts=(podman.component,))
 
 
@@ -41,13 +52,15 @@ async def _has_podman_state(core: RouterCore) -> bool:
         core.networks.registry.local_podman_networks
         or core.exposure.snat_gateway_subnets
         or any((attachment.network or "").startswith(PODMAN_PREFIX) for attachment in core.containers.attachments())
+        or any(map(is_podman_attachment, core.containers.attachments()))
         or await core.state_store.read(PORTS_TABLE)
         or may_have_any_table((PUBLISHED,))
     )
 
 
-def _build_plugin(core: RouterCore) -> "NetavarkPlugin":
+def _build_plugin(core: RouterCore, define_service: DefineService) -> "NetavarkPlugin":
     from weave.features.podman.controller import PodmanController
+    from weave.features.podman.labels import PodmanLabelController
     from weave.features.podman.plugin import NetavarkPlugin
     from weave.features.podman.ports import PublishedPortController
 
@@ -55,6 +68,7 @@ def _build_plugin(core: RouterCore) -> "NetavarkPlugin":
     return NetavarkPlugin(
         networks=core.networks,
         controller=PodmanController(core.networks, core.containers, core.exposure),
+        labels=PodmanLabelController(core.containers, define_service),
         containers=core.containers,
         address_manager=core.address_manager,
         exposure=core.exposure,

@@ -6,13 +6,11 @@ in a directory that depends on Podman's storage options. The arguments of the co
 
 import json
 from collections.abc import Collection, Iterator
-from contextlib import suppress
-from itertools import pairwise
 from pathlib import Path
 
+from weave.features.podman.processes import PROC, list_podman_processes
 from weave.system.text_files import read_file
 
-PROC = Path("/proc")
 MAX_LOG_BYTES = 1 << 20
 MAX_SEARCHES = 30
 """How often the processes are searched for a container's conmon, which starts after the network is set up."""
@@ -45,13 +43,10 @@ class HealthLogReader:
 
     def _list_logs(self) -> Iterator[tuple[str, Path]]:
         """Yield the container id and the health log of each conmon that runs as root."""
-        for process in self._proc_directory.glob("[0-9]*"):
-            with suppress(OSError):  # the process has exited
-                argv = (process / "cmdline").read_bytes().decode(errors="replace").split("\0")
-                options = dict(pairwise(argv))
-                if argv[0].endswith("conmon") and {"-c", "-p"} <= options.keys() and process.stat().st_uid == 0:
-                    pid_file = process / "root" / options["-p"].lstrip("/")  # DIRECTORY/userdata/pidfile
-                    yield options["-c"], pid_file.parent.parent / "healthcheck.log"
+        for process in list_podman_processes(self._proc_directory):
+            if {"-c", "-p"} <= process.options.keys():
+                pid_file = process.resolve(process.options["-p"])  # DIRECTORY/userdata/pidfile
+                yield process.options["-c"], pid_file.parent.parent / "healthcheck.log"
 
 
 def _is_unhealthy(log_file: Path) -> bool:

@@ -30,6 +30,8 @@ from weave.controllers.networks.registry import PODMAN_PREFIX, NetworkEntry
 from weave.controllers.networks.spec import NetworkSpec, parse_options
 from weave.errors import LocalError
 from weave.features.podman.controller import PodmanController
+from weave.features.podman.identity import is_container_id
+from weave.features.podman.labels import PodmanLabelController
 from weave.features.podman.ports import PublishedPortController
 from weave.net.plan import MULTICAST
 
@@ -42,6 +44,7 @@ class NetavarkPlugin:
         *,
         networks: NetworkController,
         controller: PodmanController,
+        labels: PodmanLabelController,
         containers: AttachmentManager,
         address_manager: AddressManager,
         exposure: HostExposure,
@@ -60,7 +63,8 @@ class NetavarkPlugin:
         self._cni_add_preconditions = readiness
         self._dns_domain = dns_domain.rstrip(".")
         self._upstream_servers = upstream_servers
-        self.components = (ports.component, controller.component)
+        self.labels = labels
+        self.components = (ports.component, controller.component, labels.component)
 
     async def handle_request(self, request: RawCniRequest) -> str:
         """Handle a netavark `create`, `setup` or `teardown` request; return the output of the plugin."""
@@ -178,6 +182,7 @@ class NetavarkPlugin:
                 routes=request.network.routes,
                 routes_if_absent=_build_routes(call.interface, subnets, gateways),
                 multicast_route=False,
+                labels=await self.labels.read_labels(call.container) if is_container_id(call.container) else {},
                 network=PODMAN_PREFIX + request.network.name,
                 fail_if_exists=True,
             )

@@ -11,7 +11,7 @@ from weave.addresses import parse_ip_interface, parse_network
 from weave.api.address_request import AddressRequest, DynamicIpRequest
 from weave.api.control import ContainerAttachment
 from weave.api.services import LABEL, ServiceSpec, parse_service_label
-from weave.features.docker.driver.sandboxes import labels_for_policy_selectors
+from weave.controllers.containers.runtime_labels import labels_for_policy_selectors
 from weave.features.docker.events import ContainerEvent
 from weave.features.docker.service_labels import ServiceLabelController
 

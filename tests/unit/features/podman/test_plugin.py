@@ -15,6 +15,7 @@ from trio.testing import MockClock
 
 from tests.unit.controllers.host import RANGE, FakeHost, fake_host
 from tests.unit.controllers.networks.host import build_networks
+from tests.unit.features.podman.fake_podman import add_process
 from weave.api.address_request import DynamicIpRequest
 from weave.cni.request import RawCniRequest
 from weave.controllers.networks.controller import NetworkController
@@ -23,6 +24,7 @@ from weave.controllers.networks.subnets import choose_subnet
 from weave.errors import LocalError
 from weave.features.podman.controller import NEW_NETWORK_S, PodmanController
 from weave.features.podman.health import HealthLogReader
+from weave.features.podman.labels import PodmanLabelController
 from weave.features.podman.plugin import NetavarkPlugin
 from weave.mesh.gossip.entries import ChannelChange
 from weave.names import PeerName
@@ -66,6 +68,7 @@ async def podman_host(directory: Path, upstream: str = "192.0.2.53") -> AsyncIte
         plugin = NetavarkPlugin(
             networks=networks,
             controller=controller,
+            labels=PodmanLabelController(home.containers, AsyncMock()),
             containers=home.containers,
             address_manager=home.address_manager,
             exposure=home.exposure,
@@ -246,8 +249,7 @@ async def test_hide_closes_a_gateway_that_an_earlier_release_exposed_and_keeps_i
 
 def test_health_is_read_from_the_directory_that_conmon_names(tmp_path: Path) -> None:
     for pid, (container, status) in enumerate({"a": "healthy", "b": "unhealthy"}.items(), 1):
-        (tmp_path / f"{pid}/root/run/{container}").mkdir(parents=True)
-        (tmp_path / f"{pid}/cmdline").write_text(f"/usr/bin/conmon\0-c\0{container}\0-p\0/run/{container}/u/pidfile\0")
-        (tmp_path / f"{pid}/root/run/{container}/healthcheck.log").write_text(json.dumps({"Status": status}))
-    is_root = tmp_path.stat().st_uid == 0  # the processes of other users do not count
-    assert HealthLogReader(tmp_path).find_unhealthy({"a", "b", "c"}) == ({"b"} if is_root else set())
+        root = add_process(tmp_path, pid, "/usr/bin/conmon", "-c", container, "-p", f"/run/{container}/u/pidfile")
+        (root / f"run/{container}").mkdir(parents=True)
+        (root / f"run/{container}/healthcheck.log").write_text(json.dumps({"Status": status}))
+    assert HealthLogReader(tmp_path).find_unhealthy({"a", "b", "c"}) == {"b"}

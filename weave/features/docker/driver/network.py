@@ -24,6 +24,7 @@ from weave.api.address_request import StaticIpRequest
 from weave.api.control import DEFAULT_INTERFACE, AttachSpec, DetachSpec
 from weave.controllers.containers.addresses import AddressManager
 from weave.controllers.containers.lifecycle import AttachmentManager
+from weave.controllers.containers.runtime_labels import labels_for_policy_selectors
 from weave.controllers.networks.controller import NetworkController
 from weave.controllers.networks.registry import STATIC_IPS, NetworkEntry
 from weave.controllers.networks.spec import parse_options
@@ -34,7 +35,7 @@ from weave.features.docker.driver.creation import NetworkProvisioner
 from weave.features.docker.driver.interface_names import NAME_OPTION, choose_interface_name
 from weave.features.docker.driver.ipam import UNUSED_S, DockerIpamDriver
 from weave.features.docker.driver.protocol import Handler, Request
-from weave.features.docker.driver.sandboxes import SandboxTracker, labels_for_policy_selectors
+from weave.features.docker.driver.sandboxes import SandboxTracker
 from weave.features.docker.engine import JoiningContainer
 from weave.features.docker.events import ContainerEvent
 from weave.features.docker.hairpin import HairpinRule

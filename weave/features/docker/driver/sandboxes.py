@@ -10,7 +10,7 @@ Docker rejects an interface whose subnet overlaps a route of the container, so t
 """
 
 import logging
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -22,17 +22,15 @@ from weave.addresses import mac_bytes
 from weave.api.address_request import StaticIpRequest
 from weave.api.control import AttachSpec
 from weave.api.errors import Conflict
-from weave.api.services import LABEL as SERVICE_LABEL
-from weave.api.services import ONE_OFF_LABEL
 from weave.controllers.containers.leases import read_netns_inode
 from weave.controllers.containers.lifecycle import AttachmentManager
+from weave.controllers.containers.runtime_labels import labels_for_policy_selectors
 from weave.errors import EnvironmentFailure, LocalError
 from weave.features.docker.daemon import DockerContainerInfo, DockerDaemon
 from weave.features.docker.driver import interface_names
 from weave.features.docker.driver.ipam import DockerIpamDriver
 from weave.features.docker.engine import START_DEADLINE_S, JoiningContainer
 from weave.features.docker.names import DockerDnsController
-from weave.labels import is_label_key, is_label_value
 from weave.logs import fields
 from weave.net import Datapath
 from weave.net.containers.frames import gratuitous_arp_ndp_frame
@@ -44,7 +42,6 @@ log = logging.getLogger("weave.docker")
 
 PROVISIONAL = "docker-"
 """The prefix of provisional ids."""
-LABELS_OF_TOOLS = ("com.docker.", "desktop.docker.", "org.opencontainers.")
 NAMESPACE_INTERVAL_S = 0.005
 """The poll interval while Docker moves an interface. The container's process starts about 50 ms later."""
 IDENTITY_INTERVAL_S = 0.5
@@ -217,22 +214,6 @@ class SandboxTracker:
         for spec in list(sandbox.attach_specs.values()):
             await self._attachment_manager.change_container_id(before, spec.interface, container.container_id, labels)
         sandbox.container_name = container.name
-
-
-def labels_for_policy_selectors(labels: Mapping[str, str]) -> dict[str, str]:
-    """Return the container labels that network policies can select on. Omit the labels that Docker's tools add.
-
-    Of the label `weave.service`, only the first word (the service name) is kept. The label of a one-off container is
-    kept too, so that services can exclude the container.
-    """
-    name = labels.get(SERVICE_LABEL, "").partition(" ")[0]
-    labels = {**labels, SERVICE_LABEL: name} if name else labels
-    one_off = {ONE_OFF_LABEL: "True"} if labels.get(ONE_OFF_LABEL) == "True" else {}
-    return one_off | {
-        key: value
-        for key, value in labels.items()
-        if is_label_key(key) and is_label_value(value) and not key.startswith(LABELS_OF_TOOLS)
-    }
 
 
 def _announce_addresses(spec: AttachSpec) -> None:

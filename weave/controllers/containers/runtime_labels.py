@@ -1,0 +1,90 @@
+"""Apply the labels of Docker and Podman containers: select those for policy, and define the services they declare.
+
+    weave.service: "shop 80:8080 http:/health"      `weave.api.services` describes the syntax
+
+The service gets an IP in each network of its containers. Clients reach only the backends in their own network, so two
+projects can use the same label.
+"""
+
+import logging
+from collections.abc import Awaitable, Callable, Sequence
+
+from weave.addresses import IPNetwork
+from weave.api.address_request import AddressRequest, DynamicIpRequest
+from weave.api.services import LABEL, ONE_OFF_LABEL, ServiceSpec, parse_service_label
+from weave.controllers.containers.lifecycle import AttachmentManager
+from weave.errors import WeaveError
+from weave.labels import Labels, is_label_key, is_label_value
+from weave.logs import fields
+
+log = logging.getLogger("weave.containers")
+
+LABELS_OF_TOOLS = ("com.docker.", "desktop.docker.", "org.opencontainers.")
+
+DefineService = Callable[[ServiceSpec, Sequence[AddressRequest]], Awaitable[object]]
+
+
+def labels_for_policy_selectors(labels: Labels) -> dict[str, str]:
+    """Return the container labels that network policies can select on. Omit the labels that Docker's tools add.
+
+    Of the label `weave.service`, only the first word (the service name) is kept. The label of a one-off container is
+    kept too, so that services can exclude the container.
+    """
+    name = labels.get(LABEL, "").partition(" ")[0]
+    labels = {**labels, LABEL: name} if name else labels
+    one_off = {ONE_OFF_LABEL: "True"} if labels.get(ONE_OFF_LABEL) == "True" else {}
+    return one_off | {
+        key: value
+        for key, value in labels.items()
+        if is_label_key(key) and is_label_value(value) and not key.startswith(LABELS_OF_TOOLS)
+    }
+
+
+class LabelledServices:
+    """Defines the services that the containers of one runtime declare, and reports the labels that have no effect."""
+
+    def __init__(self, containers: AttachmentManager, define: DefineService) -> None:
+        """Store the callback `define`, which creates a service and must be idempotent."""
+        self._attachment_manager = containers
+        self._define_service = define
+        self._warnings_by_container: dict[str, str] = {}
+        """The warning for each container whose label has no effect."""
+
+    def warnings(self) -> list[str]:
+        """Return a warning for each attached container whose label `weave.service` has no effect."""
+        return sorted(text for container, text in self._warnings_by_container.items() if self.list_subnets(container))
+
+    def forget(self, container: str) -> None:
+        """Drop the warning about a container."""
+        self._warnings_by_container.pop(container, None)
+
+    def forget_all(self) -> None:
+        """Drop all warnings."""
+        self._warnings_by_container.clear()
+
+    def list_subnets(self, container: str) -> list[IPNetwork]:
+        """Return the subnets in which a container is attached."""
+        subnets = {
+            address.network
+            for attachment in self._attachment_manager.attachments()
+            if attachment.container == container
+            for address in attachment.addresses
+        }
+        return sorted(subnets, key=str)
+
+    async def define(self, container: str, display_name: str, label: str) -> None:
+        """Define the service of an attached container. `label` is the value of its label `weave.service`."""
+        subnets = self.list_subnets(container)
+        if not subnets:
+            return
+        self.forget(container)
+        try:
+            await self._define_service(parse_service_label(label), list(map(DynamicIpRequest, subnets)))
+        except WeaveError as exc:
+            self._warnings_by_container[container] = (
+                f"the label {LABEL}={label[:80]!r} of container {display_name} has no effect: {exc}"
+            )
+            log.warning(
+                "cannot create the service declared in a container's label",
+                extra=fields(container=display_name, label=LABEL, reason=exc),
+            )

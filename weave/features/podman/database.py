@@ -1,0 +1,168 @@
+"""Read the names and labels of containers from Podman's database, which is SQLite or BoltDB. Blocking.
+
+Podman locks a container while it sets up the network, so `podman inspect` and Podman's API would wait until the
+container runs. The database has the container's configuration from its creation on. The router only copies the file,
+under the shared lock of its format.
+"""
+
+import fcntl
+import json
+import sqlite3
+import time
+from collections.abc import Collection, Mapping, Sequence
+from contextlib import closing
+from dataclasses import dataclass
+from io import FileIO
+from pathlib import Path
+from tempfile import NamedTemporaryFile
+
+from weave.errors import EnvironmentFailure
+from weave.features.podman.boltdb import BoltFile
+from weave.features.podman.processes import BOLT_FILE
+from weave.labels import Labels
+from weave.system.text_files import read_file
+
+MAX_DATABASE_BYTES = 256 << 20
+"""A container takes about 20 kB."""
+LOCK_DEADLINE_S = 5.0
+"""Podman locks the file for one transaction at a time, which includes a sync to disk."""
+LOCK_INTERVAL_S = 0.003
+SQLITE_SHARED_LOCK = (510, 0x40000002)
+"""The length and the offset of the bytes that a reader locks: "File Locking And Concurrency In SQLite Version 3"."""
+
+
+@dataclass(frozen=True, slots=True)
+class PodmanContainer:
+    """A container that owns a network namespace."""
+
+    name: str
+    labels: Labels
+    is_pod: bool = False
+    """Whether this is the infra container of a pod. Its labels change when containers join or leave the pod."""
+
+
+@dataclass(frozen=True, slots=True)
+class ContainerConfig:
+    """The fields that weave uses of the configuration of a container or a pod."""
+
+    name: str
+    labels: Labels
+    pod: str = ""
+    is_infra: bool = False
+    netns_owner: str = ""
+    """The container whose network namespace this container shares."""
+    created_at: str = ""
+
+
+def parse_config(text: bytes | str) -> ContainerConfig:
+    """Parse Podman's JSON for a container or a pod; raise `EnvironmentFailure` if it is invalid."""
+    try:
+        config = json.loads(text)
+        return ContainerConfig(
+            name=str(config["name"]),
+            labels={key: str(value) for key, value in (config.get("labels") or {}).items()},
+            pod=str(config.get("pod") or ""),
+            is_infra=config.get("pause") is True,
+            netns_owner=str(config.get("netNsCtr") or ""),
+            created_at=str(config.get("createdTime") or ""),
+        )
+    except (ValueError, LookupError, TypeError, AttributeError, RecursionError) as exc:
+        raise EnvironmentFailure(f"the configuration of a container has an unknown format ({exc!r})") from exc
+
+
+def merge_pod_labels(infra_id: str, pod: ContainerConfig, members: Sequence[ContainerConfig]) -> dict[str, str]:
+    """Return the labels of a pod and of the containers in its network namespace.
+
+    If values differ, the pod's value wins, and then that of the oldest container.
+    """
+    labels: dict[str, str] = {}
+    for member in sorted(members, key=lambda member: (member.created_at, member.name), reverse=True):
+        if member.is_infra or member.netns_owner == infra_id:
+            labels |= member.labels
+    return {**labels, **pod.labels}
+
+
+def read_containers(path: Path, container_ids: Collection[str]) -> dict[str, PodmanContainer]:
+    """Return those of these containers that a database has; raise `EnvironmentFailure` if it is unreadable."""
+    try:
+        content = _read_under_lock(path)
+        if path.name == BOLT_FILE:
+            return _look_up(_BoltConfigs(BoltFile(content)), container_ids)
+        # SQLite resolves the link /proc/PID/root itself, which gives the wrong file in another mount namespace.
+        with NamedTemporaryFile(prefix="weave-podman-") as copy:
+            copy.write(content)
+            copy.flush()
+            with closing(sqlite3.connect(f"{Path(copy.name).as_uri()}?immutable=1", uri=True)) as connection:
+                return _look_up(_SqliteConfigs(connection), container_ids)
+    except (OSError, sqlite3.Error, EnvironmentFailure) as exc:
+        raise EnvironmentFailure(f"cannot read Podman's database {path}: {exc}") from exc
+
+
+def _read_under_lock(path: Path) -> bytes:
+    deadline = time.monotonic() + LOCK_DEADLINE_S
+    with FileIO(path) as file:
+        while not _try_shared_lock(file, is_bolt=path.name == BOLT_FILE):
+            if time.monotonic() > deadline:
+                raise EnvironmentFailure(f"it has been locked for {LOCK_DEADLINE_S:g} s")
+            time.sleep(LOCK_INTERVAL_S)
+        return read_file(path, MAX_DATABASE_BYTES)
+
+
+def _try_shared_lock(file: FileIO, *, is_bolt: bool) -> bool:
+    try:
+        if is_bolt:
+            fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
+        else:
+            fcntl.lockf(file, fcntl.LOCK_SH | fcntl.LOCK_NB, *SQLITE_SHARED_LOCK)
+    except (BlockingIOError, PermissionError):
+        return False
+    return True
+
+
+@dataclass(frozen=True, slots=True)
+class _SqliteConfigs:
+    connection: sqlite3.Connection
+
+    def containers(self, container_id: str) -> list[ContainerConfig]:
+        return self._select("SELECT JSON FROM ContainerConfig WHERE ID = ?", container_id)
+
+    def pods(self, pod_id: str) -> list[ContainerConfig]:
+        return self._select("SELECT JSON FROM PodConfig WHERE ID = ?", pod_id)
+
+    def members(self, pod_id: str) -> list[ContainerConfig]:
+        return self._select("SELECT JSON FROM ContainerConfig WHERE PodID = ?", pod_id)
+
+    def _select(self, query: str, key: str) -> list[ContainerConfig]:
+        return [parse_config(text) for [text] in self.connection.execute(query, (key,))]
+
+
+@dataclass(frozen=True, slots=True)
+class _BoltConfigs:
+    file: BoltFile
+
+    def containers(self, container_id: str) -> list[ContainerConfig]:
+        return self._parse(self.file.read_bucket("ctr", container_id))
+
+    def pods(self, pod_id: str) -> list[ContainerConfig]:
+        return self._parse(self.file.read_bucket("pod", pod_id))
+
+    def members(self, pod_id: str) -> list[ContainerConfig]:
+        member_ids = self.file.read_bucket("pod", pod_id, "containers")
+        return [config for member_id in member_ids for config in self.containers(member_id)]
+
+    @staticmethod
+    def _parse(bucket: Mapping[str, memoryview]) -> list[ContainerConfig]:
+        return [parse_config(bytes(bucket["config"]))] if "config" in bucket else []
+
+
+def _look_up(configs: _SqliteConfigs | _BoltConfigs, container_ids: Collection[str]) -> dict[str, PodmanContainer]:
+    containers = {}
+    for container_id in container_ids:
+        for config in configs.containers(container_id):
+            if not config.is_infra:
+                containers[container_id] = PodmanContainer(config.name, config.labels)
+                continue
+            for pod in configs.pods(config.pod):
+                labels = merge_pod_labels(container_id, pod, configs.members(config.pod))
+                containers[container_id] = PodmanContainer(pod.name, labels, is_pod=True)
+    return containers
