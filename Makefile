@@ -15,7 +15,7 @@ MARKERS := not (exhaustive or compat)
 BACKGROUND := test-without-labs
 COVERAGE_TESTS ?= $(OTHER_DIRECTORIES) $(LAB_DIRECTORIES)
 DOCKER_VERSIONS ?= installed 26 28
-DOCKER_TESTS ?= tests/lab/runtimes/test_docker_networks.py tests/lab/runtimes/test_compose.py tests/docker
+DOCKER_TESTS ?= tests/lab/npc/test_policy_docker.py tests/lab/runtimes/test_docker_networks.py tests/lab/runtimes/test_compose.py tests/docker
 # Also noble, with a debootstrap that knows it: make test-install SUITES=noble MIRROR=http://archive.ubuntu.com/ubuntu
 SUITES ?= bookworm trixie
 SANITIZE := -g -U_FORTIFY_SOURCE -fsanitize=address,undefined -fno-sanitize-recover=all

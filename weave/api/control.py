@@ -23,6 +23,7 @@ from weave.api.networks import NetworkReport
 from weave.api.report import EndpointReport, Report
 from weave.api.samples import Metric
 from weave.api.trace import TraceReport
+from weave.foreign_interfaces import ForeignInterface
 
 DEFAULT_INTERFACE = "ethwe"
 """The interface name that Weave Net used inside a container. CNI runtimes request `eth0`."""
@@ -384,6 +385,12 @@ class Control(Protocol):
 
         When a host's IPs change, the generation number that the method `endpoints` returns increases.
         """
+
+    def foreign_interfaces(self) -> Sequence[ForeignInterface]:
+        """Return the local containers' interfaces on other bridges. A change increases the generation number."""
+
+    def host_resolvers(self) -> Sequence[IPAddress]:
+        """Return the name servers that the host, and so Docker's resolver, uses."""
 
     def are_endpoints_synced(self) -> bool:
         """Return whether the router has finished waiting for its peers' endpoints after start-up.

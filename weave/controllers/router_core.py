@@ -28,6 +28,7 @@ from weave.controllers.containers.addresses import AddressManager
 from weave.controllers.containers.admission import PolicyReadinessGate
 from weave.controllers.containers.endpoint_publisher import EndpointPublisher
 from weave.controllers.containers.exposure import HostExposure
+from weave.controllers.containers.foreign_interfaces import ForeignInterfaceTracker
 from weave.controllers.containers.leases import IpamLeases
 from weave.controllers.containers.lifecycle import AttachmentManager
 from weave.controllers.containers.names import NameRegistrar
@@ -362,6 +363,9 @@ class RouterCore:
             is_outdated=state.is_outdated,
             before_attach=self.component_registry.before_attach,
             after_attach=self.component_registry.prepare_container,
+        )
+        self.foreign_interfaces = ForeignInterfaceTracker(
+            self.settings.bridge, self.containers.attachments, self.endpoint_watch.increment
         )
         self.leases = IpamLeases(self.state_store, self.address_manager)
         self.range_watch = RouteOverlapMonitor(

@@ -16,6 +16,7 @@ from random import Random
 
 import trio
 
+from weave.addresses import IPAddress, ip_address, strip_zone_id
 from weave.clock import sleep_until_multiple_of
 from weave.dns.labels import Labels
 from weave.dns.limits import (
@@ -46,6 +47,9 @@ from weave.system.resources import is_out_of_resources, max_concurrent_operation
 from weave.system.text_files import StatSignature, read_file, stat_signature
 
 log = logging.getLogger(__name__)
+
+SYSTEMD_RESOLVED_STUB = "127.0.0.53"
+SYSTEMD_RESOLVED_UPSTREAMS = Path("/run/systemd/resolve/resolv.conf")
 
 ROUNDS = 2
 """How often a query is sent to each server, at most."""
@@ -265,6 +269,21 @@ class Forwarder:
             log.info(
                 "upstream servers", extra=fields(file=self._resolv_conf_path, servers=",".join(self.servers) or "none")
             )
+
+
+def read_host_resolvers(resolv_conf: Path) -> list[IPAddress]:
+    """Return the servers in a resolv.conf. With systemd-resolved, also return its upstreams, which runtimes may use."""
+    servers = _read_name_servers(resolv_conf)
+    if SYSTEMD_RESOLVED_STUB in servers:
+        servers += _read_name_servers(SYSTEMD_RESOLVED_UPSTREAMS)
+    return [ip_address(strip_zone_id(server)) for server in dict.fromkeys(servers)]
+
+
+def _read_name_servers(path: Path) -> tuple[str, ...]:
+    try:
+        return parse_name_servers(_read_resolv_conf(path))
+    except OSError:  # the forwarder logs the error
+        return ()
 
 
 def _read_resolv_conf(path: Path) -> str:

@@ -94,6 +94,11 @@ def link_update_filter(example_name: str, prefix_length: int) -> list[Instructio
     return program
 
 
+def ignore_link_updates(listener: socket.socket, example_name: str, prefix_length: int) -> None:
+    """Ask the kernel to drop the notifications that `link_update_filter` describes."""
+    _try_attach_filter(listener, [*link_update_filter(example_name, prefix_length), (RETURN, 0, 0, _WHOLE_MESSAGE)])
+
+
 def ignore_neighbours_except(listener: socket.socket, ifindex: int, first: Sequence[Instruction] = ()) -> None:
     """Make the kernel drop the notifications of ARP and ND entries on all other devices. FDB notifications pass.
 

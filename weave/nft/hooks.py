@@ -44,6 +44,7 @@ LINKS = TableName("inet", "weave_links")
 DNS = TableName("inet", "weave_dns")
 DNS_PORT_REWRITE = TableName("inet", "weave_dns_port")
 PORTS = TableName("bridge", "weave_ports")
+HOLD = TableName("bridge", "weave_hold")
 FLOWS = TableName("bridge", "weave_flows")
 EGRESS_REDIRECT = TableName("bridge", "weave_egress")
 EGRESS = TableName("inet", "weave_egress")
@@ -85,6 +86,7 @@ class BaseChain:
 BASE_CHAINS: dict[str, tuple[BaseChain, ...]] = {
     # frames on a bridge
     "bridge prerouting": (
+        BaseChain(HOLD, "sending", -320),
         BaseChain(ADMISSION, "sending", -310),  # before other chains use the addresses of a packet
         BaseChain(PORTS, "guard", -300),
         BaseChain(EGRESS_REDIRECT, "redirect_egress", -290),
@@ -101,10 +103,16 @@ BASE_CHAINS: dict[str, tuple[BaseChain, ...]] = {
         BaseChain(VIP_RETURN_PATH, "clear_next_hop", 0),
         BaseChain(FLOWS, "output", 100),
     ),
-    "bridge postrouting": (BaseChain(UNSTEERED, "sending", -310), BaseChain(EGRESS_REDIRECT, "track_inbound", -100)),
+    "bridge postrouting": (
+        BaseChain(HOLD, "receiving", -320),
+        BaseChain(ADMISSION, "delivering", -315),
+        BaseChain(UNSTEERED, "sending", -310),
+        BaseChain(EGRESS_REDIRECT, "track_inbound", -100),
+    ),
     # frames at one device, such as the bridge port of a container
     "netdev ingress": (
         BaseChain(STEERING, "leaving", 0),
+        BaseChain(STEERING, "leaving_foreign", 0),  # at the ports of Docker's and Podman's bridges
         BaseChain(STEERING, "calling", 0),  # at the port of the HTTP proxy
         BaseChain(DIRECT, "from_lan", 0),  # at the NIC
     ),
@@ -175,6 +183,7 @@ BASE_CHAINS: dict[str, tuple[BaseChain, ...]] = {
         BaseChain(SERVICES, "dnat_output", -100, "nat"),
         BaseChain(GUARD, "redirects", -10),
         BaseChain(LINKS, "output", -10),
+        BaseChain(POLICY, "stage-proxied", -10),
         BaseChain(SERVICES, "filter_output", 0),  # a packet that was not DNATed has no backend
         BaseChain(VIP_DNAT, "filter_output", 0),
         BaseChain(DNS_PORT_REWRITE, "after_dnat_output", 190, "nat"),

@@ -32,6 +32,7 @@ from weave.npc.http.proxy import HttpProxy
 from weave.npc.kernel import reports
 from weave.npc.kernel.enforcer import RulesetEnforcer, RulesetEnforcerOptions, enable_bridge_netfilter
 from weave.npc.kernel.netlink import PolicyNetlink
+from weave.npc.kernel.port_release import release_unrelated_ports
 from weave.npc.kernel.reports import DeniedPacket
 from weave.npc.placement import CompilerInput, CompilerInputBuilder, PodSource
 from weave.npc.policy.fail_closed import FailClosedRewriter
@@ -108,6 +109,7 @@ class PolicyController:
     _fail_closed_rewriter: FailClosedRewriter = field(default_factory=FailClosedRewriter)
     _unknown_label_rewriter: UnknownLabelRewriter = field(default_factory=UnknownLabelRewriter)
     _input_builder: CompilerInputBuilder = field(init=False)
+    _port_releaser: Reconciler = field(init=False)
     _ruleset_reconciler: Reconciler = field(init=False)
     _policy_required_flag_reconciler: Reconciler = field(init=False)
     _enforcement_error: str = "nothing is enforced yet"
@@ -127,7 +129,17 @@ class PolicyController:
             impact="after a boot, containers may start before policy is enforced",
         )
         self.enforcer = RulesetEnforcer(self.options, self.netlink)
-        self.router_watcher = RouterEndpointWatcher(self.router_socket, self.endpoint_store, self._trigger_reconcile)
+        self._port_releaser = Reconciler(
+            "port-release",
+            self._release_ports_if_router_is_down,
+            impact="new containers outside the weave network have no connectivity until the router runs",
+        )
+        self.router_watcher = RouterEndpointWatcher(
+            self.router_socket,
+            self.endpoint_store,
+            self._trigger_reconcile,
+            on_disconnected=self._port_releaser.trigger,
+        )
         addresses = LearnedAddressCache(self.domain_min_lifetime_s)
         self.domain_learner = DomainLearner(
             self.enforcer,
@@ -160,6 +172,8 @@ class PolicyController:
             nursery.start_soon(self.enforcer.run)
             nursery.start_soon(self.domain_learner.run)
             nursery.start_soon(self.http_proxy.run)
+            if self.pod_source is PodSource.CONTAINERS:
+                nursery.start_soon(self._port_releaser.run)
             if self._can_log_denials:
                 nursery.start_soon(self._log_denials)
             await self._ruleset_reconciler.run()
@@ -286,6 +300,10 @@ class PolicyController:
                 ),
             )
 
+    async def _release_ports_if_router_is_down(self) -> None:
+        if self.router_watcher.error:
+            release_unrelated_ports(self.options.bridge_port_prefix)
+
     async def _sync_policy_required_flag(self) -> None:
         """Let the router block containers after a boot while policies exist. On Kubernetes, the agent delays pods."""
         if self.pod_source is PodSource.CONTAINERS and self.compiler_input is not None:
@@ -304,7 +322,7 @@ class PolicyController:
             can_list_services=self.policy_store.source_health.can_list_services,
             subnets=subnets_of(endpoints) if self.pod_source is PodSource.CONTAINERS else (),
         )
-        placed = self._input_builder.build(known, endpoints, hosts.hosts)
+        placed = self._input_builder.build(known, endpoints, hosts.hosts, self.endpoint_store.host_network)
         return replace(
             placed,
             cluster=replace(
@@ -319,10 +337,15 @@ class PolicyController:
         placed = self._build_compiler_input(endpoints)
         plan = compile_http_rules(placed.cluster, placed.local_pods)
         self._domains_with_http_rules = plan.egress_domains
-        steering = await self.http_proxy.load_rules(plan, endpoints, placed.cluster.joined_cluster_endpoints)
+        steering = await self.http_proxy.load_rules(
+            plan,
+            endpoints,
+            placed.cluster.joined_cluster_endpoints,
+            [interface for pod, interface in placed.local_pods.foreign_interfaces if pod is not None],
+        )
         cluster = strip_http_rules(placed.cluster) if steering is None else placed.cluster
         rules = replace(self._compiler.compile(cluster, placed.local_pods), proxy_redirects=steering)
-        self.domain_learner.start_if_dns_diverted(rules)
+        self.domain_learner.start_if_dns_diverted(rules, placed.local_pods.foreign_addresses)
         return placed, rules
 
     async def _block_until_policies_load(self, endpoints: Sequence[NetworkEndpoint]) -> None:

@@ -5,6 +5,7 @@ from dataclasses import dataclass, field
 
 from weave.addresses import IPAddress, IPNetwork, ip_address, ip_interface, ip_network
 from weave.errors import RemoteError
+from weave.foreign_interfaces import ForeignInterface, foreign_interface_from_json
 from weave.labels import POD_NAME, namespace_and_pod_name, pod_key_of, read_pod_labels
 from weave.npc.policy.model import ClusterIdentity, Labels, NamespacedName, RemoteClusterEndpoint
 
@@ -72,6 +73,14 @@ class MeshHostList:
     """False after the first start of a router, until the router has received the state of its peers."""
 
 
+@dataclass(frozen=True, slots=True)
+class HostNetwork:
+    """The parts of this host's network, outside weave, that its containers use."""
+
+    foreign_interfaces: tuple[ForeignInterface, ...] = ()
+    resolvers: tuple[IPAddress, ...] = ()
+
+
 def subnets_of(endpoints: Sequence[NetworkEndpoint]) -> list[IPNetwork]:
     """Return the subnets of these interfaces, sorted."""
     return [ip_network(text) for text in sorted({text for endpoint in endpoints for text in endpoint.subnets})]
@@ -96,6 +105,21 @@ def parse_mesh_hosts(value: object) -> MeshHostList:
     except (AssertionError, KeyError, TypeError, ValueError) as exc:
         raise RemoteError(
             f"the router sent an invalid host ({exc!r}); run the same version of the router and weave-npc"
+        ) from exc
+
+
+def parse_host_network(value: object) -> HostNetwork:
+    """Parse the host's own network in the response to `GET /endpoints`. Routers of earlier releases omit it."""
+    try:
+        assert isinstance(value, Mapping)
+        return HostNetwork(
+            tuple(map(foreign_interface_from_json, value.get("foreign_interfaces", ()))),
+            tuple(ip_address(str(text)) for text in value.get("resolvers", ())),
+        )
+    except (AssertionError, KeyError, TypeError, ValueError) as exc:
+        raise RemoteError(
+            f"the router sent an invalid interface or resolver ({exc!r}); run the same version of the router and "
+            "weave-npc"
         ) from exc
 
 
@@ -202,6 +226,7 @@ class EndpointStore:
     has_all_remote_endpoints: bool = True
     """False while a router that has just started waits for the endpoints of its peers."""
     mesh_hosts: MeshHostList = MeshHostList()
+    host_network: HostNetwork = HostNetwork()
     cluster_identity: ClusterIdentity = field(default_factory=ClusterIdentity)
     joined_cluster_endpoints: tuple[RemoteClusterEndpoint, ...] = ()
     _endpoints_by_mac: dict[str, NetworkEndpoint] = field(default_factory=dict)

@@ -20,9 +20,10 @@ from weave import logs
 from weave.defaults import NPC_FILES_NAME
 from weave.errors import EnvironmentFailure, LocalError
 from weave.install.requirements import check_platform
-from weave.nft.hooks import OWN, STEERING, UNSTEERED
+from weave.nft.hooks import HOLD, OWN, STEERING, UNSTEERED
 from weave.nft.runner import remove, require_nft
 from weave.npc.controller import PolicyController
+from weave.npc.http.foreign_bridges import connect_foreign_bridges
 from weave.npc.http.host import delete_proxy_bridge_port
 from weave.npc.http.sidecar import exec_haproxy_launcher
 from weave.npc.kernel import nft
@@ -135,8 +136,9 @@ async def wipe(settings: ControllerSettings) -> None:
             "Otherwise containers are blocked after the next boot: start the router, and run `weave-npc --wipe` again"
         )
     await nft.load(render_table_deletion())
-    await remove((STEERING, UNSTEERED, OWN))
+    await remove((STEERING, UNSTEERED, OWN, HOLD))  # a stopped router cannot remove `HOLD`
     await delete_proxy_bridge_port()
+    await connect_foreign_bridges(())
     try:
         learned_domain_ips_path(settings).unlink(missing_ok=True)
         if required_files_path(settings).exists():  # on Kubernetes, the root filesystem is read-only

@@ -13,7 +13,8 @@ labels, policies that select namespaces would not apply to the pod. The API serv
 are removed. A container whose labels the router has lost could be any pod, so it is blocked if any policy exists.
 
 Without a source of pods (`PodSource.CONTAINERS`), every container of every host counts as a pod. A Pod manifest then
-only adds named ports and a service account to its container.
+only adds named ports and a service account to its container. A local container also has the IPs of its foreign
+interfaces.
 
 Every host of the mesh is a node. A host adds its addresses to the Node object of the same name, if there is one.
 """
@@ -25,11 +26,12 @@ from enum import Enum
 from hashlib import sha256
 
 from weave.addresses import IPAddress
+from weave.foreign_interfaces import ForeignInterface
 from weave.labels import LABELS_UNKNOWN
-from weave.npc.endpoints import MeshHost, NetworkEndpoint
+from weave.npc.endpoints import HostNetwork, MeshHost, NetworkEndpoint
 from weave.npc.policy.fields import MAX_NAME_CHARACTERS
 from weave.npc.policy.manifests import NAME_LABEL
-from weave.npc.policy.model import SERVICE_ACCOUNT_LABEL, ClusterSnapshot, Namespace, NamespacedName, Node, Pod
+from weave.npc.policy.model import SERVICE_ACCOUNT_LABEL, ClusterSnapshot, HostDns, Namespace, NamespacedName, Node, Pod
 from weave.npc.ruleset.compiler import LocalPods
 
 NAMELESS = "nameless"
@@ -69,17 +71,23 @@ class CompilerInputBuilder:
     """The namespaces that have no manifest."""
     _cached_namespaces: tuple[Mapping[str, Namespace], Mapping[str, Namespace]] = ({}, {})
     """A cached pair: the source's namespaces, and the same namespaces plus those that have no manifest."""
+    _host_dns: HostDns = field(default_factory=HostDns)
     _nodes_cache_key: tuple[object, ...] = ()
     _cached_nodes_and_local_name: tuple[Mapping[str, Node], str] = ({}, "")
     """The cached result of `_merge_hosts_into_nodes` for `_nodes_cache_key`."""
 
     def build(
-        self, cluster: ClusterSnapshot, endpoints: Sequence[NetworkEndpoint], hosts: Sequence[MeshHost] = ()
+        self,
+        cluster: ClusterSnapshot,
+        endpoints: Sequence[NetworkEndpoint],
+        hosts: Sequence[MeshHost] = (),
+        host_network: HostNetwork = HostNetwork(),  # noqa: B008 - immutable
     ) -> CompilerInput:
         """Add the router's pod and node IPs to the cluster; return that cluster and the pods of this host."""
-        placed = (
-            self._build_from_kubernetes_pods if self.pod_source is PodSource.KUBERNETES else self._build_from_containers
-        )(cluster, endpoints)
+        if self.pod_source is PodSource.KUBERNETES:
+            placed = self._build_from_kubernetes_pods(cluster, endpoints)
+        else:
+            placed = self._build_from_containers(cluster, endpoints, host_network)
         if (cluster.nodes, endpoints, hosts) != self._nodes_cache_key:
             self._nodes_cache_key = (cluster.nodes, endpoints, hosts)
             self._cached_nodes_and_local_name = _merge_hosts_into_nodes(
@@ -124,7 +132,9 @@ class CompilerInputBuilder:
             replace(cluster, pods=pods), LocalPods(local, frozenset(others)), frozenset(here.keys() - known.keys())
         )
 
-    def _build_from_containers(self, cluster: ClusterSnapshot, endpoints: Sequence[NetworkEndpoint]) -> CompilerInput:
+    def _build_from_containers(
+        self, cluster: ClusterSnapshot, endpoints: Sequence[NetworkEndpoint], host_network: HostNetwork
+    ) -> CompilerInput:
         groups: dict[_Home, list[NetworkEndpoint]] = {}
         others: set[IPAddress] = set()
         for endpoint in endpoints:
@@ -135,14 +145,24 @@ class CompilerInputBuilder:
             elif endpoint.is_local:
                 others.update(endpoint.addresses)
         named = _assign_unique_names(groups)
+        foreign = _assign_foreign_interfaces(host_network.foreign_interfaces, named)
+        foreign_ips: dict[NamespacedName | None, tuple[IPAddress, ...]] = {}
+        for pod, interface in foreign:
+            foreign_ips[pod] = foreign_ips.get(pod, ()) + interface.addresses
         made = {
-            key: self._intern_pod(key, _container_to_pod(key, group, cluster.pods.get(group[0].namespaced_name)))
+            key: self._intern_pod(
+                key, _container_to_pod(key, group, cluster.pods.get(group[0].namespaced_name), foreign_ips.get(key, ()))
+            )
             for key, group in named.items()
         }
         self._interned_pods = made
         local = {key: made[key].addresses for key, group in named.items() if group[0].is_local}
-        everything = replace(cluster, pods=made, namespaces=self._all_namespaces(cluster, made))
-        return CompilerInput(everything, LocalPods(local, frozenset(others)))
+        if (dns := HostDns(_sort_addresses(others), host_network.resolvers)) != self._host_dns:
+            self._host_dns = dns
+        everything = replace(
+            cluster, pods=made, namespaces=self._all_namespaces(cluster, made), host_dns=self._host_dns
+        )
+        return CompilerInput(everything, LocalPods(local, frozenset(others), foreign_interfaces=foreign))
 
     def _all_namespaces(self, cluster: ClusterSnapshot, pods: Mapping[NamespacedName, Pod]) -> Mapping[str, Namespace]:
         """Return all namespaces, including undeclared namespaces of pods. Reuse the last result if nothing changed."""
@@ -227,6 +247,16 @@ def _assign_unique_names(
     return named
 
 
+def _assign_foreign_interfaces(
+    interfaces: Sequence[ForeignInterface], named: Mapping[NamespacedName, Sequence[NetworkEndpoint]]
+) -> tuple[tuple[NamespacedName | None, ForeignInterface], ...]:
+    """Pair each foreign interface with its pod; with None while the router lists no endpoint of its container."""
+    if not interfaces:
+        return ()
+    pods = {endpoint.container: key for key, group in named.items() for endpoint in group if endpoint.is_local}
+    return tuple((pods.get(interface.container), interface) for interface in interfaces)
+
+
 def _truncate_pod_name(name: str) -> str:
     """Shorten a container name so that it is a valid Kubernetes pod name.
 
@@ -239,11 +269,13 @@ def _truncate_pod_name(name: str) -> str:
     return f"{name[: MAX_NAME_CHARACTERS - 1 - DIGEST_CHARACTERS]}-{digest}"
 
 
-def _container_to_pod(key: NamespacedName, group: Sequence[NetworkEndpoint], manifest: Pod | None) -> Pod:
+def _container_to_pod(
+    key: NamespacedName, group: Sequence[NetworkEndpoint], manifest: Pod | None, foreign_ips: tuple[IPAddress, ...]
+) -> Pod:
     labels = {name: value for endpoint in group for name, value in endpoint.labels.items()}
     if manifest is not None and SERVICE_ACCOUNT_LABEL in manifest.labels:
         labels[SERVICE_ACCOUNT_LABEL] = manifest.labels[SERVICE_ACCOUNT_LABEL]
-    addresses = _sort_addresses({address for endpoint in group for address in endpoint.addresses})
+    addresses = _sort_addresses({address for endpoint in group for address in endpoint.addresses}) + foreign_ips
     ports = () if manifest is None else manifest.ports
     return Pod(key.namespace, key.name, labels, addresses, ports, _truncate_pod_name(group[0].peer_nickname))
 

@@ -20,6 +20,7 @@ from weave.npc.endpoints import (
     EndpointStore,
     is_endpoint_list_complete,
     parse_cluster_identity,
+    parse_host_network,
     parse_joined_cluster_endpoints,
     parse_mesh_hosts,
     parse_router_endpoints,
@@ -45,6 +46,8 @@ class RouterEndpointWatcher:
     """The last error; empty while the router responds."""
     router_serves_dns: bool = True
     """The router serves DNS, unless it was started with `--no-dns`."""
+    on_disconnected: Callable[[], None] = lambda: None
+    """Called after each failed request."""
     _endpoints_generation: int | None = field(default=None)
     _joined_endpoints_generation: int | None = field(default=None)
     """The generation of the endpoints of other clusters; None if the router has no `--cluster-name`."""
@@ -70,6 +73,7 @@ class RouterEndpointWatcher:
         generation, endpoints = parse_router_endpoints(response)
         hosts = parse_mesh_hosts(response)
         identity = parse_cluster_identity(response)
+        host_network = parse_host_network(response)
         joined_generation, joined = parse_joined_cluster_endpoints(response)
         if self.error:
             self.error = ""
@@ -79,10 +83,11 @@ class RouterEndpointWatcher:
             self._joined_endpoints_generation = joined_generation
             self.endpoint_store.joined_cluster_endpoints = joined or ()
             self.on_changed()
-        if generation != self._endpoints_generation:
+        if generation != self._endpoints_generation or host_network != self.endpoint_store.host_network:
             self._endpoints_generation = generation
             self.endpoint_store.replace_endpoints(endpoints)
             self.endpoint_store.mesh_hosts = hosts
+            self.endpoint_store.host_network = host_network
             self.endpoint_store.cluster_identity = identity
             self.endpoint_store.has_all_remote_endpoints = is_endpoint_list_complete(response)
             self.on_changed()
@@ -97,6 +102,7 @@ class RouterEndpointWatcher:
                 extra=fields(reason=reason),
             )
         self.error = reason
+        self.on_disconnected()
 
     async def _long_poll_endpoints(self) -> object:
         query = {} if self._endpoints_generation is None else {"after": str(self._endpoints_generation)}

@@ -271,6 +271,10 @@ def _get_cluster_snapshot(controller: PolicyController, _: Request) -> object:
         "manifests": [*_snapshot_to_manifests(cluster), *controller.policy_store.raw_manifests.values()],
         "services": list(_service_manifests(cluster)),
         **_joined_clusters_json(cluster),
+        "host_dns": {
+            "addresses": list(map(str, cluster.host_dns.weave_dns_addresses)),
+            "resolvers": list(map(str, cluster.host_dns.resolvers)),
+        },
         "domains": {name: sorted(map(str, addresses)) for name, addresses in cluster.addresses_by_domain.items()},
     }
 

@@ -223,6 +223,7 @@ def _core_components(core: RouterCore) -> Sequence[Component]:
     )
     return (
         Component(name="control plane", stage=Stage.MESH, parts=[*filter(None, mesh)]),
+        replace(core.foreign_interfaces.component, stage=Stage.BEFORE_CONTAINERS),  # before the policy guard
         replace(core.synced.component, stage=Stage.BEFORE_CONTAINERS),
         Component(name="local containers", stage=Stage.CONTAINERS, parts=containers),
         Component(name="tunnels", stage=Stage.LINKS, parts=links),

@@ -17,6 +17,8 @@ from weave.api.errors import Conflict, NotFound, RouterNotReady
 from weave.api.report import EndpointReport, Report
 from weave.api.samples import Metric
 from weave.controllers.peer_state import persist_dial_targets
+from weave.dns.upstream import read_host_resolvers
+from weave.foreign_interfaces import ForeignInterface
 from weave.mesh.dialing.dial_address import normalize_address
 from weave.mesh.invitations import TOKEN_BYTES, make_token
 from weave.router.components import RouterComponents
@@ -173,6 +175,14 @@ class RouterControl:
     def host_addresses(self) -> tuple[Sequence[HostAddresses], bool]:
         """Return the addresses of all hosts, and whether the list is complete (read from disk or synced with peers)."""
         return self.components.hosts.host_addresses_snapshot()
+
+    def foreign_interfaces(self) -> Sequence[ForeignInterface]:
+        """Return the local containers' interfaces on other bridges."""
+        return self._core.foreign_interfaces.interfaces
+
+    def host_resolvers(self) -> Sequence[IPAddress]:
+        """Return the name servers that the host, and so Docker's resolver, uses."""
+        return read_host_resolvers(self._core.settings.resolv_conf)
 
     def are_endpoints_synced(self) -> bool:
         """Return whether the router has finished waiting for its peers' state after start-up."""

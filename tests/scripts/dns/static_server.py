@@ -1,4 +1,4 @@
-"""Serve A records on 127.0.0.1. Argument: a JSON map from names to addresses."""
+"""Serve A records. Arguments: a JSON map from names to addresses, and the listen address (127.0.0.1)."""
 
 import json
 import sys
@@ -8,6 +8,7 @@ from dnslib import QTYPE, RR, A
 from dnslib.server import DNSLogger, DNSServer
 
 NAMES = json.loads(sys.argv[1])
+ADDRESS = sys.argv[2] if len(sys.argv) > 2 else "127.0.0.1"
 
 
 class Names:
@@ -18,6 +19,6 @@ class Names:
         return reply
 
 
-DNSServer(Names(), address="127.0.0.1", port=53, logger=DNSLogger("-request,-reply")).start_thread()
+DNSServer(Names(), address=ADDRESS, port=53, logger=DNSLogger("-request,-reply")).start_thread()
 print("ready", flush=True)
 time.sleep(3600)

@@ -583,6 +583,12 @@ class FakeControl:
     def host_addresses(self) -> tuple[Sequence[HostAddresses], bool]:
         return [], True
 
+    def foreign_interfaces(self):
+        return []
+
+    def host_resolvers(self):
+        return []
+
     def are_endpoints_synced(self) -> bool:
         return True
 

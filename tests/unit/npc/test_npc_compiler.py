@@ -30,6 +30,7 @@ from weave.npc.policy.model import (
 from weave.npc.policy.selectors import make_selector
 from weave.npc.ruleset.changes import diff_rulesets
 from weave.npc.ruleset.compiler import LocalPods, RulesetCompiler
+from weave.npc.ruleset.foreign_ports import build_foreign_port_sets
 from weave.npc.ruleset.interpreter import NewConnectionPacket, simulate_packet
 from weave.npc.ruleset.model import PolicyRuleset
 from weave.npc.ruleset.nft_text import render_ruleset
@@ -150,7 +151,8 @@ def test_what_selects_no_pod_of_this_host_costs_nothing() -> None:
     assert compiled(cluster).chains
     assert RulesetCompiler().compile(cluster, LocalPods()) == replace(
         PolicyRuleset(),
-        dispatch_maps={"egress4": {}, "egress6": {}, "ingress4": {}, "ingress6": {}},
+        dispatch_maps={f"{name}{family}": {} for name in ("egress", "ingress", "unknown_client") for family in (4, 6)},
+        foreign_port_sets=build_foreign_port_sets((), ()),
         policy_selected_addresses={4: frozenset(), 6: frozenset()},
         bridge_allowlist_ips={4: frozenset(), 6: frozenset()},
     )

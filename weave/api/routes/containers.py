@@ -19,6 +19,7 @@ from weave.api.report import EndpointReport
 from weave.api.server.operations import WAIT_DEADLINE_S, ApiCall, ArgumentSpec, ArgumentType, Operation
 from weave.api.server.replies import DONE, ApiReply
 from weave.errors import LocalError
+from weave.foreign_interfaces import foreign_interface_to_json
 from weave.labels import parse_labels
 
 MIN_MTU = 576
@@ -203,6 +204,8 @@ async def _list_endpoints(call: ApiCall) -> ApiReply:
             ],
             "hosts_complete": is_complete,
             "endpoints_complete": is_synced,
+            "foreign_interfaces": list(map(foreign_interface_to_json, call.control.foreign_interfaces())),
+            "resolvers": list(map(str, call.control.host_resolvers())),
         }
     )
 

@@ -45,6 +45,7 @@ def fetch_cluster_snapshot(path: str) -> "ClusterSnapshot":
     """Return the pods, namespaces and policies that the running controller has loaded."""
     from weave.npc.endpoints import parse_cluster_identity, parse_joined_cluster_endpoints
     from weave.npc.policy.manifests import build_snapshot, parse_manifest
+    from weave.npc.policy.model import HostDns
     from weave.npc.policy.unknown_labels import UnknownLabelRewriter
 
     state = query_npc(path, "state")
@@ -56,6 +57,8 @@ def fetch_cluster_snapshot(path: str) -> "ClusterSnapshot":
             f"weave-npc at {path} did not return its manifests; restart it, so that it runs the same "
             "version as this CLI"
         )
+    dns = state.get("host_dns")  # earlier releases omit it
+    servers = [tuple(map(ip_address, dns[key])) for key in ("addresses", "resolvers")] if isinstance(dns, dict) else []
     return replace(
         UnknownLabelRewriter().add_deny_rules(
             build_snapshot([parse_manifest(manifest) for manifest in (*manifests, *services)])
@@ -63,4 +66,5 @@ def fetch_cluster_snapshot(path: str) -> "ClusterSnapshot":
         addresses_by_domain={name: frozenset(map(ip_address, addresses)) for name, addresses in domains.items()},
         cluster_identity=parse_cluster_identity(state),
         joined_cluster_endpoints=parse_joined_cluster_endpoints(state)[1] or (),
+        host_dns=HostDns(*servers),
     )

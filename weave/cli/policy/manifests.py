@@ -223,6 +223,7 @@ def _add_containers_as_pods(cluster: "ClusterSnapshot") -> "ClusterSnapshot":
 
     from weave.npc.endpoints import (
         parse_cluster_identity,
+        parse_host_network,
         parse_joined_cluster_endpoints,
         parse_mesh_hosts,
         parse_router_endpoints,
@@ -235,9 +236,8 @@ def _add_containers_as_pods(cluster: "ClusterSnapshot") -> "ClusterSnapshot":
     if not running or not cluster.pods.keys() <= running:
         return cluster
     warn(f"the manifests define no pods with IPs, so the {len(running)} running containers are used as the pods")
-    placed = (
-        CompilerInputBuilder(PodSource.CONTAINERS).build(cluster, endpoints, parse_mesh_hosts(response).hosts).cluster
-    )
+    builder = CompilerInputBuilder(PodSource.CONTAINERS)
+    placed = builder.build(cluster, endpoints, parse_mesh_hosts(response).hosts, parse_host_network(response)).cluster
     return dataclasses.replace(
         placed,
         cluster_identity=parse_cluster_identity(response),

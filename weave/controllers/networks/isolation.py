@@ -135,6 +135,7 @@ class NetworkIsolation:
                 self._host_exposure.exposed_subnets,
                 self._lan_facing_bridges,
                 self._ranges_blocked_from_lan,
+                self._container_ranges,
             ),
         )
 

@@ -15,8 +15,8 @@ from dataclasses import dataclass
 
 from weave.addresses import IPAddress, IPNetwork, is_subnet_of
 from weave.net.naming import HOST_PREFIX
-from weave.nft.hooks import BRIDGED_ISOLATION, ROUTED_ISOLATION, VIA_PUBLISHED_PORT
-from weave.nft.table import IP, Chain, Table, base_chain, commented_rule
+from weave.nft.hooks import BRIDGED_ISOLATION, HTTP_PROXY_GROUP, ROUTED_ISOLATION, VIA_PUBLISHED_PORT
+from weave.nft.table import IP, Chain, Table, anonymous_set, base_chain, commented_rule
 
 DOCKER_GATEWAY = "docker_gwbridge"
 """The Docker bridge that provides external connectivity for containers in plugin networks."""
@@ -42,6 +42,8 @@ class HostIsolationConfig:
     """The bridges that connect the host to a LAN; None if the host has no Docker."""
     ranges_blocked_from_lan: tuple[IPNetwork, ...] = ()
     """The container ranges that other interfaces can reach only through published ports and exposed subnets."""
+    container_ranges: tuple[IPNetwork, ...] = ()
+    """The ranges of the containers of all clusters."""
 
 
 def outermost_subnets(subnets: Iterable[IPNetwork]) -> list[IPNetwork]:
@@ -83,13 +85,16 @@ def isolation_tables(subnets: Iterable[IPNetwork], ports: Ports, host: HostIsola
         Table(
             BRIDGED_ISOLATION,
             [],
-            [*chains, base_chain(BRIDGED_ISOLATION, "forward", _bridge_isolation_rules(ports_of))],
+            [
+                *chains,
+                base_chain(BRIDGED_ISOLATION, "forward", _bridge_isolation_rules(ports_of, host.container_ranges)),
+            ],
         ),
         routed,
     ]
 
 
-def _bridge_isolation_rules(ports_of: Ports) -> Iterator[str]:
+def _bridge_isolation_rules(ports_of: Ports, container_ranges: Collection[IPNetwork]) -> Iterator[str]:
     """Yield the network isolation rules for frames that the bridge forwards."""
     yield commented_rule(f"meta mark & {VIA_PUBLISHED_PORT:#x} != 0 accept", "through a published port")
     for version, family in IP.items():
@@ -97,6 +102,7 @@ def _bridge_isolation_rules(ports_of: Ports) -> Iterator[str]:
         if not of_family:
             continue
         local = sorted({port for subnet in of_family for port in ports_of[subnet]})
+        yield from _http_proxy_rules(family, anonymous_set(container_ranges, version))
         # Not a verdict map: nft 0.9.8 crashes when it lists an anonymous verdict map with subnets.
         yield from (f"{family} saddr {subnet} goto {_subnet_to_chain_name(subnet)}" for subnet in of_family)
         yield (
@@ -109,6 +115,15 @@ def _bridge_isolation_rules(ports_of: Ports) -> Iterator[str]:
             yield (
                 f"{family} daddr {_MULTICAST[version]} oifname {_format_ifname_set(local)} drop "
                 'comment "multicast of another network"'
+            )
+
+
+def _http_proxy_rules(family: str, internal: str) -> Iterator[str]:
+    """Yield the rules that let the HTTP proxy, a bridge port, stand in for external clients and servers."""
+    for side in ("iif", "oif") if internal else ():
+        for end in ("saddr", "daddr"):
+            yield commented_rule(
+                f"meta {side}group {HTTP_PROXY_GROUP} {family} {end} != {internal} accept", "HTTP proxy, external"
             )
 
 

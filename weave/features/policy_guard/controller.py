@@ -3,7 +3,8 @@
 A reboot clears the rules of `weave-npc`, and runtimes can start containers before `weave-npc` has loaded them again. So
 `weave-npc` reports whether it has policies, and the router stores that in a marker file. After a boot, the router then
 loads the controller's admission table itself, with no address admitted. The controller's first ruleset replaces it.
-The router does the same after a flush, if `weave-npc` does not restore its rules.
+The router does the same after a flush, if `weave-npc` does not restore its rules. While there are policies, the router
+also holds new ports of other bridges (`port_hold`).
 """
 
 import logging
@@ -16,7 +17,9 @@ import trio
 from weave.api import codes
 from weave.api.findings import Finding
 from weave.controllers.component import Component
+from weave.controllers.containers.foreign_interfaces import ForeignInterfaceTracker
 from weave.errors import EnvironmentFailure
+from weave.features.policy_guard.port_hold import ForeignPortHold
 from weave.features.policy_guard.ruleset import blocking_ruleset
 from weave.net.naming import HOST_PREFIX
 from weave.netlink.codec import KernelReply
@@ -46,12 +49,13 @@ def may_have_removed_admission_table(notifications: Sequence[KernelReply] | None
 class PolicyFailClosedGuard:
     """Stores whether this host has network policies, and blocks its containers while their rules are missing."""
 
-    def __init__(self, database: Path) -> None:
+    def __init__(self, database: Path, foreign_interfaces: ForeignInterfaceTracker) -> None:
         """The marker is a separate file beside `database`, so that restoring the state file does not change it."""
         self._npc_required_flag_file = database.with_name(f"{database.name}.policy")
         self._lock = trio.Lock()
         self._is_npc_required = self._npc_required_flag_file.exists()
         self._is_blocking_traffic = False
+        self._port_hold = ForeignPortHold(foreign_interfaces, lambda: self._is_npc_required)
         self._reconciler = Reconciler(
             "policy_guard",
             self._block_if_rules_are_missing,
@@ -63,7 +67,10 @@ class PolicyFailClosedGuard:
     def component(self) -> Component:
         """Return the start-up step, which must precede the first attachment, and the task that detects a flush."""
         return Component(
-            name="policy guard", restore_state=self._restore_blocking_state, tasks=(self._run,), warnings=self._warnings
+            name="policy guard",
+            restore_state=self._restore_blocking_state,
+            tasks=(self._port_hold.run, self._run),
+            warnings=self._warnings,
         )
 
     async def _run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
@@ -74,7 +81,10 @@ class PolicyFailClosedGuard:
                 await self._reconciler.run(task_status)
 
     def _on_nftables_change(self, notifications: Sequence[KernelReply] | None) -> None:
-        if self._is_npc_required and may_have_removed_admission_table(notifications):
+        if not self._is_npc_required:
+            return
+        self._port_hold.handle_policy_table_change()
+        if may_have_removed_admission_table(notifications):
             self._reconciler.trigger()
 
     async def set_npc_required(self, *, is_required: bool) -> None:
@@ -86,6 +96,7 @@ class PolicyFailClosedGuard:
             except OSError as exc:
                 raise EnvironmentFailure(f"cannot update {self._npc_required_flag_file}: {exc.strerror}") from exc
             self._is_npc_required = is_required
+            await self._port_hold.apply()
 
     def _persist_npc_required(self, is_required: bool) -> None:
         if is_required == self._npc_required_flag_file.exists():

@@ -10,5 +10,5 @@ from weave.features.policy_guard.controller import PolicyFailClosedGuard
 
 def build(core: RouterCore) -> Component:
     """Build the guard, which must block the containers before the router recovers them."""
-    guard = PolicyFailClosedGuard(core.settings.database_path)
+    guard = PolicyFailClosedGuard(core.settings.database_path, core.foreign_interfaces)
     return replace(guard.component, stage=Stage.BEFORE_CONTAINERS, api_operations=routes.api_operations(guard))

@@ -58,9 +58,10 @@ FAMILIES = {4: socket.AF_INET, 6: socket.AF_INET6}
 
 
 class DnsReplySender:
-    """Sends packets to one bridge through raw sockets."""
+    """Sends packets through raw sockets."""
 
-    def __init__(self, bridge: str) -> None:
+    def __init__(self, bridge: str, *, is_routed: bool = False) -> None:
+        """With `is_routed`, packets follow the host's routes. Otherwise they go to `bridge`, which needs no route."""
         self._mtu_file = Path("/sys/class/net") / bridge / "mtu"
         self._sockets: dict[int, socket.socket] = {}
         try:
@@ -69,7 +70,8 @@ class DnsReplySender:
                     family, socket.SOCK_RAW | socket.SOCK_CLOEXEC | socket.SOCK_NONBLOCK, socket.IPPROTO_RAW
                 )
                 opened.setsockopt(socket.SOL_SOCKET, socket.SO_MARK, RESENT)
-                opened.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, bridge.encode())
+                if not is_routed:
+                    opened.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, bridge.encode())
         except OSError as exc:
             if exc.errno != errno.EAFNOSUPPORT:  # a kernel without IPv6 does not have these packets
                 self.__exit__()
@@ -86,7 +88,7 @@ class DnsReplySender:
             opened.close()
 
     def send(self, packet: ParsedPacket) -> None:
-        """Send a packet to the bridge. A packet that cannot be sent is dropped."""
+        """Send a packet. A packet that cannot be sent is dropped."""
         mtu = self._mtu() if len(packet.data) > SAFE_MTU else SAFE_MTU
         destination = socket.inet_ntop(FAMILIES[packet.ip_version], packet.packed_destination_ip)
         try:
@@ -130,6 +132,7 @@ class DomainLearner:
     """The number of receive buffer overflows."""
     _dns_diversion_enabled_event: trio.Event = field(default_factory=trio.Event)
     _tcp_reassembler: TcpReassembler = field(default_factory=TcpReassembler)
+    _foreign_addresses: frozenset[IPAddress] = frozenset()
     _has_unreported_addresses: bool = False
     _pending_dns_reply_count: int = 0
     _last_seen_policies: tuple[object, object] = (None, None)
@@ -143,8 +146,9 @@ class DomainLearner:
             self._last_seen_policies = (cluster.policies, cluster.cluster_policies)
             self.address_cache.set_policy_peer_patterns(collect_domain_patterns(cluster))
 
-    def start_if_dns_diverted(self, rules: PolicyRuleset) -> None:
+    def start_if_dns_diverted(self, rules: PolicyRuleset, foreign_addresses: frozenset[IPAddress]) -> None:
         """Start reading DNS replies if the ruleset diverts them."""
+        self._foreign_addresses = foreign_addresses
         if rules.diverts_dns_replies:
             self._dns_diversion_enabled_event.set()
 
@@ -188,7 +192,11 @@ class DomainLearner:
 
     async def _process_dns_replies(self) -> None:
         bridge = self.enforcer.options.bridge
-        with open_nflog_socket(NAME_REPLIES, COPIED_BYTES, is_unbatched=True) as replies, DnsReplySender(bridge) as out:
+        with (
+            open_nflog_socket(NAME_REPLIES, COPIED_BYTES, is_unbatched=True) as replies,
+            DnsReplySender(bridge) as bridged,
+            DnsReplySender(bridge, is_routed=True) as routed,
+        ):
             set_buffer_size(replies, socket.SO_RCVBUF, BUFFER_BYTES)
             self.enforcer.is_reading_dns_replies = True
             self.learning_error = ""
@@ -198,7 +206,12 @@ class DomainLearner:
                 while True:
                     await trio.lowlevel.wait_readable(replies)
                     for packet in self._receive_dns_replies(replies):
-                        self._forward_reply(packet, out, nursery)
+                        self._forward_reply(packet, routed if self._is_outside_weave(packet) else bridged, nursery)
+
+    def _is_outside_weave(self, packet: ParsedPacket) -> bool:
+        """Return whether a reply goes to the host's loopback interface, or to a foreign interface."""
+        client = ip_address(packet.packed_destination_ip)
+        return client.is_loopback or client in self._foreign_addresses
 
     async def _renew_dns_diversion(self) -> None:
         """Periodically renew the expiring nftables element that diverts DNS replies to this process."""

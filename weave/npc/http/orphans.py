@@ -93,7 +93,8 @@ def find_refused_connections(
 
 def find_denied_connections(sockets: Sequence[TcpSocket], rules: PolicyRuleset) -> list[TcpSocket]:
     """Return the HTTP connections from clients to local servers that the nftables rules deny."""
-    local_ips = rules.proxy_redirects.local_container_ips if rules.proxy_redirects else ()
+    redirects = rules.proxy_redirects
+    local_ips = (*redirects.local_container_ips, *redirects.foreign_redirect_by_ip) if redirects else ()
     servers = {ip_address(address).packed for address in local_ips}
 
     @cache

@@ -23,12 +23,14 @@ import trio
 
 from weave.addresses import IPAddress, ip_network
 from weave.errors import EnvironmentFailure
+from weave.foreign_interfaces import ForeignInterface
 from weave.logs import fields
 from weave.nft.hooks import HTTP_PROXY
 from weave.npc.endpoints import NetworkEndpoint
 from weave.npc.http.config import CHROOT, CONFIGURATION, CONTROL, HOST_IPS, MAX_CONNECTIONS, render_configuration
 from weave.npc.http.control import HaproxyRuntimeClient
 from weave.npc.http.denial_log import DeniedRequest, UpstreamConnectFailure, read_log
+from weave.npc.http.foreign_bridges import connect_foreign_bridges
 from weave.npc.http.host import (
     delete_proxy_bridge_port,
     describe_haproxy_known_bugs,
@@ -219,7 +221,11 @@ class HttpProxy:
             await trio.sleep(backoff_s * random.uniform(0.5, 1))  # noqa: S311 - jitter
 
     async def load_rules(
-        self, plan: HttpRuleset, endpoints: Sequence[NetworkEndpoint], joined: Sequence[RemoteClusterEndpoint] = ()
+        self,
+        plan: HttpRuleset,
+        endpoints: Sequence[NetworkEndpoint],
+        joined: Sequence[RemoteClusterEndpoint] = (),
+        foreign: Sequence[ForeignInterface] = (),
     ) -> ProxyRedirects | None:
         """Load the HTTP rules into haproxy; return the connections to redirect, or None if haproxy is down.
 
@@ -245,6 +251,7 @@ class HttpProxy:
             await self._set_routes_and_neighbours(static_routes_and_neighbours(endpoints, joined))
             links = await self._list_non_proxy_bridge_ports()
             self._bridge_port_ifindexes = _links_to_ifindexes(links)
+            foreign_redirects = await connect_foreign_bridges(foreign)
         except (EnvironmentFailure, OSError) as exc:
             self._restart_after_failed_update(exc)
             return None
@@ -267,6 +274,7 @@ class HttpProxy:
             sources,
             plan.tls_ports,
             map_servers_to_bridge_ports(plan, endpoints, links),
+            foreign_redirects,
         )
 
     async def commit_rules(self, enforced: PolicyRuleset) -> None:
@@ -342,6 +350,7 @@ class HttpProxy:
                 self._kill_reason or f"the HTTP proxy exited: {self._read_last_log_line()}; restarting it"
             )
         await delete_proxy_bridge_port()  # closed sockets can keep the proxy's namespace alive for minutes
+        await connect_foreign_bridges(())
 
     async def adopt_running_proxy(self) -> None:
         """Adopt the previous controller process's proxy. Kill that proxy if its configuration is outdated."""

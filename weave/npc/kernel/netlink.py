@@ -20,6 +20,7 @@ from weave.netlink.connection import Netlink, NetlinkFailure
 from weave.netlink.constants import NETLINK_NETFILTER, NFNLGRP_NFTABLES, NLM_F_CREATE
 from weave.netlink.listener import listen, receive_notifications
 from weave.netlink.nftables import TableFingerprint
+from weave.nft.foreign_ports import encode_ifindex
 from weave.nft.hooks import ADMISSION, POLICY, TableName
 from weave.nft.presence import FAMILIES
 from weave.npc.ruleset.changes import RulesetChange, SetElement
@@ -161,6 +162,8 @@ def encode_element_key(kind: SetType, key: str) -> bytes:
 def _encode_key_part(type_name: str, text: str) -> bytes:
     if type_name == "inet_service":
         return int(text).to_bytes(2, "big") + b"\0\0"
+    if type_name == "iface_index":
+        return encode_ifindex(int(text))
     return inet_pton(AF_INET if type_name == "ipv4_addr" else AF_INET6, text)
 
 

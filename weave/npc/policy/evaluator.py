@@ -25,6 +25,7 @@ from weave.npc.policy.matching import (
 )
 from weave.npc.policy.model import Direction, InvalidRuleEntry, Pod, PolicyRule, Tier, TierAction, TierRule
 from weave.npc.policy.requests import matches_l7_pattern
+from weave.npc.policy.unknown_clients import matches_unknown_client
 
 
 class StageVerdict(Enum):
@@ -165,11 +166,21 @@ def _matching_rule_action(
     """Return a rule's action for a connection; None if the rule does not match."""
     if any(isinstance(part, InvalidRuleEntry) for part in (*rule.peers, *(rule.ports or ()))):
         return None if rule.action is TierAction.ACCEPT else TierAction.DENY
-    if not any(
-        matches_peer(policies, rule_peer, peer, own_namespace=None, own_node=subject.node) for rule_peer in rule.peers
-    ):
-        return None
-    return rule.action if matches_ports(rule.ports, connection) else None
+    is_peer = _matches_any_peer(policies, rule, subject, peer)
+    return rule.action if is_peer and matches_ports(rule.ports, connection) else None
+
+
+def _matches_any_peer(
+    policies: PolicyIndex, rule: PolicyRule | TierRule, subject: Pod, peer: ConnectionEndpoint
+) -> bool:
+    if peer.is_unknown_client:
+        is_deny = isinstance(rule, TierRule) and rule.action is TierAction.DENY
+        return matches_unknown_client(rule.peers, 4 if peer.address is None else peer.address.version, is_deny=is_deny)
+    namespace = subject.namespace if isinstance(rule, PolicyRule) else None
+    return rule.peers is None or any(
+        matches_peer(policies, rule_peer, peer, own_namespace=namespace, own_node=subject.node)
+        for rule_peer in rule.peers
+    )
 
 
 def _evaluate_network_policies(policies: PolicyIndex, connection: PodConnection, direction: Direction) -> StageResult:
@@ -190,12 +201,8 @@ def _evaluate_network_policies(policies: PolicyIndex, connection: PodConnection,
 def _rule_allows(
     policies: PolicyIndex, subject: Pod, rule: PolicyRule, peer: ConnectionEndpoint, connection: PodConnection
 ) -> bool:
-    is_peer = rule.peers is None or any(
-        matches_peer(policies, rule_peer, peer, own_namespace=subject.namespace, own_node=subject.node)
-        for rule_peer in rule.peers
-    )
     return (
-        is_peer
+        _matches_any_peer(policies, rule, subject, peer)
         and matches_ports(rule.ports, connection)
         and (
             rule.allowed_requests is None
@@ -238,6 +245,7 @@ def _is_node_of(policies: PolicyIndex, endpoint: ConnectionEndpoint, pod: Pod) -
     node = policies.snapshot.nodes.get(pod.node or "")
     return (
         node is not None
+        and not endpoint.is_unknown_client
         and endpoint.address in node.all_addresses
         and (endpoint.pod is None or endpoint.pod.host_network)
     )

@@ -58,7 +58,7 @@ def _fail_closed_on_unknown_ips(subnets: Sequence[IPNetwork], peer: Peer, allows
     """
     if allows or not isinstance(peer, PodPeer | MultiClusterPeer):
         return (peer,)
-    return (peer, *(ExternalPeer(CidrPeer(subnet)) for subnet in subnets))
+    return (peer, *(ExternalPeer(CidrPeer(subnet), stands_for_unknown_pods=True) for subnet in subnets))
 
 
 @dataclass(slots=True)

@@ -6,6 +6,7 @@ from functools import cached_property
 
 from weave.addresses import IPAddress
 from weave.npc.policy.domains import matches_domain
+from weave.npc.policy.host_dns import allow_host_resolvers
 from weave.npc.policy.joined import joined_cluster_addresses, may_select_other_clusters, to_local_cluster_peers
 from weave.npc.policy.model import (
     ECHO_REQUEST,
@@ -51,6 +52,8 @@ class ConnectionEndpoint:
     pod: Pod | None = None
     domain_name: str = ""
     """The domain name that the source connects to, in lower case; empty for an address."""
+    is_unknown_client: bool = False
+    """A proxy or SNAT has replaced the client's address (`weave.npc.policy.unknown_clients`)."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -92,13 +95,14 @@ class PolicyIndex:
     def _policies_by_namespace(self) -> Mapping[str, Sequence[NetworkPolicy]]:
         by_namespace: dict[str, list[NetworkPolicy]] = {}
         for policy in sorted(self.snapshot.policies.values(), key=lambda policy: policy.name):
-            by_namespace.setdefault(policy.namespace, []).append(policy)
+            by_namespace.setdefault(policy.namespace, []).append(allow_host_resolvers(policy, self.snapshot.host_dns))
         return by_namespace
 
     @cached_property
     def _policies_by_tier(self) -> Mapping[Tier, Sequence[ClusterPolicy]]:
         ordered = sorted(self.snapshot.cluster_policies.values(), key=lambda policy: (policy.priority, policy.name))
-        return {tier: [policy for policy in ordered if policy.tier is tier] for tier in Tier}
+        dns = self.snapshot.host_dns
+        return {tier: [allow_host_resolvers(policy, dns) for policy in ordered if policy.tier is tier] for tier in Tier}
 
     @cached_property
     def _pods_by_address(self) -> Mapping[IPAddress, Pod]:
@@ -208,7 +212,7 @@ def matches_peer(
         case CidrPeer():
             if endpoint.domain_name:
                 return peer.cidr.prefixlen == 0 and not peer.excepts  # matches the name regardless of its addresses
-            return endpoint.address is not None and is_in_cidr_block(peer, endpoint.address)
+            return endpoint.address is not None and peer.contains(endpoint.address)
         case NodePeer():
             return any(
                 selector_matches(peer.node_selector, node.labels)
@@ -255,7 +259,7 @@ def _matches_multi_cluster_peer(policies: PolicyIndex, peer: MultiClusterPeer, e
 def is_in_other_cluster(policies: PolicyIndex, endpoint: ConnectionEndpoint) -> bool:
     """Return whether an endpoint's address is in the part of `--network-range` that is reserved for other clusters."""
     return endpoint.address is not None and any(
-        is_in_cidr_block(block, endpoint.address) for block in policies.snapshot.cluster_identity.other_cluster_ranges
+        block.contains(endpoint.address) for block in policies.snapshot.cluster_identity.other_cluster_ranges
     )
 
 
@@ -275,11 +279,6 @@ def _matches_pod_peer(policies: PolicyIndex, peer: PodPeer, pod: Pod, own_namesp
     if peer.namespace_selector is None:
         return pod.namespace == own_namespace
     return selector_matches(peer.namespace_selector, policies.namespace_labels(pod))
-
-
-def is_in_cidr_block(peer: CidrPeer, address: IPAddress) -> bool:
-    """Return whether an address is in a CIDR block and in none of its exceptions."""
-    return address in peer.cidr and not any(address in inner for inner in peer.excepts)
 
 
 def matches_ports(ports: Iterable[Port | InvalidRuleEntry] | None, connection: PodConnection) -> bool:

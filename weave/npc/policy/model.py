@@ -88,7 +88,7 @@ class Pod:
     name: str
     labels: Labels
     addresses: tuple[IPAddress, ...]
-    """The sorted addresses of both IP families; empty if the pod has none yet."""
+    """The sorted addresses of both IP families, then those of foreign interfaces; empty if the pod has none yet."""
     ports: tuple[ContainerPort, ...] = ()
     node: str | None = None
     """The name of the pod's node."""
@@ -219,6 +219,10 @@ class CidrPeer:
     cidr: IPNetwork
     excepts: tuple[IPNetwork, ...] = ()
 
+    def contains(self, address: IPAddress) -> bool:
+        """Return whether an address is in the block and in none of its exceptions."""
+        return address in self.cidr and not any(address in inner for inner in self.excepts)
+
 
 @dataclass(frozen=True, slots=True)
 class NodePeer:
@@ -262,6 +266,8 @@ class ExternalPeer:
     """The peer excludes only the addresses in Node objects, and not `Node.router_reported_ips`."""
     matches_other_clusters: bool = False
     """The peer does not exclude the ranges of other clusters."""
+    stands_for_unknown_pods: bool = False
+    """The controller has added the peer to a selector, for the pods that the router does not list."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -447,6 +453,15 @@ class RemoteClusterEndpoint:
 
 
 @dataclass(frozen=True, slots=True)
+class HostDns:
+    """The DNS servers of this host. Both fields are empty on Kubernetes, whose pods use the cluster DNS."""
+
+    weave_dns_addresses: tuple[IPAddress, ...] = ()
+    resolvers: tuple[IPAddress, ...] = ()
+    """The name servers in the host's resolv.conf."""
+
+
+@dataclass(frozen=True, slots=True)
 class ClusterSnapshot:
     """A snapshot of everything that policy evaluation depends on."""
 
@@ -462,3 +477,4 @@ class ClusterSnapshot:
     endpoint_slices: Mapping[NamespacedName, EndpointSlice] = field(default_factory=dict)
     cluster_identity: ClusterIdentity = ClusterIdentity()
     joined_cluster_endpoints: tuple[RemoteClusterEndpoint, ...] = ()
+    host_dns: HostDns = HostDns()

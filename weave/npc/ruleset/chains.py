@@ -7,6 +7,7 @@ port. An invalid Accept rule matches nothing, and an invalid Deny or Pass rule d
 
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
+from typing import NamedTuple
 
 from weave.addresses import EVERYWHERE
 from weave.defaults import MAX_PORT
@@ -37,6 +38,7 @@ from weave.npc.policy.model import (
     TierAction,
 )
 from weave.npc.policy.selectors import EVERYTHING
+from weave.npc.policy.unknown_clients import matches_unknown_client
 from weave.npc.ruleset.blocks import cidr_block_to_ranges, format_nft_range
 from weave.npc.ruleset.membership import (
     DomainAddressesSpec,
@@ -81,6 +83,14 @@ LOCAL_NODE = NodeAddressesSpec(EVERYTHING, is_local=True)
 NODE_OBJECTS = NodeAddressesSpec(EVERYTHING, has_mesh_addresses=False)
 
 
+class ChainScope(NamedTuple):
+    """The connections that a chain evaluates."""
+
+    direction: Direction
+    family: int
+    is_for_unknown_clients: bool = False
+
+
 @dataclass(frozen=True, slots=True)
 class CompiledChain:
     """A compiled nftables chain, with the sets and the other chains that it refers to."""
@@ -95,11 +105,10 @@ class CompiledChain:
     """The target chains that deny packets, by their tags."""
 
 
-def compile_policy(
-    policy: NetworkPolicy, direction: Direction, family: int, identity: ClusterIdentity
-) -> CompiledChain:
+def compile_policy(policy: NetworkPolicy, scope: ChainScope, identity: ClusterIdentity) -> CompiledChain:
     """Return the chain that accepts the packets that a policy allows."""
-    writer = _ChainWriter(direction, family, identity)
+    writer = _ChainWriter(scope, identity)
+    direction = scope.direction
     for rule in (policy.egress if direction is Direction.EGRESS else policy.ingress) or ():
         is_proxied = rule.allowed_requests is not None and direction is Direction.EGRESS
         for more in writer.nft_matches_for_proxied_egress(rule.peers) if is_proxied else [MATCH_ALL]:
@@ -109,13 +118,11 @@ def compile_policy(
     return writer.build_chain("np")
 
 
-def compile_tier(
-    policies: Sequence[ClusterPolicy], direction: Direction, family: int, identity: ClusterIdentity
-) -> CompiledChain:
+def compile_tier(policies: Sequence[ClusterPolicy], scope: ChainScope, identity: ClusterIdentity) -> CompiledChain:
     """Compile the cluster policies of one tier to a chain. `policies` must be in evaluation order."""
-    writer = _ChainWriter(direction, family, identity)
+    writer = _ChainWriter(scope, identity)
     for policy in policies:
-        for rule in policy.egress if direction is Direction.EGRESS else policy.ingress:
+        for rule in policy.egress if scope.direction is Direction.EGRESS else policy.ingress:
             policy_names = f"{policy.tier.value} {policy.name}" + (f" rule {rule.name}" if rule.name else "")
             action: TierAction = rule.action
             peers: Sequence[Peer] | None = rule.peers
@@ -151,10 +158,9 @@ def build_deny_rules(
 class _ChainWriter:
     """Writes the rules of one chain."""
 
-    def __init__(self, direction: Direction, family: int, identity: ClusterIdentity) -> None:
+    def __init__(self, scope: ChainScope, identity: ClusterIdentity) -> None:
         self._cluster_identity = identity
-        self._direction = direction
-        self._family = family
+        self._direction, self._family, self._is_for_unknown_clients = scope
         self._rules: list[NftRule] = []
         self._dynamic_sets: dict[str, tuple[SetType, int, SetContents]] = {}
         self._constant_sets: dict[str, PolicySet] = {}
@@ -190,14 +196,18 @@ class _ChainWriter:
         comment: str,
         extra_matches: tuple[Match, ...] = (),
     ) -> None:
-        everywhere = CidrPeer(EVERYWHERE[self._family])
-        ends = (
-            [MATCH_ALL]
-            if peers is None or everywhere in peers
-            else [match for peer in peers for match in self._nft_matches_for_peer(peer, namespace)]
-        )
+        ends = self._nft_matches_for_peers(peers, namespace, is_deny=isinstance(verdict, Goto))
         targets = [MATCH_ALL] if ports is None else list(self._nft_matches_for_ports(ports))
         self._rules += [NftRule(end + target + extra_matches, verdict, comment) for end in ends for target in targets]
+
+    def _nft_matches_for_peers(
+        self, peers: Sequence[Peer] | None, namespace: str | None, *, is_deny: bool
+    ) -> list[tuple[Match, ...]]:
+        if self._is_for_unknown_clients:
+            return [MATCH_ALL] if matches_unknown_client(peers, self._family, is_deny=is_deny) else []
+        if peers is None or CidrPeer(EVERYWHERE[self._family]) in peers:
+            return [MATCH_ALL]
+        return [match for peer in peers for match in self._nft_matches_for_peer(peer, namespace)]
 
     def _nft_matches_for_peer(self, peer: Peer, namespace: str | None) -> Iterator[tuple[Match, ...]]:
         """Yield the nftables matches for a rule's peer; nothing if no address of the chain's IP family can match."""

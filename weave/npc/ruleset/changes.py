@@ -9,7 +9,6 @@ from dataclasses import dataclass
 from typing import TypeVar
 
 from weave.nft.hooks import ADMISSION, POLICY, TableName
-from weave.npc.policy.model import Direction
 from weave.npc.ruleset.model import (
     ADDRESS,
     FAMILIES,
@@ -19,9 +18,9 @@ from weave.npc.ruleset.model import (
     PolicySet,
     SetType,
     bridge_allowlist_set_name,
-    dispatch_map_name,
     domain_rule_pods_set_name,
     hairpin_set_name,
+    list_dispatch_map_names,
 )
 
 T = TypeVar("T")
@@ -73,6 +72,11 @@ def diff_rulesets(old: PolicyRuleset, new: PolicyRuleset) -> RulesetChange:
         known = old.sets.get(name)
         if known is not None and known is not nft_set:
             _diff_set(POLICY, name, nft_set.kind, known.elements, nft_set.elements, removed, added)
+    for name, nft_set in new.foreign_port_sets.items():
+        known = old.foreign_port_sets.get(name)
+        _diff_set(
+            ADMISSION, name, nft_set.kind, known.elements if known else frozenset(), nft_set.elements, removed, added
+        )
     for family in FAMILIES:
         before, after = _removed_and_added(
             old.policy_selected_addresses.get(family, frozenset()),
@@ -106,8 +110,7 @@ def diff_rulesets(old: PolicyRuleset, new: PolicyRuleset) -> RulesetChange:
                 removed,
                 added,
             )
-        for direction in Direction:
-            name = dispatch_map_name(direction, family)
+        for name in list_dispatch_map_names(family):
             _diff_map(
                 name, ADDRESS[family], old.dispatch_maps.get(name, {}), new.dispatch_maps.get(name, {}), removed, added
             )

@@ -13,6 +13,8 @@ from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from weave.addresses import IPAddress
+from weave.foreign_interfaces import ForeignInterface
+from weave.npc.policy.host_dns import allow_host_resolvers, list_named_dns_servers
 from weave.npc.policy.model import (
     ClusterIdentity,
     ClusterPolicy,
@@ -30,7 +32,15 @@ from weave.npc.policy.model import (
 )
 from weave.npc.policy.selectors import selector_matches
 from weave.npc.ruleset.blocks import format_address
-from weave.npc.ruleset.chains import CompiledChain, build_deny_rules, compile_policy, compile_tier, deny_chain_name
+from weave.npc.ruleset.chains import (
+    ChainScope,
+    CompiledChain,
+    build_deny_rules,
+    compile_policy,
+    compile_tier,
+    deny_chain_name,
+)
+from weave.npc.ruleset.foreign_ports import build_foreign_port_sets
 from weave.npc.ruleset.membership import (
     NO_LABELS,
     DomainAddressesSpec,
@@ -50,7 +60,10 @@ from weave.npc.ruleset.model import (
     SetType,
     dispatch_map_name,
     dns_server_set_name,
+    list_dispatch_map_names,
+    resolver_set_name,
     short_hash,
+    unknown_client_map_name,
 )
 
 CLUSTER_NAME_SERVERS = PodAddressesSpec(
@@ -71,6 +84,13 @@ class LocalPods:
     """The addresses of endpoints that are not pods; no policy applies to them."""
     node_name: str = ""
     """The name of this host in `ClusterSnapshot.nodes`."""
+    foreign_interfaces: tuple[tuple[NamespacedName | None, ForeignInterface], ...] = ()
+    """Each foreign interface with its pod, whose `addresses_by_pod` include its IPs; None if the pod is unknown."""
+
+    @property
+    def foreign_addresses(self) -> frozenset[IPAddress]:
+        """Return the IPs of the foreign interfaces."""
+        return frozenset(address for _, interface in self.foreign_interfaces for address in interface.addresses)
 
 
 @dataclass(frozen=True, slots=True)
@@ -106,8 +126,8 @@ class _PolicyProfile:
 
 _PodClass = tuple[str, frozenset[tuple[str, str]]]
 """The namespace and labels of a pod, which determine its policies."""
-_Identity = tuple[Direction, int, tuple[tuple[int, ...], ...]]
-"""The identity of a profile in a direction and a family. It is equal if the profile contains the same objects."""
+_Identity = tuple[ChainScope, tuple[tuple[int, ...], ...]]
+"""The identity of a profile in a scope. It is equal if the profile contains the same objects."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -120,7 +140,7 @@ class _LocalPod:
     pod: Pod | None
     addresses: tuple[IPAddress, ...]
     family_and_address_texts: tuple[tuple[int, str], ...]
-    """The family and the nft syntax of each address."""
+    """The family and the nft syntax of each address on the weave bridge."""
     dispatch_map_entries: tuple[tuple[str, str, _Identity, _PolicyProfile], ...]
     """For each address and each direction that has policies: the address, the name of the map, and the profile."""
 
@@ -154,6 +174,7 @@ class RulesetCompiler:
         self._policy_index_cache_key: tuple[object, ...] = ()
         self._policies_by_namespace: dict[str, list[NetworkPolicy]] = {}
         self._policies_by_tier: dict[Tier, list[ClusterPolicy]] = {}
+        self._resolver_sets: dict[str, PolicySet] = {}
         self._cached_local_pods: dict[NamespacedName, _LocalPod] = {}
         """The local pods of the last compilation, sorted."""
 
@@ -171,14 +192,14 @@ class RulesetCompiler:
             self._chains_and_sets = self._build_chains_and_sets(profiles)
             self._set_element_tracker.retain_sets(spec for _, _, spec in self._chains_and_sets.dynamic_sets.values())
         dispatch: dict[str, dict[str, str]] = {
-            dispatch_map_name(direction, family): {} for direction in Direction for family in FAMILIES
+            name: {} for family in FAMILIES for name in list_dispatch_map_names(family)
         }
         policed: dict[int, set[str]] = {family: set() for family in FAMILIES}
         resolving: dict[int, set[str]] = {
-            family: set() for _, family, _ in self._chains_and_sets.profiles_with_domain_rules
+            scope.family: set() for scope, _ in self._chains_and_sets.profiles_with_domain_rules
         }
         for address, name, identity, _ in governed:
-            _, family, _ = identity
+            family = identity[0].family
             if identity in self._chains_and_sets.profiles_with_domain_rules:
                 resolving[family].add(address)
             dispatch[name][address] = self._chains_and_sets.pod_chain_names[identity]
@@ -193,6 +214,10 @@ class RulesetCompiler:
             self._chains_and_sets.denial_reasons,
             {family: frozenset(addresses) for family, addresses in resolving.items()},
             self._chains_and_sets.set_names_by_domain,
+            build_foreign_port_sets(
+                local.foreign_interfaces,
+                {key for key, pod in self._cached_local_pods.items() if pod.dispatch_map_entries},
+            ),
         )
 
     def _compile_local_pods(
@@ -200,6 +225,7 @@ class RulesetCompiler:
     ) -> Iterator[tuple[NamespacedName, _LocalPod]]:
         """Yield the local pods in sorted order. Only new and changed pods are compiled."""
         classes: dict[_PodClass, dict[Direction, _PolicyProfile]] = {}
+        foreign = local.foreign_addresses
         for key, addresses in sorted(
             local.addresses_by_pod.items(), key=lambda entry: (entry[0].namespace, entry[0].name)
         ):
@@ -208,12 +234,12 @@ class RulesetCompiler:
             if known is not None and known.pod is pod and known.addresses == addresses:
                 yield key, known
             elif pod is None or pod.host_network:
-                yield key, _build_local_pod(pod, addresses, {})
+                yield key, _build_local_pod(pod, addresses, {}, foreign)
             else:
                 pod_class = (pod.namespace, frozenset(pod.labels.items()))
                 if pod_class not in classes:
                     classes[pod_class] = self._profiles_of(pod, cluster)
-                yield key, _build_local_pod(pod, addresses, classes[pod_class])
+                yield key, _build_local_pod(pod, addresses, classes[pod_class], foreign)
 
     def _populate_sets(self) -> dict[str, PolicySet]:
         """Return the nftables sets with their current elements. Unchanged sets keep their object identity."""
@@ -222,11 +248,13 @@ class RulesetCompiler:
             elements = self._set_element_tracker.elements(spec, family)
             known = self._sets.get(name)
             filled[name] = known if known is not None and known.elements is elements else PolicySet(kind, elements)
+        if self._chains_and_sets.profiles_with_domain_rules:
+            filled |= self._resolver_sets
         return filled
 
     def _reindex_policies(self, cluster: ClusterSnapshot) -> None:
         """Reindex the policies and clear the per-pod cache, if policies or namespaces have changed."""
-        state = (cluster.policies, cluster.cluster_policies, cluster.namespaces)
+        state = (cluster.policies, cluster.cluster_policies, cluster.namespaces, cluster.host_dns)
         if self._policy_index_cache_key and all(
             old is new for old, new in zip(self._policy_index_cache_key, state, strict=True)
         ):
@@ -235,8 +263,13 @@ class RulesetCompiler:
         self._cached_local_pods = {}
         self._policies_by_namespace = {}
         for key in sorted(cluster.policies, key=lambda key: (key.namespace, key.name)):
-            self._policies_by_namespace.setdefault(key.namespace, []).append(cluster.policies[key])
-        ordered = sorted(cluster.cluster_policies.values(), key=lambda policy: (policy.priority, policy.name))
+            policy = allow_host_resolvers(cluster.policies[key], cluster.host_dns)
+            self._policies_by_namespace.setdefault(key.namespace, []).append(policy)
+        ordered = sorted(
+            (allow_host_resolvers(policy, cluster.host_dns) for policy in cluster.cluster_policies.values()),
+            key=lambda policy: (policy.priority, policy.name),
+        )
+        self._resolver_sets = _build_resolver_sets(cluster)
         self._policies_by_tier = {tier: [policy for policy in ordered if policy.tier is tier] for tier in Tier}
 
     def _profiles_of(self, pod: Pod, cluster: ClusterSnapshot) -> dict[Direction, _PolicyProfile]:
@@ -274,24 +307,17 @@ class RulesetCompiler:
     def _build_chains_and_sets(self, profiles: Mapping[_Identity, _PolicyProfile]) -> _ChainsAndSets:
         made = _ChainsAndSets(profiles)
         users = Counter(
-            (direction, family, id(policy))
-            for (direction, family, _), profile in profiles.items()
-            for policy in profile.network_policies
+            (scope, id(policy)) for (scope, _), profile in profiles.items() for policy in profile.network_policies
         )
         for identity, profile in profiles.items():
-            direction, family, _ = identity
-            shared = {policy for policy in map(id, profile.network_policies) if users[direction, family, policy] > 1}
-            made.pod_chain_names[identity] = self._compile_profile(made, profile, direction, family, shared)
+            scope, _ = identity
+            shared = {policy for policy in map(id, profile.network_policies) if users[scope, policy] > 1}
+            made.pod_chain_names[identity] = self._compile_profile(made, profile, scope, shared)
         _add_dns_interception(made)
         return made
 
     def _compile_profile(
-        self,
-        structure: _ChainsAndSets,
-        profile: _PolicyProfile,
-        direction: Direction,
-        family: int,
-        shared: Container[int],
+        self, structure: _ChainsAndSets, profile: _PolicyProfile, scope: ChainScope, shared: Container[int]
     ) -> str:
         """Create the nftables chain for the policies that select a pod, and return the chain's name.
 
@@ -300,40 +326,36 @@ class RulesetCompiler:
         loops whenever a map element with a jump is added.
         """
         rules = (
-            [NftRule((), Jump(self._compile_tier(structure, profile.admin_policies, direction, family)))]
+            [NftRule((), Jump(self._compile_tier(structure, profile.admin_policies, scope)))]
             if profile.admin_policies
             else []
         )
         for policy in profile.network_policies:
-            compiled = self._compile_policy(structure, policy, direction, family)
+            compiled = self._compile_policy(structure, policy, scope)
             if id(policy) in shared:
                 structure.chains[compiled.name] = compiled.chain
                 rules.append(NftRule((), Jump(compiled.name), f"{policy.namespace}/{policy.name}"))
             else:
                 rules += compiled.chain.rules
         if profile.network_policies:
-            rules += _default_deny_rules(structure, profile.network_policies, direction, family)
+            rules += _default_deny_rules(structure, profile.network_policies, scope.direction, scope.family)
         elif profile.baseline_policies:
-            rules.append(NftRule((), Jump(self._compile_tier(structure, profile.baseline_policies, direction, family))))
-        chain = PolicyChain(family, tuple(rules))
-        name = f"{direction.value}-{short_hash(chain)}"
+            rules.append(NftRule((), Jump(self._compile_tier(structure, profile.baseline_policies, scope))))
+        chain = PolicyChain(scope.family, tuple(rules))
+        name = f"{scope.direction.value}-{short_hash(chain)}"
         structure.chains[name] = chain
         return name
 
-    def _compile_policy(
-        self, structure: _ChainsAndSets, policy: NetworkPolicy, direction: Direction, family: int
-    ) -> CompiledChain:
-        at = (direction, family, id(policy))
+    def _compile_policy(self, structure: _ChainsAndSets, policy: NetworkPolicy, scope: ChainScope) -> CompiledChain:
+        at = (scope, id(policy))
         known = structure.compiled_chain_cache.get(at) or self._chains_and_sets.compiled_chain_cache.get(at)
-        compiled = known[1] if known else compile_policy(policy, direction, family, self._cluster_identity)
+        compiled = known[1] if known else compile_policy(policy, scope, self._cluster_identity)
         return _add_chain(structure, at, policy, compiled)
 
-    def _compile_tier(
-        self, structure: _ChainsAndSets, policies: Sequence[ClusterPolicy], direction: Direction, family: int
-    ) -> str:
-        at = (direction, family, *map(id, policies))
+    def _compile_tier(self, structure: _ChainsAndSets, policies: Sequence[ClusterPolicy], scope: ChainScope) -> str:
+        at = (scope, *map(id, policies))
         known = structure.compiled_chain_cache.get(at) or self._chains_and_sets.compiled_chain_cache.get(at)
-        compiled = known[1] if known else compile_tier(policies, direction, family, self._cluster_identity)
+        compiled = known[1] if known else compile_tier(policies, scope, self._cluster_identity)
         tier = _add_chain(structure, at, policies, compiled)
         structure.chains[tier.name] = tier.chain
         return tier.name
@@ -359,7 +381,7 @@ def _add_dns_interception(structure: _ChainsAndSets) -> None:
     structure.profiles_with_domain_rules = frozenset(
         identity
         for identity, profile in structure.profiles.items()
-        if identity[0] is Direction.EGRESS and profile.has_domain_rules
+        if identity[0].direction is Direction.EGRESS and profile.has_domain_rules
     )
     if not structure.profiles_with_domain_rules:
         return
@@ -386,20 +408,39 @@ def _default_deny_rules(
     return rules
 
 
+def _build_resolver_sets(cluster: ClusterSnapshot) -> dict[str, PolicySet]:
+    """Return the sets of further trusted DNS servers. They are empty on Kubernetes, where tenants write policies."""
+    servers = set(cluster.host_dns.resolvers)
+    if cluster.host_dns.weave_dns_addresses:
+        servers.update(list_named_dns_servers((*cluster.policies.values(), *cluster.cluster_policies.values())))
+    return {
+        resolver_set_name(family): PolicySet(
+            ADDRESS[family], frozenset(format_address(server) for server in servers if server.version == family)
+        )
+        for family in FAMILIES
+    }
+
+
 def _build_local_pod(
-    pod: Pod | None, addresses: tuple[IPAddress, ...], profiles: Mapping[Direction, _PolicyProfile]
+    pod: Pod | None,
+    addresses: tuple[IPAddress, ...],
+    profiles: Mapping[Direction, _PolicyProfile],
+    foreign_addresses: Container[IPAddress],
 ) -> _LocalPod:
-    texts = tuple((address.version, format_address(address)) for address in addresses)
-    return _LocalPod(
-        pod,
-        addresses,
-        texts,
-        tuple(
-            (text, dispatch_map_name(direction, family), (direction, family, profile.cache_key), profile)
-            for direction, profile in profiles.items()
-            for family, text in texts
-        ),
-    )
+    weave_texts = []
+    entries = []
+    for address in addresses:
+        family = address.version
+        text = format_address(address)
+        for direction, profile in profiles.items():
+            identity = (ChainScope(direction, family), profile.cache_key)
+            entries.append((text, dispatch_map_name(direction, family), identity, profile))
+        if address not in foreign_addresses:
+            weave_texts.append((family, text))
+        elif (ingress := profiles.get(Direction.INGRESS)) is not None:
+            identity = (ChainScope(Direction.INGRESS, family, is_for_unknown_clients=True), ingress.cache_key)
+            entries.append((text, unknown_client_map_name(family), identity, ingress))
+    return _LocalPod(pod, addresses, tuple(weave_texts), tuple(entries))
 
 
 def _bridge_allowlist_by_family(pods: Iterable[_LocalPod], others: Iterable[IPAddress]) -> dict[int, frozenset[str]]:

@@ -31,6 +31,7 @@ from weave.npc.ruleset.model import (
     PortSetMatch,
     Return,
     dispatch_map_name,
+    unknown_client_map_name,
 )
 
 
@@ -45,6 +46,7 @@ class NewConnectionPacket:
     destination: IPAddress
     protocol: Protocol | None = None
     port: int = 0
+    is_from_unknown_client: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,7 +65,9 @@ class SimulatedVerdict:
 def simulate_packet(rules: PolicyRuleset, packet: NewConnectionPacket, direction: Direction) -> SimulatedVerdict:
     """Simulate the nftables rules of one direction (ingress or egress) for a packet, and return the verdict."""
     address = packet.source if direction is Direction.EGRESS else packet.destination
-    profile = rules.dispatch_maps.get(dispatch_map_name(direction, address.version), {}).get(str(address))
+    is_unknown = packet.is_from_unknown_client and direction is Direction.INGRESS
+    name = unknown_client_map_name(address.version) if is_unknown else dispatch_map_name(direction, address.version)
+    profile = rules.dispatch_maps.get(name, {}).get(str(address))
     if profile is None:
         return SimulatedVerdict(is_allowed=True)
     decided = _run_chain(rules, rules.chains[profile], packet, ())

@@ -1,7 +1,8 @@
 """The rules for this host as data, which can be compared, printed and simulated.
 
 The base chains of the table `inet weave-npc` look up a connection's source in the map `egress4/6`, then its destination
-in the map `ingress4/6`. An address in neither map is unrestricted.
+in the map `ingress4/6`. An address in neither map is unrestricted. The map `unknown_client4/6` replaces `ingress4/6`
+for a client whose address a proxy has replaced.
 
     map ──► profile ──► tier Admin ──► policies ──► deny, or tier Baseline
 
@@ -16,6 +17,7 @@ from dataclasses import dataclass, field
 from enum import Enum
 from hashlib import blake2s
 
+from weave.foreign_interfaces import ForeignInterface
 from weave.npc.policy.model import Direction, Protocol
 
 DIGEST_BYTES = 8
@@ -32,6 +34,9 @@ class SetType(Enum):
     IPV4_PORT = "ipv4_addr . inet_service"
     IPV6_PORT = "ipv6_addr . inet_service"
     PORT = "inet_service"
+    INTERFACE = "iface_index"
+    INTERFACE_IPV4 = "iface_index . ipv4_addr"
+    INTERFACE_IPV6 = "iface_index . ipv6_addr"
 
 
 class ConnectionSide(Enum):
@@ -206,6 +211,17 @@ class DenialReason:
 
 
 @dataclass(frozen=True, slots=True)
+class ForeignRedirect:
+    """The devices through which the HTTP proxy exchanges packets with a foreign interface."""
+
+    interface: ForeignInterface
+    port: str
+    """The name of the interface's host end."""
+    transmit_device: str
+    """A frame that is transmitted on this device enters the interface's bridge."""
+
+
+@dataclass(frozen=True, slots=True)
 class ProxyRedirects:
     """The connections that are redirected to the HTTP proxy."""
 
@@ -228,6 +244,12 @@ class ProxyRedirects:
     """The server ports on which a rule allows TLS by server name."""
     bridge_port_by_server: Mapping[str, str] = field(default_factory=dict)
     """The bridge port of each local server (`address . port`), where it is known."""
+    foreign_redirects: tuple[ForeignRedirect, ...] = ()
+
+    @property
+    def foreign_redirect_by_ip(self) -> Mapping[str, ForeignRedirect]:
+        """Return the redirect for each IP of a foreign interface."""
+        return {str(ip): redirect for redirect in self.foreign_redirects for ip in redirect.interface.addresses}
 
     @property
     def container_bridge_ports(self) -> list[str]:
@@ -254,6 +276,8 @@ class PolicyRuleset:
     """For each family, the addresses with rules by domain name. DNS replies to them are delayed."""
     set_names_by_domain: Mapping[tuple[str, int], tuple[str, ...]] = field(default_factory=dict)
     """The sets with the addresses of each name or wildcard, by family."""
+    foreign_port_sets: Mapping[str, PolicySet] = field(default_factory=dict)
+    """The sets of the table `bridge weave-npc` for the foreign interfaces (`foreign_ports`)."""
 
     proxy_redirects: ProxyRedirects | None = None
     """The connections that are redirected to the HTTP proxy; None while the proxy is not running."""
@@ -268,6 +292,7 @@ FAMILIES = (4, 6)
 ADDRESS = {4: SetType.IPV4, 6: SetType.IPV6}
 PAIR = {4: SetType.IPV4_PAIR, 6: SetType.IPV6_PAIR}
 ADDRESS_PORT = {4: SetType.IPV4_PORT, 6: SetType.IPV6_PORT}
+INTERFACE_ADDRESS = {4: SetType.INTERFACE_IPV4, 6: SetType.INTERFACE_IPV6}
 
 
 def peer_side(direction: Direction) -> ConnectionSide:
@@ -278,6 +303,21 @@ def peer_side(direction: Direction) -> ConnectionSide:
 def dispatch_map_name(direction: Direction, family: int) -> str:
     """Return the name of the nftables map from a pod's address to the chain of the pod's policies."""
     return f"{direction.value}{family}"
+
+
+def unknown_client_map_name(family: int) -> str:
+    """Return the name of the nftables map from a pod's address to its ingress chain for unknown clients."""
+    return f"unknown_client{family}"
+
+
+def list_dispatch_map_names(family: int) -> tuple[str, ...]:
+    """Return the names of all nftables maps from an address of this family to a chain."""
+    return (*(dispatch_map_name(direction, family) for direction in Direction), unknown_client_map_name(family))
+
+
+def resolver_set_name(family: int) -> str:
+    """Return the name of the nftables set of the host's resolvers, and of the DNS servers that rules name by IP."""
+    return f"resolvers{family}"
 
 
 def hairpin_set_name(family: int) -> str:

@@ -2,7 +2,8 @@
 
 In the table `inet weave-npc`, the forward hook applies the source's egress policies, then the destination's ingress
 policies. Both must accept the packet. The input hook applies egress policies to a pod that connects to its host. The
-table `bridge weave-npc` limits which addresses may send and receive on container ports (`admission`).
+output hook applies ingress policies to `docker-proxy`. The table `bridge weave-npc` limits which addresses may send and
+receive on container ports (`admission`).
 
 Every packet is filtered, not only the first of a connection. The rules match the addresses in the conntrack entry:
 `ct original` is the initiator, and `ct reply ... saddr` is the real destination after DNAT. So replies get the verdict
@@ -15,6 +16,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
 from typing import assert_never
 
+from weave.foreign_interfaces import PORT_PREFIX
 from weave.nft.hooks import (
     ADMISSION,
     DIVERTED,
@@ -30,6 +32,7 @@ from weave.nft.hooks import (
 from weave.npc.policy.model import Direction
 from weave.npc.ruleset.blocks import format_nft_range
 from weave.npc.ruleset.changes import RulesetChange, SetElement, hairpin_elements
+from weave.npc.ruleset.foreign_ports import RESTRICTED_PORTS, build_foreign_port_sets, foreign_port_chain_lines
 from weave.npc.ruleset.model import (
     ADDRESS,
     FAMILIES,
@@ -61,6 +64,9 @@ from weave.npc.ruleset.model import (
     dns_server_set_name,
     domain_rule_pods_set_name,
     hairpin_set_name,
+    list_dispatch_map_names,
+    resolver_set_name,
+    unknown_client_map_name,
 )
 
 REPORT_BYTES = 128
@@ -80,6 +86,7 @@ _NEIGHBOURS = "{ 130, 131, 132, 133, 135, 136, 143 }"
 The router's port guard validates the content of neighbour advertisements at the sender's port.
 """
 _MULTICAST = {4: "224.0.0.0/4", 6: "ff00::/8"}
+_LOOPBACK = {4: "127.0.0.0/8", 6: "::1"}
 SAFE = frozenset("abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789-_./:, ")
 
 
@@ -95,9 +102,8 @@ def render_ruleset(
     lines += _render_policy_base_chains(ruleset, bridge, multicast=multicast)
     lines += _render_sets(ruleset.sets)
     lines += _render_chains(ruleset.chains)
-    for direction in Direction:
-        for family in FAMILIES:
-            name = dispatch_map_name(direction, family)
+    for family in FAMILIES:
+        for name in list_dispatch_map_names(family):
             lines += _render_elements(
                 "add",
                 POLICY,
@@ -161,8 +167,8 @@ def _render_policy_base_chains(ruleset: PolicyRuleset, bridge: str, *, multicast
             hairpin_set_name(family),
             hairpin_elements(ruleset.policy_selected_addresses.get(family, frozenset())),
         )
-        for direction in Direction:
-            yield f"add map {at} {dispatch_map_name(direction, family)} {{ type {ADDRESS[family].value} : verdict; }}"
+        for name in list_dispatch_map_names(family):
+            yield f"add map {at} {name} {{ type {ADDRESS[family].value} : verdict; }}"
     yield f"add chain {at} strays"
     yield f"add rule {at} strays meta mark & {PROXY_TO_LOCAL} == {PROXY_TO_LOCAL} accept"
     for protocol in ("ip", "ip6"):
@@ -187,6 +193,21 @@ def _render_policy_base_chains(ruleset: PolicyRuleset, bridge: str, *, multicast
                 f"add rule {at} stage-{name} {side.format(_PROTOCOL[family])} "
                 f"vmap @{dispatch_map_name(direction, family)}"
             )
+    yield from _unknown_client_lines()
+
+
+def _unknown_client_lines() -> Iterator[str]:
+    """Yield the rules for the host's own connections to foreign interfaces, which `docker-proxy` opens for any client.
+
+    A connection that the host opens to a published port is DNATed if the kernel forwards it, and is exempt.
+    """
+    yield _render_base_chain(POLICY, "stage-proxied")
+    for chain, direction in (("stage-proxied", "original"), ("stage-host", "reply")):
+        for family in FAMILIES:
+            yield (
+                f"add rule {POLICY} {chain} ct status & dnat == 0 ct direction {direction} "
+                f"ct reply {_PROTOCOL[family]} saddr vmap @{unknown_client_map_name(family)}"
+            )
 
 
 def _dns_diversion_lines(ruleset: PolicyRuleset, *, is_reading_dns_replies: bool) -> Iterator[str]:
@@ -199,6 +220,9 @@ def _dns_diversion_lines(ruleset: PolicyRuleset, *, is_reading_dns_replies: bool
     The original of a diverted reply is dropped. TCP replies from a DNS server on this host are dropped in the bridge: a
     drop in an IP hook would return an error to the server's TCP stack, which would treat the segment as unsent, ignore
     the client's ACK, and never send the next segment.
+
+    If the host's resolver is on loopback, the Docker daemon queries it on behalf of the containers. All replies of that
+    resolver are then diverted, and their originals are dropped at the input hook.
     """
     at = POLICY
     yield f"add set {at} {DELAYING} {{ type inet_proto; flags timeout; }}"
@@ -212,6 +236,9 @@ def _dns_diversion_lines(ruleset: PolicyRuleset, *, is_reading_dns_replies: bool
     yield f"add rule {at} delay drop"
     yield _render_base_chain(ADMISSION, "drop_diverted")
     yield f"add rule {ADMISSION} drop_diverted meta mark {DIVERTED} drop"
+    yield f"add chain {at} delay-loopback"
+    yield f"add rule {at} delay-loopback log group {NAME_REPLIES} meta mark set {DIVERTED}"
+    yield f"insert rule {at} stage-host meta mark {DIVERTED} drop"
     yield f"add chain {at} replies"
     for family in FAMILIES:
         name = domain_rule_pods_set_name(family)
@@ -221,6 +248,11 @@ def _dns_diversion_lines(ruleset: PolicyRuleset, *, is_reading_dns_replies: bool
         rule = f"add rule {at} replies ct original {protocol} saddr @{name}"
         yield f"{rule} fib saddr type local goto delay"
         yield f"{rule} ct reply {protocol} saddr @{dns_server_set_name(family)} goto delay"
+        yield f"{rule} ct reply {protocol} saddr @{resolver_set_name(family)} goto delay"
+        yield (
+            f"add rule {at} replies {protocol} daddr {_LOOPBACK[family]} "
+            f"ct original {protocol} daddr @{resolver_set_name(family)} goto delay-loopback"
+        )
     yield _render_base_chain(POLICY, "sending")
     for transport in ("udp", "tcp"):
         yield (
@@ -269,13 +301,19 @@ def _bridge_port_filter_lines(ruleset: PolicyRuleset, port_prefix: str, *, multi
         yield f"{rule} counter name strays drop"
         yield _render_base_chain(ADMISSION, name)
         yield f"add rule {at} {name} {device} {port} goto {name}-port"
+    yield from _render_sets(ruleset.foreign_port_sets or build_foreign_port_sets((), ()), ADMISSION)
+    yield from foreign_port_chain_lines(_NEIGHBOURS)
+    yield f"add rule {at} sending iif @{RESTRICTED_PORTS} goto sending-foreign"
+    yield f'add rule {at} sending iifname "{PORT_PREFIX}*" goto sending-foreign'
+    yield _render_base_chain(ADMISSION, "delivering")  # unlike `receiving`, also for the packets that the host routes
+    yield f"add rule {at} delivering oif @{RESTRICTED_PORTS} goto receiving-foreign"
 
 
-def _render_sets(sets: Mapping[str, PolicySet]) -> Iterator[str]:
+def _render_sets(sets: Mapping[str, PolicySet], table: TableName = POLICY) -> Iterator[str]:
     for name, nft_set in sets.items():
         flags = "flags interval; " if nft_set.is_interval else ""
-        yield f"add set {POLICY} {name} {{ type {nft_set.kind.value}; {flags}}}"
-        yield from _render_elements("add", POLICY, name, nft_set.elements)
+        yield f"add set {table} {name} {{ type {nft_set.kind.value}; {flags}}}"
+        yield from _render_elements("add", table, name, nft_set.elements)
 
 
 def _render_chains(chains: Mapping[str, PolicyChain]) -> Iterator[str]:

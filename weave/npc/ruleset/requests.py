@@ -147,10 +147,13 @@ def _compile_http_rules(
     filtering = PolicyIndex(replace(cluster, nodes=cluster.nodes if has_node_peers else {}, policies=relevant))
     ports: dict[tuple[IPAddress, int], PortHttpRules] = {}
     peers: dict[IPNetwork, int] = {}
+    host_addresses = local.non_pod_addresses.union(
+        *(interface.bridge_addresses for _, interface in local.foreign_interfaces)
+    )
     for family in FAMILIES:
         own = [pod_port for pod_port in pod_ports if pod_port[0].version == family]
         if own:
-            hosts = [address for address in local.non_pod_addresses if address.version == family]
+            hosts = [address for address in host_addresses if address.version == family]
             planned = _HttpRuleCompiler(filtering, family, direction, hosts).compile(own)
             ports |= planned[0]
             peers |= planned[1]

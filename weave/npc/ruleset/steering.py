@@ -26,6 +26,10 @@ A masqueraded connection reaches the proxy with the client's address, but with t
 connection of that client can have the same port. So the proxy's namespace inverts the destination port of masqueraded
 connections, and `calling` restores the port in the replies.
 
+The proxy is no port of Docker's and Podman's bridges. So frames from a foreign interface are forwarded straight to the
+proxy. `calling` forwards the proxy's frames to a foreign interface's port, or, if they have that interface's IP as
+their source, into its bridge (`weave.npc.http.foreign_bridges`).
+
 Dynamic sets track the proxied connections, so that a rule change does not interrupt them. If the proxy exits, its
 device disappears and the packets are dropped. `steering_support` generates the `inet` and `bridge` tables.
 """
@@ -65,6 +69,9 @@ LISTENER_TAGS = {
 }
 """The source MAC that selects a listener of the proxy, by (the port allows TLS, the client was masqueraded). A packet
 mark would be cleared when the frame enters the proxy's network namespace."""
+FOREIGN_BRIDGE_PORT_MAC = "fe:ff:ff:ff:ff:fe"
+"""The MAC of the proxy's port on a foreign bridge. A bridge passes the frames for a port's MAC to the host. A bridge
+without a MAC of its own takes the lowest MAC of its ports."""
 PORT_INVERSION_MASK = 0xFFFF
 """XOR with this mask inverts the server's port in a masqueraded connection, and restores that port."""
 _CONNECTIONS = {
@@ -151,7 +158,12 @@ def _set_names_by_ip_ranges(collections: Mapping[str, tuple[str, ...]]) -> dict[
 
 def _bridge_port_base_chains(new: ProxyRedirects) -> Iterator[tuple[str, str, list[str]]]:
     """Yield (kind, name, devices) for each base chain that is attached to container ports or tunnel ports."""
-    for kind, ports in (("entering", sorted(new.bridge_port_ifindexes)), ("leaving", new.container_bridge_ports)):
+    foreign = sorted(redirect.port for redirect in new.foreign_redirects)
+    for kind, ports in (
+        ("entering", [*sorted(new.bridge_port_ifindexes), *foreign]),
+        ("leaving", new.container_bridge_ports),
+        ("leaving_foreign", foreign),
+    ):
         for number, start in enumerate(range(0, len(ports), MAX_PORTS_PER_CHAIN)):
             yield kind, f"{kind}{number}", ports[start : start + MAX_PORTS_PER_CHAIN]
 
@@ -198,6 +210,7 @@ def _static_sets_and_maps(new: ProxyRedirects) -> dict[str, tuple[str, list[str]
                 if family_of(server) == family
             ],
         )
+        collections |= _foreign_interface_maps(new, family)
         for name, prefix, targets in (
             ("servers", "to", new.bypass_ranges_by_server),
             ("clients", "from", new.proxied_ranges_by_client),
@@ -212,6 +225,26 @@ def _static_sets_and_maps(new: ProxyRedirects) -> dict[str, tuple[str, list[str]
                 ],
             )
     return collections
+
+
+def _foreign_interface_maps(new: ProxyRedirects, family: int) -> dict[str, tuple[str, list[str]]]:
+    address = ADDRESS[family].value
+    redirects = [(ip, redirect) for ip, redirect in new.foreign_redirect_by_ip.items() if family_of(ip) == family]
+    return {
+        f"foreign{family}": (address, [ip for ip, _ in redirects]),
+        f"foreign_macs{family}": (
+            f"{address} : ether_addr",
+            [f"{ip} : {redirect.interface.mac}" for ip, redirect in redirects],
+        ),
+        f"foreign_ports{family}": (
+            f"{address} : iface_index",
+            [f'{ip} : "{redirect.port}"' for ip, redirect in redirects],
+        ),
+        f"foreign_bridges{family}": (
+            f"{address} : iface_index",
+            [f'{ip} : "{redirect.transmit_device}"' for ip, redirect in redirects],
+        ),
+    }
 
 
 def _format_rules_per_family(*rules: str) -> list[str]:
@@ -229,19 +262,26 @@ def _format_rules_per_family(*rules: str) -> list[str]:
 
 def _rules_by_chain(new: ProxyRedirects) -> dict[str, list[str]]:
     """Return the nftables rules that redirect connections to the HTTP proxy, keyed by chain name."""
-    chains = {**_redirect_chains(new), **_syn_probe_chains(), **_proxy_bridge_port_chains(new)}
+    chains = {**_redirect_chains(new), **_syn_probe_chains(), **_foreign_chains(), **_proxy_bridge_port_chains(new)}
     for free, name in _set_names_by_ip_ranges(new.bypass_ranges_by_server).items():
         chains[f"to-{name}"] = [
             *(f"{PROTOCOL[family_of(first)]} saddr @direct-{name} return" for first in free[:1]),
             "goto steer",
         ]
     for proxied, name in _set_names_by_ip_ranges(new.proxied_ranges_by_client).items():
+        family = family_of(proxied[0])
+        ip = PROTOCOL[family]
         chains[f"from-{name}"] = [
-            f"{PROTOCOL[family_of(proxied[0])]} daddr != @proxied-{name} return",
+            f"{ip} daddr != @proxied-{name} return",
+            f"{ip} saddr @foreign{family} {ip} daddr != @local{family} {ip} daddr != @foreign{family} goto foreign_out",
             f"ether daddr {new.gateway_mac} goto out",
             "goto steer",
         ]
-    rules = {"entering": _rules_for_frames_to_containers(), "leaving": _rules_for_frames_from_containers(new)}
+    rules = {
+        "entering": _rules_for_frames_to_containers(),
+        "leaving": _rules_for_frames_from_containers(new),
+        "leaving_foreign": _rules_for_frames_from_foreign_interfaces(),
+    }
     return chains | {name: rules[kind] for kind, name, _ in _bridge_port_base_chains(new)}
 
 
@@ -272,6 +312,32 @@ def _rules_for_frames_from_containers(new: ProxyRedirects) -> list[str]:
         f"ether daddr != {new.gateway_mac} accept",
         *_format_rules_per_family("{request} @outward{v} goto out", "{ip} saddr . tcp dport vmap @clients{v}"),
     ]
+
+
+def _rules_for_frames_from_foreign_interfaces() -> list[str]:
+    """Return the rules for frames that enter a foreign bridge. Frames to local pods pass the policy rules first."""
+    return _format_rules_per_family(
+        "{ip} saddr != @foreign{v} accept",
+        "{request} @back{v} goto to_proxy",
+        "{ip} daddr @local{v} accept",
+        "{ip} daddr @foreign{v} accept",
+        "{request} @outward{v} goto foreign_out",
+        "{ip} saddr . tcp dport vmap @clients{v}",
+    )
+
+
+def _foreign_chains() -> dict[str, list[str]]:
+    """Return the chains that forward frames between the proxy and Docker's and Podman's bridges."""
+    return {
+        "foreign_out": [*_format_rules_per_family("update @outward{v} {{ {request} }}"), "goto to_proxy"],
+        "to_foreign_port": _format_rules_per_family(
+            f"{set_fwmark_statement(PROXY_TO_LOCAL)} ether daddr set {{ip}} daddr map @foreign_macs{{v}} "
+            "fwd to {ip} daddr map @foreign_ports{v}"
+        ),
+        "to_foreign_bridge": _format_rules_per_family(
+            f"ether daddr set {FOREIGN_BRIDGE_PORT_MAC} fwd to {{ip}} saddr map @foreign_bridges{{v}}"
+        ),
+    }
 
 
 def _redirect_chains(new: ProxyRedirects) -> dict[str, list[str]]:
@@ -317,7 +383,9 @@ def _proxy_bridge_port_chains(new: ProxyRedirects) -> dict[str, list[str]]:
                 f"{{ip}} daddr . tcp dport . {{ip}} saddr . ({_RESTORED_PORT}) @masqueraded{{v}} "
                 f"tcp sport set {_RESTORED_PORT} "
                 f"{{ip}} daddr set {{ip}} saddr map @host_ips{{v}} ether daddr set {new.gateway_mac} accept",
+                "{ip} saddr @foreign{v} {reply} @towards{v} goto to_foreign_bridge",
                 "{reply} @towards{v} accept",
+                "{ip} daddr @foreign{v} {reply} @outward{v} goto to_foreign_port",
                 "{reply} @outward{v} accept",
             ),
             f"{_SYN_ACK} drop",  # the server has refused the probe
@@ -325,8 +393,10 @@ def _proxy_bridge_port_chains(new: ProxyRedirects) -> dict[str, list[str]]:
                 "tcp flags & rst == 0 update @back{v} {{ {reply} }}",
                 f"{{ip}} daddr @local{{v}} {set_fwmark_statement(PROXY_TO_LOCAL)} tcp flags & syn == 0 "
                 "fwd to {ip} daddr . tcp dport map @server_ports{v}",
+                "{ip} daddr @foreign{v} goto to_foreign_port",
             ),
             set_fwmark_statement(FROM_PROXY),
+            *_format_rules_per_family("{ip} saddr @foreign{v} {ip} daddr != @local{v} goto to_foreign_bridge"),
         ],
         "proxy_input": [
             # A server that rejects an upload sends its response, a FIN and an RST. After an RST, haproxy would discard

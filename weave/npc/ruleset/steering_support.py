@@ -85,6 +85,14 @@ def proxy_mark_table_commands(new: ProxyRedirects) -> Iterator[str]:
             f"{ADDRESS[family].value} . {ADDRESS_PORT[family].value}",
             _masquerade_elements(new, family),
         )
+        yield from create_set_or_map_commands(
+            OWN,
+            f"foreign{family}",
+            ADDRESS[family].value,
+            (address for address in new.foreign_redirect_by_ip if family_of(address) == family),
+        )
+        # Without DNAT, a connection from the host to a foreign interface may be that of docker-proxy.
+        yield f"add rule {OWN} own ct status dnat {ip} daddr @foreign{family} {set_fwmark_statement(FROM_HOST)}"
         yield from (
             f"add rule {OWN} after_snat {rule}"
             for rule in (
@@ -115,6 +123,7 @@ def proxy_bypass_guard_commands(new: ProxyRedirects) -> Iterator[str]:
         UNSTEERED, "ports", "iface_index", (f'"{port}"' for port in (*new.bridge_port_ifindexes, HTTP_PROXY))
     )
     yield f"add rule {UNSTEERED} sending oif @ports accept"
+    foreign = new.foreign_redirect_by_ip  # the router holds a foreign port until it has its redirect rules
     for name, end, keys in (
         ("servers", "daddr", new.bypass_ranges_by_server),
         ("clients", "saddr", new.proxied_ranges_by_client),
@@ -124,6 +133,6 @@ def proxy_bypass_guard_commands(new: ProxyRedirects) -> Iterator[str]:
                 UNSTEERED,
                 f"{name}{family}",
                 ADDRESS_PORT[family].value,
-                (key for key in sorted(keys) if family_of(key) == family),
+                (key for key in sorted(keys) if family_of(key) == family and key.partition(" ")[0] not in foreign),
             )
             yield f"add rule {UNSTEERED} sending {ip} {end} . tcp dport @{name}{family} counter drop"

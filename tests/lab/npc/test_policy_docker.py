@@ -1,0 +1,277 @@
+"""A policy governs every interface of a Docker container: the gateway bridge, published ports and other bridges.
+
+    h1: router, weave-npc, dockerd, systemd-resolved ── lan: a client, the name server, and the internet (198.18.0.0/15)
+      network `shop`, isolated like that of a Compose project
+        db      only `web` may connect                  agent    may reach one domain
+        orders  any client may send GET                 reader   may send GET to one domain
+        web, job   no policy
+
+No test runs `weave expose`.
+"""
+
+import json
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+
+import pytest
+
+from tests.lab.dockerd import IMAGE, VERSIONS, Dockerd, docker_hosts
+from tests.lab.policy import Controllers, from_app, policy
+from tests.lab.web import SERVE
+from tests.lab.world import LAB, World
+from tests.scripts import read_script
+from weave.lab import kernel
+from weave.lab.names import SWITCH, UNDERLAY, namespace, underlay_address
+
+pytestmark = [*LAB, pytest.mark.compat, pytest.mark.needs("dockerd", "docker", "haproxy", "curl")]
+
+HOST = str(underlay_address(1))
+LAN = str(UNDERLAY.network_address + 250)
+INTERNET = "198.18.0.0/15"
+NAMES = {
+    "api.example": "198.18.0.1",
+    "cdn.example": "198.18.0.2",
+    "files.example": "198.18.0.3",
+    "evil.example": "198.18.0.9",
+}
+RESOLVE = read_script("dns/static_server")
+DNS = {"toCIDR": ["10.32.0.0/12"], "toPorts": [{"ports": [{"port": "53"}]}]}
+ONLY_GET = [{"ports": [{"port": "80"}], "rules": {"http": [{"method": "GET"}]}}]
+PUBLISHED = {"db": 8001, "orders": 8002, "web": 8003, "office": 8004}
+
+
+def cilium_policy(app: str, **rules: object) -> dict[str, object]:
+    return {
+        "apiVersion": "cilium.io/v2",
+        "kind": "CiliumNetworkPolicy",
+        "metadata": {"name": app},
+        "spec": {"endpointSelector": {"matchLabels": {"app": app}}, **rules},
+    }
+
+
+POLICIES = (
+    policy("db", "db", ingress=[from_app("web")]),
+    policy(
+        "office", "office", ingress=[{"from": [{"ipBlock": {"cidr": cidr}} for cidr in (LAN + "/32", "172.16.0.0/12")]}]
+    ),
+    cilium_policy("orders", ingress=[{"fromEntities": ["all"], "toPorts": ONLY_GET}]),
+    cilium_policy("agent", egress=[DNS, {"toFQDNs": [{"matchName": "api.example"}, {"matchName": "cdn.example"}]}]),
+    cilium_policy("reader", egress=[DNS, {"toFQDNs": [{"matchName": "files.example"}], "toPorts": ONLY_GET}]),
+)
+
+
+@dataclass(frozen=True)
+class Site:
+    net: World
+    docker: Dockerd
+    controllers: Controllers
+    lan: str
+    requests: Path
+    """The log of the internet's web server."""
+
+    def start(self, name: str, *options: str, app: str = "", network: str = "shop") -> None:
+        labels = (f"--name={name}", f"--label=app={app or name}", f"--network={network}")
+        self.docker.run("run", "-d", *labels, *options, IMAGE, "serve", name)
+
+    @contextmanager
+    def running(self, name: str, *options: str, app: str = "", network: str = "shop") -> Iterator[None]:
+        self.start(name, *options, app=app, network=network)
+        try:
+            yield
+        finally:
+            self.docker.run("rm", "-f", name)
+
+    def status(self, client: str, url: str, *options: str, timeout_s: int = 20) -> str:
+        """Return the HTTP status that a container, `lan` or `h1` gets; 000 without a response."""
+        netns = {"lan": self.lan, "h1": namespace(self.net.lab.name, "h1")}.get(client)
+        curl = ["curl", "-sSo/dev/null", "--noproxy", "*", "-w%{http_code}", f"-m{timeout_s}", *options, url]
+        if netns is None:
+            pid = self.docker.run("inspect", "-f", "{{.State.Pid}}", client)
+            command = ["nsenter", f"--net=/proc/{pid}/ns/net", *curl]
+        else:
+            command = kernel.inside(netns, *curl)
+        return subprocess.run(command, capture_output=True, text=True, check=False).stdout
+
+    def is_blocked(self, client: str, url: str, *options: str) -> bool:
+        return self.status(client, url, *options, timeout_s=1) == "000"
+
+    def wget(self, container: str, *arguments: str) -> "subprocess.CompletedProcess[str]":
+        """Send a request that resolves its name through Docker's resolver."""
+        return self.docker.call("exec", container, "busybox", "timeout", "20", "wget", "-qO-", *arguments)
+
+    def address(self, container: str, network: str) -> str:
+        return self.docker.run("inspect", "-f", f"{{{{.NetworkSettings.Networks.{network}.IPAddress}}}}", container)
+
+
+@contextmanager
+def serving(netns: str, script: str, *arguments: str) -> Iterator[None]:
+    command = kernel.inside(netns, sys.executable, "-c", script, *arguments)
+    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
+        try:
+            assert process.stdout.readline() == "ready\n"
+            yield
+        finally:
+            process.kill()
+
+
+def add_lan(net: World) -> str:
+    lan = namespace(net.lab.name, SWITCH, "lan")
+    kernel.add_namespace(lan)
+    switch = namespace(net.lab.name, SWITCH)
+    kernel.plug(switch, lan, port="lan", mac="02:1a:b0:01:00:02", address=f"{LAN}/{UNDERLAY.prefixlen}")
+    kernel.run("ip", "-n", lan, "route", "add", "local", INTERNET, "dev", "lo")
+    net.inside("h1", "ip", "route", "add", INTERNET, "via", LAN)
+    return lan
+
+
+@pytest.fixture(scope="module", params=VERSIONS)
+def site(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
+    directory = tmp_path_factory.mktemp("docker")
+    (directory / "policies").mkdir()
+    (directory / "resolv.conf").write_text(f"nameserver 127.0.0.53\nnameserver {LAN}\n")
+    options = (f"--resolv-conf={directory / 'resolv.conf'}",)
+    with ExitStack() as stack:
+        hosts = stack.enter_context(
+            docker_hosts("npcd", request.param, real_name_server=LAN, router_options=options, hosts=("h1",))
+        )
+        controllers = Controllers(hosts.net, directory / "policies")
+        made = Site(hosts.net, hosts.docker["h1"], controllers, add_lan(hosts.net), directory / "requests")
+        stack.enter_context(serving(made.lan, SERVE, str(made.requests)))
+        stack.enter_context(serving(made.lan, RESOLVE, json.dumps(NAMES), LAN))
+        stack.enter_context(serving(namespace(hosts.net.lab.name, "h1"), RESOLVE, json.dumps(NAMES), "127.0.0.53"))
+        stack.callback(controllers.stop)
+        made.docker.run("network", "create", "-d", "weave", "--ipam-driver=weave", "--subnet=10.42.7.0/24", "shop")
+        made.docker.run("network", "create", "backend")
+        made.start("db", "-p", f"{PUBLISHED['db']}:80")  # it runs before the first policy
+        controllers.start("h1")
+        controllers.set(*POLICIES)
+        for name in ("orders", "web", "office"):
+            made.start(name, "-p", f"{PUBLISHED[name]}:80")
+        for name in ("agent", "reader", "job"):
+            made.start(name)
+        yield made
+
+
+def published(name: str, host: str = HOST) -> str:
+    return f"http://{host}:{PUBLISHED[name]}/"
+
+
+def test_containers_without_a_policy_pass_as_before(site: Site) -> None:
+    assert site.wget("job", "evil.example").returncode == 0
+    assert [site.status(client, published("web")) for client in ("lan", "job")] == ["200", "200"]
+    assert site.status("h1", published("web", "127.0.0.1")) == "200"
+
+
+def test_a_container_reaches_its_domain_and_nothing_else(site: Site) -> None:
+    assert site.wget("agent", "api.example").returncode == 0
+    assert site.is_blocked("agent", NAMES["evil.example"])
+    assert site.is_blocked("agent", published("web"))
+
+
+def test_a_domain_rule_learns_from_a_resolver_that_the_container_queries_itself(site: Site) -> None:
+    with site.running("second", f"--dns={LAN}", app="agent"):
+        assert site.wget("second", "cdn.example").returncode == 0
+
+
+def test_the_first_packets_of_a_container_are_filtered(site: Site) -> None:
+    script = f"busybox timeout 2 wget -qO- {NAMES['evil.example']}/first; wget -qO- api.example/second"
+    site.docker.run("run", "--rm", "--network=shop", "--label=app=agent", IMAGE, "sh", "-c", script)
+    assert [path for path in ("/first", "/second") if path in site.requests.read_text()] == ["/second"]
+
+
+def test_a_container_cannot_escape_with_another_address(site: Site) -> None:
+    with site.running("spoofer", "--cap-add=NET_ADMIN", app="agent"):
+        route = site.docker.run("exec", "spoofer", "ip", "route", "get", NAMES["evil.example"]).split()
+        device, source = route[route.index("dev") + 1], route[route.index("src") + 1]
+        other = source.rpartition(".")[0] + ".200"
+        site.docker.run("exec", "spoofer", "ip", "address", "add", f"{other}/16", "dev", device)
+        assert site.is_blocked("spoofer", NAMES["evil.example"], "--interface", other)
+
+
+def test_a_published_port_is_subject_to_ingress_rules(site: Site) -> None:
+    assert site.wget("web", "db").stdout == "db"
+    assert site.is_blocked("lan", published("db"))
+    assert site.is_blocked("job", published("db"))
+
+
+def test_an_address_rule_matches_the_real_client_but_never_docker_proxy(site: Site) -> None:
+    assert site.status("lan", published("office")) == "200"
+    assert site.is_blocked("job", published("office"))
+    assert site.is_blocked("h1", published("office", "127.0.0.1"))
+    assert site.status("h1", published("office")) == "200"  # the kernel forwards the host's own connection
+
+
+@pytest.mark.parametrize("client", ["lan", "job"])
+def test_http_rules_apply_to_a_published_port(site: Site, client: str) -> None:
+    assert site.status(client, published("orders")) == "200"
+    assert site.status(client, published("orders"), "-dx") == "403"
+
+
+def test_http_rules_apply_within_an_isolated_network(site: Site) -> None:
+    url = site.address("orders", "shop")
+    assert (site.status("job", url), site.status("job", url, "-dx")) == ("200", "403")
+
+
+def test_http_rules_apply_to_the_internet(site: Site) -> None:
+    assert site.wget("reader", "files.example").returncode == 0
+    assert "403" in site.wget("reader", "--post-data=x", "files.example").stderr
+    assert "POST" not in site.requests.read_text()
+
+
+def test_a_second_network_that_is_connected_later_is_governed(site: Site) -> None:
+    with site.running("plain", network="backend"), ExitStack() as stack:
+        for name in ("db", "web", "job", "orders"):
+            site.docker.run("network", "connect", "backend", name)
+            stack.callback(site.docker.run, "network", "disconnect", "backend", name)
+        db, orders = site.address("db", "backend"), site.address("orders", "backend")
+        assert site.is_blocked("plain", db)
+        assert site.is_blocked("job", db)
+        assert site.status("web", db) == "200"
+        assert site.status("plain", site.address("web", "backend")) == "200"
+        assert (site.status("plain", orders), site.status("plain", orders, "-dx")) == ("200", "403")
+
+
+def test_a_container_that_joins_weave_later_is_governed_on_its_first_bridge(site: Site) -> None:
+    with site.running("late", app="agent", network="backend"):
+        assert site.status("late", NAMES["evil.example"]) == "200"
+        site.docker.run("network", "connect", "shop", "late")
+        assert site.is_blocked("late", NAMES["evil.example"])
+
+
+def test_without_the_controller_only_weave_containers_stay_held(site: Site) -> None:
+    site.controllers.kill("h1")
+    with site.running("plain", network="backend"):
+        site.docker.run("network", "connect", "backend", "db")
+        assert site.status("plain", NAMES["evil.example"]) == "200"
+        assert site.is_blocked("plain", site.address("db", "backend"))
+        site.net.inside("h1", "nft", "delete", "table", "inet", "weave-npc")
+        site.net.inside("h1", "nft", "delete", "table", "bridge", "weave-npc")
+        site.net.until(lambda: site.is_blocked("lan", published("db")), bool, "a flush opens the published port")
+        site.controllers.start("h1")
+        assert site.status("lan", published("office")) == "200"
+        site.docker.run("network", "disconnect", "backend", "db")
+
+
+def test_without_the_router_only_weave_containers_stay_held(site: Site) -> None:
+    site.net.lab.kill("h1")
+    with site.running("plain", network="backend"):
+        site.docker.run("network", "connect", "backend", "db")
+        assert site.status("plain", NAMES["evil.example"]) == "200"
+        assert site.is_blocked("plain", site.address("db", "backend"))
+        site.net.lab.start("h1")
+        assert site.status("db", site.address("plain", "backend")) == "200"
+        assert site.is_blocked("plain", site.address("db", "backend"))
+        site.docker.run("network", "disconnect", "backend", "db")
+
+
+def test_wiping_the_rules_opens_all_ports_and_leaves_nothing(site: Site) -> None:
+    site.controllers.kill("h1")
+    sockets = (f"--socket={site.net.lab.socket('h1')}", f"--status-socket={site.controllers.socket('h1')}")
+    site.net.inside("h1", "weave-npc", "--wipe", *sockets)
+    assert site.status("lan", published("db")) == "200"
+    assert "weave_hold" not in site.net.inside("h1", "nft", "list", "tables")
+    assert "weave-h" not in site.net.inside("h1", "ip", "link")

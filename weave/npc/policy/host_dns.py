@@ -1,0 +1,77 @@
+"""The DNS servers of a host without Kubernetes, and their meaning in policies. No I/O.
+
+Docker's resolver and Podman's containers send external names to the host's resolvers, whose IPs differ from host to
+host. Weave DNS forwards to the same resolvers. So a DNS rule, which has only port 53, also allows the host's resolvers
+if it allows weave DNS. The container gains no answer by that, and one policy works on all hosts.
+"""
+
+from collections.abc import Iterable, Iterator
+from dataclasses import replace
+from typing import TypeVar
+
+from weave.addresses import IPAddress, ip_network
+from weave.npc.policy.model import (
+    DNS_PORT,
+    CidrPeer,
+    ClusterPolicy,
+    ExternalPeer,
+    HostDns,
+    HostPeer,
+    NetworkPolicy,
+    Peer,
+    PolicyRule,
+    PortRange,
+    TierAction,
+    TierRule,
+)
+
+Rule = TypeVar("Rule", PolicyRule, TierRule)
+Policy = TypeVar("Policy", NetworkPolicy, ClusterPolicy)
+
+
+def allow_host_resolvers(policy: Policy, dns: HostDns) -> Policy:
+    """Add the host's resolvers to each DNS rule that allows weave DNS. An unchanged policy keeps its identity."""
+    if not dns.resolvers or not policy.egress:
+        return policy
+    egress = tuple(_add_resolvers(rule, dns) for rule in policy.egress)
+    return policy if egress == policy.egress else replace(policy, egress=egress)
+
+
+def list_named_dns_servers(policies: Iterable[NetworkPolicy | ClusterPolicy]) -> Iterator[IPAddress]:
+    """Yield the servers that DNS rules allow by their exact IP, such as the `dns:` server of a Compose service."""
+    for policy in policies:
+        for rule in filter(_is_dns_allow_rule, policy.egress or ()):
+            for peer in rule.peers or ():
+                block = peer.cidr_or_domain if isinstance(peer, ExternalPeer) else peer
+                if isinstance(block, CidrPeer) and block.cidr.num_addresses == 1:
+                    yield block.cidr.network_address
+
+
+def _add_resolvers(rule: Rule, dns: HostDns) -> Rule:
+    if not rule.peers or not _is_dns_allow_rule(rule) or not any(_matches_weave_dns(peer, dns) for peer in rule.peers):
+        return rule
+    return replace(rule, peers=rule.peers + _to_cidr_peers(dns.resolvers))
+
+
+def _to_cidr_peers(resolvers: Iterable[IPAddress]) -> tuple[Peer, ...]:
+    return tuple(CidrPeer(ip_network(str(address))) for address in resolvers if not address.is_loopback)
+
+
+def _is_dns_allow_rule(rule: PolicyRule | TierRule) -> bool:
+    is_allow = isinstance(rule, PolicyRule) or rule.action is TierAction.ACCEPT
+    return (
+        is_allow
+        and rule.ports is not None
+        and all(isinstance(port, PortRange) and port.first == port.last == DNS_PORT for port in rule.ports)
+    )
+
+
+def _matches_weave_dns(peer: Peer, dns: HostDns) -> bool:
+    if isinstance(peer, HostPeer):
+        return peer.is_local
+    block = peer.cidr_or_domain if isinstance(peer, ExternalPeer) and peer.matches_router_reported_ips else peer
+    return (
+        isinstance(block, CidrPeer)
+        and block.cidr.prefixlen > 0  # such a block has the resolvers already, unless it excludes them on purpose
+        and any(block.contains(address) for address in dns.weave_dns_addresses)
+    )
