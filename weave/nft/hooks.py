@@ -91,6 +91,7 @@ BASE_CHAINS: dict[str, tuple[BaseChain, ...]] = {
         BaseChain(PORTS, "guard", -300),
         BaseChain(EGRESS_REDIRECT, "redirect_egress", -290),
         BaseChain(VIP_RETURN_PATH, "redirect_replies", -280),
+        BaseChain(EGRESS_REDIRECT, "redirect_dnat", 10),  # after br_netfilter, which does DNAT at priority 0
     ),
     "bridge input": (BaseChain(FLOWS, "input", 100),),
     "bridge forward": (

@@ -215,6 +215,19 @@ async def test_a_container_that_moves_is_reached_at_its_new_host(net: Underlay) 
             assert await one.reaches("10.32.0.2"), "the stale neighbour entry was not updated"
 
 
+async def test_a_cached_mac_that_the_router_never_knew_is_replaced(net: Underlay) -> None:
+    """After a restart, the router does not know the MACs of the containers that had an IP before."""
+    async with segment(net) as (hosts, paths, (one, two)):
+        await one.run_async(
+            "ip", "neighbour", "add", "10.32.0.7", "lladdr", "02:00:00:00:00:07", "dev", "ethwe", "nud", "stale"
+        )
+        await paths[1].detach("c2", "ethwe")
+        reused = await paths[1].attach(request(two, "c3", "10.32.0.7/12"))
+        await paths[0].set_endpoints([hosts[1].endpoint(reused)])
+        with trio.fail_after(4):
+            assert await one.reaches("10.32.0.7"), "the stale neighbour entry was not updated"
+
+
 async def test_underlay_addresses_are_those_other_hosts_can_use(net: Underlay) -> None:
     async with segment(net) as (hosts, paths, _):
         await paths[0].add_bridge_address(request(Place(0), "x", "10.32.0.100/12").addresses[0])

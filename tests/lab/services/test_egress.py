@@ -196,6 +196,29 @@ def test_connections_that_the_host_dnats_survive_every_change_of_the_egress_ip(n
         assert echo() == "open", "after the removal of the rule"
 
 
+def test_a_cluster_ip_with_an_external_endpoint_is_reached_from_the_egress_ip(net: World, probe: Probe) -> None:
+    """A DNAT rule on each host stands in for kube-proxy."""
+    proxy = (
+        "table ip proxy { chain c { type nat hook prerouting priority -100; "
+        f"ip daddr {CLUSTER_IP} dnat to {OUTSIDE}; }}; }}"
+    )
+
+    def sources() -> set[str]:
+        call = (sys.executable, "-ISc", CALL, CLUSTER_IP, str(PORT))
+        return {net.lab.execute(container, *call).stdout.strip() for container in ("b1", "b2")}
+
+    with ExitStack() as stack:
+        for host in HOSTS:
+            net.inside(host, "nft", proxy)
+            stack.callback(net.inside, host, "nft", "delete table ip proxy")
+        net.weave("h1", "egress", "add", str(FIXED), "--from", "label:app=bank")
+        stack.callback(net.weave, "h1", "egress", "rm", str(FIXED))
+        net.until(sources, lambda seen: seen == {str(FIXED)}, "the ClusterIP is not reached from both hosts")
+        probe.sources()
+        net.until(sources, lambda seen: seen == {str(FIXED)}, "the ClusterIP is not reached again")
+        assert probe.sources() == {str(FIXED)}
+
+
 def test_the_owner_needs_no_address_in_the_subnet_of_a_container(net: World, probe: Probe) -> None:
     with ExitStack() as stack:
         net.weave("h2", "expose", "10.2.0.254/24")  # outside the range, so h1 cannot allocate an address there

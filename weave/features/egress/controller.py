@@ -438,6 +438,8 @@ class EgressController:
             self._request_vips()
             return None
         self._conntrack.record_removed_rules(loaded_ips)
+        if self._applied_table_contents is not None:
+            self._conntrack.record_removed_rules(self._applied_table_contents.gateway_mac_by_client)
         return [] if self._desired_table_contents is None else egress_tables(self._desired_table_contents, self._bridge)
 
     def _on_tables_applied(self) -> None:
@@ -462,7 +464,6 @@ class EgressController:
         self._vip_controller.request_vips(FEATURE, self._vip_requests)
 
     def _build_table_contents(self, all_clients: Collection[EgressClient]) -> EgressTableContents:
-        core = self._mesh.core
         owned = self._vip_controller.owned_vips() | self._vip_controller.vips_kept_at_shutdown
 
         def gateway(client: EgressClient) -> str:
@@ -483,14 +484,18 @@ class EgressController:
                 if client.egress_ip is not None and client.egress_ip in owned
             },
             egress_ip_by_client={client.address.ip: client.egress_ip for client in all_clients},
-            exempt_networks=egress_exempt_networks(
-                self._container_ranges,
-                [*self._endpoint_publisher.local_endpoints(), *self._remote_endpoints()],
-                {*self._datapath.host_addresses(), *self._vip_controller.requested_vips()},
-                core.peers(),
-                core.connections(),
-            ),
+            exempt_networks=self._find_exempt_networks(),
             source_routes=find_source_routes(self._vip_requests, self._vip_controller.lan),
+        )
+
+    def _find_exempt_networks(self) -> frozenset[IPNetwork]:
+        core = self._mesh.core
+        return egress_exempt_networks(
+            self._container_ranges,
+            [*self._endpoint_publisher.local_endpoints(), *self._remote_endpoints()],
+            {*self._datapath.host_addresses(), *self._vip_controller.requested_vips()},
+            core.peers(),
+            core.connections(),
         )
 
     def _read_kernel_egress_ips(self) -> set[IPAddress]:
@@ -505,6 +510,8 @@ class EgressController:
         state = self._applied_table_contents or EgressTableContents()
         if not state.egress_ip_by_client and not former_ips:
             return None
+        if self._applied_table_contents is None:
+            state = EgressTableContents(exempt_networks=self._find_exempt_networks())
         vips = (
             self._vip_controller.owned_vips().difference(former_ips).union(self._vip_controller.requested_vips())
         )  # adopted VIPs are requested late

@@ -16,6 +16,8 @@ With br_netfilter, frames in transit to the owner are tracked in `TRANSIT_ZONE`.
 as one to a ClusterIP of kube-proxy, is not in transit. It must stay in the default zone, or it would lose its conntrack
 entry when the owner or the egress rule changes. The zone is chosen before DNAT, so `learn_dnat` records the DNATed
 destinations for `set_zone`. It drops a packet that was in the wrong zone; the retransmission gets the default zone.
+After a DNAT to an external server, br_netfilter addresses the frame to the local bridge. `redirect_dnat` runs after the
+DNAT, and sends that frame to the owner.
 
 The kernel routes a packet before SNAT, so the host's `ip rule from` never sees the egress IP. The owner therefore marks
 the packets of such an egress IP, and `source_routing` sends the marked packets to the same routing table.
@@ -145,26 +147,29 @@ def build_stale_conntrack_filter(
 ) -> Callable[[NatEntry], bool]:
     """Return the test for conntrack entries whose source is not the one that the tables would choose.
 
-    `former_ips` are the egress IPs of earlier tables. Replies from one of the `external_ips` are not egress traffic.
+    `former_ips` are the egress IPs and the local clients of earlier tables.
+    Replies from one of the `external_ips` are not egress traffic.
     Only the entries of the `containers` from which `state` was derived can be stale. After a restart, the containers
     of another host may become known later, and `state` does not list their egress IPs.
     """
     egress_ips = former_ips.union(filter(None, state.egress_ip_by_client.values()))
     exempt = (*NOT_ROUTABLE, *state.exempt_networks)
+    remotely_snatted = state.gateway_mac_by_client.keys() - state.snat_ip_by_client.keys()
 
     def is_stale(entry: NatEntry) -> bool:
         if entry.zone or entry.client_address not in containers:  # with a zone, it is in transit to another host
             return False
-        if (
-            entry.snat_address == state.egress_ip_by_client.get(entry.client_address)
-            or entry.snat_address in external_ips
-        ):
+        client = entry.client_address
+        has_snat = entry.snat_address != client
+        is_outbound = not any(entry.server_address in network for network in exempt)
+        if entry.is_dnat and is_outbound and client in remotely_snatted:
+            return has_snat
+        if entry.snat_address == state.egress_ip_by_client.get(client) or entry.snat_address in external_ips:
             return False
-        if entry.snat_address in egress_ips:
+        if has_snat and entry.snat_address in egress_ips:
             return True
-        return entry.client_address in state.egress_ip_by_client and not any(
-            entry.server_address in network for network in exempt
-        )
+        was_in_transit = entry.is_dnat and not has_snat and client in former_ips
+        return is_outbound and (client in state.egress_ip_by_client or was_in_transit)
 
     return is_stale
 
@@ -251,6 +256,21 @@ def _egress_redirect_chains(bridge: EgressBridge) -> list[Chain]:
         ),
         base_chain(
             EGRESS_REDIRECT,
+            "redirect_dnat",
+            [
+                f"{_IS_UNMARKED} accept",
+                f"ether daddr != {bridge.mac} accept",
+                *_expand_for_ip_versions(
+                    *(
+                        f"iifname {port} {{ip}} daddr != @internal{{v}} ether daddr set {{ip}} saddr map @gateways{{v}}"
+                        for port in (ports, f'"{HTTP_PROXY}"')
+                    )
+                ),
+                f'ether daddr {bridge.egress_mac} ether daddr set {bridge.mac} comment "this host is the owner"',
+            ],
+        ),
+        base_chain(
+            EGRESS_REDIRECT,
             "track_inbound",
             [f"oifname != {ports} accept", *_expand_for_ip_versions("ether type {ip} jump to_container{v}")],
         ),
@@ -326,7 +346,7 @@ def _snat_chains(bridge: EgressBridge) -> list[Chain]:
             "learn_dnat": _learn_dnat_rules(),
             "snat_egress": [
                 f"{_IS_UNMARKED} accept",
-                f"oifname {name} ct status dnat accept",
+                *_expand_for_ip_versions(f"oifname {name} ct status dnat {to_internal}"),
                 *(f'oifname {name} snat {ip} to {ip} saddr comment "in transit"' for ip in IP.values()),
                 *_expand_for_ip_versions(to_internal, "snat {ip} to {ip} saddr map @snat_to{v}"),
             ],

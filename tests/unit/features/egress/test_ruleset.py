@@ -1,9 +1,11 @@
 """The content of the egress tables. The lab tests send packets through them."""
 
+from dataclasses import replace
 from ipaddress import ip_address, ip_network
 
 import pytest
 
+from weave.addresses import IPAddress
 from weave.features.egress.ruleset import (
     EgressBridge,
     EgressTableContents,
@@ -69,6 +71,29 @@ def test_a_flow_with_another_source_than_its_egress_ip_is_stale(
     entry = NatEntry(17, ip_address(client), 1, remote, 2, remote, 2, ip_address(source), 1, has_seen_reply=True)
     assert test(entry) is is_stale
     assert not test(entry._replace(zone=1))
+
+
+IN_TRANSIT = replace(STATE, snat_ip_by_client={})
+REMOVED = EgressTableContents(exempt_networks=STATE.exempt_networks)
+
+
+@pytest.mark.parametrize(
+    ("state", "source", "server", "is_stale"),
+    [
+        (STATE, EGRESS_IP, "203.0.113.1", False),
+        (STATE, CLIENT, "203.0.113.1", True),
+        (IN_TRANSIT, CLIENT, "203.0.113.1", False),
+        (IN_TRANSIT, EGRESS_IP, "203.0.113.1", True),
+        (REMOVED, CLIENT, "203.0.113.1", True),
+        *((state, CLIENT, "10.32.0.9", False) for state in (STATE, IN_TRANSIT, REMOVED)),
+    ],
+)
+def test_only_the_owner_snats_a_flow_to_a_cluster_ip(
+    state: EgressTableContents, source: IPAddress, server: str, is_stale: bool
+) -> None:
+    test = build_stale_conntrack_filter(state, frozenset({EGRESS_IP, CLIENT}), frozenset(), frozenset({CLIENT}))
+    entry = NatEntry(17, CLIENT, 1, ip_address("10.96.0.1"), 2, ip_address(server), 2, source, 1, has_seen_reply=True)
+    assert test(entry) is is_stale
 
 
 def test_a_new_client_is_added_to_the_existing_table() -> None:
