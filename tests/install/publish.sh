@@ -15,7 +15,7 @@ trap 'rm -rf "$work"' EXIT
 # A copy of the release whose chart names the test's registry
 mkdir "$work/dist"
 cp -r deploy "$work"
-ln -s "$PWD"/{build,scripts,weave} "$work"
+ln -s "$PWD"/{build,requirements,scripts,weave} "$work"
 ln -s "$PWD"/dist/weave-image-*.oci.tar "$work/dist"
 mkdir "$work/chart"
 tar -xzf dist/weave-*.tgz -C "$work/chart"
@@ -32,7 +32,8 @@ storage: {filesystem: {rootdirectory: $work/registry}}
 http: {addr: "$REGISTRY", tls: {certificate: $work/cert, key: $work/key}}
 END
 env --unset=REGISTRY docker-registry serve registry.yaml &> registry.log &
-curl --silent --show-error --fail --cacert cert --retry 20 --retry-delay 1 --retry-connrefused "https://$REGISTRY/v2/" >/dev/null
+curl --silent --fail --cacert cert --retry 20 --retry-delay 1 --retry-connrefused "https://$REGISTRY/v2/" >/dev/null ||
+    { cat registry.log; exit 1; }
 
 if CHART_REGISTRY=oci://$REGISTRY/ deploy/publish.sh 2> refusal; then exit 1; fi
 grep 'would replace the image' refusal
