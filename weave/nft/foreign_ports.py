@@ -1,12 +1,11 @@
-"""The table that holds new ports of Docker's and Podman's bridges until they are identified. No I/O.
+"""The rules that hold new ports of Docker's and Podman's bridges until they are identified. No I/O.
 
-    table bridge weave_hold
-        set released     the ifindexes of the ports that may send and receive
-        chain sending    drop the frames from each other `veth*` port, except weave's own ports
-        chain receiving  drop the frames to such a port
+Docker does not notify weave when it connects a container to a bridge. So while a host has policies, the table
+`bridge weave-npc` drops the frames of each `veth*` port that is in neither of two sets:
 
-Docker does not notify weave when it connects a container to a bridge, so the table exists while the host has policies.
-The router releases a port as soon as it belongs to no weave container, or `weave-npc` has loaded the container's rules.
+    foreign_ports      the ports of weave containers; `weave-npc` adds a port together with its rules
+    unrelated_ports    the ports of other containers; the router keeps this set up to date, even without `weave-npc`
+
 ARP is dropped too. The container's kernel then queues its first packets, instead of losing them.
 """
 
@@ -15,28 +14,28 @@ from collections.abc import Iterable
 
 from weave.foreign_interfaces import PORT_PREFIX
 from weave.netlink.nftables import NFPROTO_BRIDGE, NftSetElement
-from weave.nft.hooks import HOLD
-from weave.nft.table import NftSet, SetUpdateMethod, Table, base_chain
+from weave.nft.hooks import ADMISSION
+from weave.nft.table import element_command
 
-RELEASED = "released"
-COMPILED_PORTS = "foreign_ports"
-"""The set in the table `bridge weave-npc` that lists the foreign ports whose rules `weave-npc` has loaded."""
+FOREIGN_PORTS = "foreign_ports"
+UNRELATED_PORTS = "unrelated_ports"
 _IFINDEX_BYTES = 4
 
 
-def hold_table(released: Iterable[int], weave_port_prefix: str) -> Table:
-    """Return the table that drops the frames of all foreign ports except `released`."""
-    ports = NftSet(RELEASED, "type iface_index;", frozenset(map(str, released)), SetUpdateMethod.NETLINK)
-    chains = []
-    for chain, side in (("sending", "iif"), ("receiving", "oif")):
-        is_foreign = f'{side}name != "{weave_port_prefix}*" {side}name "{PORT_PREFIX}*"'
-        chains.append(base_chain(HOLD, chain, [f"{is_foreign} {side} != @{RELEASED} counter drop"]))
-    return Table(HOLD, [ports], chains)
+def hold_commands(weave_port_prefix: str, unrelated_ports: Iterable[int]) -> str:
+    """Return the commands that add the hold to the chains `sending` and `delivering`, ahead of their other rules."""
+    lines = [f"add set {ADMISSION} {name} {{ type iface_index; }}\n" for name in (FOREIGN_PORTS, UNRELATED_PORTS)]
+    lines += [
+        f'insert rule {ADMISSION} {chain} {side}name != "{weave_port_prefix}*" {side}name "{PORT_PREFIX}*" '
+        f"{side} != @{FOREIGN_PORTS} {side} != @{UNRELATED_PORTS} counter drop\n"
+        for chain, side in (("sending", "iif"), ("delivering", "oif"))
+    ]
+    return "".join(lines) + element_command("add", ADMISSION, UNRELATED_PORTS, map(str, unrelated_ports))
 
 
-def released_port_elements(ifindexes: Iterable[int]) -> list[NftSetElement]:
-    """Return the set elements that release these ports."""
-    return [NftSetElement(NFPROTO_BRIDGE, HOLD.name, RELEASED, encode_ifindex(index)) for index in sorted(ifindexes)]
+def unrelated_port_elements(keys: Iterable[bytes]) -> list[NftSetElement]:
+    """Return the elements of the set of unrelated ports, for keys from `encode_ifindex`."""
+    return [NftSetElement(NFPROTO_BRIDGE, ADMISSION.name, UNRELATED_PORTS, key) for key in sorted(keys)]
 
 
 def encode_ifindex(ifindex: int) -> bytes:

@@ -44,7 +44,6 @@ LINKS = TableName("inet", "weave_links")
 DNS = TableName("inet", "weave_dns")
 DNS_PORT_REWRITE = TableName("inet", "weave_dns_port")
 PORTS = TableName("bridge", "weave_ports")
-HOLD = TableName("bridge", "weave_hold")
 FLOWS = TableName("bridge", "weave_flows")
 EGRESS_REDIRECT = TableName("bridge", "weave_egress")
 EGRESS = TableName("inet", "weave_egress")
@@ -86,7 +85,6 @@ class BaseChain:
 BASE_CHAINS: dict[str, tuple[BaseChain, ...]] = {
     # frames on a bridge
     "bridge prerouting": (
-        BaseChain(HOLD, "sending", -320),
         BaseChain(ADMISSION, "sending", -310),  # before other chains use the addresses of a packet
         BaseChain(PORTS, "guard", -300),
         BaseChain(EGRESS_REDIRECT, "redirect_egress", -290),
@@ -105,7 +103,6 @@ BASE_CHAINS: dict[str, tuple[BaseChain, ...]] = {
         BaseChain(FLOWS, "output", 100),
     ),
     "bridge postrouting": (
-        BaseChain(HOLD, "receiving", -320),
         BaseChain(ADMISSION, "delivering", -315),
         BaseChain(UNSTEERED, "sending", -310),
         BaseChain(EGRESS_REDIRECT, "track_inbound", -100),

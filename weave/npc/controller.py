@@ -37,7 +37,7 @@ from weave.npc.kernel.reports import DeniedPacket
 from weave.npc.placement import CompilerInput, CompilerInputBuilder, PodSource
 from weave.npc.policy.fail_closed import FailClosedRewriter
 from weave.npc.policy.groups import collect_references
-from weave.npc.policy.model import Protocol
+from weave.npc.policy.model import ClusterSnapshot, Protocol
 from weave.npc.policy.unknown_labels import UnknownLabelRewriter
 from weave.npc.router_watch import RouterEndpointWatcher
 from weave.npc.ruleset.compiler import LocalPods, RulesetCompiler
@@ -307,10 +307,12 @@ class PolicyController:
     async def _sync_policy_required_flag(self) -> None:
         """Let the router block containers after a boot while policies exist. On Kubernetes, the agent delays pods."""
         if self.pod_source is PodSource.CONTAINERS and self.compiler_input is not None:
-            cluster = self.compiler_input.cluster
             await self.router_watcher.report_policy_required_if_changed(
-                bool(cluster.policies or cluster.cluster_policies)
+                self._has_container_policies(self.compiler_input.cluster)
             )
+
+    def _has_container_policies(self, cluster: ClusterSnapshot) -> bool:
+        return self.pod_source is PodSource.CONTAINERS and bool(cluster.policies or cluster.cluster_policies)
 
     def _build_compiler_input(self, endpoints: Sequence[NetworkEndpoint]) -> CompilerInput:
         """Combine the policies with the router's endpoints and the learned IPs of domain names."""
@@ -344,7 +346,12 @@ class PolicyController:
             [interface for pod, interface in placed.local_pods.foreign_interfaces if pod is not None],
         )
         cluster = strip_http_rules(placed.cluster) if steering is None else placed.cluster
-        rules = replace(self._compiler.compile(cluster, placed.local_pods), proxy_redirects=steering)
+        holds_new_ports = self._has_container_policies(cluster) and self.endpoint_store.host_network.is_reported
+        rules = replace(
+            self._compiler.compile(cluster, placed.local_pods),
+            proxy_redirects=steering,
+            holds_new_ports=holds_new_ports,
+        )
         self.domain_learner.start_if_dns_diverted(rules, placed.local_pods.foreign_addresses)
         return placed, rules
 

@@ -79,6 +79,8 @@ class HostNetwork:
 
     foreign_interfaces: tuple[ForeignInterface, ...] = ()
     resolvers: tuple[IPAddress, ...] = ()
+    is_reported: bool = False
+    """False with the router of an earlier release, which identifies no bridge port."""
 
 
 def subnets_of(endpoints: Sequence[NetworkEndpoint]) -> list[IPNetwork]:
@@ -115,6 +117,7 @@ def parse_host_network(value: object) -> HostNetwork:
         return HostNetwork(
             tuple(map(foreign_interface_from_json, value.get("foreign_interfaces", ()))),
             tuple(ip_address(str(text)) for text in value.get("resolvers", ())),
+            "foreign_interfaces" in value,
         )
     except (AssertionError, KeyError, TypeError, ValueError) as exc:
         raise RemoteError(

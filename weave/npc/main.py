@@ -20,7 +20,7 @@ from weave import logs
 from weave.defaults import NPC_FILES_NAME
 from weave.errors import EnvironmentFailure, LocalError
 from weave.install.requirements import check_platform
-from weave.nft.hooks import HOLD, OWN, STEERING, UNSTEERED
+from weave.nft.hooks import OWN, STEERING, UNSTEERED
 from weave.nft.runner import remove, require_nft
 from weave.npc.controller import PolicyController
 from weave.npc.http.foreign_bridges import connect_foreign_bridges
@@ -136,7 +136,7 @@ async def wipe(settings: ControllerSettings) -> None:
             "Otherwise containers are blocked after the next boot: start the router, and run `weave-npc --wipe` again"
         )
     await nft.load(render_table_deletion())
-    await remove((STEERING, UNSTEERED, OWN, HOLD))  # a stopped router cannot remove `HOLD`
+    await remove((STEERING, UNSTEERED, OWN))
     await delete_proxy_bridge_port()
     await connect_foreign_bridges(())
     try:

@@ -273,5 +273,5 @@ def test_wiping_the_rules_opens_all_ports_and_leaves_nothing(site: Site) -> None
     sockets = (f"--socket={site.net.lab.socket('h1')}", f"--status-socket={site.controllers.socket('h1')}")
     site.net.inside("h1", "weave-npc", "--wipe", *sockets)
     assert site.status("lan", published("db")) == "200"
-    assert "weave_hold" not in site.net.inside("h1", "nft", "list", "tables")
+    assert "weave-npc" not in site.net.inside("h1", "nft", "list", "tables")
     assert "weave-h" not in site.net.inside("h1", "ip", "link")

@@ -11,8 +11,9 @@ from hypothesis import given, settings
 from tests.conformance.policy.runner import passes
 from tests.unit.npc.random_clusters import OUTSIDE, PORTS, REMOTE, clusters, joined_clusters
 from weave.addresses import IPAddress
+from weave.foreign_interfaces import ForeignInterface
 from weave.npc.policy.evaluator import evaluate
-from weave.npc.policy.matching import PodConnection, PolicyIndex
+from weave.npc.policy.matching import ConnectionEndpoint, PodConnection, PolicyIndex
 from weave.npc.policy.model import (
     ClusterSnapshot,
     Direction,
@@ -83,6 +84,23 @@ def test_rules_decide_as_the_evaluator_does(cluster: ClusterSnapshot) -> None:
             continue  # a node's packets to its own pods do not pass the policy chains
         is_allowed = all(passes(rules, packet) for rules in hosts.values())
         assert is_allowed == evaluate(policies, connection).is_allowed, packet
+
+
+@pytest.mark.slow
+@settings(max_examples=25, deadline=None)
+@given(clusters())
+def test_rules_decide_for_unknown_clients_as_the_evaluator_does(cluster: ClusterSnapshot) -> None:
+    policies = PolicyIndex(cluster)
+    foreign = tuple(
+        (key, ForeignInterface("c", "eth0", "", pod.addresses, 1, "docker0", ())) for key, pod in cluster.pods.items()
+    )
+    rules = RulesetCompiler().compile(cluster, replace(everything_local(cluster), foreign_interfaces=foreign))
+    for packet in packets(cluster):
+        if packet.source in OUTSIDE:
+            client = ConnectionEndpoint(packet.source, is_unknown_client=True)
+            connection = PodConnection(client, policies.endpoint_at(packet.destination), packet.protocol, packet.port)
+            verdict = simulate_packet(rules, replace(packet, is_from_unknown_client=True), Direction.INGRESS)
+            assert verdict.is_allowed == evaluate(policies, connection).is_allowed, packet
 
 
 @pytest.mark.slow

@@ -59,8 +59,7 @@ class ForeignInterfaceTracker:
         self.interfaces: tuple[ForeignInterface, ...] = ()
         self.unrelated_ports: frozenset[int] = frozenset()
         """The ifindexes of the bridge ports that belong to no weave container."""
-        self.on_ports_changed = Hook[[]]()
-        """Called after a change of `interfaces` or of `unrelated_ports`."""
+        self.on_unrelated_ports_changed = Hook[[]]()
         self._on_interfaces_changed = on_interfaces_changed
         self._weave_bridge = bridge
         self._list_attachments = attachments
@@ -115,7 +114,8 @@ class ForeignInterfaceTracker:
         ports = [
             link
             for link in links.values()
-            if link.kind == "veth" and link.has_carrier and self._is_foreign_bridge(links.get(link.master))
+            if link.kind == "veth" and self._is_foreign_bridge(links.get(link.master))
+            if link.has_carrier or link.index in self._tracked_ports  # a container must not shed its rules by a flap
         ]
         tracked: dict[int, _TrackedPort] = {}
         unrelated: set[int] = set()
@@ -191,14 +191,12 @@ class ForeignInterfaceTracker:
             if port.read_again_at is not None:
                 self._reconciler.trigger_at(port.read_again_at)
         interfaces = drop_duplicate_addresses([tracked[ifindex].interface for ifindex in sorted(tracked)])
-        has_new_interfaces = interfaces != self.interfaces
-        if not has_new_interfaces and unrelated == self.unrelated_ports:
-            return
-        self.interfaces = interfaces
-        self.unrelated_ports = unrelated
-        if has_new_interfaces:
+        if interfaces != self.interfaces:
+            self.interfaces = interfaces
             self._on_interfaces_changed()
-        self.on_ports_changed()
+        if unrelated != self.unrelated_ports:
+            self.unrelated_ports = unrelated
+            self.on_unrelated_ports_changed()
 
 
 def _read_peer_nsid(netlink: Netlink, name: str) -> int | None:

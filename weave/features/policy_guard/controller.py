@@ -3,8 +3,8 @@
 A reboot clears the rules of `weave-npc`, and runtimes can start containers before `weave-npc` has loaded them again. So
 `weave-npc` reports whether it has policies, and the router stores that in a marker file. After a boot, the router then
 loads the controller's admission table itself, with no address admitted. The controller's first ruleset replaces it.
-The router does the same after a flush, if `weave-npc` does not restore its rules. While there are policies, the router
-also holds new ports of other bridges (`port_hold`).
+The router does the same after a flush, if `weave-npc` does not restore its rules.
+That table also holds new ports of other bridges, and the router releases those of other containers.
 """
 
 import logging
@@ -19,7 +19,7 @@ from weave.api.findings import Finding
 from weave.controllers.component import Component
 from weave.controllers.containers.foreign_interfaces import ForeignInterfaceTracker
 from weave.errors import EnvironmentFailure
-from weave.features.policy_guard.port_hold import ForeignPortHold
+from weave.features.policy_guard.port_release import sync_unrelated_ports
 from weave.features.policy_guard.ruleset import blocking_ruleset
 from weave.net.naming import HOST_PREFIX
 from weave.netlink.codec import KernelReply
@@ -55,7 +55,11 @@ class PolicyFailClosedGuard:
         self._lock = trio.Lock()
         self._is_npc_required = self._npc_required_flag_file.exists()
         self._is_blocking_traffic = False
-        self._port_hold = ForeignPortHold(foreign_interfaces, lambda: self._is_npc_required)
+        self._foreign_interfaces = foreign_interfaces
+        self._port_reconciler = Reconciler(
+            "port-release", self._resync_ports, impact="new containers outside the weave network have no connectivity"
+        )
+        foreign_interfaces.on_unrelated_ports_changed.subscribe(self._sync_ports)
         self._reconciler = Reconciler(
             "policy_guard",
             self._block_if_rules_are_missing,
@@ -69,7 +73,7 @@ class PolicyFailClosedGuard:
         return Component(
             name="policy guard",
             restore_state=self._restore_blocking_state,
-            tasks=(self._port_hold.run, self._run),
+            tasks=(self._run, self._port_reconciler.run),
             warnings=self._warnings,
         )
 
@@ -81,11 +85,22 @@ class PolicyFailClosedGuard:
                 await self._reconciler.run(task_status)
 
     def _on_nftables_change(self, notifications: Sequence[KernelReply] | None) -> None:
-        if not self._is_npc_required:
+        if not may_have_removed_admission_table(notifications):
             return
-        self._port_hold.handle_policy_table_change()
-        if may_have_removed_admission_table(notifications):
+        self._port_reconciler.trigger()  # weave-npc deletes the table whenever it replaces the table
+        if self._is_npc_required:
             self._reconciler.trigger()
+
+    def _sync_ports(self) -> None:
+        """Update the kernel at once, because a container that joins weave may be about to start."""
+        try:
+            sync_unrelated_ports(host_nftables(), self._foreign_interfaces.unrelated_ports)
+        except EnvironmentFailure:
+            self._port_reconciler.trigger()
+            raise
+
+    async def _resync_ports(self) -> None:
+        sync_unrelated_ports(host_nftables(), self._foreign_interfaces.unrelated_ports)
 
     async def set_npc_required(self, *, is_required: bool) -> None:
         """Store whether containers must wait for `weave-npc` after a boot."""
@@ -96,7 +111,6 @@ class PolicyFailClosedGuard:
             except OSError as exc:
                 raise EnvironmentFailure(f"cannot update {self._npc_required_flag_file}: {exc.strerror}") from exc
             self._is_npc_required = is_required
-            await self._port_hold.apply()
 
     def _persist_npc_required(self, is_required: bool) -> None:
         if is_required == self._npc_required_flag_file.exists():
@@ -123,12 +137,13 @@ class PolicyFailClosedGuard:
             if not self._npc_required_flag_file.exists() or has_policy_admission_table():
                 return
             await load(
-                blocking_ruleset(HOST_PREFIX),
+                blocking_ruleset(HOST_PREFIX, self._foreign_interfaces.unrelated_ports),
                 None,
                 "block containers until policy is loaded",
                 "check that nftables works",
             )
             self._is_blocking_traffic = True
+            self._port_reconciler.trigger()
             log.info("containers are blocked until weave-npc has loaded its rules")
 
     def _warnings(self) -> list[Finding]:

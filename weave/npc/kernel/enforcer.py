@@ -16,10 +16,12 @@ import trio
 from weave.addresses import IPAddress
 from weave.errors import EnvironmentFailure
 from weave.logs import fields
+from weave.nft.foreign_ports import hold_commands
 from weave.nft.hooks import OWN, POLICY, STEERING, UNSTEERED
 from weave.nft.runner import list_table_terse_json, remove
 from weave.npc.kernel import nft
 from weave.npc.kernel.netlink import NftChangeWatcher, PolicyNetlink, States
+from weave.npc.kernel.port_release import list_unrelated_ports
 from weave.npc.ruleset.blocks import format_address
 from weave.npc.ruleset.changes import RulesetChange, SetElement, diff_rulesets
 from weave.npc.ruleset.model import ADDRESS, PolicyRuleset
@@ -150,6 +152,7 @@ class RulesetEnforcer:
             is_like = (
                 self.loaded_ruleset is not None
                 and self.loaded_ruleset.diverts_dns_replies == ruleset.diverts_dns_replies
+                and self.loaded_ruleset.holds_new_ports == ruleset.holds_new_ports
             )
             if (
                 self.loaded_ruleset is None
@@ -167,6 +170,7 @@ class RulesetEnforcer:
                     + _render_proxy_redirects(
                         None, ruleset, await list_table_terse_json(STEERING) if ruleset.proxy_redirects else None
                     )
+                    + self._render_port_hold(ruleset)
                 )
                 if ruleset.proxy_redirects is None:  # a previous controller process may have left its HTTP tables
                     await remove((STEERING, UNSTEERED, OWN), self._record_nft_pid)
@@ -181,6 +185,10 @@ class RulesetEnforcer:
             raise
         self.loaded_ruleset = ruleset
         self._table_fingerprints = self.netlink.table_fingerprints()
+
+    def _render_port_hold(self, ruleset: PolicyRuleset) -> str:
+        prefix = self.options.bridge_port_prefix
+        return hold_commands(prefix, list_unrelated_ports(prefix)) if ruleset.holds_new_ports else ""
 
     async def _update_incrementally(self, old: PolicyRuleset, new: PolicyRuleset) -> bool:
         """Update the kernel's ruleset incrementally; return False if the kernel's state was not as expected."""

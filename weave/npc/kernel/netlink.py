@@ -20,7 +20,7 @@ from weave.netlink.connection import Netlink, NetlinkFailure
 from weave.netlink.constants import NETLINK_NETFILTER, NFNLGRP_NFTABLES, NLM_F_CREATE
 from weave.netlink.listener import listen, receive_notifications
 from weave.netlink.nftables import TableFingerprint
-from weave.nft.foreign_ports import encode_ifindex
+from weave.nft.foreign_ports import UNRELATED_PORTS, encode_ifindex
 from weave.nft.hooks import ADMISSION, POLICY, TableName
 from weave.nft.presence import FAMILIES
 from weave.npc.ruleset.changes import RulesetChange, SetElement
@@ -122,7 +122,9 @@ class NftChangeWatcher:
             except OSError as exc:
                 raise EnvironmentFailure(f"cannot receive nftables notifications: {exc.strerror}") from exc
             if received is None or any(
-                notification.port_id not in own_ports and nftables.changed_table_name(notification) == POLICY.name
+                notification.port_id not in own_ports
+                and nftables.changed_table_name(notification) == POLICY.name
+                and nftables.changed_set_name(notification) != UNRELATED_PORTS  # the router maintains this set
                 for notification in received
             ):
                 return

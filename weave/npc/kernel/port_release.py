@@ -1,4 +1,4 @@
-"""While the router is down, release the held bridge ports of containers that are not on the weave network.
+"""Find and release the held bridge ports of containers that are not on the weave network, without the router.
 
 Otherwise a stopped router would cut off every new Docker and Podman container (`weave.nft.foreign_ports`). No container
 can join the weave network without the router, so a network namespace without a weave interface is final.
@@ -11,7 +11,7 @@ from weave.netlink.connection import Netlink, NetlinkFailure
 from weave.netlink.constants import NETLINK_NETFILTER
 from weave.netlink.nftables import NOT_FOUND, element_transaction
 from weave.netlink.replies import NetworkDevice, read_link
-from weave.nft.foreign_ports import released_port_elements
+from weave.nft.foreign_ports import encode_ifindex, unrelated_port_elements
 
 
 def select_unrelated_ports(links: Sequence[NetworkDevice], weave_port_prefix: str) -> list[int]:
@@ -23,15 +23,20 @@ def select_unrelated_ports(links: Sequence[NetworkDevice], weave_port_prefix: st
     return [port.index for port in ports if port.has_carrier and port.peer_nsid not in weave_nsids]
 
 
-def release_unrelated_ports(weave_port_prefix: str) -> None:
-    """Add the unrelated ports to the router's set of released ports; raise `NetlinkFailure` on failure."""
+def list_unrelated_ports(weave_port_prefix: str) -> list[int]:
+    """Read the unrelated ports from the kernel; raise `NetlinkFailure` on failure."""
     with Netlink() as netlink:
         links = [read_link(body) for body in netlink.dump(messages.dump_links(), "list devices")]
-    if not (ports := select_unrelated_ports(links, weave_port_prefix)):
+    return select_unrelated_ports(links, weave_port_prefix)
+
+
+def release_unrelated_ports(weave_port_prefix: str) -> None:
+    """Add the unrelated ports to their nftables set; raise `NetlinkFailure` on failure."""
+    if not (elements := unrelated_port_elements(map(encode_ifindex, list_unrelated_ports(weave_port_prefix)))):
         return
     with Netlink(NETLINK_NETFILTER) as netfilter:
         try:
-            netfilter.transact(element_transaction([], released_port_elements(ports)), "release bridge ports")
+            netfilter.transact(element_transaction([], elements), "release bridge ports")
         except NetlinkFailure as exc:
-            if exc.code not in NOT_FOUND:  # without the table, no port is held
+            if exc.code not in NOT_FOUND:  # without the set, no port is held
                 raise

@@ -25,7 +25,6 @@ from weave.npc.policy.matching import (
 )
 from weave.npc.policy.model import Direction, InvalidRuleEntry, Pod, PolicyRule, Tier, TierAction, TierRule
 from weave.npc.policy.requests import matches_l7_pattern
-from weave.npc.policy.unknown_clients import matches_unknown_client
 
 
 class StageVerdict(Enum):
@@ -173,12 +172,10 @@ def _matching_rule_action(
 def _matches_any_peer(
     policies: PolicyIndex, rule: PolicyRule | TierRule, subject: Pod, peer: ConnectionEndpoint
 ) -> bool:
-    if peer.is_unknown_client:
-        is_deny = isinstance(rule, TierRule) and rule.action is TierAction.DENY
-        return matches_unknown_client(rule.peers, 4 if peer.address is None else peer.address.version, is_deny=is_deny)
+    is_deny = isinstance(rule, TierRule) and rule.action is TierAction.DENY
     namespace = subject.namespace if isinstance(rule, PolicyRule) else None
     return rule.peers is None or any(
-        matches_peer(policies, rule_peer, peer, own_namespace=namespace, own_node=subject.node)
+        matches_peer(policies, rule_peer, peer, own_namespace=namespace, own_node=subject.node, is_deny=is_deny)
         for rule_peer in rule.peers
     )
 

@@ -42,6 +42,8 @@ def list_named_dns_servers(policies: Iterable[NetworkPolicy | ClusterPolicy]) ->
     for policy in policies:
         for rule in filter(_is_dns_allow_rule, policy.egress or ()):
             for peer in rule.peers or ():
+                if isinstance(peer, ExternalPeer) and peer.matches_router_reported_ips:
+                    continue  # the parser derives this DNS rule from any Cilium rule whose ports include 53
                 block = peer.cidr_or_domain if isinstance(peer, ExternalPeer) else peer
                 if isinstance(block, CidrPeer) and block.cidr.num_addresses == 1:
                     yield block.cidr.network_address

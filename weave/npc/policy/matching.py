@@ -41,6 +41,7 @@ from weave.npc.policy.model import (
 from weave.npc.policy.requests import HttpRequest, TlsConnection
 from weave.npc.policy.selectors import selector_matches
 from weave.npc.policy.services import ServiceBackends, backends_of
+from weave.npc.policy.unknown_clients import matches_unknown_client
 
 
 @dataclass(frozen=True, slots=True)
@@ -202,8 +203,13 @@ def matches_peer(
     *,
     own_namespace: str | None,
     own_node: str | None = None,
+    is_deny: bool = False,
 ) -> bool:
     """Return whether a rule's peer matches an endpoint. `own_node` is the node of the policy's subject pod."""
+    if endpoint.is_unknown_client:
+        return matches_unknown_client(
+            peer, 4 if endpoint.address is None else endpoint.address.version, is_deny=is_deny
+        )
     match peer:
         case PodPeer():
             return endpoint.pod is not None and _matches_pod_peer(policies, peer, endpoint.pod, own_namespace)

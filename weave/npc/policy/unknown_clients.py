@@ -4,21 +4,13 @@ Such a client may be any machine or container, so its verdict must hold for ever
 that lists addresses, and only the allow rules without an address restriction. It never matches as a host or a pod.
 """
 
-from collections.abc import Sequence
-
 from weave.npc.policy.model import CidrPeer, ExternalPeer, Peer
 
 
-def matches_unknown_client(peers: Sequence[Peer] | None, family: int, *, is_deny: bool) -> bool:
-    """Return whether the peers of an ingress rule match an unknown client that connects over this IP family."""
-    if peers is None:
-        return True
-    blocks = [block for block in map(_to_cidr_block, peers) if block is not None]
-    if is_deny:  # the proxy may have changed the family too
-        return bool(blocks)
-    return any(block.cidr.version == family and not block.cidr.prefixlen and not block.excepts for block in blocks)
-
-
-def _to_cidr_block(peer: Peer) -> CidrPeer | None:
+def matches_unknown_client(peer: Peer, family: int, *, is_deny: bool) -> bool:
+    """Return whether the peer of an ingress rule matches an unknown client that connects over this IP family."""
     block = peer.cidr_or_domain if isinstance(peer, ExternalPeer) and not peer.stands_for_unknown_pods else peer
-    return block if isinstance(block, CidrPeer) else None
+    if not isinstance(block, CidrPeer):
+        return False
+    # A deny matches in both families, because a proxy may have changed the family too.
+    return is_deny or (block.cidr.version == family and not block.cidr.prefixlen and not block.excepts)

@@ -203,10 +203,11 @@ class _ChainWriter:
     def _nft_matches_for_peers(
         self, peers: Sequence[Peer] | None, namespace: str | None, *, is_deny: bool
     ) -> list[tuple[Match, ...]]:
-        if self._is_for_unknown_clients:
-            return [MATCH_ALL] if matches_unknown_client(peers, self._family, is_deny=is_deny) else []
         if peers is None or CidrPeer(EVERYWHERE[self._family]) in peers:
             return [MATCH_ALL]
+        if self._is_for_unknown_clients:
+            is_matched = any(matches_unknown_client(peer, self._family, is_deny=is_deny) for peer in peers)
+            return [MATCH_ALL] if is_matched else []
         return [match for peer in peers for match in self._nft_matches_for_peer(peer, namespace)]
 
     def _nft_matches_for_peer(self, peer: Peer, namespace: str | None) -> Iterator[tuple[Match, ...]]:

@@ -8,7 +8,7 @@ containers have no further restriction.
 from collections.abc import Container, Iterator, Mapping, Sequence
 
 from weave.foreign_interfaces import ForeignInterface
-from weave.nft.foreign_ports import COMPILED_PORTS
+from weave.nft.foreign_ports import FOREIGN_PORTS
 from weave.nft.hooks import ADMISSION
 from weave.nft.table import IP
 from weave.npc.policy.model import NamespacedName
@@ -35,7 +35,7 @@ def build_foreign_port_sets(
         str(interface.port_ifindex) for pod, interface in interfaces if pod is None or pod in selected
     )
     sets = {
-        COMPILED_PORTS: PolicySet(SetType.INTERFACE, ports),
+        FOREIGN_PORTS: PolicySet(SetType.INTERFACE, ports),
         RESTRICTED_PORTS: PolicySet(SetType.INTERFACE, restricted),
     }
     for family in FAMILIES:

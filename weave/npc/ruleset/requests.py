@@ -18,7 +18,7 @@ from weave.npc.policy.groups import (
     group_learned_domain_ips,
     group_node_addresses,
 )
-from weave.npc.policy.matching import PolicyIndex, has_http_rules, ports_with_http_rules, rules_of
+from weave.npc.policy.matching import ConnectionEndpoint, PolicyIndex, has_http_rules, ports_with_http_rules, rules_of
 from weave.npc.policy.matrix import ReachabilityMatrix, bit_indexes
 from weave.npc.policy.model import (
     ClusterSnapshot,
@@ -197,9 +197,12 @@ class _HttpRuleCompiler:
         self._peer_group_by_cidr = self._external | pods
         if direction is Direction.INGRESS:
             # The steering rules restore the address of a masqueraded client, unless SNAT chose an unexpected host
-            # address. So the host's addresses get no more access than any external address.
-            others = self._peer_group_by_cidr.get(EVERYWHERE[family], len(self._endpoint_groups))
-            self._peer_group_by_cidr |= {ip_network(format_address(address)): others for address in hosts}
+            # address. docker-proxy connects from a host address too. So the host's addresses are unknown clients.
+            unknown = ConnectionEndpoint(EVERYWHERE[family].network_address, is_unknown_client=True)
+            self._peer_group_by_cidr |= {
+                ip_network(format_address(address)): len(self._endpoint_groups) for address in hosts
+            }
+            self._endpoint_groups.append(EndpointGroup(EndpointGroupKind.ADDRESSES, ("unknown clients",), unknown))
         self._matrix = ReachabilityMatrix(filtering, self._endpoint_groups, ())
 
     def compile(self, pod_ports: Sequence[tuple[IPAddress, int, Pod]]) -> tuple[_Ports, _Peers]:

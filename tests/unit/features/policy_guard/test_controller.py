@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 import trio
 
+from weave.controllers.containers.foreign_interfaces import ForeignInterfaceTracker
 from weave.features.policy_guard import controller
 from weave.netlink.codec import KernelReply
 from weave.netlink.nftables import (
@@ -60,7 +61,9 @@ async def test_only_a_deletion_on_a_host_with_policies_triggers_a_check(
     nftables = FakeNftables()
     monkeypatch.setattr(controller, "host_nftables", lambda: nftables)
     monkeypatch.setattr(controller, "has_policy_admission_table", lambda: True)
-    guard = controller.PolicyFailClosedGuard(tmp_path / "weave.db")
+    guard = controller.PolicyFailClosedGuard(
+        tmp_path / "weave.db", ForeignInterfaceTracker("weave", list, lambda: None)
+    )
     async with trio.open_nursery() as nursery:
         await nursery.start(guard.component.tasks[0])
         await guard.set_npc_required(is_required=has_policies)
