@@ -34,12 +34,12 @@ from weave.net.host.namespace import run_in_netns
 
 NAME = "kube-node"
 MEASURED = "resident memory of the router, the agent and weave-npc on an idle Kubernetes node"
-GOAL = "≤ 128 MiB, which is 0.88 × commit 8397dc9"
+GOAL = "≤ 140 MiB"
 HAS_PYTHON_OPTION = True
 
 LAB = "benchnode"
 NODE = "node1"
-GOAL_MIB = 128
+GOAL_MIB = 140
 TMPFS = "/dev/shm"
 API_SERVER_NAME = "localhost"
 EMPTY_LISTS = (

@@ -89,8 +89,7 @@ def install(paths: CniPaths, *, hairpin: bool, portmap_versions: Sequence[str] |
     reference_plugins.install_missing(paths.reference_source, paths.bin_dir)
     path = paths.conf_dir / CONFLIST
     before = read_file(path)
-    if before and not _has_valid_checksum(before):
-        _require_json(path, before)
+    if before and not _has_valid_checksum(path, before):
         return False
     desired = render_conflist(hairpin=hairpin, portmap_versions=portmap_versions)
     write_if_changed(path, desired.encode(), READABLE)
@@ -118,8 +117,11 @@ def remove_configuration(paths: CniPaths) -> bool:
     """Remove the CNI configuration unless an operator has edited it; return whether it was removed."""
     path = paths.conf_dir / CONFLIST
     content = read_file(path)
-    if content is None or not _has_valid_checksum(content):
-        return False
+    try:
+        if content is None or not _has_valid_checksum(path, content):
+            return False
+    except EnvironmentFailure:
+        return False  # a file that is not JSON was edited
     remove_file(path)
     return True
 
@@ -131,21 +133,15 @@ def purge(paths: CniPaths) -> None:
     reference_plugins.remove(paths.bin_dir)
 
 
-def _require_json(path: Path, content: bytes) -> None:
+def _has_valid_checksum(path: Path, content: bytes) -> bool:
+    """Return whether a configuration is unedited; raise `EnvironmentFailure` if it is not JSON."""
     try:
-        json.loads(content)
+        document = json.loads(content)
+        return isinstance(document, dict) and document.pop(SEAL, None) == _checksum(document)
     except (ValueError, RecursionError) as exc:
         raise EnvironmentFailure(
             f"the CNI configuration {path} is not valid JSON ({exc}); fix the file, or delete it to get the default"
         ) from exc
-
-
-def _has_valid_checksum(content: bytes) -> bool:
-    try:
-        document = json.loads(content)
-        return isinstance(document, dict) and document.pop(SEAL, None) == _checksum(document)
-    except (ValueError, RecursionError):
-        return False
 
 
 def _checksum(document: object) -> str:
