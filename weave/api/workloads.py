@@ -15,15 +15,26 @@ from typing import NamedTuple
 from weave.api.flows import FlowEndpointReport, FlowReport, FlowsReport
 from weave.api.report import EndpointReport, Report
 from weave.api.text.hosts import EXPOSE
-from weave.labels import NAMESPACE, POD_NAMESPACE, Labels, pod_key_of, workload_name_of
+from weave.labels import (
+    DEFAULT_NAMESPACE,
+    NAMESPACE,
+    NOMAD_GROUP,
+    NOMAD_JOB,
+    NOMAD_NAMESPACE,
+    POD_NAMESPACE,
+    Labels,
+    pod_key_of,
+    workload_name_of,
+)
 
 SHORT_ID = 12
 _NUMBER = re.compile(r"(?<=.)[-_.][0-9]{1,9}\Z|(?<=[a-z]{2})[0-9]{1,9}\Z")
 _SEPARATOR = re.compile("[-_]")
 _COMPOSE_PROJECT = "com.docker.compose.project"
 _COMPOSE_SERVICE = "com.docker.compose.service"
-WORKLOAD_LABEL_PAIRS = ((_COMPOSE_PROJECT, _COMPOSE_SERVICE), (POD_NAMESPACE, "app"), (NAMESPACE, "app"))
-"""The pairs of labels that identify both a project and a workload in that project."""
+_NOMAD_LABELS = (NOMAD_NAMESPACE, NOMAD_JOB, NOMAD_GROUP)
+WORKLOAD_LABEL_SETS = ((_COMPOSE_PROJECT, _COMPOSE_SERVICE), _NOMAD_LABELS, (POD_NAMESPACE, "app"), (NAMESPACE, "app"))
+"""The sets of labels that identify both a project and a workload in that project."""
 
 
 class ContainerWorkload(NamedTuple):
@@ -32,12 +43,14 @@ class ContainerWorkload(NamedTuple):
     container_name: str
     workload_name: str
     project: str = ""
-    """The Compose project or the namespace; empty if the container has neither."""
+    """The Compose project, the Nomad job or the namespace; empty if the container has none of them."""
 
 
 def identify_workload(container: str, names: Sequence[str], labels: Labels) -> ContainerWorkload:
     """Return the workload of a container. `names` are the container's DNS names without the domain."""
     name = next((name for name in names if _NUMBER.search(name)), names[0] if names else container[:SHORT_ID])
+    if all(key in labels for key in _NOMAD_LABELS):
+        return _identify_nomad_group(container, labels)
     if (compose := _compose_project_and_service(names, labels)) is not None:
         return ContainerWorkload(name, "/".join(compose), compose[0])
     if (pod := pod_key_of(labels)) is not None:
@@ -45,6 +58,14 @@ def identify_workload(container: str, names: Sequence[str], labels: Labels) -> C
     namespace = labels.get(NAMESPACE, "")
     workload = labels.get("app") or (_NUMBER.sub("", name) if names else name)
     return ContainerWorkload(name, f"{namespace}/{workload}" if namespace else workload, namespace)
+
+
+def _identify_nomad_group(allocation: str, labels: Labels) -> ContainerWorkload:
+    """Return the workload JOB/GROUP, or JOB.NAMESPACE/GROUP outside Nomad's default namespace."""
+    namespace, job, group = (labels[key] for key in _NOMAD_LABELS)
+    project = job if namespace == DEFAULT_NAMESPACE else f"{job}.{namespace}"
+    short_id = allocation.partition("-")[0][:SHORT_ID]
+    return ContainerWorkload(f"{project}/{group}-{short_id}", f"{project}/{group}", project)
 
 
 def with_compose_labels(names: Collection[str], labels: Labels) -> Labels:

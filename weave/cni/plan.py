@@ -10,6 +10,7 @@ from dataclasses import dataclass
 
 from weave.addresses import EVERYWHERE, IPAddress, IPInterface, IPNetwork, ip_interface
 from weave.api.address_request import AddressRequest, DynamicIpRequest, StaticIpRequest
+from weave.cni import nomad
 from weave.cni.errors import CniError, ErrorCode
 from weave.cni.netconf import NetConf, RequestedAddress, parse_requested_address
 from weave.cni.reading import invalid_config_error
@@ -80,13 +81,13 @@ def requested_mac(call: CniCall) -> str | None:
 
 
 def container_labels(call: CniCall) -> dict[str, str]:
-    """Return a container's labels: those in the CNI configuration, plus the pod's name and namespace.
+    """Return a container's labels: those in the CNI configuration, plus those of its pod or Nomad allocation.
 
     Pod labels are added only if `K8S_POD_NAMESPACE` is set, because Podman sets `K8S_POD_NAME` for every container.
     """
     is_pod = bool(call.cni_args.get("K8S_POD_NAMESPACE"))
     pod = {label: call.cni_args[key] for key, label in POD_LABELS.items() if is_pod and call.cni_args.get(key)}
-    return {**call.conf.labels, **pod}
+    return {**call.conf.labels, **nomad.allocation_labels(call.cni_args), **pod}
 
 
 def requested_dns_aliases(call: CniCall, host: RouterCniSettings) -> tuple[str, ...]:
@@ -108,6 +109,13 @@ def pod_dns_name(call: CniCall, host: RouterCniSettings) -> str | None:
     if not call.conf.registers_pod_dns_names or not pod or not host.dns_domain:
         return None
     return qualify_name(f"{pod}.{namespace}" if namespace else pod, host.dns_domain)
+
+
+def nomad_dns_names(call: CniCall, host: RouterCniSettings) -> tuple[str, ...]:
+    """Return the DNS names of a Nomad allocation's group. The caller must validate them as host names."""
+    if not host.dns_domain or not (call.conf.uses_weave_dns or call.conf.registers_pod_dns_names):
+        return ()
+    return tuple(f"{name}.{host.dns_domain}" for name in nomad.group_names(call.cni_args))
 
 
 def qualify_name(name: str, domain: str) -> str:

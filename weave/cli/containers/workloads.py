@@ -61,13 +61,13 @@ def _candidate_selectors(report: "Report", member: "EndpointReport") -> Iterator
 
     A DNS name or a single label is no candidate, because it would also select a later container of another workload.
     """
-    from weave.api.workloads import WORKLOAD_LABEL_PAIRS, endpoints_with_names, with_compose_labels
+    from weave.api.workloads import WORKLOAD_LABEL_SETS, endpoints_with_names, with_compose_labels
 
     containers = [
         (row["ContainerID"], with_compose_labels(names, row["Labels"])) for row, names in endpoints_with_names(report)
     ]
     member_label_sets = [labels for container, labels in containers if container == member["ContainerID"]]
-    for keys, member_labels in product(WORKLOAD_LABEL_PAIRS, member_label_sets):
+    for keys, member_labels in product(WORKLOAD_LABEL_SETS, member_label_sets):
         if all(key in member_labels for key in keys):
             required = {key: member_labels[key] for key in keys}
             yield (

@@ -279,17 +279,16 @@ def raise_gc_failures(failures: Sequence[str]) -> None:
 
 
 def dns_names_to_register(call: CniCall, host: RouterCniSettings) -> tuple[str, ...]:
-    """Return the DNS names to register. A pod name that is not a valid DNS name is skipped."""
-    names = plan.requested_dns_aliases(call, host)
-    pod = plan.pod_dns_name(call, host)
-    if pod is None:
-        return names
-    try:
-        qualify_name(pod, host.dns_domain)
-    except LocalError as exc:
-        log.info("cannot register the name of a pod in DNS", extra=fields(container=call.container, reason=exc))
-        return names
-    return (*names, pod)
+    """Return the DNS names to register. The name of a pod or Nomad group is skipped if it is not a valid DNS name."""
+    names = list(plan.requested_dns_aliases(call, host))
+    for name in filter(None, (plan.pod_dns_name(call, host), *plan.nomad_dns_names(call, host))):
+        try:
+            qualify_name(name, host.dns_domain)
+        except LocalError as exc:
+            log.info("cannot register a container's name in DNS", extra=fields(container=call.container, reason=exc))
+        else:
+            names.append(name)
+    return tuple(names)
 
 
 def _require_netns_exists(call: CniCall) -> None:
