@@ -31,7 +31,7 @@ NIGHTLY := test-system test-kubernetes test-vm test-kernels test-arm64 test-hapr
 .PHONY: help demo setup setup-check docs clean \
 	check test-fast format lint lint-fast lint-web manifests bytecode lock bench \
 	test test-all test-labs test-background test-without-labs ci nightly \
-	test-compat test-runtimes test-docker test-chart test-kubernetes test-sanitizers test-bytecode test-tunnels \
+	test-compat test-runtimes test-nomad test-docker test-chart test-kubernetes test-sanitizers test-bytecode test-tunnels \
 	test-system coverage fuzz test-vm test-kernels test-arm64 test-haproxy test-install test-release test-fresh \
 	release publish wheel deb image cni
 
@@ -141,6 +141,10 @@ test-compat: setup  ## only the `compat` tests of test-all: Compose, host firewa
 test-runtimes: setup  ## the same scenarios with Docker, with Podman 5, and with one host of each (needs root)
 	@scripts/programs.sh podman-5
 	@$(PY) -m pytest tests/runtimes -n 2 $(BY_GROUP)
+
+test-nomad: setup  ## names and policies with a real Nomad on two hosts (needs root and micromamba)
+	@scripts/conda.sh build/nomad nomad=1.11.3
+	@$(PY) -m pytest tests/nomad
 
 test-docker: setup  ## networks of DOCKER_VERSIONS on two hosts (needs root, and 10 minutes)
 	@scripts/programs.sh $(addprefix docker-,$(DOCKER_VERSIONS))

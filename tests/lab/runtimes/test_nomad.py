@@ -69,12 +69,11 @@ def test_an_allocation_has_address_resolver_port_and_name(
     assert "23456" in kernel.run(*kernel.inside(namespace(shared.lab.name, "h1"), "iptables", "-t", "nat", "-S"))
 
     plain = address["address"].partition("/")[0]
-    shared.weave("h1", "dns-add", "-h", "web.weave.local", ALLOCATION)
     assert ALLOCATION in shared.weave("h1", "ps")
     shared.wait(
         "h2",
         lambda seen: (
-            ("web.weave.local.", plain) in {(row["Hostname"], row["Address"]) for row in seen["DNS"]["Entries"]}
+            ("web.shop.weave.local.", plain) in {(row["Hostname"], row["Address"]) for row in seen["DNS"]["Entries"]}
         ),
         "its name",
     )
