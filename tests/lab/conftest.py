@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 
 from tests.lab.dockerd import DockerHosts
+from tests.lab.outside import Outside
 from tests.lab.world import TRUSTED, World, world
 from weave.lab.names import UNDERLAY
 
@@ -27,7 +28,10 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestR
     """Add the logs of the lab's routers to the report of a failure."""
     report = yield
     if report.failed:
-        used = [value for value in getattr(item, "funcargs", {}).values() if isinstance(value, World | DockerHosts)]
+        fixtures = [
+            value.net if isinstance(value, Outside) else value for value in getattr(item, "funcargs", {}).values()
+        ]
+        used = [value for value in fixtures if isinstance(value, World | DockerHosts)]
         report.sections.extend(("routers", _logs(made)) for made in dict.fromkeys(used))
     return report
 
