@@ -619,7 +619,6 @@ def second_lan(lan: Outside) -> Iterator[None]:
         run_ip(lan.netns, "link delete lan2", *(f"link delete {host}" for host in HOSTS))
 
 
-@pytest.mark.exhaustive
 def test_a_vip_leaves_a_second_nic_that_loses_the_lan_but_keeps_its_carrier(lan: Outside) -> None:
     def wait_for_owner(hosts: set[str]) -> None:
         lan.net.until(lambda: lan.holder(SECOND_NIC_VIP, "h1"), hosts.__contains__, f"the owner is not in {hosts}")
