@@ -311,7 +311,25 @@ class BgpReport(TypedDict):
     """One sentence for each prefix that is not announced, with the reason."""
 
 
-class Report(TypedDict):
+class FeatureRows(TypedDict, total=False):
+    """The keys that features add to the report. Every router reports `BGP`, `Services` and `Outside`."""
+
+    FlowCache: FlowCacheReport
+    BGP: list[BgpReport]
+    Services: list[ServiceReport]
+    """The services of all hosts."""
+    Outside: list[VipReport]
+    """All VIPs: external IPs of services, Kubernetes LoadBalancer IPs, and egress IPs."""
+    Egress: list[EgressReport]
+    Drained: list[str]
+    """The nicknames of the hosts that are drained by `weave drain`."""
+    Revoked: list[str]
+    """The names of the peers that `weave revoke` has revoked."""
+    Clusters: list[ClusterReport]
+    """The local cluster, then the other clusters; empty without `--cluster-name`."""
+
+
+class Report(FeatureRows):
     """The full state of a router, as returned by `GET /report`."""
 
     Ready: bool
@@ -324,18 +342,5 @@ class Report(TypedDict):
     Endpoints: list[EndpointReport]
     Links: list[LinkReport]
     Bridge: BridgeReport
-    FlowCache: NotRequired[FlowCacheReport]
     SlowPaths: NotRequired[list[str]]
     """The components (`DNS`, `sleeve`) that run in Python because their C library is unavailable."""
-    BGP: list[BgpReport]
-    Services: list[ServiceReport]
-    """The services of all hosts."""
-    Outside: list[VipReport]
-    """All VIPs: external IPs of services, Kubernetes LoadBalancer IPs, and egress IPs."""
-    Egress: NotRequired[list[EgressReport]]
-    Drained: NotRequired[list[str]]
-    """The nicknames of the hosts that are drained by `weave drain`."""
-    Revoked: NotRequired[list[str]]
-    """The names of the peers that `weave revoke` has revoked."""
-    Clusters: NotRequired[list[ClusterReport]]
-    """The local cluster, then the other clusters; empty without `--cluster-name`."""

@@ -18,7 +18,7 @@ from weave.addresses import IPAddress
 from weave.api import codes
 from weave.api.control import ContainerAttachment
 from weave.api.findings import Finding
-from weave.api.report import EndpointReport
+from weave.api.report import EndpointReport, FeatureRows
 from weave.api.samples import Metric, Sample, SampleKind
 from weave.api.server.operations import Operation
 from weave.api.virtual_servers import VirtualServer
@@ -56,8 +56,8 @@ class Component:
     parts: "Sequence[Component]" = ()
     """The components that this component consists of, in start-up order."""
     api_operations: Sequence[Operation] = ()
-    report_rows: Callable[[], Mapping[str, object]] = dict
-    """The keys that this component adds to the status report (`weave.api.report.Report`), with their values."""
+    report_rows: Callable[[], FeatureRows] = FeatureRows
+    """The keys that this component adds to the status report, with their values."""
     restore_state: Callable[[], Awaitable[None]] | None = None
     """Loads the stored state after a restart. The components recover one at a time."""
     tasks: tuple[Callable[..., Awaitable[Any]], ...] = ()
@@ -208,9 +208,12 @@ class ComponentRegistry:
         """Return the API operations of all components."""
         return [operation for component in self.components for operation in component.api_operations]
 
-    def report_rows(self) -> dict[str, object]:
+    def report_rows(self) -> FeatureRows:
         """Return the keys that the components add to the status report, with their values."""
-        return {key: rows for component in self.components for key, rows in component.report_rows().items()}
+        rows = FeatureRows()
+        for component in self.components:
+            rows |= component.report_rows()
+        return rows
 
     def warnings(self) -> list[Finding]:
         """Return the warnings of all components, and the last error of each failing reconciler, without duplicates."""

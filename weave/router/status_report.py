@@ -1,7 +1,5 @@
 """Assemble the status report from the rows of the controllers and the features."""
 
-from typing import cast
-
 import trio
 
 from weave import __version__
@@ -18,7 +16,7 @@ def status_report(core: RouterCore, name_rows: DnsRecordRowCache, *, is_ready: b
     mtu = core.datapath.mtu
     tunnels = {} if core.secure_links is None else core.secure_links.tunnel_qualities()
     rings = [] if core.ipam is None else [report.ipam_report(view) for view in core.ipam.views()]
-    rows = {
+    return {
         "Ready": is_ready,
         "Version": __version__,
         "Router": report.router_report(
@@ -52,5 +50,5 @@ def status_report(core: RouterCore, name_rows: DnsRecordRowCache, *, is_ready: b
         "SlowPaths": report.components_on_python_fallback(
             None if core.name_servers is None else core.name_servers.server, has_fast_sleeve=core.sleeve.has_fast_path
         ),
+        **core.component_registry.report_rows(),
     }
-    return cast(Report, rows | core.component_registry.report_rows())
