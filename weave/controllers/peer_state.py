@@ -7,6 +7,7 @@ import logging
 import secrets
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
+from enum import Enum, auto
 from pathlib import Path
 
 from store import Store
@@ -72,17 +73,22 @@ def write_start_marker(database: Path, peer: PeerName, incarnation: int) -> bool
     return True
 
 
-def is_state_restored_or_copied(marker: LastStartMarker | None, peer: PeerName, incarnation: int) -> bool:
-    """Return whether the state file is a restored backup or was copied from another host.
-
-    That is the case if `marker`, the marker file of the latest router start, is missing, names another peer, or has a
-    higher incarnation number than the state file.
-    """
-    return marker is None or marker.peer_name != peer or marker.incarnation > incarnation
-
-
 def _start_marker_path(database: Path) -> Path:
     return Path(f"{database}{SUFFIX}")
+
+
+class StateFileOrigin(Enum):
+    """Where the state file of this start comes from."""
+
+    PREVIOUS_START = auto()
+    NEW = auto()
+    RESTORED_OR_COPIED = auto()
+    """A backup, or another host's file. Another machine may have the same address space."""
+
+    @property
+    def is_outdated(self) -> bool:
+        """Return whether the kernel or the peers may have newer state. The runtime copies then take precedence."""
+        return self is not StateFileOrigin.PREVIOUS_START
 
 
 @dataclass(frozen=True, slots=True)
@@ -95,25 +101,11 @@ class LocalPeerState:
     dial_targets: tuple[str, ...]
     mesh_tables: Mapping[str, Mapping[bytes, bytes]]
     """The stored entries of the durable channels, and the discovered peers."""
-    is_restored_or_copied: bool = False
-    """Whether the state file was restored or copied. Another machine may then have the same address space."""
+    origin: StateFileOrigin
     inter_cluster_mesh_tables: Mapping[str, Mapping[bytes, bytes]] = field(default_factory=dict)
     """The stored entries of the inter-cluster mesh; empty unless the last router process had a `--cluster-name`."""
     state_file_loss_evidence: str = ""
     """The evidence that this host has lost an earlier state file; empty if there was none."""
-
-    @property
-    def is_outdated(self) -> bool:
-        """Return whether the kernel or the peers may have newer state, because the state file is restored or new.
-
-        The runtime copies then take precedence over the state file.
-        """
-        return self.is_restored_or_copied or self.is_first_start
-
-    @property
-    def is_first_start(self) -> bool:
-        """Return whether this is the first start with this state file."""
-        return self.incarnation == 1
 
 
 async def load_local_peer_state(store: Store, database: Path | None = None, evidence: str = "") -> LocalPeerState:
@@ -132,15 +124,14 @@ async def load_local_peer_state(store: Store, database: Path | None = None, evid
         )
     identity = Identity.from_seed(seed)
     incarnation = int.from_bytes(rows.get(INCARNATION_KEY, b""))
-    note = None if database is None else read_start_marker(database)
-    was_copied = (
-        database is not None
-        and NOTED_KEY in rows
-        and is_state_restored_or_copied(note, identity.public.name, incarnation)
-    )
-    if note is not None and note.peer_name == identity.public.name:
-        incarnation = max(incarnation, note.incarnation)
-    incarnation += 1
+    marker = None if database is None else read_start_marker(database)
+    last_start = marker.incarnation if marker is not None and marker.peer_name == identity.public.name else None
+    lacks_last_start = last_start is None or last_start > incarnation
+    incarnation = max(incarnation, last_start or 0) + 1
+    if database is not None and NOTED_KEY in rows and lacks_last_start:
+        origin = StateFileOrigin.RESTORED_OR_COPIED
+    else:
+        origin = StateFileOrigin.NEW if incarnation == 1 else StateFileOrigin.PREVIOUS_START
     changes = [Put(SELF_TABLE, SEED_KEY, seed), incarnation_store_write(incarnation)]
     if SEED_KEY in rows:
         evidence = rows.get(EVIDENCE_KEY, b"").decode(errors="replace")
@@ -156,7 +147,7 @@ async def load_local_peer_state(store: Store, database: Path | None = None, evid
     targets = tuple(sorted(key.decode() for key in await store.read(TARGETS_TABLE)))
     mesh_tables = {table: await store.read(table) for table in TABLES}
     inter_cluster_mesh_tables = await InterClusterStore(store).read_all()
-    return LocalPeerState(identity, incarnation, targets, mesh_tables, was_copied, inter_cluster_mesh_tables, evidence)
+    return LocalPeerState(identity, incarnation, targets, mesh_tables, origin, inter_cluster_mesh_tables, evidence)
 
 
 def incarnation_store_write(incarnation: int) -> Put:

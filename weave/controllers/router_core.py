@@ -55,7 +55,7 @@ from weave.controllers.networks.controller import NetworkController
 from weave.controllers.networks.dns_standby import StandbyDnsProcess
 from weave.controllers.networks.isolation import NetworkIsolation
 from weave.controllers.networks.registry import NetworkRegistry
-from weave.controllers.peer_state import LocalPeerState, incarnation_store_write
+from weave.controllers.peer_state import LocalPeerState, StateFileOrigin, incarnation_store_write
 from weave.controllers.report_rows import EndpointRowCache
 from weave.controllers.rpc import CAPTURE
 from weave.controllers.synced import InitialGossipSync
@@ -208,7 +208,7 @@ class RouterCore:
         self.secure_links = secure
         self.vxlan_prober = prober
         self.store_writer = BackgroundStoreWriter(self.state_store)
-        self.mirrored_store = MirroredStore(self.state_store, settings.socket, is_outdated=state.is_outdated)
+        self.mirrored_store = MirroredStore(self.state_store, settings.socket, is_outdated=state.origin.is_outdated)
         self.component_registry = ComponentRegistry()
         self._build_mesh(state, psks, admission_policy)
         self._build_ipam(state)
@@ -262,7 +262,7 @@ class RouterCore:
                 store=self.state_store,
                 publish=partial(self.mesh.publish, IPAM_CHANNEL),
                 send=self._send_ipam_message,
-                is_copied=state.is_restored_or_copied,
+                is_copied=state.origin is StateFileOrigin.RESTORED_OR_COPIED,
                 before_request=self.mesh.detect_resume_from_suspend,
             )
         )
@@ -292,6 +292,10 @@ class RouterCore:
         settings = self.settings
         ranges = settings.ipalloc_range
         cluster_zone = ClusterZone(settings.dns_cluster_domain, ranges) if settings.dns_cluster_domain else None
+        # A new state file has no stale names, but a host of a joined cluster would resolve local names remotely.
+        needs_sync = state.origin is StateFileOrigin.RESTORED_OR_COPIED or (
+            state.origin is StateFileOrigin.NEW and settings.cluster is not None
+        )
         self.record_store = (
             None
             if settings.no_dns
@@ -303,6 +307,7 @@ class RouterCore:
                 cluster_name="" if settings.cluster is None else settings.cluster.name,
                 cluster_zone=cluster_zone,
                 has_fallback=not settings.no_dns_fallback,
+                may_answer_wrongly=lambda: needs_sync and not self.synced.is_finished(),
             )
         )
         self.name_registrar = NameRegistrar(
@@ -311,7 +316,7 @@ class RouterCore:
             record_store=self.record_store,
             local_peer=self.local_peer,
             removed=DnsNameTombstones(settings.socket),
-            is_outdated=state.is_outdated,
+            is_outdated=state.origin.is_outdated,
         )
         self.kube_service_dns = KubernetesDnsController(self.state_store, self.record_store, cluster_zone)
         self.name_servers = (
@@ -328,9 +333,6 @@ class RouterCore:
         )
         if self.record_store is not None:
             self.record_store.is_syncing.subscribe(lambda: not self.synced.is_finished())
-            # A new state file has no stale names, but a host of a joined cluster would resolve local names remotely.
-            may_answer_wrongly = state.is_outdated and (state.is_restored_or_copied or settings.cluster is not None)
-            self.record_store.is_outdated.subscribe(lambda: may_answer_wrongly and not self.synced.is_finished())
 
     def _build_container_controllers(self, state: LocalPeerState) -> None:
         self.runtime_labels = RuntimeLabelsHook()
@@ -360,7 +362,7 @@ class RouterCore:
             admission=PolicyReadinessGate(datapath),
             remote_endpoints=remote_endpoints,
             copies=attachment_copies(settings.socket),
-            is_outdated=state.is_outdated,
+            is_outdated=state.origin.is_outdated,
             before_attach=self.component_registry.before_attach,
             after_attach=self.component_registry.prepare_container,
         )

@@ -24,7 +24,7 @@ unhealthy container is omitted while a healthy container in the same networks ha
 """
 
 from collections import Counter
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from struct import Struct
@@ -95,6 +95,7 @@ class RecordStore:
         cluster_name: str = "",
         cluster_zone: ClusterZone | None = None,
         has_fallback: bool = True,
+        may_answer_wrongly: Callable[[], bool] = lambda: False,
     ):
         """Create an empty DNS record store; raise `LocalError` if `domain` is not a valid domain."""
         self.domain = domain.lower().rstrip(".") + "."
@@ -119,8 +120,8 @@ class RecordStore:
         """The names of the joined clusters. Call `joined_clusters_changed` after a change."""
         self.is_syncing = QueryHook[[], bool]()
         """Returns whether a restarted router is still waiting for the names of other hosts or of joined clusters."""
-        self.is_outdated = QueryHook[[], bool]()
-        """Returns whether answers may be wrong until the first sync, because the state file was restored or lost."""
+        self._may_answer_wrongly = may_answer_wrongly
+        """While this returns True, the names in the weave domain get SERVFAIL."""
         self._local_cluster_dns_suffix: Labels = (cluster_name.encode(), *self.apex)
         """The suffix of the local cluster's qualified names. Without a cluster name, no name has this suffix."""
         self._local_peer = me
@@ -274,7 +275,7 @@ class RecordStore:
             return _lookup_localhost(qtype)
         result = self._lookup_kubernetes(name, qtype)
         if result.outcome is LookupOutcome.FOREIGN and name[-len(self.apex) :] == self.apex:
-            if any(self.is_outdated.all_results()):
+            if self._may_answer_wrongly():
                 return LookupResult(LookupOutcome.SERVFAIL)
             result = self._lookup_in_zone(name, self.apex, qtype)
         elif result.outcome is LookupOutcome.FOREIGN and name[-1:] == (b"arpa",):

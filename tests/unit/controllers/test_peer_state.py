@@ -13,6 +13,7 @@ from weave.controllers.peer_state import (
     SEED_KEY,
     SELF_TABLE,
     LocalPeerState,
+    StateFileOrigin,
     incarnation_store_write,
     load_local_peer_state,
     persist_dial_targets,
@@ -70,22 +71,25 @@ def started(store: MemoryStore, database: Path) -> LocalPeerState:
 
 def test_restored_backup_is_recognised_once_and_continues_above_what_it_missed(tmp_path: Path) -> None:
     store, database = MemoryStore(), tmp_path / "weave.db"
-    assert [started(store, database).is_restored_or_copied for _ in range(2)] == [False, False]
+    assert [started(store, database).origin for _ in range(2)] == [StateFileOrigin.NEW, StateFileOrigin.PREVIOUS_START]
     backup = MemoryStore(deepcopy(store.disk))
     started(store, database)
     started(store, database)
     restored = started(backup, database)
-    assert (restored.is_restored_or_copied, restored.incarnation) == (True, 5)
-    assert not started(backup, database).is_restored_or_copied
+    assert (restored.origin, restored.incarnation) == (StateFileOrigin.RESTORED_OR_COPIED, 5)
+    assert started(backup, database).origin is StateFileOrigin.PREVIOUS_START
 
 
 def test_copy_on_another_host_is_recognised(tmp_path: Path) -> None:
     store = MemoryStore()
     started(store, tmp_path / "weave.db")
-    assert started(MemoryStore(deepcopy(store.disk)), tmp_path / "other.db").is_restored_or_copied
+    assert (
+        started(MemoryStore(deepcopy(store.disk)), tmp_path / "other.db").origin is StateFileOrigin.RESTORED_OR_COPIED
+    )
     third = tmp_path / "third.db"
     started(MemoryStore(), third)
-    assert started(MemoryStore(deepcopy(store.disk)), third).is_restored_or_copied, "the note is that of another peer"
+    copy = started(MemoryStore(deepcopy(store.disk)), third)
+    assert copy.origin is StateFileOrigin.RESTORED_OR_COPIED, "the marker is that of another peer"
 
 
 def test_state_file_of_a_version_that_noted_nothing_is_no_copy(tmp_path: Path) -> None:
@@ -96,7 +100,7 @@ def test_state_file_of_a_version_that_noted_nothing_is_no_copy(tmp_path: Path) -
         return store
 
     store = trio.run(scenario)
-    assert not started(store, tmp_path / "weave.db").is_restored_or_copied
+    assert started(store, tmp_path / "weave.db").origin is StateFileOrigin.PREVIOUS_START
     assert started(store, tmp_path / "weave.db").incarnation == 9
 
 

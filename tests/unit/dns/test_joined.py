@@ -13,8 +13,8 @@ from weave.dns.record_store import COMMON
 from weave.dns.responder import Responder
 
 
-def west() -> RecordStore:
-    record_store = RecordStore(me=ME, cluster_name="west")
+def west(**dependencies) -> RecordStore:
+    record_store = RecordStore(me=ME, cluster_name="west", **dependencies)
     register(record_store, ME, "web", "10.32.0.1", "a")
     register(record_store, GONE, "down", "10.32.0.2", "b")
     record_store.joined.reachable_peers = frozenset({OTHER})
@@ -108,9 +108,8 @@ def test_a_name_without_addresses_gets_servfail_until_the_router_has_synced(
 
 
 def test_records_of_a_restored_state_file_get_servfail_until_the_router_has_synced() -> None:
-    record_store = west()
     outdated = [True]
-    record_store.is_outdated.subscribe(lambda: outdated[0])
+    record_store = west(may_answer_wrongly=lambda: outdated[0])
     assert answer(record_store, "web") == "SERVFAIL"
     outdated[0] = False
     assert answer(record_store, "web") == "10.32.0.1"

@@ -24,7 +24,7 @@ def build(core: RouterCore, vips: VipFeature) -> Component:
         containers=core.containers,
         remote_endpoints=core.link_manager.endpoints,
         vips=vips.controller,
-        is_state_outdated=core.state.is_outdated,
+        is_state_outdated=core.state.origin.is_outdated,
     )
     return replace(
         egress.component,
