@@ -213,6 +213,7 @@ class RouterCore:
         self._build_mesh(state, psks, admission_policy)
         self._build_ipam(state)
         self._build_link_controllers(state, psks)
+        self._network_registry = NetworkRegistry(self.mirrored_store, self.mesh, self.local_peer)
         self._build_dns(state)
         self._build_container_controllers(state)
         self._subscribe_controllers()
@@ -235,6 +236,7 @@ class RouterCore:
                 trusted_subnets=settings.trusted_subnets,
             ),
             admission_policy,
+            self.component_registry.peer_refusal_reason.first_result,
         )
         self.inter_cluster = (
             None if settings.cluster is None else InterClusterService(self.mesh, build_core(is_inter_cluster=True))
@@ -307,6 +309,8 @@ class RouterCore:
                 cluster_name="" if settings.cluster is None else settings.cluster.name,
                 cluster_zone=cluster_zone,
                 has_fallback=not settings.no_dns_fallback,
+                network_of=self._network_registry.network_of,
+                unhealthy_ips=self._network_registry.unhealthy_container_ips,
                 may_answer_wrongly=lambda: needs_sync and not self.synced.is_finished(),
             )
         )
@@ -343,7 +347,7 @@ class RouterCore:
         self.address_manager = AddressManager(
             self.ipam, datapath, settings.ipalloc_default_subnet, remote_endpoints, settings.network_range
         )
-        self.endpoint_publisher = EndpointPublisher(self.mesh, self.local_peer)
+        self.endpoint_publisher = EndpointPublisher(self.mesh, self.local_peer, self._on_local_endpoints_changed)
         self.endpoint_watch = GenerationCounter(secrets.randbits(GENERATION_BITS))
         self.exposure = HostExposure(
             store=self.state_store,
@@ -384,9 +388,8 @@ class RouterCore:
 
     def _build_networks(self) -> None:
         settings = self.settings
-        registry = NetworkRegistry(self.mirrored_store, self.mesh, self.local_peer)
         isolation = NetworkIsolation(
-            registry,
+            self._network_registry,
             self.containers,
             settings.bridge,
             self.datapath.bridge_mac,
@@ -394,7 +397,7 @@ class RouterCore:
             settings.container_ranges,
         )
         self.networks = NetworkController(
-            registry=registry,
+            registry=self._network_registry,
             isolation=isolation,
             store=self.state_store,
             address_manager=self.address_manager,
@@ -526,10 +529,6 @@ class RouterCore:
 
     def _subscribe_controllers(self) -> None:
         """Subscribe to the hooks of the mesh, the tunnels and the controllers."""
-        self.endpoint_publisher.on_local_endpoints_changed.subscribe(
-            self._on_local_endpoints_changed, self.component_registry.on_containers_changed
-        )
-        self.mesh.peer_admission_hook.subscribe(self.component_registry.peer_refusal_reason.first_result)
         self.mesh.on_channel_changed.subscribe(self.component_registry.dispatch_gossip_changes)
         self.mesh.on_unicast.subscribe(self.component_registry.dispatch_message)
         self.mesh.on_peers_changed.subscribe(self.notify_peers_changed)
@@ -554,6 +553,7 @@ class RouterCore:
             self._masquerade_exemptions.trigger()
         if self.link_manager.direct_routing is not None:
             self.link_manager.direct_routing.direct_links.check()
+        self.component_registry.on_containers_changed()
 
     def _on_endpoints_changed(self, changes: Sequence[ChannelChange]) -> None:
         self.announced.apply_endpoint_gossip(changes)

@@ -95,6 +95,8 @@ class RecordStore:
         cluster_name: str = "",
         cluster_zone: ClusterZone | None = None,
         has_fallback: bool = True,
+        network_of: Callable[[IPAddress], str] = lambda _address: COMMON,
+        unhealthy_ips: Callable[[], Collection[IPAddress]] = frozenset,
         may_answer_wrongly: Callable[[], bool] = lambda: False,
     ):
         """Create an empty DNS record store; raise `LocalError` if `domain` is not a valid domain."""
@@ -112,9 +114,9 @@ class RecordStore:
         """The zone of the Kubernetes services, if it is served. Call `kubernetes_services_changed` after a change."""
         self.clusterset = ClusterZone(CLUSTERSET_DOMAIN, (), is_clusterset=True) if cluster_name else None
         """The zone `clusterset.local`, if the cluster has a name. Call `joined_clusters_changed` after a change."""
-        self.find_network = QueryHook[[IPAddress], str]()
+        self.network_of = network_of
         """Returns the name of an address's network. Call `networks_changed` when its results change."""
-        self.find_unhealthy = QueryHook[[], Collection[IPAddress]]()
+        self.unhealthy_ips = unhealthy_ips
         """Returns the IPs of unhealthy containers. Call `networks_changed` when its result changes."""
         self.joined = JoinedClusterRecords(self.domain, has_fallback=has_fallback)
         """The names of the joined clusters. Call `joined_clusters_changed` after a change."""
@@ -141,10 +143,6 @@ class RecordStore:
         self._service_ip_refcounts: Counter[IPAddress] = Counter()
         self.on_named = Hook[[IPAddress]]()
         """Called with each address whose names may have changed, but not when its host becomes unreachable."""
-
-    def network_of(self, address: IPAddress) -> str:
-        """Return the name of an address's network."""
-        return self.find_network.first_result(address) or COMMON
 
     # --- changes ----------------------------------------------------------------------------------------------
 
@@ -344,7 +342,7 @@ class RecordStore:
                 break
         if not candidates and named is None and COMMON in networks and not self._has_non_isolated_address(name):
             candidates = self._resolve_multi_cluster_name(name)
-        unhealthy = self.find_unhealthy.first_result() or ()
+        unhealthy = self.unhealthy_ips()
         healthy = [candidate for candidate in candidates if candidate[1] not in unhealthy] if unhealthy else candidates
         return [ResolvedAddress(address, owner == self._local_peer) for owner, address in healthy or candidates]
 

@@ -1,7 +1,7 @@
 """The keys of a mesh: which pre-shared keys its handshakes use, and which connections may carry gossip.
 
 `AdmissionPolicy` has the configured passwords. `weave.features.revocation` extends `AdmissionPolicy` to replace the
-password at runtime. `MeshService.peer_admission_hook` decides whether a peer with a valid key is admitted.
+password at runtime. The `refusal_reason` of `MeshService` decides whether a peer with a valid key is admitted.
 """
 
 from collections.abc import Mapping

@@ -115,9 +115,17 @@ class MeshService:
     """Owns the control connections of this peer, and runs the mesh state machine."""
 
     def __init__(
-        self, identity: Identity, core: MeshCore, config: MeshServiceConfig, gate: AdmissionPolicy | None = None
+        self,
+        identity: Identity,
+        core: MeshCore,
+        config: MeshServiceConfig,
+        gate: AdmissionPolicy | None = None,
+        refusal_reason: Callable[[AuthenticatedPeer], RefusalReason | Refusal | None] = lambda _peer: None,
     ) -> None:
-        """Without a `gate`, the mesh uses the pre-shared keys of `config` for as long as it runs."""
+        """Without a `gate`, the mesh uses the pre-shared keys of `config` for as long as it runs.
+
+        `refusal_reason` returns the reason to refuse a peer of this mesh or of the inter-cluster mesh, or None.
+        """
         self.core = core
         self.admission_policy = gate or AdmissionPolicy(config.psks)
         self.handshake_failure_counts: Counter[str] = Counter()
@@ -136,13 +144,12 @@ class MeshService:
         """Awaited after a token is redeemed and before the join settings are sent; may raise `ConnectionClosed`."""
         self.hello_features_hook = QueryHook[[], Mapping[str, Plain]]()
         """Returns additional fields for the hello message of each handshake."""
-        self.peer_admission_hook = QueryHook[[AuthenticatedPeer], RefusalReason | Refusal]()
-        """Returns the reason to refuse a peer of this mesh or of the inter-cluster mesh; None admits the peer."""
         self.inter_cluster_mesh: MeshService | None = None
         """The mesh that spans the joined clusters (`weave.mesh.inter_cluster`); None without `--cluster-name`."""
         self.inbound_refusals: deque[InboundRefusal] = deque(maxlen=MAX_INBOUND_REFUSALS)
         self._identity = identity
         self._config = config
+        self._refusal_reason = refusal_reason
         self._transports_by_connection_id: dict[int, ConnectionTransport] = {}
         self._next_connection_id = 1
         self._pending_handshake_count = 0
@@ -538,7 +545,7 @@ class MeshService:
 
     def _authorize(self, peer: AuthenticatedPeer) -> RefusalReason | Refusal | None:
         """Return the reason to refuse an authenticated peer, or None to admit the peer."""
-        if (reason := self.peer_admission_hook.first_result(peer)) is not None:
+        if (reason := self._refusal_reason(peer)) is not None:
             return reason
         identity = peer.hello.identity
         if self.core.identity_of(identity.name) not in (None, identity.encode()):

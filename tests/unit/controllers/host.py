@@ -28,6 +28,7 @@ from weave.controllers.containers.names import NameRegistrar
 from weave.controllers.containers.records import attachment_copies
 from weave.controllers.containers.remote_endpoints import RemoteConflictChecker
 from weave.controllers.containers.removed_names import DnsNameTombstones
+from weave.controllers.networks.registry import NetworkRegistry
 from weave.controllers.runtime_table import RuntimeTable
 from weave.dns import RecordStore
 from weave.errors import EnvironmentFailure
@@ -224,6 +225,8 @@ class FakeHost:
     remote: list[Endpoint]
     """The endpoints of other hosts."""
     copies: RuntimeTable[ContainerAttachment]
+    network_registry: NetworkRegistry
+    """The registry that the record store reads. `build_networks` replaces it, as a restart does."""
 
     async def state(self) -> object:
         """Return everything that there is of containers, addresses and names, to be compared."""
@@ -280,7 +283,13 @@ async def fake_router(
         [RANGE],  # type: ignore[arg-type]
         RemoteConflictChecker(lambda: remote),
     )
-    record_store = RecordStore(me=ME, domain=domain, ranges=[RANGE])
+    record_store = RecordStore(
+        me=ME,
+        domain=domain,
+        ranges=[RANGE],
+        network_of=lambda address: made.network_registry.network_of(address),  # noqa: PLW0108
+        unhealthy_ips=lambda: made.network_registry.unhealthy_container_ips(),  # noqa: PLW0108
+    )
     names = NameRegistrar(
         store=store,
         mesh=mesh,  # type: ignore[arg-type]
@@ -289,7 +298,7 @@ async def fake_router(
         removed=DnsNameTombstones(copies.directory),
         is_outdated=is_outdated,
     )
-    endpoint_publisher = EndpointPublisher(mesh, ME)  # type: ignore[arg-type]
+    endpoint_publisher = EndpointPublisher(mesh, ME, on_changed=lambda: None)  # type: ignore[arg-type]
     async with trio.open_nursery() as nursery:
         await nursery.start(service.run)
         service.assume_standalone()
@@ -324,6 +333,7 @@ async def fake_router(
             ),
             remote,
             copies,
+            NetworkRegistry(store, mesh, ME),  # type: ignore[arg-type]
         )
         await names.republish_stored_names()
         await made.exposure.restore_addresses()

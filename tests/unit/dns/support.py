@@ -40,8 +40,8 @@ def register(record_store: RecordStore, owner: PeerName, fqdn: str, address: str
     return key
 
 
-def small_catalogue(zone: Sequence[tuple[PeerName, str, str]] = ZONE) -> RecordStore:
-    record_store = RecordStore(me=ME, ranges=RANGES)
+def small_catalogue(zone: Sequence[tuple[PeerName, str, str]] = ZONE, **dependencies) -> RecordStore:
+    record_store = RecordStore(me=ME, ranges=RANGES, **dependencies)
     for owner, fqdn, address in zone:
         register(record_store, owner, fqdn, address)
     record_store.reachable(frozenset((ME, OTHER)))

@@ -34,9 +34,7 @@ def network_of(address: IPAddress) -> str:
 
 @pytest.fixture
 def view() -> ContainerDnsView:
-    record_store = small_catalogue(ZONE)
-    record_store.find_network.subscribe(network_of)
-    return ContainerDnsView(record_store)
+    return ContainerDnsView(small_catalogue(ZONE, network_of=network_of))
 
 
 def ask(view: ContainerDnsView, name: str, *networks: str, qtype: str = "A") -> dns.message.Message | None:

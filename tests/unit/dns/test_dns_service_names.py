@@ -12,8 +12,7 @@ BACK = parse_network("10.40.1.0/24")
 
 def record_store() -> RecordStore:
     """Return a catalogue with two containers called web, one of which is in the network `back`."""
-    made = RecordStore(me=ME)
-    made.find_network.subscribe(lambda address: "back" if address in BACK else "")
+    made = RecordStore(me=ME, network_of=lambda address: "back" if address in BACK else "")
     made.entries_changed([(ME, *made.add("c1", "web", HERE)), (OTHER, *made.add("c2", "web", THERE))])
     made.reachable(frozenset({ME, OTHER}))
     return made

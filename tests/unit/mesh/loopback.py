@@ -37,6 +37,7 @@ def make_service(
     seed: bytes | None = None,
     port: int | None = None,
     gate: AdmissionPolicy | None = None,
+    **dependencies,
 ) -> MeshService:
     identity, uid = Identity.from_seed(seed or secrets.token_bytes(32)), secrets.randbits(63)
     port = port or free_port()
@@ -63,6 +64,7 @@ def make_service(
             listen=ip_address("127.0.0.1"), port=port, psks=(psk,), nickname=nickname, uid=uid, trusted_subnets=()
         ),
         gate,
+        **dependencies,
     )
 
 

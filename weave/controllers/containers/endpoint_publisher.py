@@ -7,11 +7,11 @@ Containers that start together are announced in one batch.
 
 import logging
 from collections import Counter
+from collections.abc import Callable
 from dataclasses import replace
 
 from weave.controllers.containers.endpoints import CHANNEL, encode_endpoint, mac_to_key
 from weave.errors import LocalError
-from weave.hooks import Hook
 from weave.logs import fields
 from weave.mesh.service import MeshService
 from weave.names import PeerName
@@ -26,7 +26,7 @@ DEBOUNCE_S = 0.002
 class EndpointPublisher:
     """Announces this host's container interfaces to other peers, in the gossip channel `endpoints`."""
 
-    def __init__(self, mesh: MeshService, local_peer: PeerName) -> None:
+    def __init__(self, mesh: MeshService, local_peer: PeerName, on_changed: Callable[[], None]) -> None:
         self._mesh = mesh
         self._local_peer = local_peer
         self._local_endpoints_by_mac: dict[str, Endpoint] = {}
@@ -37,7 +37,7 @@ class EndpointPublisher:
         self.reconciler = Reconciler(
             "endpoints", self._publish, impact="endpoints are not announced", debounce_s=DEBOUNCE_S
         )
-        self.on_local_endpoints_changed = Hook[[]]()
+        self._on_changed = on_changed
 
     def local_endpoints(self) -> list[Endpoint]:
         """Return the local endpoints, sorted by MAC."""
@@ -97,4 +97,4 @@ class EndpointPublisher:
                     "cannot gossip a container's MAC and IPs to other hosts", extra=fields(mac=key.hex(":"), reason=exc)
                 )
         if pending:
-            self.on_local_endpoints_changed()
+            self._on_changed()

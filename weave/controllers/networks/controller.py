@@ -45,8 +45,6 @@ class NetworkController:
         self._unhealthy_ids_by_runtime: dict[str, frozenset[str]] = {}
         """The ids of the containers that fail their health check, by runtime."""
         if name_registrar.is_enabled:
-            name_registrar.record_store.find_network.subscribe(registry.network_of)
-            name_registrar.record_store.find_unhealthy.subscribe(registry.unhealthy_container_ips)
             registry.on_changed.subscribe(name_registrar.record_store.networks_changed)
 
     @property

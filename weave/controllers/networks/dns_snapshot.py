@@ -8,7 +8,7 @@ from typing import TypedDict
 
 from weave.addresses import ip_address
 from weave.dns.entry import SERVICE, NameEntry, encode_name_entry
-from weave.dns.record_store import RecordStore
+from weave.dns.record_store import COMMON, RecordStore
 from weave.names import PeerName
 
 _LOCAL_PEER = PeerName("02:00:00:00:00:01")
@@ -37,7 +37,7 @@ class DnsSnapshot(TypedDict):
 
 def take_snapshot(store: RecordStore) -> DnsSnapshot:
     """Return the records of the reachable hosts."""
-    unhealthy = store.find_unhealthy.first_result() or ()
+    unhealthy = store.unhealthy_ips()
     records: list[SnapshotRecord] = [
         {
             "fqdn": entry.fqdn,
@@ -54,13 +54,17 @@ def take_snapshot(store: RecordStore) -> DnsSnapshot:
 
 def restore_snapshot(snapshot: DnsSnapshot) -> RecordStore:
     """Return a record store that resolves the names of a snapshot."""
-    store = RecordStore(me=_LOCAL_PEER, domain=snapshot["domain"], ttl=snapshot["ttl"])
-    store.reachable(frozenset({_REMOTE_PEER}))
     records = snapshot["records"]
     networks = {ip_address(record["address"]): record["network"] for record in records}
     unhealthy = {ip_address(record["address"]) for record in records if not record["is_healthy"]}
-    store.find_network.subscribe(networks.get)
-    store.find_unhealthy.subscribe(lambda: unhealthy)
+    store = RecordStore(
+        me=_LOCAL_PEER,
+        domain=snapshot["domain"],
+        ttl=snapshot["ttl"],
+        network_of=lambda address: networks.get(address, COMMON),
+        unhealthy_ips=lambda: unhealthy,
+    )
+    store.reachable(frozenset({_REMOTE_PEER}))
     services: dict[str, list[NameEntry]] = {}
     for record in records:
         entry = NameEntry(record["fqdn"], ip_address(record["address"]), record["container"])

@@ -40,9 +40,9 @@ class Mesh:
 
 
 @asynccontextmanager
-async def announcing() -> AsyncIterator[tuple[EndpointPublisher, Mesh]]:
+async def announcing(on_changed=lambda: None) -> AsyncIterator[tuple[EndpointPublisher, Mesh]]:
     mesh = Mesh()
-    endpoint_publisher = EndpointPublisher(cast(MeshService, mesh), ME)
+    endpoint_publisher = EndpointPublisher(cast(MeshService, mesh), ME, on_changed)
     async with trio.open_nursery() as nursery:
         await nursery.start(endpoint_publisher.reconciler.run)
         yield endpoint_publisher, mesh
@@ -56,9 +56,8 @@ def endpoint(mac: str, *addresses: str) -> Endpoint:
 
 
 async def test_simultaneous_changes_are_debounced_into_one_announcement(autojump_clock: MockClock) -> None:
-    async with announcing() as (endpoint_publisher, mesh):
-        changes: list[int] = []
-        endpoint_publisher.on_local_endpoints_changed.subscribe(lambda: changes.append(len(mesh.published)))
+    changes: list[int] = []
+    async with announcing(lambda: changes.append(len(mesh.published))) as (endpoint_publisher, mesh):
         endpoint_publisher.announce(endpoint(MAC, "10.32.0.1/12"))
         endpoint_publisher.announce(endpoint(OTHER, "10.32.0.2/12"))
         assert not mesh.published

@@ -20,8 +20,9 @@ class NoIsolation:
 
 def build_networks(home: FakeHost, ranges: Sequence[IPNetwork] = (RANGE,)) -> NetworkController:
     """Return the networks of a fake host."""
+    home.network_registry = NetworkRegistry(home.store, FakeMesh(), ME)  # type: ignore[arg-type]
     return NetworkController(
-        registry=NetworkRegistry(home.store, FakeMesh(), ME),  # type: ignore[arg-type]
+        registry=home.network_registry,
         isolation=NoIsolation(),  # type: ignore[arg-type]
         store=home.store,
         address_manager=home.address_manager,

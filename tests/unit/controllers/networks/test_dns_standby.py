@@ -29,10 +29,13 @@ RECORDS = [
 
 
 def build_store() -> RecordStore:
-    store = RecordStore(me=LOCAL, ttl=5)
+    store = RecordStore(
+        me=LOCAL,
+        ttl=5,
+        network_of=lambda address: "shop" if address.packed[2] else "",
+        unhealthy_ips=lambda: {IPv4Address("10.32.1.4")},
+    )
     store.reachable(frozenset({REMOTE}))
-    store.find_network.subscribe(lambda address: "shop" if address.packed[2] else None)
-    store.find_unhealthy.subscribe(lambda: {IPv4Address("10.32.1.4")})
     store.entries_changed([(owner, *store.add("c", name, IPv4Address(ip))) for owner, name, ip in RECORDS])
     store.set_service_ips("app", [IPv4Address("10.32.1.9")])
     return store

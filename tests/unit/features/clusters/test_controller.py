@@ -67,7 +67,10 @@ class Host:
     def __init__(
         self, nickname: str, cluster: str, *cluster_peers: "Host", pod_labels=lambda _: UNKNOWN_LABELS
     ) -> None:
-        self.mesh = mesh = make_service(nickname)
+        def refusal_reason(peer):
+            return self.clusters.inter_cluster_mesh_component.peer_refusal_reason(peer)
+
+        self.mesh = mesh = make_service(nickname, refusal_reason=refusal_reason)
         mesh.join_settings_hook.subscribe(JoinSettings("", (), {}).encode)
         self.me, store = mesh.core._local_peer.name, MemoryStore()
         self.inter = InterClusterService(
@@ -104,7 +107,6 @@ class Host:
                 find_pod_labels=pod_labels,
             ),
         )
-        mesh.peer_admission_hook.subscribe(self.clusters.inter_cluster_mesh_component.peer_refusal_reason)
 
     def run_container(self, name: str, address: str) -> None:
         interface = ip_interface(f"{address}/13")

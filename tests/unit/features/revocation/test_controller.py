@@ -71,7 +71,10 @@ class Host:
         gate = RevocationAdmissionPolicy(
             self.name, [password, *accepts], tuple(map(stretch, (password, *accepts))), (PREVIOUS,)
         )
-        self.mesh = make_service(nickname, seed=self.seed, gate=gate)
+        registry = ComponentRegistry()
+        self.mesh = make_service(
+            nickname, seed=self.seed, gate=gate, refusal_reason=registry.peer_refusal_reason.first_result
+        )
         self.meshes = [self.mesh]
         if has_clusters:
             self.meshes.append(InterClusterService(self.mesh, make_service(nickname, seed=self.seed).core))
@@ -85,8 +88,8 @@ class Host:
             TunnelRevocationCallbacks(self._set_psks, self._remove_unknown),
             hosts=KnownHostLookups(lambda: self.offline, is_local_cluster_unjoined=lambda: is_joining),
         )
-        registry = ComponentRegistry([self.revocations.admission_component, self.revocations.component])
-        self.mesh.peer_admission_hook.subscribe(registry.peer_refusal_reason.first_result)
+        registry.add(self.revocations.admission_component)
+        registry.add(self.revocations.component)
         self.mesh.on_peers_changed.subscribe(lambda: registry.on_peers_changed(self.mesh.core.reachable_peers()))
 
     def _set_psks(self, psks: tuple[bytes, ...]) -> None:
