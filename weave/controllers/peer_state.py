@@ -37,26 +37,18 @@ SUFFIX = ".start"
 MAX_BYTES = 64
 
 
-@dataclass(frozen=True, slots=True)
-class LastStartMarker:
-    """A marker file beside the state file that records the latest start: `PEER INCARNATION`.
+def read_start_marker(database: Path) -> dict[str, int]:
+    """Return the incarnation of the latest start by peer name; empty if the marker file is missing or invalid.
 
-    If the state file was restored from a backup or copied from another host, the marker is missing or does not match.
-    If the marker was copied too, other peers detect the clone.
+    The file is beside the state file, and has one line: `PEER INCARNATION`. It is missing or does not match if the
+    state file was restored from a backup or copied from another host. If it was copied too, peers detect the clone.
     """
-
-    peer_name: str
-    incarnation: int
-
-
-def read_start_marker(database: Path) -> LastStartMarker | None:
-    """Read the marker file that records the router's latest start; None if the file is missing or invalid."""
     try:
         text = _start_marker_path(database).read_bytes()[:MAX_BYTES].decode()
         peer, incarnation = text.split()
-        return LastStartMarker(peer, int(incarnation))
+        return {peer: int(incarnation)}
     except (OSError, ValueError):
-        return None
+        return {}
 
 
 def write_start_marker(database: Path, peer: PeerName, incarnation: int) -> bool:
@@ -124,8 +116,7 @@ async def load_local_peer_state(store: Store, database: Path | None = None, evid
         )
     identity = Identity.from_seed(seed)
     incarnation = int.from_bytes(rows.get(INCARNATION_KEY, b""))
-    marker = None if database is None else read_start_marker(database)
-    last_start = marker.incarnation if marker is not None and marker.peer_name == identity.public.name else None
+    last_start = None if database is None else read_start_marker(database).get(identity.public.name)
     lacks_last_start = last_start is None or last_start > incarnation
     incarnation = max(incarnation, last_start or 0) + 1
     if database is not None and NOTED_KEY in rows and lacks_last_start:

@@ -29,7 +29,7 @@ def find_previous_router_evidence(settings: Settings) -> str:
     with Netlink() as netlink:
         if devices.find_device(netlink, settings.bridge) is not None:
             return f"the bridge {settings.bridge}"
-    if read_start_marker(settings.database_path) is not None:
+    if read_start_marker(settings.database_path):
         return f"the start marker in {settings.state_dir}"
     return str(STARTED) if _is_systemd_service_state_dir(settings.state_dir) and STARTED.exists() else ""
 
