@@ -99,7 +99,15 @@ def _at_rest(case: Case) -> Outcome:
         return Outcome.NO_ANSWER if cell.target in EXTERNAL_IPS else Outcome.ANY
     if setup.second_subnet and cell.client.is_container and (cell.client is Client.C2) != (cell.backend == 2):
         return Outcome.ANY if cell.target in EXTERNAL_IPS else Outcome.NO_ANSWER
+    if setup.policy and _may_be_snated_to_another_host(case):
+        return Outcome.ANY  # an unknown client matches none of the policy's CIDRs
     return Outcome.FORBIDDEN if cell.traffic is Traffic.POST else Outcome.ANSWER
+
+
+def _may_be_snated_to_another_host(case: Case) -> bool:
+    """Return whether h1 may forward an external client of a service IP to the spare backend on h2."""
+    cell = case.cell
+    return cell.client.host is None and cell.target is Target.SERVICE and cell.backend == 1 and case.uses_spare
 
 
 def _between_clusters(case: Case) -> Outcome:

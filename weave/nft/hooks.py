@@ -197,6 +197,8 @@ BASE_CHAINS: dict[str, tuple[BaseChain, ...]] = {
         BaseChain(NAT, "source_nat", 100, "nat"),
         BaseChain(PROXY, "leaving", 100, "nat"),
         BaseChain(EGRESS, "check_source", 200),  # after NAT
+        BaseChain(VIP_SNAT, "mark_snat", 210),  # after NAT
+        BaseChain(NAT, "mark_snat", 210),
         BaseChain(OWN, "restore_source", 290),  # after NAT
         BaseChain(POLICY, "sending", 300),  # after NAT
     ),
@@ -259,6 +261,12 @@ LAN_PROBE = 0x20000000
 """Packet mark of the probes that `weave check` sends as an external client. The sending host does not DNAT them."""
 PROBE_TTLS = range(196, 200)
 """The TTLs of the probes of `weave check`, which start at the highest. A mark would not survive a veth or a tunnel."""
+SNAT_TTL = 195
+"""The TTL of a packet to a container whose source a host has replaced with its own IP (`weave.nft.snat_marker`)."""
+SNAT_PROBE_TTL = PROBE_TTLS[0]
+"""The TTL of such a packet if it is a probe."""
+SNAT_CLIENT = 0x80000
+"""Conntrack mark bit for connections whose packets have arrived with one of these two TTLs."""
 HTTP_PROXY = "weave-http"
 """The bridge port of the proxy for HTTP rules."""
 HTTP_PROXY_GROUP = 6785

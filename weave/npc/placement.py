@@ -162,7 +162,9 @@ class CompilerInputBuilder:
         everything = replace(
             cluster, pods=made, namespaces=self._all_namespaces(cluster, made), host_dns=self._host_dns
         )
-        return CompilerInput(everything, LocalPods(local, frozenset(others), foreign_interfaces=foreign))
+        return CompilerInput(
+            everything, LocalPods(local, frozenset(others), foreign_interfaces=foreign, detects_snat_clients=True)
+        )
 
     def _all_namespaces(self, cluster: ClusterSnapshot, pods: Mapping[NamespacedName, Pod]) -> Mapping[str, Namespace]:
         """Return all namespaces, including undeclared namespaces of pods. Reuse the last result if nothing changed."""

@@ -169,7 +169,11 @@ def test_what_selects_no_pod_of_this_host_costs_nothing() -> None:
     assert compiled(cluster).chains
     assert RulesetCompiler().compile(cluster, LocalPods()) == replace(
         PolicyRuleset(),
-        dispatch_maps={f"{name}{family}": {} for name in ("egress", "ingress", "unknown_client") for family in (4, 6)},
+        dispatch_maps={
+            f"{name}{family}": {}
+            for name in ("egress", "ingress", "unknown_client", "snat_client")
+            for family in (4, 6)
+        },
         foreign_port_sets=build_foreign_port_sets((), ()),
         policy_selected_addresses={4: frozenset(), 6: frozenset()},
         bridge_allowlist_ips={4: frozenset(), 6: frozenset()},

@@ -127,7 +127,10 @@ def test_containers_count_as_pods_without_kubernetes() -> None:
         NamespacedName("y", "far"): Pod("y", "far", {"weave.local/namespace": "y"}, (THREE,), (), "h1"),
     }
     assert placed.local_pods == LocalPods(
-        {NamespacedName("default", "c"): (ONE, TWO)}, frozenset({ip_address("10.32.0.9")}), "h1"
+        {NamespacedName("default", "c"): (ONE, TWO)},
+        frozenset({ip_address("10.32.0.9")}),
+        "h1",
+        detects_snat_clients=True,
     )
     assert placed.cluster.namespaces["y"].labels == {"kubernetes.io/metadata.name": "y"}
 
@@ -142,7 +145,7 @@ def test_containers_of_one_name_on_several_hosts_are_pods_of_their_own() -> None
         "default/blue@h2": ({"role": "admin"}, (TWO,)),
         "default/far": ({}, (THREE,)),
     }
-    assert placed.local_pods == LocalPods({NamespacedName("default", "blue"): (ONE,)})
+    assert placed.local_pods == LocalPods({NamespacedName("default", "blue"): (ONE,)}, detects_snat_clients=True)
 
 
 def test_duplicate_nicknames_and_container_names_stay_unique() -> None:

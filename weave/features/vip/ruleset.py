@@ -34,6 +34,7 @@ from weave.nft.hooks import (
     VIP_RETURN_PATH,
     VIP_SNAT,
 )
+from weave.nft.snat_marker import IS_SNATED, MARKER_CHAIN, mark_forwarded_rule, marker_chain
 from weave.nft.table import HASH_KEY, IP, Chain, NftSet, SetUpdateMethod, Table, address_sets, anonymous_set, base_chain
 
 MAX_NEXT_HOPS = 1 << 21
@@ -199,10 +200,23 @@ def _snat_table(path: ReturnPathConfig) -> Table:
         [
             *chains,
             base_chain(VIP_SNAT, "snat_postrouting", postrouting),
+            marker_chain(),
+            base_chain(VIP_SNAT, "mark_snat", [*_snat_marker_rules(path.bridge)]),
             base_chain(VIP_SNAT, "set_zone", [f"{_IS_MARKED} ct zone set {INGRESS_ZONE}"]),
             *(_rp_filter_bypass_chains(path.bridge) if anonymous_set(path.container_ranges, 6) else ()),
         ],
     )
+
+
+def _snat_marker_rules(bridge: str) -> Iterator[str]:
+    """Yield the rules that mark the requests of SNATed clients, except those of this host's own processes."""
+    yield mark_forwarded_rule(bridge)
+    for version, ip in IP.items():
+        to_masqueraded = f'{IS_SNATED} ct status dnat {ip} daddr @masqueraded{version} oifname "{bridge}"'
+        # After a handover, the source is the IP of the previous owner.
+        yield f"{to_masqueraded} meta iif != 0 goto {MARKER_CHAIN}"
+        # A container's request that br_netfilter has bridged has no iif.
+        yield f"{to_masqueraded} ct original {ip} saddr @internal{version} goto {MARKER_CHAIN}"
 
 
 def _rp_filter_bypass_chains(bridge: str) -> list[Chain]:

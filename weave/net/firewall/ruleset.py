@@ -10,6 +10,7 @@
     table inet weave_nat    set local4, local6: local containers that see the addresses of external clients
       chain keep_source     from a container to a container on another host or in another cluster: no SNAT
       chain source_nat      to local4, local6: no SNAT · between a subnet and external hosts: masquerade
+      chain mark_snat       masqueraded to a container: set the TTL that identifies an unknown client
 
 The second table exists only while a subnet is masqueraded, because a NAT chain enables conntrack for the whole host.
 With br_netfilter, every packet of a container also passes `untracked` and `forward`, so the first rules of these
@@ -22,6 +23,7 @@ from contextlib import suppress
 from weave.addresses import IPAddress, IPNetwork, ip_network
 from weave.netlink.conntrack import NatEntry
 from weave.nft.hooks import GUARD, NAT
+from weave.nft.snat_marker import mark_forwarded_rule, marker_chain
 from weave.nft.table import IP, MASQUERADE, Chain, Table, address_sets, anonymous_set, base_chain, commented_rule
 
 VTEPS = "vteps"
@@ -164,8 +166,9 @@ def nat_table(
         *_covering_subnet_exemptions(bridge, ordered, _sort_subnets(bridge_subnets)),
         *_masquerade_rules(bridge, ordered),
     ]
+    marking = [marker_chain(), base_chain(NAT, "mark_snat", [mark_forwarded_rule(bridge)])]
     if local is None:
-        return Table(NAT, [], [base_chain(NAT, SOURCE_CHAIN, masquerading)])
+        return Table(NAT, [], [base_chain(NAT, SOURCE_CHAIN, masquerading), *marking])
     exempt = [
         commented_rule(f'oifname "{bridge}" {ip} daddr @{LOCAL}{version} accept', "keep sources for local containers")
         for version, ip in IP.items()
@@ -174,7 +177,11 @@ def nat_table(
     return Table(
         NAT,
         address_sets(LOCAL, local),
-        [base_chain(NAT, "keep_source", identity_snat), base_chain(NAT, SOURCE_CHAIN, [*exempt, *masquerading])],
+        [
+            base_chain(NAT, "keep_source", identity_snat),
+            base_chain(NAT, SOURCE_CHAIN, [*exempt, *masquerading]),
+            *marking,
+        ],
     )
 
 

@@ -21,6 +21,7 @@ from weave.npc.ruleset.model import (
     domain_rule_pods_set_name,
     hairpin_set_name,
     list_dispatch_map_names,
+    snat_source_set_name,
 )
 
 T = TypeVar("T")
@@ -97,6 +98,15 @@ def diff_rulesets(old: PolicyRuleset, new: PolicyRuleset) -> RulesetChange:
             ADDRESS[family],
             old.bridge_allowlist_ips.get(family, frozenset()),
             new.bridge_allowlist_ips.get(family, frozenset()),
+            removed,
+            added,
+        )
+        _diff_set(
+            POLICY,
+            snat_source_set_name(family),
+            ADDRESS[family],
+            old.snat_source_ips.get(family, frozenset()),
+            new.snat_source_ips.get(family, frozenset()),
             removed,
             added,
         )

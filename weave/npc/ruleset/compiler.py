@@ -33,6 +33,7 @@ from weave.npc.policy.model import (
 from weave.npc.policy.selectors import selector_matches
 from weave.npc.ruleset.blocks import format_address
 from weave.npc.ruleset.chains import (
+    ALL_NODES,
     ChainScope,
     CompiledChain,
     build_deny_rules,
@@ -63,6 +64,7 @@ from weave.npc.ruleset.model import (
     list_dispatch_map_names,
     resolver_set_name,
     short_hash,
+    snat_client_map_name,
     unknown_client_map_name,
 )
 
@@ -86,6 +88,8 @@ class LocalPods:
     """The name of this host in `ClusterSnapshot.nodes`."""
     foreign_interfaces: tuple[tuple[NamespacedName | None, ForeignInterface], ...] = ()
     """Each foreign interface with its pod, whose `addresses_by_pod` include its IPs; None if the pod is unknown."""
+    detects_snat_clients: bool = False
+    """Whether a client that another host has SNATed is an unknown client. Kubernetes' policies see that host's IP."""
 
     @property
     def foreign_addresses(self) -> frozenset[IPAddress]:
@@ -190,7 +194,8 @@ class RulesetCompiler:
         profiles = {identity: profile for _, _, identity, profile in governed}
         if profiles.keys() != self._chains_and_sets.profiles.keys():
             self._chains_and_sets = self._build_chains_and_sets(profiles)
-            self._set_element_tracker.retain_sets(spec for _, _, spec in self._chains_and_sets.dynamic_sets.values())
+            specs = [spec for _, _, spec in self._chains_and_sets.dynamic_sets.values()]
+            self._set_element_tracker.retain_sets([*specs, *([ALL_NODES] if local.detects_snat_clients else ())])
         dispatch: dict[str, dict[str, str]] = {
             name: {} for family in FAMILIES for name in list_dispatch_map_names(family)
         }
@@ -218,7 +223,11 @@ class RulesetCompiler:
                 local.foreign_interfaces,
                 {key for key, pod in self._cached_local_pods.items() if pod.dispatch_map_entries},
             ),
+            snat_source_ips=self._list_snat_source_ips() if local.detects_snat_clients else {},
         )
+
+    def _list_snat_source_ips(self) -> dict[int, frozenset[str]]:
+        return {family: self._set_element_tracker.elements(ALL_NODES, family) for family in FAMILIES}
 
     def _compile_local_pods(
         self, cluster: ClusterSnapshot, local: LocalPods
@@ -234,12 +243,17 @@ class RulesetCompiler:
             if known is not None and known.pod is pod and known.addresses == addresses:
                 yield key, known
             elif pod is None or pod.host_network:
-                yield key, _build_local_pod(pod, addresses, {}, foreign)
+                yield key, _build_local_pod(pod, addresses, {}, foreign, detects_snat_clients=False)
             else:
                 pod_class = (pod.namespace, frozenset(pod.labels.items()))
                 if pod_class not in classes:
                     classes[pod_class] = self._profiles_of(pod, cluster)
-                yield key, _build_local_pod(pod, addresses, classes[pod_class], foreign)
+                yield (
+                    key,
+                    _build_local_pod(
+                        pod, addresses, classes[pod_class], foreign, detects_snat_clients=local.detects_snat_clients
+                    ),
+                )
 
     def _populate_sets(self) -> dict[str, PolicySet]:
         """Return the nftables sets with their current elements. Unchanged sets keep their object identity."""
@@ -426,6 +440,8 @@ def _build_local_pod(
     addresses: tuple[IPAddress, ...],
     profiles: Mapping[Direction, _PolicyProfile],
     foreign_addresses: Container[IPAddress],
+    *,
+    detects_snat_clients: bool,
 ) -> _LocalPod:
     weave_texts = []
     entries = []
@@ -435,11 +451,13 @@ def _build_local_pod(
         for direction, profile in profiles.items():
             identity = (ChainScope(direction, family), profile.cache_key)
             entries.append((text, dispatch_map_name(direction, family), identity, profile))
-        if address not in foreign_addresses:
+        is_foreign = address in foreign_addresses
+        if not is_foreign:
             weave_texts.append((family, text))
-        elif (ingress := profiles.get(Direction.INGRESS)) is not None:
+        if (ingress := profiles.get(Direction.INGRESS)) is not None and (is_foreign or detects_snat_clients):
             identity = (ChainScope(Direction.INGRESS, family, is_for_unknown_clients=True), ingress.cache_key)
-            entries.append((text, unknown_client_map_name(family), identity, ingress))
+            map_name = unknown_client_map_name(family) if is_foreign else snat_client_map_name(family)
+            entries.append((text, map_name, identity, ingress))
     return _LocalPod(pod, addresses, tuple(weave_texts), tuple(entries))
 
 

@@ -2,7 +2,7 @@
 
 The base chains of the table `inet weave-npc` look up a connection's source in the map `egress4/6`, then its destination
 in the map `ingress4/6`. An address in neither map is unrestricted. The map `unknown_client4/6` replaces `ingress4/6`
-for a client whose address a proxy has replaced.
+for a client whose address a proxy has replaced, and the map `snat_client4/6` does so after another host's SNAT.
 
     map ──► profile ──► tier Admin ──► policies ──► deny, or tier Baseline
 
@@ -280,6 +280,8 @@ class PolicyRuleset:
     """The sets of the table `bridge weave-npc` for the foreign interfaces (`foreign_ports`)."""
     holds_new_ports: bool = False
     """New ports of Docker's and Podman's bridges are blocked until they are identified (`weave.nft.foreign_ports`)."""
+    snat_source_ips: Mapping[int, frozenset[str]] = field(default_factory=dict)
+    """For each family, the host IPs that may stand for an unknown client (`snat_clients`)."""
 
     proxy_redirects: ProxyRedirects | None = None
     """The connections that are redirected to the HTTP proxy; None while the proxy is not running."""
@@ -312,9 +314,23 @@ def unknown_client_map_name(family: int) -> str:
     return f"unknown_client{family}"
 
 
+def snat_client_map_name(family: int) -> str:
+    """Return the name of the nftables map from a pod's address to its ingress chain for SNATed clients."""
+    return f"snat_client{family}"
+
+
+def snat_source_set_name(family: int) -> str:
+    """Return the name of the nftables set of the IPs to which hosts SNAT clients."""
+    return f"snat_sources{family}"
+
+
 def list_dispatch_map_names(family: int) -> tuple[str, ...]:
     """Return the names of all nftables maps from an address of this family to a chain."""
-    return (*(dispatch_map_name(direction, family) for direction in Direction), unknown_client_map_name(family))
+    return (
+        *(dispatch_map_name(direction, family) for direction in Direction),
+        unknown_client_map_name(family),
+        snat_client_map_name(family),
+    )
 
 
 def resolver_set_name(family: int) -> str:

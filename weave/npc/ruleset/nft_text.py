@@ -66,8 +66,10 @@ from weave.npc.ruleset.model import (
     hairpin_set_name,
     list_dispatch_map_names,
     resolver_set_name,
+    snat_source_set_name,
     unknown_client_map_name,
 )
+from weave.npc.ruleset.snat_clients import clear_own_marker_lines, snat_client_dispatch_lines
 
 REPORT_BYTES = 128
 DELAYING = "delaying"
@@ -167,6 +169,9 @@ def _render_policy_base_chains(ruleset: PolicyRuleset, bridge: str, *, multicast
             hairpin_set_name(family),
             hairpin_elements(ruleset.policy_selected_addresses.get(family, frozenset())),
         )
+        sources = snat_source_set_name(family)
+        yield f"add set {at} {sources} {{ type {ADDRESS[family].value}; }}"
+        yield from _render_elements("add", POLICY, sources, ruleset.snat_source_ips.get(family, frozenset()))
         for name in list_dispatch_map_names(family):
             yield f"add map {at} {name} {{ type {ADDRESS[family].value} : verdict; }}"
     yield f"add chain {at} strays"
@@ -185,6 +190,8 @@ def _render_policy_base_chains(ruleset: PolicyRuleset, bridge: str, *, multicast
             yield from _multicast_rule_lines(f"{at} stage-{name}", bridge, multicast=multicast)
             yield f"add rule {at} stage-{name} ct state invalid,untracked jump strays"
         yield f"add rule {at} stage-{name} ct state related meta l4proto {{ icmp, icmpv6 }} accept"
+        if direction is Direction.INGRESS:
+            yield from snat_client_dispatch_lines()
         side = _conntrack_address_template(
             ConnectionSide.SOURCE if direction is Direction.EGRESS else ConnectionSide.DESTINATION
         )
@@ -194,6 +201,7 @@ def _render_policy_base_chains(ruleset: PolicyRuleset, bridge: str, *, multicast
                 f"vmap @{dispatch_map_name(direction, family)}"
             )
     yield from _unknown_client_lines()
+    yield from clear_own_marker_lines(_quote(bridge))
 
 
 def _unknown_client_lines() -> Iterator[str]:
