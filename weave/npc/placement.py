@@ -136,6 +136,7 @@ class CompilerInputBuilder:
         self, cluster: ClusterSnapshot, endpoints: Sequence[NetworkEndpoint], host_network: HostNetwork
     ) -> CompilerInput:
         groups: dict[_Home, list[NetworkEndpoint]] = {}
+        remote_bridges: set[IPAddress] = set()
         others: set[IPAddress] = set()
         for endpoint in endpoints:
             if not endpoint.is_host_interface:
@@ -144,6 +145,8 @@ class CompilerInputBuilder:
                 )
             elif endpoint.is_local:
                 others.update(endpoint.addresses)
+            else:
+                remote_bridges.update(endpoint.addresses)
         named = _assign_unique_names(groups)
         foreign = _assign_foreign_interfaces(host_network.foreign_interfaces, named)
         foreign_ips: dict[NamespacedName | None, tuple[IPAddress, ...]] = {}
@@ -162,9 +165,14 @@ class CompilerInputBuilder:
         everything = replace(
             cluster, pods=made, namespaces=self._all_namespaces(cluster, made), host_dns=self._host_dns
         )
-        return CompilerInput(
-            everything, LocalPods(local, frozenset(others), foreign_interfaces=foreign, detects_snat_clients=True)
+        local_pods = LocalPods(
+            local,
+            frozenset(others),
+            foreign_interfaces=foreign,
+            detects_snat_clients=True,
+            remote_bridge_addresses=_sort_addresses(remote_bridges),
         )
+        return CompilerInput(everything, local_pods)
 
     def _all_namespaces(self, cluster: ClusterSnapshot, pods: Mapping[NamespacedName, Pod]) -> Mapping[str, Namespace]:
         """Return all namespaces, including undeclared namespaces of pods. Reuse the last result if nothing changed."""

@@ -168,3 +168,20 @@ def test_without_the_router_only_ports_of_namespaces_without_weave_are_released(
         for index, (name, nsid, has_carrier) in enumerate(ports, 1)
     ]
     assert select_unrelated_ports(links, "vethwe") == released
+
+
+@pytest.mark.parametrize(("world_methods", "methods"), [(["GET"], ["GET"]), ([], ["POST"])])
+def test_another_host_gets_only_the_requests_of_the_clients_that_it_may_snat(world_methods, methods) -> None:
+    def rule(entity, method):
+        return {
+            "fromEntities": [entity],
+            "toPorts": [{"ports": [{"port": "80"}], "rules": {"http": [{"method": method}]}}],
+        }
+
+    manifest = cilium(ingress=[rule("cluster", "POST"), *(rule("world", method) for method in world_methods)])
+    endpoints = [*ENDPOINTS, elsewhere(HOST, "10.32.0.9", "h2")]
+    placed = CompilerInputBuilder(PodSource.CONTAINERS).build(build_snapshot([parse_manifest(manifest)]), endpoints)
+    plan = compile_http_rules(placed.cluster, placed.local_pods)
+    allowed = plan.ingress_rules[ip_address("10.32.0.2"), 80].allowed_requests_by_peer_group
+    group = plan.client_group_by_cidr.get(ip_network("10.32.0.9"), plan.client_group_by_cidr[ip_network("0.0.0.0/0")])
+    assert [pattern.method for _, pattern in allowed[group]] == methods

@@ -90,6 +90,8 @@ class LocalPods:
     """Each foreign interface with its pod, whose `addresses_by_pod` include its IPs; None if the pod is unknown."""
     detects_snat_clients: bool = False
     """Whether a client that another host has SNATed is an unknown client. Kubernetes' policies see that host's IP."""
+    remote_bridge_addresses: tuple[IPAddress, ...] = ()
+    """The IPs to which other hosts SNAT such clients."""
 
     @property
     def foreign_addresses(self) -> frozenset[IPAddress]:

@@ -154,7 +154,8 @@ def _compile_http_rules(
         own = [pod_port for pod_port in pod_ports if pod_port[0].version == family]
         if own:
             hosts = [address for address in host_addresses if address.version == family]
-            planned = _HttpRuleCompiler(filtering, family, direction, hosts).compile(own)
+            snat_sources = [address for address in local.remote_bridge_addresses if address.version == family]
+            planned = _HttpRuleCompiler(filtering, family, direction, hosts, snat_sources).compile(own)
             ports |= planned[0]
             peers |= planned[1]
     domains = {
@@ -172,7 +173,14 @@ def _compile_http_rules(
 class _HttpRuleCompiler:
     """Computes the HTTP rules of one direction and one IP family."""
 
-    def __init__(self, filtering: PolicyIndex, family: int, direction: Direction, hosts: Sequence[IPAddress]) -> None:
+    def __init__(
+        self,
+        filtering: PolicyIndex,
+        family: int,
+        direction: Direction,
+        hosts: Sequence[IPAddress],
+        snat_sources: Sequence[IPAddress],
+    ) -> None:
         mentions = collect_references([filtering.snapshot])
         self._endpoint_groups = [
             group
@@ -195,15 +203,29 @@ class _HttpRuleCompiler:
             for kind in (EndpointGroupKind.ADDRESSES, EndpointGroupKind.PODS)
         )
         self._peer_group_by_cidr = self._external | pods
+        self._unknown_client_group = len(self._endpoint_groups)
+        self._snat_source_groups: dict[int, int] = {}
+        """The group of each other host's bridge IP, by the group that this IP would have without SNAT."""
         if direction is Direction.INGRESS:
-            # The steering rules restore the address of a masqueraded client, unless SNAT chose an unexpected host
-            # address. docker-proxy connects from a host address too. So the host's addresses are unknown clients.
-            unknown = ConnectionEndpoint(EVERYWHERE[family].network_address, is_unknown_client=True)
-            self._peer_group_by_cidr |= {
-                ip_network(format_address(address)): len(self._endpoint_groups) for address in hosts
-            }
-            self._endpoint_groups.append(EndpointGroup(EndpointGroupKind.ADDRESSES, ("unknown clients",), unknown))
+            self._add_unknown_clients(hosts, snat_sources, pods)
         self._matrix = ReachabilityMatrix(filtering, self._endpoint_groups, ())
+
+    def _add_unknown_clients(self, hosts: Sequence[IPAddress], snat_sources: Sequence[IPAddress], pods: _Peers) -> None:
+        """Add the groups of the source addresses that may stand for any client.
+
+        The steering rules restore the address of a client that this host has masqueraded, unless SNAT chose an
+        unexpected address. docker-proxy connects from an address of this host too.
+        """
+        unknown = ConnectionEndpoint(EVERYWHERE[self._family].network_address, is_unknown_client=True)
+        self._endpoint_groups.append(EndpointGroup(EndpointGroupKind.ADDRESSES, ("unknown clients",), unknown))
+        blocks = sorted(self._external, key=lambda block: -block.prefixlen)
+        for address in snat_sources:
+            own = next(self._external[block] for block in blocks if address in block)
+            group = self._snat_source_groups.setdefault(own, len(self._endpoint_groups) + own)
+            if (network := ip_network(format_address(address))) not in pods:  # a pod may have a removed host's IP
+                self._peer_group_by_cidr[network] = group
+        for address in hosts:
+            self._peer_group_by_cidr[ip_network(format_address(address))] = self._unknown_client_group
 
     def compile(self, pod_ports: Sequence[tuple[IPAddress, int, Pod]]) -> tuple[_Ports, _Peers]:
         """Return the HTTP rules for each (address, port, pod) in `pod_ports`, and the peer group of each CIDR block."""
@@ -241,6 +263,14 @@ class _HttpRuleCompiler:
         )
         names = ", ".join(f"{policy.namespace}/{policy.name}" for policy in governing)
         allowed = {**dict.fromkeys(free), **{group: tuple(patterns) for group, patterns in opened.items()}}
+        # The proxy cannot tell another host from the clients that it SNATs. If the kernel admits those clients to this
+        # port, the host gets only their requests.
+        for own, group in self._snat_source_groups.items():
+            model = self._unknown_client_group if self._unknown_client_group in allowed else own
+            if model in allowed:
+                allowed[group] = allowed[model]
+            if model in free:
+                free.add(group)
         allows_tls = any(isinstance(pattern, ServerNamePattern) for _, pattern, _ in requests)
         if self._direction is Direction.INGRESS:
             return PortHttpRules(
