@@ -16,6 +16,8 @@ from weave.addresses import IPAddress, IPInterface, ip_address
 
 PORT_PREFIX = "veth"
 """The name prefix of the bridge ports of Docker, Podman and the CNI plugins."""
+PROXY_PORT_PREFIX = "weave-hrx"
+"""The name prefix of the HTTP proxy's ports on these bridges (`weave.npc.http.foreign_bridges`)."""
 
 
 @dataclass(frozen=True, slots=True)

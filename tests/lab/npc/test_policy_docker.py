@@ -128,15 +128,14 @@ def add_lan(net: World) -> str:
     return lan
 
 
-@pytest.fixture(scope="module", params=VERSIONS)
-def site(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
-    directory = tmp_path_factory.mktemp("docker")
+@contextmanager
+def open_site(lab: str, version: str, directory: Path) -> Iterator[Site]:
     (directory / "policies").mkdir()
     (directory / "resolv.conf").write_text(f"nameserver 127.0.0.53\nnameserver {LAN}\n")
     options = (f"--resolv-conf={directory / 'resolv.conf'}",)
     with ExitStack() as stack:
         hosts = stack.enter_context(
-            docker_hosts("npcd", request.param, real_name_server=LAN, router_options=options, hosts=("h1",))
+            docker_hosts(lab, version, real_name_server=LAN, router_options=options, hosts=("h1",))
         )
         controllers = Controllers(hosts.net, directory / "policies")
         made = Site(hosts.net, hosts.docker["h1"], controllers, add_lan(hosts.net), directory / "requests")
@@ -153,6 +152,12 @@ def site(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactor
             made.start(name, "-p", f"{PUBLISHED[name]}:80")
         for name in ("agent", "reader", "job"):
             made.start(name)
+        yield made
+
+
+@pytest.fixture(scope="module", params=VERSIONS)
+def site(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
+    with open_site("npcd", request.param, tmp_path_factory.mktemp("docker")) as made:
         yield made
 
 

@@ -60,7 +60,8 @@ class ForeignInterfaceTracker:
         self.unrelated_ports: frozenset[int] = frozenset()
         """The ifindexes of the bridge ports that belong to no weave container."""
         self.on_unrelated_ports_changed = Hook[[]]()
-        self._on_interfaces_changed = on_interfaces_changed
+        self.on_interfaces_changed = Hook[[]]()
+        self.on_interfaces_changed.subscribe(on_interfaces_changed)
         self._weave_bridge = bridge
         self._list_attachments = attachments
         self._listener: socket.socket | None = None
@@ -193,7 +194,7 @@ class ForeignInterfaceTracker:
         interfaces = drop_duplicate_addresses([tracked[ifindex].interface for ifindex in sorted(tracked)])
         if interfaces != self.interfaces:
             self.interfaces = interfaces
-            self._on_interfaces_changed()
+            self.on_interfaces_changed()
         if unrelated != self.unrelated_ports:
             self.unrelated_ports = unrelated
             self.on_unrelated_ports_changed()

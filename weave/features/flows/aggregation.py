@@ -115,6 +115,7 @@ class FlowStore:
         """Flows of removed containers whose address now belongs to another container."""
         self.last_counter_totals: Totals = {}
         """The kernel's counters at the last reading."""
+        self._last_read_at = 0.0
 
     def set_counter_baseline(self, totals: Totals) -> None:
         """Set the counters from which the next `add_counter_deltas` computes the increase."""
@@ -131,6 +132,7 @@ class FlowStore:
                         name[:-1], key, now, total - before if total > before else total, is_new=not before
                     )
         self.last_counter_totals = totals
+        self._last_read_at = now
         self._expire_flows(now)
 
     def add_flow_cache_bytes(self, cached: Mapping[FiveTuple, int], now: float) -> None:
@@ -179,6 +181,7 @@ class FlowStore:
 
     def _add_counter_delta(self, set_name: str, key: bytes, now: float, number: int, *, is_new: bool) -> None:
         client, server, protocol, _ = decode_flow_key(key)
+        client, server = self._name_resolver.foreign_addresses.translate(client, server, self._last_read_at, now)
         # The host of the client counts a connection. Another one may see its packets, too, when a bridge floods them.
         is_counted_there = self._name_resolver.is_container if set_name == "served" else self._name_resolver.is_remote
         if is_counted_there(client):

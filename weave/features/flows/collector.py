@@ -6,13 +6,15 @@ Polls run in a thread, one at a time, because a poll of 20,000 flows takes a fif
 import logging
 import time
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
 import trio
 
-from weave.addresses import parse_address
+from weave.addresses import IPAddress, parse_address
+from weave.api.control import ContainerAttachment
 from weave.api.flows import COUNTED_S, FlowQuery, FlowReport, HttpRequestCountReport
 from weave.api.report import EndpointReport
 from weave.clock import sleep_aligned_to_second, sleep_until_multiple_of
@@ -26,10 +28,12 @@ from weave.features.flows.ruleset import (
     SETS,
     Totals,
     build_flow_counter_table,
+    foreign_port_elements,
     read_counter_totals,
     select_counters_to_evict,
 )
 from weave.features.flows.snapshot import decode_flow_store, encode_flow_store
+from weave.foreign_interfaces import ForeignInterface
 from weave.logs import fields
 from weave.netlink.connection import Netlink, NetlinkFailure
 from weave.netlink.conntrack import FiveTuple
@@ -39,6 +43,7 @@ from weave.netlink.set_elements import dump_elements, read_elements
 from weave.nft.hooks import FLOWS, TableName
 from weave.nft.managed import ManagedTable
 from weave.nft.table import table_deletion_script
+from weave.system.reconciler import Reconciler
 from weave.system.text_files import replace_file
 
 log = logging.getLogger("weave.flows")
@@ -49,6 +54,10 @@ SAVE_INTERVAL_S = 60.0
 ENDPOINTS_INTERVAL_S = 1.0
 MAX_CPU_SHARE = 0.002
 """The CPU budget for polling the counters, as a fraction of one core. More flows mean less frequent polls."""
+MAX_EARLY_POLL_S = 0.02
+"""If a poll takes less CPU time, the counters are also read when a container releases an IP on a foreign bridge."""
+DENIAL_AGE_ERROR_S = 0.1
+"""weave-npc rounds the age of a denial to this precision."""
 FRESH_S = 1.0
 """The maximum age of cached counters that a query may use."""
 DELETE_BATCH = 2000
@@ -107,7 +116,12 @@ async def fetch_npc_flow_reports(
 def _parse_denied_flow(
     row: Mapping[str, str | int | float], endpoint_names: EndpointNameResolver, host: str
 ) -> FlowReport:
-    client, server = (endpoint_names.endpoint_at(parse_address(str(row[name]))) for name in ("source", "destination"))
+    source, destination = (parse_address(str(row[name])) for name in ("source", "destination"))
+    denied_at = time.monotonic() - float(row["seconds_ago"])
+    addresses = endpoint_names.foreign_addresses.translate(
+        source, destination, denied_at - DENIAL_AGE_ERROR_S, denied_at + DENIAL_AGE_ERROR_S
+    )
+    client, server = map(endpoint_names.endpoint_at, addresses)
     direction = f" ({row['direction']})" if row["direction"] else ""
     request = f": {row['request']}" if row.get("request") else ""
     return {
@@ -158,10 +172,12 @@ class FlowCollector:
         self._history_file = history_file
         self._npc_socket = policy_socket
         self._flow_store: FlowStore | None = None
+        self._foreign_ports: frozenset[int] = frozenset()
+        self._early_poll = Reconciler("flow-poll", self._poll_counters, impact="a flow may name the wrong container")
         self._table = ManagedTable(
             "flows",
             (FLOWS,),
-            lambda: None if self._flow_store is None else [build_flow_counter_table()],
+            lambda: None if self._flow_store is None else [build_flow_counter_table(self._foreign_ports)],
             impact="connections are not counted",
             advice=ADVICE,
         )
@@ -181,6 +197,7 @@ class FlowCollector:
             nursery.start_soon(self._table.run)
             nursery.start_soon(self._run_endpoint_name_updates)
             nursery.start_soon(self._save_history)
+            nursery.start_soon(self._early_poll.run)
             task_status.started()
             while True:
                 await self._poll_counters()
@@ -188,6 +205,26 @@ class FlowCollector:
                     await sleep_aligned_to_second(budget_s)
                 else:
                     await sleep_until_multiple_of(READ_INTERVAL_S)
+
+    def set_foreign_interfaces(
+        self, interfaces: Sequence[ForeignInterface], attachments: Sequence[ContainerAttachment]
+    ) -> None:
+        """Count the connections on these interfaces, as connections of their containers."""
+        weave_addresses: dict[str, list[IPAddress]] = {}
+        for attachment in attachments:
+            weave_addresses.setdefault(attachment.container, []).extend(address.ip for address in attachment.addresses)
+        since = 0.0 if self._flow_store is None else time.monotonic()  # weave-npc has denials from before a restart
+        has_released = self._name_resolver.foreign_addresses.update(interfaces, weave_addresses, since)
+        if has_released and self._poll_duration_s < MAX_EARLY_POLL_S:
+            self._early_poll.trigger()  # before the next container gets the IP
+        before = self._foreign_ports
+        after = self._foreign_ports = frozenset(interface.port_ifindex for interface in interfaces)
+        if before == after:
+            return
+        with suppress(NetlinkFailure):  # the table's reconciler retries, and reports a lasting error
+            self._table.update_elements(
+                element_transaction(foreign_port_elements(before - after), foreign_port_elements(after - before))
+            )
 
     async def reports(self, query: FlowQuery) -> tuple[list[FlowReport], Sequence[HttpRequestCountReport], str]:
         """Return the matching flows, the HTTP request counts, and a warning if the flows are incomplete."""

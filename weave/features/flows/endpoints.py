@@ -7,9 +7,10 @@ flows are read from the kernel.
 from collections.abc import Callable, Iterable, Iterator, Sequence
 
 from weave.addresses import IPAddress, IPNetwork, ip_interface
-from weave.api.flows import FlowEndpointReport
+from weave.api.flows import UNKNOWN_CLIENT, FlowEndpointReport
 from weave.api.report import EndpointReport
 from weave.controllers.containers.addresses import EXPOSE_OWNER_ID
+from weave.features.flows.foreign_addresses import ForeignAddressTable
 from weave.labels import pod_key_of
 
 MAX_REMOVED = 10_000
@@ -33,6 +34,7 @@ class EndpointNameResolver:
 
         `joined_names` returns the qualified names of an address in a joined cluster.
         """
+        self.foreign_addresses = ForeignAddressTable()
         self._names_in_joined_clusters = joined_names
         self._container_ranges = ranges
         self._domain = f".{domain}"
@@ -100,6 +102,8 @@ class EndpointNameResolver:
         known = self._flow_endpoint_cache.get(address)
         if known is not None:
             return known
+        if address.is_unspecified:
+            return {"Name": UNKNOWN_CLIENT, "Address": str(address), "NickName": "", "ContainerID": ""}
         name = min(self._names_in_joined_clusters(address), default=str(address)).removesuffix(self._domain)
         return {"Name": name, "Address": str(address), "NickName": "", "ContainerID": ""}
 

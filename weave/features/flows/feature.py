@@ -30,7 +30,7 @@ def build(core: RouterCore, services: ServiceController, cache: FlowCacheControl
 
 def _build_collector(core: RouterCore, cache: FlowCacheController) -> FlowCollector:
     settings = core.settings
-    return FlowCollector(
+    collector = FlowCollector(
         endpoint_names=_build_endpoint_name_resolver(core),
         endpoints=core.all_endpoints,
         changes=core.endpoint_watch,
@@ -40,6 +40,15 @@ def _build_collector(core: RouterCore, cache: FlowCacheController) -> FlowCollec
         policy_socket=settings.socket.with_name(NPC_SOCKET_NAME),
         take_cached_bytes=cache.take_byte_counts,
     )
+    tracker = core.foreign_interfaces
+
+    def sync_foreign_interfaces() -> None:
+        attachments = core.containers.attachments() if tracker.interfaces else ()
+        collector.set_foreign_interfaces(tracker.interfaces, attachments)
+
+    tracker.on_interfaces_changed.subscribe(sync_foreign_interfaces)
+    core.component_registry.on_containers_changed.subscribe(sync_foreign_interfaces)
+    return collector
 
 
 def _build_endpoint_name_resolver(core: RouterCore) -> EndpointNameResolver:

@@ -5,6 +5,7 @@
         carried4, carried6            bytes of the opened connections, in both directions
         served4, served6              connections that a container of this host accepted
         probes4, probes6              client . client port of the probes of `weave check`, which start no flow
+        foreign_ports                 the ifindexes of the containers' ports on Docker's and Podman's bridges
 
 A TCP connection is counted when it is accepted (SYN and ACK), so attempts to reach a closed port do not count. A UDP
 flow is counted at its first packet. The client's host does the counting; for a client outside weave, the server's host
@@ -16,12 +17,16 @@ from collections.abc import Iterable, Iterator, Mapping
 from typing import NamedTuple
 
 from weave.addresses import IPAddress, ip_address
+from weave.foreign_interfaces import PROXY_PORT_PREFIX
 from weave.net.naming import HOST_PREFIX
+from weave.netlink.nftables import NFPROTO_BRIDGE, NftSetElement
 from weave.netlink.set_elements import ElementWithCounters
+from weave.nft.foreign_ports import encode_ifindex
 from weave.nft.hooks import FLOWS, FROM_PROXY, HTTP_PROXY_GROUP, PROBE_TTLS, TUNNELS
 from weave.nft.table import Chain, NftSet, SetUpdateMethod, Table, base_chain
 
 SETS = ("opened4", "opened6", "carried4", "carried6", "served4", "served6")
+FOREIGN_PORTS = "foreign_ports"
 MAX_ELEMENTS = 32768
 """The maximum size of each nftables set. Reading a full set takes half a second."""
 HIGH_WATER = MAX_ELEMENTS * 3 // 4
@@ -42,6 +47,14 @@ _IS_UDP = f"meta l4proto {UDP}"
 _TOO_MANY = "limit rate over 300/second burst 3000 packets accept"
 _PROBE = "{probe_ttl} update @probes{version} {{ {sender} }} accept"
 _PROBE_REPLY = "{receiver} @probes{version} accept"
+_ARRIVING = (f"{_ACCEPTED} goto opened_tcp", "{reply} @carried{version} accept", _PROBE, f"{_IS_UDP} goto served_udp")
+_BETWEEN_CONTAINERS = (
+    f"{_ACCEPTED} goto opened_tcp",
+    "{request} @carried{version} accept",
+    "{reply} @carried{version} accept",
+    _PROBE,
+    f"{_IS_UDP} goto opened_udp",
+)
 _CHAINS = {
     "opened_tcp": (
         _PROBE_REPLY,
@@ -70,15 +83,16 @@ _CHAINS = {
     "from_proxy": (f"{_ACCEPTED} goto opened_tcp", "{reply} @carried{version} accept"),
     "same_host": (
         f"meta iifgroup {HTTP_PROXY_GROUP} goto from_proxy",
-        f'iifname != "{HOST_PREFIX}*" accept',
-        f"{_ACCEPTED} goto opened_tcp",
-        "{request} @carried{version} accept",
-        "{reply} @carried{version} accept",
-        _PROBE,
-        f"{_IS_UDP} goto opened_udp",
+        f'iifname != "{HOST_PREFIX}*" goto foreign_bridge',
+        *_BETWEEN_CONTAINERS,
     ),
+    "foreign_bridge": (
+        f"iif != @{FOREIGN_PORTS} goto to_foreign_port",
+        f"oif != @{FOREIGN_PORTS} goto outbound",
+        *_BETWEEN_CONTAINERS,
+    ),
+    "to_foreign_port": (f"oif != @{FOREIGN_PORTS} accept", *_ARRIVING),
 }
-_ARRIVING = (f"{_ACCEPTED} goto opened_tcp", "{reply} @carried{version} accept", _PROBE, f"{_IS_UDP} goto served_udp")
 _HOOKS = {
     "forward": (
         f"meta oifgroup {TUNNELS} goto outbound",
@@ -86,12 +100,21 @@ _HOOKS = {
         f"meta iifgroup != {TUNNELS} goto same_host",
         *_ARRIVING,
     ),
-    "input": (f'iifname != "{HOST_PREFIX}*" accept', "goto outbound"),
-    "output": (f'oifname != "{HOST_PREFIX}*" accept', f"meta mark & {FROM_PROXY} == {FROM_PROXY} accept", *_ARRIVING),
+    "input": (
+        f'iifname "{HOST_PREFIX}*" goto outbound',
+        f"iif @{FOREIGN_PORTS} goto outbound",
+        f'iifname "{PROXY_PORT_PREFIX}*" goto outbound',
+    ),
+    "output": (
+        f'oifname != "{HOST_PREFIX}*" goto to_foreign_port',
+        f"meta mark & {FROM_PROXY} == {FROM_PROXY} accept",
+        *_ARRIVING,
+    ),
 }
 """`forward` sees what a bridge forwards: packets to other hosts, between containers of this host, and from other hosts.
 The HTTP proxy makes two connections of one; only that with the client is counted. `input` sees what the host receives,
-`output` what it sends. All three see the packets of other bridges, too.
+`output` what it sends. All three see the packets of other bridges, too. On such a bridge, the frames between a
+container and the proxy bypass these hooks, so the proxy's connection with the other endpoint is counted.
 
 Each frame of a connection passes these rules, so frequent ones come first. A comparison of names costs three times as
 much as one of groups, and so does a jump to another chain."""
@@ -109,8 +132,8 @@ class FlowKey(NamedTuple):
     port: int
 
 
-def build_flow_counter_table() -> Table:
-    """Return the table that counts connections."""
+def build_flow_counter_table(foreign_ports: Iterable[int] = ()) -> Table:
+    """Return the table that counts connections, on weave's ports and on the ports with these ifindexes."""
     sets = [
         NftSet(
             name,
@@ -130,6 +153,7 @@ def build_flow_counter_table() -> Table:
         )
         for version in (4, 6)
     ]
+    sets.append(NftSet(FOREIGN_PORTS, "type iface_index;", frozenset(map(str, foreign_ports)), SetUpdateMethod.NETLINK))
     return Table(
         FLOWS,
         sets,
@@ -138,6 +162,13 @@ def build_flow_counter_table() -> Table:
             *(base_chain(FLOWS, name, _expand_ip_families(rules)) for name, rules in _HOOKS.items()),
         ],
     )
+
+
+def foreign_port_elements(ifindexes: Iterable[int]) -> list[NftSetElement]:
+    """Return the set elements that turn counting on for these ports."""
+    return [
+        NftSetElement(NFPROTO_BRIDGE, FLOWS.name, FOREIGN_PORTS, encode_ifindex(index)) for index in sorted(ifindexes)
+    ]
 
 
 def _expand_ip_families(rules: Iterable[str]) -> Iterator[str]:

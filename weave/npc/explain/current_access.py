@@ -31,6 +31,8 @@ class CurrentPolicyChecker:
         self, subject: Workload, direction: Direction, peer: Workload | IPAddress, protocol: Protocol, port: int
     ) -> bool:
         """Return whether the current policies already allow all traffic between `subject` and `peer` on a port."""
+        if not isinstance(peer, Workload) and peer.is_unspecified:
+            return self._allows_all_clients(subject, ConnectionEndpoint(peer, is_unknown_client=True), protocol, port)
         return all(
             self._is_connection_allowed(own, direction, other, protocol, port)
             for family in (FAMILIES if isinstance(peer, Workload) else (peer.version,))
@@ -38,6 +40,17 @@ class CurrentPolicyChecker:
             for other in (
                 self._endpoints_of(peer, family) if isinstance(peer, Workload) else [ConnectionEndpoint(peer)]
             )
+        )
+
+    def _allows_all_clients(
+        self, subject: Workload, unknown_client: ConnectionEndpoint, protocol: Protocol, port: int
+    ) -> bool:
+        """Return whether a port is open to every client. Only such a rule matches an unknown client."""
+        return all(
+            self._is_connection_allowed(own, Direction.INGRESS, client, protocol, port)
+            for family in FAMILIES
+            for own in self._policy_selected_endpoints(subject, Direction.INGRESS, family)
+            for client in (unknown_client, *(group.representative for group in self._endpoint_groups_by_family[family]))
         )
 
     def allows_dns_to_all_destinations(self, subject: Workload) -> bool:
@@ -97,7 +110,7 @@ class CurrentPolicyChecker:
     def _is_connection_allowed(
         self, local: ConnectionEndpoint, direction: Direction, remote: ConnectionEndpoint, protocol: Protocol, port: int
     ) -> bool:
-        key = (id(local), direction, remote.address, protocol, port)
+        key = (id(local), direction, remote.address, remote.is_unknown_client, protocol, port)
         if key not in self._verdict_cache:
             assert local.pod is not None
             # Other pods of the group are not exempt, even if the representative is the peer or runs on the peer.

@@ -76,8 +76,18 @@ class _EndpointResolver:
 
     def _resolve_if_ip_not_reassigned(self, endpoint: FlowEndpointReport) -> ConnectionEndpoint | None:
         address = parse_address(endpoint["Address"])
+        if address.is_unspecified:
+            return ConnectionEndpoint(address, is_unknown_client=True)
+        if not endpoint["ContainerID"] and self._is_on_foreign_interface(address):  # on another host, or earlier
+            return ConnectionEndpoint(address)
         is_present = endpoint["ContainerID"] in ("", HOST, self._container_ids_by_ip.get(address))
         return self._policies.endpoint_at(address) if is_present else None
+
+    def _is_on_foreign_interface(self, address: IPAddress) -> bool:
+        """Return whether a local container has this IP on a bridge of Docker or Podman. Flows use its weave IP."""
+        pod = self._policies.endpoint_at(address).pod
+        owners = self._container_ids_by_ip
+        return pod is not None and address not in owners and any(own in owners for own in pod.addresses)
 
     def _find_replacement_pod(self, endpoint: FlowEndpointReport) -> ConnectionEndpoint | None:
         pod = self._pods_by_name.get(endpoint["Name"]) or self._pods_by_name.get(workload_name_of(endpoint["Name"]))

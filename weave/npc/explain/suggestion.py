@@ -1,7 +1,8 @@
 """Suggest NetworkPolicies that allow exactly the recorded flows. No I/O.
 
 Each workload with recorded flows gets one policy for both directions. A pod is selected by its workload's labels, and
-any other peer by its address. DNS is allowed to all destinations, because a pod may not have sent a query yet.
+any other peer by its address. An unknown client has no address, so its ports are opened to all clients. DNS is allowed
+to all destinations, because a pod may not have sent a query yet.
 
 A suggestion allows nothing that the current policies deny, except the denied flows that the caller asks to allow. So a
 suggestion omits any rule that would open a port on which HTTP rules now filter requests. It also omits the DNS rule if
@@ -44,7 +45,7 @@ Ports = tuple[tuple[Protocol, int], ...]
 
 @dataclass(frozen=True, slots=True)
 class SuggestedRule:
-    """A rule that allows one workload, or some addresses, on some ports."""
+    """A rule that allows one workload, some addresses, or else any peer, on some ports."""
 
     peer_workload: Workload | None
     cidr_blocks: tuple[str, ...]
@@ -262,15 +263,22 @@ def _suggest_rules(peers: Mapping[_Peer, _PeerTraffic], domains: Mapping[IPAddre
     for workload in sorted(workloads, key=_workload_sort_key):
         yield _build_rule(workload, (), workloads[workload])
     addresses: dict[Ports, tuple[set[IPAddress], _PeerTraffic]] = {}
+    of_unknown_clients = _PeerTraffic()
     for peer, peer_traffic in peers.items():
-        if not isinstance(peer, Workload):
-            together, total = addresses.setdefault(_sorted_ports(peer_traffic), (set(), _PeerTraffic()))
-            together.add(peer)
-            total.merge(peer_traffic)
-            total.peer_names = total.peer_names - {str(peer)} | ({domains[peer]} if peer in domains else set())
+        if isinstance(peer, Workload):
+            continue
+        if peer.is_unspecified:
+            of_unknown_clients.merge(peer_traffic)
+            continue
+        together, total = addresses.setdefault(_sorted_ports(peer_traffic), (set(), _PeerTraffic()))
+        together.add(peer)
+        total.merge(peer_traffic)
+        total.peer_names = total.peer_names - {str(peer)} | ({domains[peer]} if peer in domains else set())
     for ports in sorted(addresses, key=lambda ports: [(protocol.value, port) for protocol, port in ports]):
         together, total = addresses[ports]
         yield _build_rule(None, _collapse_to_cidrs(together), total)
+    if of_unknown_clients.ports:
+        yield _build_rule(None, (), of_unknown_clients)
 
 
 def _build_rule(workload: Workload | None, blocks: tuple[str, ...], peer_traffic: _PeerTraffic) -> SuggestedRule:

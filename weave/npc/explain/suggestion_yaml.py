@@ -64,7 +64,7 @@ def _rules_with_comments(policy: SuggestedPolicy, direction: Direction) -> Itera
             else [_peer_manifest(rule.peer_workload, policy.workload.namespace)]
         )
         ports = [{"port": port, "protocol": protocol.value} for protocol, port in rule.ports]
-        yield _rule_comment(rule, PEERS[direction]), {PEERS[direction]: peers, "ports": ports}
+        yield _rule_comment(rule, PEERS[direction]), {**({PEERS[direction]: peers} if peers else {}), "ports": ports}
     if direction is Direction.EGRESS and policy.includes_dns_egress_rule:
         yield "name servers", DNS_RULE
 

@@ -12,7 +12,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
 from weave.errors import EnvironmentFailure
-from weave.foreign_interfaces import ForeignInterface
+from weave.foreign_interfaces import PROXY_PORT_PREFIX, ForeignInterface
 from weave.nft.hooks import is_quotable_ifname
 from weave.npc.http.host import list_links
 from weave.npc.ruleset.model import ForeignRedirect
@@ -20,7 +20,6 @@ from weave.npc.ruleset.steering import FOREIGN_BRIDGE_PORT_MAC
 from weave.system.commands import first_line, run_program
 
 TRANSMIT_PREFIX = "weave-htx"
-PORT_PREFIX = "weave-hrx"
 MAX_MTU = 65535
 """A bridge takes the lowest MTU of its ports."""
 
@@ -56,7 +55,7 @@ def plan_foreign_redirects(
 
 def _veth_pair_commands(name: str, bridge: str) -> list[str]:
     """Return the commands of `ip` that create a pair. The transmit end must not answer the bridge's ARP requests."""
-    port = PORT_PREFIX + name.removeprefix(TRANSMIT_PREFIX)
+    port = PROXY_PORT_PREFIX + name.removeprefix(TRANSMIT_PREFIX)
     return [
         f"link add {name} mtu {MAX_MTU} type veth peer name {port} mtu {MAX_MTU} address {FOREIGN_BRIDGE_PORT_MAC}",
         f'link set {port} master "{bridge}"',
