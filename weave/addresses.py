@@ -127,6 +127,15 @@ def join_host_port(host: str, port: int) -> str:
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
+def split_destination(text: str, port: str | None) -> tuple[str, str | None]:
+    """Split `192.0.2.1:80`, `[2001:db8::1]:80` or `192.0.2.1:53/udp`, unless a separate `port` is given."""
+    host, _, suffix = text.rpartition(":")
+    is_bracketed = host.startswith("[") and host.endswith("]")
+    address = host[1:-1] if is_bracketed else host
+    has_port = suffix and is_address(address) and is_bracketed == (":" in address)
+    return (address, suffix) if has_port and not port else (text, port)
+
+
 def parse_host_ip(address: str) -> IPAddress | None:
     """Return the address part of `192.0.2.1:6783` or `[2001:db8::1]:6783`; None if it is not a literal address."""
     host = address.rpartition(":")[0] if address.count(":") == 1 else address.partition("]")[0].lstrip("[")

@@ -61,12 +61,24 @@ class TraceEndpointReport(TypedDict):
     NickName: str
 
 
+class PublishedConnectionReport(TypedDict):
+    """A connection on the path to a published port, as network policy sees it."""
+
+    From: str
+    To: str
+    Port: str
+    UnknownClient: bool
+    """`docker-proxy` opens the connection, so `From` has no meaning."""
+
+
 class TraceReport(TypedDict):
     """A trace between two endpoints."""
 
     From: TraceEndpointReport
     To: TraceEndpointReport
     Legs: list[TraceDirectionReport]
+    Published: NotRequired[list[PublishedConnectionReport]]
+    """Only if `To` is a published port. `Legs` then has the path to the host, if any, and the path to the container."""
 
 
 def step_to_json(step: Finding) -> TraceStepReport:

@@ -27,6 +27,7 @@ from weave.mesh.gossip.entries import ChannelChange
 from weave.mesh.handshake.reasons import Refusal, RefusalReason
 from weave.mesh.service import AuthenticatedPeer
 from weave.names import PeerName
+from weave.runtime_containers import RuntimeContainer
 from weave.system.reconciler import running_reconcilers
 from weave.wire import Plain
 
@@ -91,6 +92,8 @@ class Component:
     """The warnings that `weave status` and `weave check` show."""
     check_only_findings: Callable[[], Iterable[Finding]] = tuple
     """The findings that `weave check` shows in addition to the warnings."""
+    list_runtime_containers: Callable[[], Awaitable[Sequence[RuntimeContainer]]] | None = None
+    """Asks a container runtime for its running containers, for `weave check` and `weave trace`."""
     virtual_servers: Callable[[], Iterable[VirtualServer]] = tuple
     """The service IPs and VIPs that `weave check` probes."""
     explain_unreachable: Callable[[EndpointReport | None, IPAddress], Iterable[Finding]] = (
@@ -231,6 +234,11 @@ class ComponentRegistry:
     def check_only_findings(self) -> list[Finding]:
         """Return the findings of all components for `weave check`."""
         return [finding for component in self.components for finding in component.check_only_findings()]
+
+    async def list_runtime_containers(self) -> list[RuntimeContainer]:
+        """Return the running containers of the runtimes that the components are connected to."""
+        queries = [component.list_runtime_containers for component in self.components]
+        return [container for query in queries if query is not None for container in await query()]
 
     def virtual_servers(self) -> list[VirtualServer]:
         """Return the service IPs and VIPs of all components."""

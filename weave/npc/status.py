@@ -2,6 +2,7 @@
 
     unix socket (root only)   GET /policy/status · /policy/state · /policy/kernel?src=&dst=&proto=&port= ·
                               /policy/denials?since= · /policy/unmatched?near= · /policy/selecting?address= ·
+                              /policy/matching?labels= · /policy/closed?address=&ports= ·
                               /metrics · POST /policy/reload?files=
     TCP, read-only            GET /metrics · /ready · /live
 
@@ -10,6 +11,7 @@ with their actual addresses. `/policy/reload` makes the listed policy files, one
 routes are read-only.
 """
 
+import json
 import logging
 from collections.abc import Callable, Iterator, Mapping
 from functools import partial
@@ -27,11 +29,14 @@ from weave.api.server.connection import SharedServerState, WriteTimeoutStream, s
 from weave.api.server.rebinding import DnsRebindingGuard
 from weave.api.server.sockets import device_and_inode, listen_tcp, listen_unix, remove_unix_socket
 from weave.defaults import MAX_PORT
-from weave.errors import EnvironmentFailure
+from weave.errors import EnvironmentFailure, LocalError
 from weave.nft.hooks import ADMISSION, POLICY
 from weave.nft.runner import read_packet_counters
 from weave.npc.controller import PolicyController
 from weave.npc.denials import KEPT_S
+from weave.npc.explain.closed_ports import find_closed_ports
+from weave.npc.explain.endpoints import parse_port
+from weave.npc.explain.label_matches import list_policies_matching_labels
 from weave.npc.explain.unmatched import find_unmatched_selectors, unmatchable_peer_warnings
 from weave.npc.policy.matching import PolicyIndex
 from weave.npc.policy.model import (
@@ -46,13 +51,14 @@ from weave.npc.policy.model import (
 )
 from weave.npc.policy.objects import MESH_ADDRESS
 from weave.npc.policy.workloads import SERVICE_NAME_LABEL
-from weave.npc.ruleset.interpreter import NewConnectionPacket, simulate_packet
+from weave.npc.ruleset.interpreter import NewConnectionPacket, SimulatedVerdict, simulate_packet
 
 log = logging.getLogger("weave.npc")
 
 MAX_CONNECTIONS = 32
 IDLE_DEADLINE_S = 15.0
 VERDICTS = ("allowed", "refused")
+FROM_LOCAL_HOST = SimulatedVerdict(is_allowed=True, deciding_rule_comment="the host's own packets are not filtered")
 
 
 async def serve_unix(
@@ -129,6 +135,8 @@ def _build_unix_socket_app(controller: PolicyController) -> Starlette:
             Route("/policy/denials", denials),
             Route("/policy/unmatched", _json_handler(partial(_get_unmatched_selectors, controller))),
             Route("/policy/selecting", _json_handler(partial(_get_selecting_policies, controller))),
+            Route("/policy/matching", _json_handler(partial(_get_matching_policies, controller))),
+            Route("/policy/closed", _json_handler(partial(_get_closed_ports, controller))),
             Route("/policy/reload", _json_handler(partial(_reload_files, controller)), methods=["POST"]),
             *_build_metrics_app(controller).routes,
         ]
@@ -165,7 +173,7 @@ def _json_handler(compose: Callable[[Request], object]) -> Callable[[Request], o
 def _json_response(compose: Callable[[Request], object], request: Request) -> Response:
     try:
         return JSONResponse(compose(request))
-    except ValueError as exc:
+    except (ValueError, LocalError) as exc:
         return JSONResponse({"error": str(exc), "reason": "usage"}, 400)
 
 
@@ -271,6 +279,9 @@ def _get_cluster_snapshot(controller: PolicyController, _: Request) -> object:
         "manifests": [*_snapshot_to_manifests(cluster), *controller.policy_store.raw_manifests.values()],
         "services": list(_service_manifests(cluster)),
         **_joined_clusters_json(cluster),
+        "foreign_addresses": []
+        if controller.compiler_input is None
+        else sorted(map(str, controller.compiler_input.local_pods.foreign_addresses)),
         "host_dns": {
             "addresses": list(map(str, cluster.host_dns.weave_dns_addresses)),
             "resolvers": list(map(str, cluster.host_dns.resolvers)),
@@ -429,6 +440,24 @@ def _get_selecting_policies(controller: PolicyController, request: Request) -> o
     }
 
 
+def _get_matching_policies(controller: PolicyController, request: Request) -> object:
+    """Return the policies with a non-empty selector that match `?labels=`, which is a JSON object."""
+    labels = json.loads(request.query_params.get("labels", "{}"))
+    if not isinstance(labels, dict) or not all(isinstance(value, str) for value in labels.values()):
+        raise ValueError("labels must be a JSON object of strings")
+    return {"policies": list_policies_matching_labels(controller.policy_store.snapshot, labels)}
+
+
+def _get_closed_ports(controller: PolicyController, request: Request) -> object:
+    """Return those of `?ports=` that are closed to unknown clients, at the pod whose IP is `?address=`."""
+    policies = PolicyIndex(
+        ClusterSnapshot() if controller.compiler_input is None else controller.compiler_input.cluster
+    )
+    server = policies.endpoint_at(ip_address(request.query_params.get("address", "")))
+    ports = map(parse_port, request.query_params.get("ports", "").split(","))
+    return {"closed": find_closed_ports(policies, server, [(protocol, port) for protocol, port in ports if protocol])}
+
+
 def _trace_loaded_rules(controller: PolicyController, request: Request) -> object:
     """Return the verdict of the loaded rules for a packet, separately for each direction."""
     query = request.query_params
@@ -441,6 +470,10 @@ def _trace_loaded_rules(controller: PolicyController, request: Request) -> objec
     if not 0 <= port <= MAX_PORT:
         raise ValueError(f"port must be 0 to {MAX_PORT}")
     protocol = Protocol(query["proto"].upper()) if query.get("proto") else None
+    packet = NewConnectionPacket(source, destination, protocol, port, query.get("unknown_client") == "true")
+    is_from_host = not packet.is_from_unknown_client and any(
+        host.is_local and source in host.addresses for host in controller.endpoint_store.mesh_hosts.hosts
+    )
     result: dict[str, object] = {"intact": controller.enforcer.are_tables_intact()}
     result["domain_rules"] = rules is not None and str(source) in rules.pod_ips_with_domain_rules.get(
         source.version, ()
@@ -449,7 +482,7 @@ def _trace_loaded_rules(controller: PolicyController, request: Request) -> objec
         if rules is None:
             result[direction.value] = None
             continue
-        outcome = simulate_packet(rules, NewConnectionPacket(source, destination, protocol, port), direction)
+        outcome = FROM_LOCAL_HOST if is_from_host else simulate_packet(rules, packet, direction)
         denial_reasons = [
             rules.denial_reasons[tag].policy_names for tag in outcome.denial_nflog_tags if tag in rules.denial_reasons
         ]

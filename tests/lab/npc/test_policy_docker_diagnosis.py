@@ -1,17 +1,21 @@
 """Flows, `weave policy`, `weave trace` and `weave check` see a Docker container's traffic on every interface.
 
-The site is that of `test_policy_docker`, with the newest Docker.
+The site is that of `test_policy_docker`, with one version of Docker.
 """
 
 import json
+import re
 from collections.abc import Iterator
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 from tests.lab.dockerd import VERSIONS
 from tests.lab.npc.test_policy_docker import HOST, LAN, NAMES, POLICIES, PUBLISHED, Site, open_site, published
+from tests.lab.policy import from_app, policy
 from tests.lab.world import LAB
+from weave.api.flows import FlowEndpointReport
 
 pytestmark = [*LAB, pytest.mark.compat, pytest.mark.needs("dockerd", "docker", "haproxy", "curl")]
 
@@ -26,17 +30,22 @@ def run_policy(site: Site, *argv: str) -> str:
     return site.net.weave("h1", "policy", f"--npc-socket={site.controllers.socket('h1')}", *argv)
 
 
+def run_json(site: Site, *argv: str) -> tuple[int, Any]:
+    """Return the exit status and the output of a command that may report a fault."""
+    done = site.net.lab.execute("h1", "weave", *argv, "--json", timeout=60)
+    assert done.stdout, done.stderr
+    return done.returncode, json.loads(done.stdout)
+
+
 def list_flows(site: Site) -> dict[tuple[str, str, int, str], int]:
     """Return the number of connections by client, server, port and verdict."""
-    flows = json.loads(site.net.weave("h1", "flows", "--json"))["Flows"]
+
+    def name_of(endpoint: FlowEndpointReport) -> str:
+        return endpoint["Name"].partition(".")[0] if endpoint["ContainerID"] else endpoint["Name"]
+
     return {
-        (
-            flow["From"]["Name"].split(".")[0] if flow["From"]["ContainerID"] else flow["From"]["Name"],
-            flow["To"]["Name"].split(".")[0] if flow["To"]["ContainerID"] else flow["To"]["Name"],
-            flow["Port"],
-            flow["Verdict"],
-        ): flow["Connections"]
-        for flow in flows
+        (name_of(flow["From"]), name_of(flow["To"]), flow["Port"], flow["Verdict"]): flow["Connections"]
+        for flow in run_json(site, "flows")[1]["Flows"]
         if flow["Port"] != 53
     }
 
@@ -85,3 +94,52 @@ def test_a_suggested_policy_keeps_the_recorded_traffic(site: Site, tmp_path: Pat
         send_requests()
         assert site.is_blocked("shop", NAMES["evil.example"])
     site.controllers.set(*POLICIES)
+
+
+@pytest.mark.parametrize(
+    ("client", "source", "destination", "is_allowed"),
+    [
+        ("agent", "agent", f"{NAMES['evil.example']}:80", False),
+        ("lan", LAN, f"{HOST}:{PUBLISHED['office']}", True),
+        ("lan", "lan", f"{HOST}:{PUBLISHED['db']}", False),
+        ("job", "job", f"{HOST}:{PUBLISHED['web']}", True),
+        ("agent", "agent", f"{HOST}:{PUBLISHED['web']}", False),
+        ("web", "web", f"{HOST}:{PUBLISHED['db']}", False),
+        ("h1", "127.0.0.1", f"127.0.0.1:{PUBLISHED['office']}", False),
+        ("h1", "host", f"{HOST}:{PUBLISHED['db']}", True),
+    ],
+)
+def test_the_commands_agree_with_the_packets(
+    site: Site, client: str, source: str, destination: str, is_allowed: bool
+) -> None:
+    assert site.status(client, destination) == "200" if is_allowed else site.is_blocked(client, destination)
+    verdict = json.loads(run_policy(site, "trace", "--json", source, destination))
+    by_kernel = all(verdict["kernel"][direction]["allowed"] for direction in ("egress", "ingress"))
+    assert (verdict["allowed"], by_kernel) == (is_allowed, is_allowed), verdict
+    for command in ("trace", "check"):
+        status, report = run_json(site, command, source, destination)
+        assert (status == 0, "policy-denies" not in json.dumps(report)) == (is_allowed, is_allowed), json.dumps(report)
+
+
+def test_check_prints_the_rule_that_opens_a_published_port(site: Site) -> None:
+    status, report = run_json(site, "check")
+    notes = sorted(finding["Text"] for finding in report["Findings"] if finding["Code"] == "published-port-closed")
+    assert (status, len(notes)) == (0, 2), report
+    assert "8001:80/tcp of db" in notes[0]
+    rule = json.loads(notes[0][notes[0].index("{") :])
+    site.controllers.set(policy("db", "db", ingress=[from_app("web"), rule]), *POLICIES[1:])
+    assert [site.status("lan", published("db")), site.status("h1", published("db", "127.0.0.1"))] == ["200", "200"]
+    site.controllers.set(*POLICIES)
+
+
+def test_check_names_what_policy_cannot_govern(site: Site) -> None:
+    site.docker.run("network", "create", "-d", "macvlan", "-o", "parent=eth0", "--subnet=198.51.100.0/24", "direct")
+    with site.running("outsider", app="db", network="backend"), site.running("native", app="db", network="host"):
+        for name in ("db", "job"):
+            site.docker.run("network", "connect", "direct", name)
+        status, report = run_json(site, "check")
+    broken = sorted(finding["Text"] for finding in report["Findings"] if finding["State"] == "broken")
+    assert (status, len(broken)) == (1, 3), report
+    assert re.search(r"of native, .* the host's network", broken[0])
+    assert re.search(r"of outsider, .* the network backend", broken[1])
+    assert re.search(r"selects db, .* interface eth\d \(macvlan\)", broken[2])

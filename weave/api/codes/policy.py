@@ -1,6 +1,6 @@
 """The codes for network policy."""
 
-from weave.api.findings import BROKEN, WARNING, FindingType
+from weave.api.findings import BROKEN, NOTE, WARNING, FindingType
 
 POLICY_BLOCKS_DNS = FindingType(
     "policy-blocks-dns",
@@ -77,4 +77,51 @@ POLICY_HAS_PROBLEMS = FindingType(
     WARNING,
     "parts of {policies} are invalid, or may not match as intended",
     remedy="fix what `weave policy status` reports",
+)
+POLICY_BYPASSED_BY_INTERFACE = FindingType(
+    "policy-bypassed-by-interface",
+    "policy",
+    BROKEN,
+    "{policies} selects {container}, but weave cannot enforce policy on its interface {interface} ({kind})",
+    remedy="disconnect the container from the network of {interface}, or use a network of the `bridge` driver",
+)
+POLICY_NOT_ENFORCED = FindingType(
+    "policy-not-enforced",
+    "policy",
+    BROKEN,
+    "{policies} matches the labels of {container}, but weave cannot enforce policy on that container: it uses "
+    "{networks}, and no weave network",
+    remedy="run the container in a weave network, or change its labels",
+)
+POLICY_COVERAGE_NOT_CHECKED = FindingType(
+    "policy-coverage-not-checked",
+    "policy",
+    WARNING,
+    "cannot check whether policy governs all containers that it selects: {error}",
+)
+PUBLISHED_PORT_CLOSED = FindingType(
+    "published-port-closed",
+    "policy",
+    NOTE,
+    "{policies} closes the published port {ports} of {container} to external clients that no rule allows{proxy}",
+    remedy="to open the port to all clients, add this ingress rule to a {kind} that selects {container}: {rule}",
+)
+PUBLISHED_PORT_DENIED = FindingType(
+    "published-port-denied",
+    "policy",
+    NOTE,
+    "a deny rule of {policies} closes the published port {ports} of {container} to the addresses that it lists{proxy}",
+    remedy="to open the port to all clients, exclude the port from that rule",
+)
+PUBLISHED_PORT_FORWARDED = FindingType(
+    "published-port-forwarded",
+    "published",
+    "ok",
+    "{frontend} is DNATed to port {port} of {container}; policy sees the client {client}",
+)
+PUBLISHED_PORT_PROXIED = FindingType(
+    "published-port-proxied",
+    "published",
+    "ok",
+    "docker-proxy forwards {frontend} to port {port} of {container}; policy sees an unknown client",
 )

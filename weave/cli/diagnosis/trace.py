@@ -5,6 +5,7 @@ from typing import TYPE_CHECKING, cast
 
 import click
 
+from weave.addresses import split_destination
 from weave.api import codes
 from weave.api.client import Refused
 from weave.api.findings import Finding
@@ -33,16 +34,17 @@ def trace(source: str, destination: str, port: str | None, npc_socket: str, as_j
     """Inspect the path between two endpoints in both directions, without sending packets.
 
     An endpoint is an address, a DNS name, NAMESPACE/POD, a container (an ID prefix, or anything that `weave attach`
-    accepts), a peer, or `host` for this host. Policy is evaluated for PROTOCOL/PORT (default tcp/80). To send probes,
-    use `weave check FROM TO`. The exit status is 1 if something is broken.
+    accepts), a peer, or `host` for this host. TO may be a published port of this host, as IP:PORT. Policy is evaluated
+    for PROTOCOL/PORT (default tcp/80). To send probes, use `weave check FROM TO`. The exit status is 1 if something is
+    broken.
     """
     from weave.npc.explain.endpoints import parse_port
 
+    destination, port = split_destination(destination, port)
     protocol = parse_port(port or DEFAULT_PORT)
     result = upgrade_legacy_trace(request_path_diagnosis("trace", source, destination, port))
-    if not any(step["Step"] == "policy" for path in result[DIRECTIONS] for step in path["Steps"]) and (
-        os.path.exists(npc_socket)
-    ):
+    has_verdict = any(step["Step"] == "policy" for path in result[DIRECTIONS] for step in path["Steps"])
+    if not has_verdict and "Published" not in result and os.path.exists(npc_socket):
         result[DIRECTIONS][0]["Steps"].append(
             step_to_json(_policy_verdict_finding(result, port or DEFAULT_PORT, protocol, npc_socket))
         )

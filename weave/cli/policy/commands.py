@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from weave.addresses import ip_address
+from weave.addresses import ip_address, split_destination
 from weave.cli import completion
 from weave.cli.common import (
     GroupWithSuggestions,
@@ -26,6 +26,7 @@ from weave.cli.policy.backends import resolve_remote_cluster_ip, resolve_service
 from weave.cli.policy.controller import npc_option, query_npc
 from weave.cli.policy.manifests import load_snapshot_from_files, preview_change_from_snapshot, warn
 from weave.cli.policy.options import npc_socket_path, with_cluster_snapshot
+from weave.cli.policy.published_ports import resolve_published_port
 from weave.cli.policy.replay import dry_run_policy_change, suggest
 
 if TYPE_CHECKING:
@@ -67,9 +68,9 @@ def trace(
     """Show which policies and rules allow or deny a connection from FROM to TO.
 
     An endpoint is NAMESPACE/POD, a pod in the namespace of -n, an address, or anything that `weave trace` accepts.
-    TO may also be a service, or a domain name such as api.example.org. PROTOCOL/PORT defaults to tcp/80. To evaluate
-    HTTP rules, add METHOD and PATH, such as GET /orders, or TLS and a server name. The exit status is 0 for both
-    verdicts; scripts can read `allowed` in the JSON output.
+    TO may also be a service, a published port of this host as IP:PORT, or a domain name such as api.example.org.
+    PROTOCOL/PORT defaults to tcp/80. To evaluate HTTP rules, add METHOD and PATH, such as GET /orders, or TLS and a
+    server name. The exit status is 0 for both verdicts; scripts can read `allowed` in the JSON output.
     """
     from weave.npc.explain import connection as explain
     from weave.npc.explain.terminal_wording import reword_for_terminal
@@ -79,18 +80,20 @@ def trace(
         _refuse_secondary_network_ips(source, destination)
     policies = PolicyIndex(cluster)
     port, http_request = _parse_port_and_l7_request((*filter(None, [port]), *request))
+    destination, port = split_destination(destination, port)
+    resolved: Sequence[PodConnection] = ()
     if kernel:
         destination, port = resolve_service_backend(destination, port)
-    connections = [
-        dataclasses.replace(connection, request=http_request)
-        for connection in _resolve_connection_arguments(
-            policies, source, destination, port, namespace, may_query_router=kernel
-        )
-    ]
+        resolved = resolve_published_port(policies, source, destination, port)
+    resolved = resolved or _resolve_connection_arguments(
+        policies, source, destination, port, namespace, may_query_router=kernel
+    )
+    connections = [dataclasses.replace(connection, request=http_request) for connection in resolved]
     kernel = kernel and http_request is None  # the kernel does not see HTTP requests
     loaded = [_query_kernel_verdict(connection) for connection in connections] if kernel else [None]
     if as_json:
-        print_json({**explain.explain_verdicts_json(policies, connections), "kernel": loaded[0]})
+        shown = connections.index(explain.sort_denied_first(policies, connections)[0]) if kernel else 0
+        print_json({**explain.explain_verdicts_json(policies, connections), "kernel": loaded[shown]})
         return
     lines = [explain.explain_verdicts_text(policies, connections)]
     for connection, verdict in zip(connections, loaded, strict=False):
@@ -291,7 +294,8 @@ def _query_kernel_verdict(connection: "PodConnection") -> dict[str, object] | No
     if source is None or destination is None:
         return None
     port = {} if connection.protocol is None else {"proto": connection.protocol.value, "port": str(connection.port)}
-    return query_npc(npc_socket_path(), "kernel", src=str(source), dst=str(destination), **port)
+    client = {"unknown_client": "true"} if connection.source.is_unknown_client else {}
+    return query_npc(npc_socket_path(), "kernel", src=str(source), dst=str(destination), **port, **client)
 
 
 def _render_kernel_verdict(loaded: dict[str, object] | None, which: str) -> list[str]:

@@ -59,12 +59,22 @@ def fetch_cluster_snapshot(path: str) -> "ClusterSnapshot":
         )
     dns = state.get("host_dns")  # earlier releases omit it
     servers = [tuple(map(ip_address, dns[key])) for key in ("addresses", "resolvers")] if isinstance(dns, dict) else []
+    cluster = build_snapshot([parse_manifest(manifest) for manifest in (*manifests, *services)])
+    foreign = state.get("foreign_addresses")
     return replace(
-        UnknownLabelRewriter().add_deny_rules(
-            build_snapshot([parse_manifest(manifest) for manifest in (*manifests, *services)])
-        ),
+        UnknownLabelRewriter().add_deny_rules(_prefer_weave_ips(cluster, foreign if isinstance(foreign, list) else [])),
         addresses_by_domain={name: frozenset(map(ip_address, addresses)) for name, addresses in domains.items()},
         cluster_identity=parse_cluster_identity(state),
         joined_cluster_endpoints=parse_joined_cluster_endpoints(state)[1] or (),
         host_dns=HostDns(*servers),
     )
+
+
+def _prefer_weave_ips(cluster: "ClusterSnapshot", foreign_ips: list[str]) -> "ClusterSnapshot":
+    """Move the IPs of foreign interfaces to the end of each pod's IPs, which the manifest parser has sorted."""
+    foreign = set(map(ip_address, foreign_ips))
+    pods = {
+        key: replace(pod, addresses=tuple(sorted(pod.addresses, key=lambda address: address in foreign)))
+        for key, pod in cluster.pods.items()
+    }
+    return replace(cluster, pods=pods)

@@ -83,6 +83,7 @@ from weave.features.diagnosis.path_check import (
     is_denied_by_policy,
     recently_used_flows,
 )
+from weave.features.diagnosis.policy_check import PolicyCoverageChecker
 from weave.features.diagnosis.prober import ContainerProber
 from weave.features.diagnosis.results import CheckResult, PathCheckResult
 from weave.features.diagnosis.status import DnsRecord, RouterStatus
@@ -164,6 +165,7 @@ class NetworkChecker:
         report: Callable[[], Report],
         status: CachedResult[RouterStatus],
         host_checker: HostChecker,
+        coverage_checker: PolicyCoverageChecker,
         tunnels: Sequence[str],
         flows: Flows,
         components: ComponentRegistry,
@@ -177,6 +179,7 @@ class NetworkChecker:
         self._components = components
 
         self._host_checker = host_checker
+        self._coverage_checker = coverage_checker
         self.bundle_collector = BundleCollector(settings, self.rpc, report)
         self._query_flow_reports = flows
         self._cached_status = status
@@ -435,10 +438,11 @@ class NetworkChecker:
     async def _find_local_problems(self, status: RouterStatus, *, is_initiator: bool) -> list[Finding]:
         """Return this host's findings. If `weave check` ran here (`is_initiator`), also probe service IPs and VIPs."""
         servers, host = self._components.virtual_servers() if is_initiator else [], status.nickname
-        checked, resolved, observed, probed = await gather(
+        checked, uncovered, resolved, observed, probed = await gather(
             lambda job: job(),
             [
                 partial(self._host_checker.check_host, status, is_initiator=is_initiator),
+                partial(self._coverage_checker.check, status),
                 partial(self._path_checker.check_local_resolvers, status),
                 partial(self._path_checker.traffic_checker.check_local_containers, status),
                 partial(
@@ -453,7 +457,7 @@ class NetworkChecker:
             if finding.host or is_initiator:
                 checked.append(replace(finding, host=finding.host and host))
         service_ips = {str(server.address) for server in self._components.virtual_servers()}
-        return [*checked, *resolved, *observed, *probed, *stale_record_findings(status, service_ips)]
+        return [*checked, *uncovered, *resolved, *observed, *probed, *stale_record_findings(status, service_ips)]
 
     async def _check_hosts_for(self, unknown_args: Sequence[str]) -> CheckResult:
         """Check all hosts if an unknown argument may refer to a container. Otherwise return an empty result."""

@@ -44,6 +44,7 @@ def build(
             current_flows,
             secondary.attachments,
             core.component_registry,
+            lambda: core.foreign_interfaces.interfaces,
         )
 
     diagnosis = LazyFeature("`weave check`", build_service, core.component_registry)

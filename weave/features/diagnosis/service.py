@@ -6,6 +6,7 @@ from dataclasses import replace
 
 import trio
 
+from weave.addresses import split_destination
 from weave.api import codes
 from weave.api.check import CheckReport
 from weave.api.control import SecondaryInterfaceAttachment
@@ -23,13 +24,16 @@ from weave.defaults import NPC_SOCKET_NAME
 from weave.errors import LocalError
 from weave.features.diagnosis.checker import Flows, NetworkChecker
 from weave.features.diagnosis.host_check import HostChecker
+from weave.features.diagnosis.policy_check import PolicyCoverageChecker
 from weave.features.diagnosis.results import CheckResult, check_result_to_json, trace_to_json
 from weave.features.diagnosis.status import parse_status
 from weave.features.diagnosis.trace.endpoints import find_endpoints
 from weave.features.diagnosis.trace.kernel_reader import KernelStateReader
 from weave.features.diagnosis.trace.path import flow_with_target_port, parse_flow
 from weave.features.diagnosis.trace.policy import NpcClient
+from weave.features.diagnosis.trace.published import PublishedPortTracer, conclude_without_probes
 from weave.features.diagnosis.trace.tracer import Tracer
+from weave.foreign_interfaces import ForeignInterface
 from weave.mesh.service import MeshService
 from weave.names import PeerName
 from weave.net import Datapath, DatapathConfig
@@ -54,12 +58,16 @@ class DiagnosisService:
         flows: Flows,
         secondary_interfaces: Callable[[], Iterable[SecondaryInterfaceAttachment]],
         components: ComponentRegistry,
+        foreign_interfaces: Callable[[], Sequence[ForeignInterface]],
     ) -> None:
         self._secondary_interfaces = secondary_interfaces
         self._cached_status = status = CachedResult(lambda: parse_status(report()))
         reader = KernelStateReader(settings, datapath, containers, status)
         self._npc_client = policy = NpcClient(settings.socket.with_name(NPC_SOCKET_NAME))
         self.tracer = Tracer(mesh=mesh, reader=reader, policy=policy, status=status)
+        self._published_tracer = PublishedPortTracer(
+            self.tracer, components, containers.attachments, foreign_interfaces
+        )
         tunnels = (*DatapathConfig(PeerName(""), port=settings.vxlan_port).tunnel_device_names.values(), DIRECT_DEVICE)
         self.checker = NetworkChecker(
             settings,
@@ -71,6 +79,7 @@ class DiagnosisService:
             host_checker=HostChecker(
                 settings, reader, policy, status, is_gateway, last_answered_name, last_unanswered_query
             ),
+            coverage_checker=PolicyCoverageChecker(policy, components, containers.attachments, foreign_interfaces),
             tunnels=tunnels,
             flows=flows,
             components=components,
@@ -103,9 +112,12 @@ class DiagnosisService:
     async def trace(self, source: str, destination: str, port: str | None) -> TraceReport:
         """Compare the desired and the actual state on the path between two endpoints."""
         self._cached_status.invalidate()
+        destination, port = split_destination(destination, port)
         reject_secondary_ips(self._secondary_interfaces(), (source, destination))
         status = self._cached_status()
         flow = flow_with_target_port(status, destination, parse_flow(port))
+        if (published := await self._published_tracer.trace(status, source, destination, flow)) is not None:
+            return published.to_json()
         return trace_to_json(
             await self.tracer.trace_both_directions(status, *find_endpoints(status, source, destination), flow)
         )
@@ -142,10 +154,13 @@ class DiagnosisService:
             return await self.checker.check_all_hosts()
         if source is None or destination is None:
             raise LocalError("specify both a source and a destination, or neither to check all hosts")
+        destination, port = split_destination(destination, port)
         reject_secondary_ips(self._secondary_interfaces(), (source, destination))
-        return await self.checker.check_connectivity(
-            source, destination, replace(parse_flow(port), should_repair_datapath=repair)
-        )
+        flow = replace(parse_flow(port), should_repair_datapath=repair)
+        published = await self._published_tracer.trace(self._cached_status(), source, destination, flow)
+        if published is not None and (result := conclude_without_probes(published)) is not None:
+            return result
+        return await self.checker.check_connectivity(source, destination, flow)
 
     async def policies_selecting_ip(self, address: str) -> Sequence[object] | None:
         """Return the policies that select the container with this IP; None if weave-npc does not run on this host."""

@@ -34,6 +34,7 @@ from weave.features.docker.extra_networks import DockerSecondaryNetworks
 from weave.features.docker.forward_policy import ForwardPolicyManager
 from weave.features.docker.hairpin import HairpinRule
 from weave.features.docker.health import DockerHealthTracker
+from weave.features.docker.inventory import list_docker_containers
 from weave.features.docker.late_start import start_failed_containers
 from weave.features.docker.names import DockerDnsController
 from weave.features.docker.reattach import ContainerReattacher
@@ -43,6 +44,7 @@ from weave.features.networks.controller import SecondaryInterfaceController
 from weave.logs import fields
 from weave.names import PeerName
 from weave.net import Datapath
+from weave.runtime_containers import RuntimeContainer
 from weave.system.reconciler import Reconciler
 
 log = logging.getLogger("weave.docker")
@@ -79,7 +81,12 @@ class DockerIntegration:
             name="Docker",
             tasks=(self.run,),
             warnings=codes.SERVICE_LABEL_INVALID.make_warnings_callback(self.service_labels.warnings),
+            list_runtime_containers=self._list_containers,
         )
+
+    async def _list_containers(self) -> list[RuntimeContainer]:
+        """Return the running containers. A request to a stopped Docker would start it through socket activation."""
+        return await list_docker_containers(DockerApiClient(self.api_socket)) if self.event_watcher.is_connected else []
 
     async def remove_networks(self, *, force: bool) -> list[str]:
         """Remove this host's weave networks and weave's firewall rule from Docker; return messages for the user."""

@@ -8,18 +8,22 @@ under the shared lock of its format.
 import fcntl
 import json
 import sqlite3
+import threading
 import time
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import closing
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from io import FileIO
 from pathlib import Path
 from tempfile import NamedTemporaryFile
+from typing import Any
 
+from weave.addresses import ip_address
 from weave.errors import EnvironmentFailure
 from weave.features.podman.boltdb import BoltFile
 from weave.features.podman.processes import BOLT_FILE
 from weave.labels import Labels
+from weave.runtime_containers import ContainerNetworking, PublishedPort
 from weave.system.text_files import read_file
 
 MAX_DATABASE_BYTES = 256 << 20
@@ -29,6 +33,8 @@ LOCK_DEADLINE_S = 5.0
 LOCK_INTERVAL_S = 0.003
 SQLITE_SHARED_LOCK = (510, 0x40000002)
 """The length and the offset of the bytes that a reader locks: "File Locking And Concurrency In SQLite Version 3"."""
+_READ_LOCK = threading.Lock()
+"""One thread reads at a time: closing a file releases all POSIX locks that the process has on the file."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,6 +45,7 @@ class PodmanContainer:
     labels: Labels
     is_pod: bool = False
     """Whether this is the infra container of a pod. Its labels change when containers join or leave the pod."""
+    networking: ContainerNetworking = field(default_factory=ContainerNetworking, compare=False)
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,6 +59,7 @@ class ContainerConfig:
     netns_owner: str = ""
     """The container whose network namespace this container shares."""
     created_at: str = ""
+    networking: ContainerNetworking = field(default_factory=ContainerNetworking)
 
 
 def parse_config(text: bytes | str) -> ContainerConfig:
@@ -65,9 +73,35 @@ def parse_config(text: bytes | str) -> ContainerConfig:
             is_infra=config.get("pause") is True,
             netns_owner=str(config.get("netNsCtr") or ""),
             created_at=str(config.get("createdTime") or ""),
+            networking=_parse_networking(config),
         )
     except (ValueError, LookupError, TypeError, AttributeError, RecursionError) as exc:
         raise EnvironmentFailure(f"the configuration of a container has an unknown format ({exc!r})") from exc
+
+
+def _parse_networking(config: Mapping[str, Any]) -> ContainerNetworking:
+    owner = str(config.get("netNsCtr") or "")
+    namespaces = ((config.get("spec") or {}).get("linux") or {}).get("namespaces")
+    mode = str(config.get("networkMode") or "none").partition(":")[0]
+    ports = tuple(
+        PublishedPort(
+            protocol,
+            ip_address(mapping["host_ip"]) if mapping.get("host_ip") else None,
+            mapping["host_port"] + offset,
+            mapping["container_port"] + offset,
+        )
+        for mapping in config.get("newPortMappings") or ()
+        for protocol in (mapping.get("protocol") or "tcp").split(",")
+        for offset in range(mapping.get("range") or 1)
+    )
+    is_connected = bool(config.get("createNetNS")) and mode != "none"
+    has_netns = namespaces is None or any(entry["type"] == "network" for entry in namespaces)
+    return ContainerNetworking(
+        uses_host_network=not (has_netns or is_connected or owner),
+        network_names=tuple(sorted(config.get("newNetworks") or [mode])) if is_connected else (),
+        netns_owner=owner,
+        published_ports=ports,
+    )
 
 
 def merge_pod_labels(infra_id: str, pod: ContainerConfig, members: Sequence[ContainerConfig]) -> dict[str, str]:
@@ -100,7 +134,7 @@ def read_containers(path: Path, container_ids: Collection[str]) -> dict[str, Pod
 
 def _read_under_lock(path: Path) -> bytes:
     deadline = time.monotonic() + LOCK_DEADLINE_S
-    with FileIO(path) as file:
+    with _READ_LOCK, FileIO(path) as file:
         while not _try_shared_lock(file, is_bolt=path.name == BOLT_FILE):
             if time.monotonic() > deadline:
                 raise EnvironmentFailure(f"it has been locked for {LOCK_DEADLINE_S:g} s")
@@ -160,9 +194,9 @@ def _look_up(configs: _SqliteConfigs | _BoltConfigs, container_ids: Collection[s
     for container_id in container_ids:
         for config in configs.containers(container_id):
             if not config.is_infra:
-                containers[container_id] = PodmanContainer(config.name, config.labels)
+                containers[container_id] = PodmanContainer(config.name, config.labels, networking=config.networking)
                 continue
             for pod in configs.pods(config.pod):
                 labels = merge_pod_labels(container_id, pod, configs.members(config.pod))
-                containers[container_id] = PodmanContainer(pod.name, labels, is_pod=True)
+                containers[container_id] = PodmanContainer(pod.name, labels, is_pod=True, networking=config.networking)
     return containers

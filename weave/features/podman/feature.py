@@ -5,10 +5,12 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+import trio
+
 from weave.cni.request import RawCniRequest
 from weave.controllers.component import Feature
 from weave.controllers.containers.runtime_labels import DefineService
-from weave.controllers.lazy import LazyFeature
+from weave.controllers.lazy import LazyFeature, late_import
 from weave.controllers.networks.registry import PODMAN_PREFIX
 from weave.controllers.router_core import RouterCore
 from weave.features.podman import PORTS_TABLE
@@ -16,6 +18,7 @@ from weave.features.podman.identity import is_podman_attachment, is_podman_cni_c
 from weave.labels import Labels
 from weave.nft.hooks import PUBLISHED
 from weave.nft.presence import may_have_any_table
+from weave.runtime_containers import RuntimeContainer
 
 if TYPE_CHECKING:
     from weave.features.podman.plugin import NetavarkPlugin
@@ -43,7 +46,16 @@ def build(
         return read_labels(container) if is_podman_cni_container(container, netns) else None
 
     core.runtime_labels.subscribe(read_cni_labels)
-    return Feature(name="Podman", controller=handle_request, parts=(podman.component,))
+    return Feature(
+        name="Podman", controller=handle_request, parts=(podman.component,), list_runtime_containers=_list_containers
+    )
+
+
+async def _list_containers() -> list[RuntimeContainer]:
+    """Return Podman's running containers, even if none of them has loaded the feature."""
+    with late_import("Podman support"):
+        from weave.features.podman.inventory import list_podman_containers
+    return await trio.to_thread.run_sync(list_podman_containers)
 
 
 async def _has_podman_state(core: RouterCore) -> bool:

@@ -1,9 +1,10 @@
 """Explain why one connection is allowed or denied, as text and as JSON. No I/O.
 
 JSON: `{"source", "destination", "protocol", "port", "allowed", "egress": D, "ingress": D}`, plus `request` for an HTTP
-request. Source and destination are `{"pod", "address"}`, plus `domain` for a domain name. D is `{"allowed", "findings":
-[{"stage", "verdict", "policies", "rule", "rule_name", "reason"}], "problems": [{"policy", "problem"}]}`. `verdict` is
-accept, deny or next. `rule` is the rule's index from 0, as in the manifest of a NetworkPolicy.
+request. Source and destination are `{"pod", "address"}`, plus `domain` for a domain name, or `unknown_client`. D is
+`{"allowed", "findings": [{"stage", "verdict", "policies", "rule", "rule_name", "reason"}], "problems": [{"policy",
+"problem"}]}`. `verdict` is accept, deny or next. `rule` is the rule's index from 0, as in the manifest of a
+NetworkPolicy.
 """
 
 from collections.abc import Iterator, Sequence
@@ -158,6 +159,8 @@ def summarise_allowed_connection(policies: PolicyIndex, connection: PodConnectio
 
 
 def _describe_endpoint(endpoint: ConnectionEndpoint) -> str:
+    if endpoint.is_unknown_client:
+        return "an unknown client (docker-proxy)"
     if endpoint.pod is None:
         return endpoint.domain_name or str(endpoint.address)
     name = f"{endpoint.pod.namespace}/{endpoint.pod.name}"
@@ -297,11 +300,16 @@ def explain_verdicts_json(policies: PolicyIndex, connections: Sequence[PodConnec
 
     The top-level object describes one connection, a denied one if there is any. The key `also` lists the others.
     """
-    first, *others = sorted(connections, key=lambda connection: evaluate(policies, connection).is_allowed)
+    first, *others = sort_denied_first(policies, connections)
     return {
         **connection_verdict_json(policies, first),
         "also": [connection_verdict_json(policies, other) for other in others],
     }
+
+
+def sort_denied_first(policies: PolicyIndex, connections: Sequence[PodConnection]) -> list[PodConnection]:
+    """Return the denied connections, followed by the allowed connections."""
+    return sorted(connections, key=lambda connection: evaluate(policies, connection).is_allowed)
 
 
 def connection_verdict_json(policies: PolicyIndex, connection: PodConnection) -> dict[str, object]:
@@ -320,6 +328,8 @@ def connection_verdict_json(policies: PolicyIndex, connection: PodConnection) ->
 
 
 def _endpoint_json(endpoint: ConnectionEndpoint) -> object:
+    if endpoint.is_unknown_client:
+        return {"pod": None, "address": None, "unknown_client": True}
     domain = {"domain": endpoint.domain_name} if endpoint.domain_name else {}
     return {
         **domain,

@@ -2,11 +2,8 @@
 
 import pytest
 
-from weave.addresses import ip_address
 from weave.features.diagnosis.trace.path import TracedFlow
 from weave.features.diagnosis.trace.policy import _verdict_to_step, npc_status_findings
-
-ADDRESSES = ip_address("10.32.0.9"), ip_address("10.40.0.1")
 
 
 @pytest.mark.parametrize(("error", "expected"), [("no haproxy", ["http-proxy-down"]), ("", [])])
@@ -20,6 +17,6 @@ def test_a_failed_http_proxy_is_reported(error: str, expected: list[str]) -> Non
 )
 def test_a_denial_names_a_failed_http_proxy(proxy: dict[str, str], command: str) -> None:
     verdict = {"egress": {"allowed": False, "refused_by": ["default/p"], **proxy}}
-    denial = _verdict_to_step(verdict, TracedFlow("tcp", 80), ADDRESSES)
+    denial = _verdict_to_step(verdict, "egress", TracedFlow("tcp", 80), "web db tcp/80")
     assert (denial.code, denial.is_broken, "no haproxy" in denial.cause) == ("policy-denies", True, bool(proxy))
     assert denial.fix_command.startswith(command)

@@ -59,7 +59,7 @@ def packet_filter_steps(path: TraceContext) -> Iterator[Finding]:
     flows: list[RequiredFlow] = []
     if path.dst.overlay_endpoint:
         flows = [*_bridged_flows(path, kernel.host_netns_facts)]
-    elif uplink:
+    elif uplink and not _is_routed_outside_weave(path):
         flows = [*_external_flows(path, uplink)]
     flows = _make_udp_replies_optional(path, flows)
     steps += _reverse_path_steps(path, kernel.host_netns_facts, uplink)
@@ -71,6 +71,17 @@ def packet_filter_steps(path: TraceContext) -> Iterator[Finding]:
         flows += _host_output_flows(path, uplink)
         steps += client_specific_rule_findings(kernel.host_netns_facts.firewall_ruleset, flows)
     yield from steps or [codes.FIREWALL_OK.finding(source=path.src.display_name)]
+
+
+def _is_routed_outside_weave(path: TraceContext) -> bool:
+    """Return whether a container sends the request through another interface, such as that on `docker_gwbridge`.
+
+    The request then does not reach the host through the weave bridge, so the rules for that bridge do not apply.
+    """
+    netns = path.kernel_state.sender_netns_facts
+    if netns is None or path.src.is_host or path.flow.is_return_path:
+        return False
+    return netns.route.device not in ("", path.sender_interface)
 
 
 def _make_udp_replies_optional(path: TraceContext, flows: list[RequiredFlow]) -> list[RequiredFlow]:

@@ -1,9 +1,11 @@
 """Query the local weave-npc for its verdict on a packet, and convert the verdict to trace steps."""
 
-from collections.abc import Awaitable, Callable, Iterator, Mapping
+import json
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
+from typing import Any
 
 import trio
 
@@ -17,6 +19,7 @@ from weave.features.diagnosis.gather.process import read_process_facts
 from weave.features.diagnosis.status import RouterStatus
 from weave.features.diagnosis.trace.endpoints import TraceEndpoint
 from weave.features.diagnosis.trace.path import TracedFlow
+from weave.labels import Labels
 from weave.nft.admission import has_policy_admission_table
 
 TIMEOUT_S = 1.0
@@ -46,10 +49,9 @@ class NpcClient:
         addresses = (dst.address, src.address) if flow.is_return_path else (src.address, dst.address)
         verdict = await self._query_verdict(*addresses, flow.protocol, flow.port)
         if verdict is None:
-            return [
-                codes.NPC_STOPPED.finding() if await self.has_rules_but_is_stopped() else codes.NPC_TIMED_OUT.finding()
-            ]
-        steps = [_verdict_to_step(verdict, flow, addresses)]
+            return [await self._explain_missing_verdict()]
+        request = " ".join(filter(None, (*map(str, addresses), flow.display_name if flow.port else "")))
+        steps = [_verdict_to_step(verdict, "ingress" if flow.is_return_path else "egress", flow, request)]
         if not flow.is_return_path:
             if (
                 dst.overlay_endpoint is None
@@ -61,6 +63,25 @@ class NpcClient:
             if (denial := await self.find_dns_denial(status, src)) is not None:
                 steps.append(denial)
         return steps
+
+    async def trace_local_connection(
+        self, source: IPAddress, destination: IPAddress, flow: TracedFlow, request: str, *, is_unknown: bool
+    ) -> list[Finding]:
+        """Return the trace steps with this host's verdicts for a connection to a local container.
+
+        `request` has the arguments of `weave policy trace` that explain a denial.
+        """
+        if not await trio.to_thread.run_sync(_has_policy_rules):
+            return []
+        query = {"src": str(source), "dst": str(destination), "proto": flow.protocol, "port": str(flow.port)}
+        verdict = await self._query("kernel", **query, unknown_client="true" if is_unknown else "")
+        if verdict is None:
+            return [await self._explain_missing_verdict()]
+        directions = ("ingress",) if _deny_reason(verdict, "egress") is None else ("egress", "ingress")
+        return [_verdict_to_step(verdict, direction, flow, request) for direction in directions]
+
+    async def _explain_missing_verdict(self) -> Finding:
+        return codes.NPC_STOPPED.finding() if await self.has_rules_but_is_stopped() else codes.NPC_TIMED_OUT.finding()
 
     async def find_dns_denial(self, status: RouterStatus, src: TraceEndpoint) -> Finding | None:
         """Return a finding if policy blocks a container's queries to weave DNS. IPv4 is preferred."""
@@ -120,6 +141,31 @@ class NpcClient:
             )
         return None
 
+    async def has_container_policies(self) -> bool:
+        """Return whether weave-npc responds, and has policies for containers rather than for Kubernetes pods."""
+        status = await self._query("status") or {}
+        return status.get("mode") == "containers" and bool(status.get("policies") or status.get("cluster_policies"))
+
+    async def list_policy_names_selecting_ip(self, address: IPAddress) -> list[str]:
+        """Return the names of the policies that select the container with this IP."""
+        rows = await self._query_list("selecting", "policies", address=str(address))
+        return list(dict.fromkeys(row["policy"] for row in rows))
+
+    async def list_policies_matching_labels(self, labels: Labels) -> list[str]:
+        """Return the policies with a non-empty selector that would select a container with these labels."""
+        return await self._query_list("matching", "policies", labels=json.dumps(labels))
+
+    async def list_closed_ports(self, address: IPAddress, ports: Sequence[tuple[str, int]]) -> list[Mapping[str, Any]]:
+        """Return those of a container's ports that are closed to unknown clients (`weave.npc.explain.closed_ports`)."""
+        listed = ",".join(f"{protocol}/{port}" for protocol, port in ports)
+        return await self._query_list("closed", "closed", address=str(address), ports=listed)
+
+    async def _query_list(self, arg: str, key: str, **query: str) -> list[Any]:
+        rows = (await self._query(arg, **query) or {}).get(key)
+        if not isinstance(rows, list):
+            raise EnvironmentFailure("weave-npc is stopped, busy, or an older version; run `weave policy status`")
+        return rows
+
     async def _query_verdict(
         self, source: IPAddress, destination: IPAddress, protocol: str, port: int
     ) -> Mapping[str, object] | None:
@@ -167,14 +213,10 @@ def _has_policy_rules() -> bool:
     return False
 
 
-def _verdict_to_step(
-    verdict: Mapping[str, object], flow: TracedFlow, addresses: tuple[IPAddress, IPAddress]
-) -> Finding:
-    direction = "ingress" if flow.is_return_path else "egress"
+def _verdict_to_step(verdict: Mapping[str, object], direction: str, flow: TracedFlow, request: str) -> Finding:
     error = _deny_reason(verdict, direction)
     if error is None:
         return codes.POLICY_ALLOWS.finding(flow=flow.display_name, direction=direction)
-    request = " ".join(filter(None, (*map(str, addresses), flow.display_name if flow.port else "")))
     denial = codes.POLICY_DENIES.finding(flow=flow.display_name, direction=direction, error=error, request=request)
     if isinstance(decision := verdict.get(direction), dict) and decision.get("http_proxy_error"):
         return denial.with_root_cause(codes.HTTP_PROXY_DOWN.finding(error=decision["http_proxy_error"]))

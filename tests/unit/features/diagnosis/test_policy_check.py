@@ -1,0 +1,101 @@
+"""The checks of published ports and of policy coverage, against the status socket of a real policy controller."""
+
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from pathlib import Path
+from unittest.mock import Mock
+
+import pytest
+import trio
+
+from tests.unit.api.fake import report
+from tests.unit.npc.test_npc_service import controller, endpoint
+from tests.unit.npc.test_npc_source import upsert
+from weave.addresses import ip_address, ip_interface
+from weave.api.control import ContainerAttachment
+from weave.controllers.component import Component, ComponentRegistry
+from weave.features.diagnosis.policy_check import PolicyCoverageChecker
+from weave.features.diagnosis.status import parse_status
+from weave.features.diagnosis.trace import policy, published
+from weave.features.diagnosis.trace.path import parse_flow
+from weave.features.diagnosis.trace.policy import NpcClient
+from weave.features.diagnosis.trace.published import PublishedPortTracer, conclude_without_probes
+from weave.features.diagnosis.trace.tracer import Tracer
+from weave.foreign_interfaces import ForeignInterface
+from weave.npc.endpoints import HostNetwork, parse_router_endpoints
+from weave.npc.placement import CompilerInputBuilder, PodSource
+from weave.npc.ruleset.compiler import RulesetCompiler
+from weave.npc.status import serve_unix
+from weave.runtime_containers import ContainerNetworking, PublishedPort, RuntimeContainer
+
+HOST = "192.168.7.1"
+LABELS = {"app": "db"}
+ATTACHMENTS = [ContainerAttachment("db", "eth0", "02:00:00:00:00:01", (ip_interface("10.32.0.7/12"),), 1400)]
+FOREIGN = (ForeignInterface("db", "eth1", "", (ip_address("172.18.0.2"),), 7, "br", (ip_address("172.18.0.1"),)),)
+PUBLISHING = ContainerNetworking(published_ports=(PublishedPort("tcp", None, 8080, 80),), has_userland_proxy=True)
+POLICY = {
+    "apiVersion": "networking.k8s.io/v1",
+    "kind": "NetworkPolicy",
+    "metadata": {"name": "db", "namespace": "default"},
+    "spec": {"podSelector": {"matchLabels": LABELS}, "ingress": [{"from": [{"ipBlock": {"cidr": "192.168.7.0/24"}}]}]},
+}
+
+
+async def list_containers() -> list[RuntimeContainer]:
+    return [
+        RuntimeContainer("db", "db", LABELS, PUBLISHING),
+        RuntimeContainer("native", "native", LABELS, ContainerNetworking(uses_host_network=True)),
+        RuntimeContainer("other", "other", {}, ContainerNetworking(uses_host_network=True)),
+    ]
+
+
+COMPONENTS = ComponentRegistry([Component(name="runtime", list_runtime_containers=list_containers)])
+
+
+@asynccontextmanager
+async def serve_policy(directory: Path) -> AsyncIterator[NpcClient]:
+    npc = controller(directory)
+    npc.pod_source = PodSource.CONTAINERS
+    npc.policy_store.apply([upsert(POLICY)])
+    row = {**endpoint("10.32.0.7"), "container": "db", "labels": LABELS}
+    _, endpoints = parse_router_endpoints({"generation": 1, "endpoints": [row]})
+    placed = CompilerInputBuilder(npc.pod_source).build(npc.policy_store.snapshot, endpoints, (), HostNetwork(FOREIGN))
+    npc.compiler_input = placed
+    npc.enforcer.loaded_ruleset = RulesetCompiler().compile(placed.cluster, placed.local_pods)
+    async with trio.open_nursery() as nursery:
+        await nursery.start(serve_unix, npc, directory / "npc.sock")
+        yield NpcClient(directory / "npc.sock")
+        nursery.cancel_scope.cancel()
+
+
+@pytest.fixture(autouse=True)
+def host(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(policy, "TIMEOUT_S", 30.0)
+    monkeypatch.setattr(policy, "has_policy_admission_table", lambda: True)
+    monkeypatch.setattr(published, "read_host_addresses", lambda: [ip_interface(f"{HOST}/24")])
+
+
+async def test_check_reports_an_ungoverned_container_and_a_closed_port(tmp_path: Path) -> None:
+    async with serve_policy(tmp_path) as client:
+        checker = PolicyCoverageChecker(client, COMPONENTS, lambda: ATTACHMENTS, lambda: FOREIGN)
+        ungoverned, closed = await checker.check(parse_status(report()))
+    assert (ungoverned.code, ungoverned.is_broken, "native" in ungoverned.cause) == ("policy-not-enforced", True, True)
+    assert (closed.severity, closed.remedy.endswith('{"ports": [{"port": 80, "protocol": "TCP"}]}')) == ("note", True)
+
+
+@pytest.mark.parametrize(
+    ("source", "destination", "is_denied"),
+    [("lan", HOST, False), ("198.51.100.7", HOST, True), ("host", HOST, False), ("127.0.0.1", "127.0.0.1", True)],
+)
+async def test_a_published_port_has_the_verdict_of_its_container(
+    tmp_path: Path, source: str, destination: str, is_denied: bool
+) -> None:
+    async with serve_policy(tmp_path) as client:
+        tracer = Tracer(mesh=Mock(), reader=Mock(), policy=client, status=Mock())
+        ports = PublishedPortTracer(tracer, COMPONENTS, lambda: ATTACHMENTS, lambda: FOREIGN)
+        assert await ports.trace(parse_status(report()), source, destination, parse_flow("8081")) is None
+        trace = await ports.trace(parse_status(report()), source, destination, parse_flow("8080"))
+    assert trace is not None
+    result = conclude_without_probes(trace)
+    assert result is not None
+    assert [error.code for error in result.errors] == ["policy-denies"] * is_denied

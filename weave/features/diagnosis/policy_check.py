@@ -1,0 +1,98 @@
+"""Check that network policy governs all traffic of the containers that it selects, and list closed published ports.
+
+The check applies only to hosts without Kubernetes, whose policies select Docker's and Podman's containers.
+"""
+
+from collections.abc import Callable, Sequence
+
+import trio
+
+from weave.api import codes
+from weave.api.control import ContainerAttachment
+from weave.api.findings import Finding
+from weave.controllers.component import ComponentRegistry
+from weave.errors import WeaveError
+from weave.features.diagnosis.findings.containers import container_display_name, dns_names_by_container
+from weave.features.diagnosis.findings.policy_coverage import (
+    closed_port_finding,
+    list_containers_outside_weave,
+    outside_weave_finding,
+    select_ungoverned_links,
+    ungoverned_link_findings,
+)
+from weave.features.diagnosis.gather.interfaces import read_links_by_container
+from weave.features.diagnosis.status import RouterStatus
+from weave.features.diagnosis.trace.policy import NpcClient
+from weave.foreign_interfaces import ForeignInterface
+from weave.runtime_containers import RuntimeContainer
+
+MAX_PORTS = 64
+"""The maximum number of published ports of one container that are evaluated. A range can have thousands."""
+
+
+class PolicyCoverageChecker:
+    """Compares the containers that policies select with the interfaces on which weave enforces policy."""
+
+    def __init__(
+        self,
+        policy: NpcClient,
+        components: ComponentRegistry,
+        attachments: Callable[[], Sequence[ContainerAttachment]],
+        foreign_interfaces: Callable[[], Sequence[ForeignInterface]],
+    ) -> None:
+        self._npc_client = policy
+        self._components = components
+        self._list_attachments = attachments
+        self._list_foreign_interfaces = foreign_interfaces
+
+    async def check(self, status: RouterStatus) -> list[Finding]:
+        """Return the findings of this host. Other checks report a weave-npc that does not respond."""
+        if not await self._npc_client.has_container_policies():
+            return []
+        host = status.nickname
+        findings: list[Finding] = []
+        try:
+            findings += await self._check_interfaces(status)
+            attached = {attachment.container for attachment in self._list_attachments()}
+            containers = await self._components.list_runtime_containers()
+            attached |= {attachment.container for attachment in self._list_attachments()}  # started in the meantime
+            for container, networks in list_containers_outside_weave(containers, attached):
+                if policies := await self._npc_client.list_policies_matching_labels(container.labels):
+                    findings.append(outside_weave_finding(host, container, networks, policies))
+            for container in containers:
+                findings += await self._check_published_ports(host, container)
+        except WeaveError as exc:
+            findings.append(codes.POLICY_COVERAGE_NOT_CHECKED.finding(host, error=exc))
+        return findings
+
+    async def _check_interfaces(self, status: RouterStatus) -> list[Finding]:
+        links_by_container = await trio.to_thread.run_sync(read_links_by_container, self._list_attachments())
+        names = dns_names_by_container(status, status.peer_name)
+        findings: list[Finding] = []
+        for container, links in links_by_container.items():
+            attachments = [attachment for attachment in self._list_attachments() if attachment.container == container]
+            foreign = [interface for interface in self._list_foreign_interfaces() if interface.container == container]
+            # Docker renames the interfaces, so the MAC identifies them. An ipvlan child has its parent's MAC.
+            macs = {*(attachment.mac for attachment in attachments), *(interface.mac for interface in foreign)}
+            governed = {link.name for link in links if link.kind == "veth" and link.mac in macs}
+            governed.update(attachment.interface for attachment in attachments)
+            addresses = [address.ip for attachment in attachments for address in attachment.addresses]
+            if addresses and (ungoverned := select_ungoverned_links(links, governed)):
+                policies = await self._npc_client.list_policy_names_selecting_ip(addresses[0])
+                name = container_display_name(container, names)
+                findings += ungoverned_link_findings(status.nickname, name, ungoverned, policies)
+        return findings
+
+    async def _check_published_ports(self, host: str, container: RuntimeContainer) -> list[Finding]:
+        ports = sorted({(port.protocol, port.container_port) for port in container.networking.published_ports})
+        addresses = [
+            address.ip
+            for attachment in self._list_attachments()
+            if attachment.container == container.container_id
+            for address in attachment.addresses
+        ]
+        if not ports or not addresses:
+            return []
+        address = min(addresses, key=lambda address: address.version)
+        groups = await self._npc_client.list_closed_ports(address, ports[:MAX_PORTS])
+        return [closed_port_finding(host, container, closed) for closed in groups]

@@ -1,0 +1,54 @@
+"""List Docker's running containers for `weave check` and `weave trace`."""
+
+from collections.abc import Mapping
+from typing import Any, cast
+
+from weave.addresses import ip_address
+from weave.controllers.containers.runtime_labels import labels_for_policy_selectors
+from weave.errors import EnvironmentFailure
+from weave.features.docker.engine import DockerApiClient, translate_parse_errors
+from weave.features.docker.hairpin import is_userland_proxy_disabled, run_iptables
+from weave.runtime_containers import ContainerNetworking, PublishedPort, RuntimeContainer
+
+SHARED_NETNS_PREFIX = "container:"
+
+
+async def list_docker_containers(engine: DockerApiClient) -> list[RuntimeContainer]:
+    """Return the running containers; raise `EnvironmentFailure` if Docker does not list them."""
+    entries = cast("list[Mapping[str, Any]]", await engine.call("GET", "containers", "json"))
+    has_proxy = await _has_userland_proxy()
+    with translate_parse_errors("the list of containers"):
+        return [parse_container(entry, has_userland_proxy=has_proxy) for entry in entries]
+
+
+async def _has_userland_proxy() -> bool:
+    try:
+        return not is_userland_proxy_disabled(await run_iptables("-t nat -S OUTPUT"))
+    except EnvironmentFailure:  # without iptables, only the proxy can publish a port
+        return True
+
+
+def parse_container(entry: Mapping[str, Any], *, has_userland_proxy: bool) -> RuntimeContainer:
+    """Parse an entry of the response to `GET /containers/json`."""
+    mode = str((entry.get("HostConfig") or {}).get("NetworkMode") or "")
+    networks = (entry.get("NetworkSettings") or {}).get("Networks") or {}
+    ports = tuple(
+        PublishedPort(
+            str(port["Type"]),
+            ip_address(port["IP"]) if port.get("IP") else None,
+            int(port["PublicPort"]),
+            int(port["PrivatePort"]),
+        )
+        for port in entry.get("Ports") or ()
+        if port.get("PublicPort")
+    )
+    networking = ContainerNetworking(
+        uses_host_network="host" in networks,
+        network_names=tuple(sorted(networks.keys() - {"host", "none"})),
+        netns_owner=mode.removeprefix(SHARED_NETNS_PREFIX) if mode.startswith(SHARED_NETNS_PREFIX) else "",
+        published_ports=ports,
+        has_userland_proxy=has_userland_proxy,
+    )
+    name = min(entry.get("Names") or [entry["Id"][:12]], key=lambda name: name.count("/"))  # a link adds /OTHER/ALIAS
+    labels = labels_for_policy_selectors(entry.get("Labels") or {})
+    return RuntimeContainer(str(entry["Id"]), name.strip("/"), labels, networking)

@@ -1,0 +1,56 @@
+"""Find the published ports that policy closes to unknown clients, and the ingress rule that opens them. No I/O.
+
+A port that is open to an unknown client is open to every external client, so one evaluation covers the LAN and
+`docker-proxy`.
+"""
+
+import json
+from collections.abc import Iterable, Sequence
+from typing import TypedDict
+
+from weave.addresses import EVERYWHERE
+from weave.npc.policy.cilium import CILIUM_KIND, CLUSTERWIDE_KIND, original_cilium_policy_name
+from weave.npc.policy.evaluator import EvaluationStage, evaluate_direction
+from weave.npc.policy.matching import ConnectionEndpoint, PodConnection, PolicyIndex
+from weave.npc.policy.model import Direction, Protocol
+
+Ports = Sequence[tuple[Protocol, int]]
+
+
+class ClosedPortsReport(TypedDict):
+    """The ports of a pod that the same policies close, as JSON."""
+
+    ports: list[str]
+    policies: list[str]
+    kind: str
+    """The kind of policy for which `rule` is written."""
+    rule: str
+    """The ingress rule that opens the ports; empty if a deny rule closes them, which no allow rule overrides."""
+
+
+def find_closed_ports(
+    policies: PolicyIndex, server: ConnectionEndpoint, ports: Iterable[tuple[Protocol, int]]
+) -> list[ClosedPortsReport]:
+    """Return those of a pod's ports that are closed to unknown clients, grouped by the policies that close them."""
+    assert server.address is not None
+    client = ConnectionEndpoint(EVERYWHERE[server.address.version].network_address, is_unknown_client=True)
+    groups: dict[tuple[EvaluationStage, tuple[str, ...]], list[tuple[Protocol, int]]] = {}
+    for protocol, port in ports:
+        decision = evaluate_direction(policies, PodConnection(client, server, protocol, port), Direction.INGRESS)
+        if not decision.is_allowed:
+            result = decision.stage_results[-1]
+            groups.setdefault((result.stage, result.policy_names), []).append((protocol, port))
+    return [_build_report(stage, names, closed) for (stage, names), closed in groups.items()]
+
+
+def _build_report(stage: EvaluationStage, names: Sequence[str], ports: Ports) -> ClosedPortsReport:
+    origins = list(dict.fromkeys(map(original_cilium_policy_name, names)))
+    is_cilium = all(origin.startswith((f"{CILIUM_KIND}/", f"{CLUSTERWIDE_KIND}/")) for origin in origins)
+    listed = [{"port": str(port) if is_cilium else port, "protocol": protocol.value} for protocol, port in ports]
+    rule = {"fromEntities": ["all"], "toPorts": [{"ports": listed}]} if is_cilium else {"ports": listed}
+    return {
+        "ports": [f"{protocol.value.lower()}/{port}" for protocol, port in ports],
+        "policies": origins,
+        "kind": CILIUM_KIND if is_cilium else "NetworkPolicy",
+        "rule": "" if stage is EvaluationStage.ADMIN else json.dumps(rule),
+    }

@@ -1,0 +1,26 @@
+"""Find the policies that are meant for a container which is not on the weave network. No I/O."""
+
+from dataclasses import replace
+
+from weave.labels import namespace_and_pod_name
+from weave.npc.policy.cilium import original_cilium_policy_name
+from weave.npc.policy.manifests import NAME_LABEL
+from weave.npc.policy.matching import PolicyIndex
+from weave.npc.policy.model import ClusterSnapshot, Direction, Labels, Namespace, Pod, Tier
+
+
+def list_policies_matching_labels(cluster: ClusterSnapshot, labels: Labels) -> list[str]:
+    """Return the policies that would select a container. An empty selector means only weave's containers."""
+    namespace, name = namespace_and_pod_name(labels, "")
+    pod = Pod(namespace, name, labels, ())
+    namespaces = {namespace: Namespace(namespace, {NAME_LABEL: namespace}), **cluster.namespaces}
+    policies = PolicyIndex(replace(cluster, namespaces=namespaces))
+    names = set()
+    for direction in Direction:
+        for policy in policies.selecting_policies(pod, direction):
+            if policy.pod_selector.requirements:
+                names.add(f"{policy.namespace}/{policy.name}")
+        for tier in Tier:
+            selecting = policies.tier_policies(pod, direction, tier)
+            names.update(policy.name for policy in selecting if policy.pod_selector.requirements)
+    return sorted(set(map(original_cilium_policy_name, names)))

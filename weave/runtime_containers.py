@@ -1,0 +1,52 @@
+"""The running containers of a host as Docker and Podman describe them, on the weave network or not. No I/O.
+
+`weave check` and `weave trace` request this list when they run. The router does not store it.
+"""
+
+from dataclasses import dataclass
+
+from weave.addresses import IPAddress
+from weave.labels import Labels
+
+
+@dataclass(frozen=True, slots=True)
+class PublishedPort:
+    """A port of the host that the runtime forwards to a container."""
+
+    protocol: str
+    host_ip: IPAddress | None
+    """None, or the unspecified address of one IP family, if the port is not bound to one IP."""
+    host_port: int
+    container_port: int
+
+    def accepts(self, address: IPAddress, protocol: str, port: int) -> bool:
+        """Return whether a connection to this IP and port of the host reaches the container."""
+        is_bound = self.host_ip in (None, address) or (
+            self.host_ip is not None and self.host_ip.is_unspecified and self.host_ip.version == address.version
+        )
+        return is_bound and (protocol, port) == (self.protocol, self.host_port)
+
+
+@dataclass(frozen=True, slots=True)
+class ContainerNetworking:
+    """How a runtime connects a container."""
+
+    uses_host_network: bool = False
+    network_names: tuple[str, ...] = ()
+    """Empty for a container that has only a loopback interface, or no network namespace of its own."""
+    netns_owner: str = ""
+    """The id of the container whose network namespace this container shares."""
+    published_ports: tuple[PublishedPort, ...] = ()
+    has_userland_proxy: bool = False
+    """`docker-proxy` forwards the connections that the kernel does not DNAT."""
+
+
+@dataclass(frozen=True, slots=True)
+class RuntimeContainer:
+    """A running container."""
+
+    container_id: str
+    name: str
+    labels: Labels
+    """The labels that policies can select on."""
+    networking: ContainerNetworking
