@@ -179,6 +179,9 @@ test-system: setup  ## all features at once, in the labs that SEED chooses; then
 	@$(PY) -m tests.system --seed $(SEED) --soak $(SOAK_EVENTS)
 	@$(PY) -m tests.system --seed $(SEED) --chaos $(CHAOS_ROUNDS)
 	@$(PY) -m tests.system.properties --seed $(SEED) --seeds 20
+	@scripts/programs.sh podman-5 docker-28
+	@$(PY) -m tests.system.containers --seed $(SEED)
+	@$(PY) -m tests.system.containers --seed $(SEED) --runtime docker --docker 28
 	@$(PY) -m tests.system.churn
 	@$(PY) -m tests.system.healthy
 	@$(PY) -m tests.system.joined_sites

@@ -49,7 +49,7 @@ class Podman:
         self.place = place
         self._host = namespace(lab.name, host)
         self._root = release("trixie+podman", "make test-runtimes").root
-        (place / "plugins").mkdir()
+        (place / "plugins").mkdir(exist_ok=True)
         (place / "containers.conf").write_text(CONFIGURATION.format(place=place, root=self._root))
         plugin = (program("env"), f"WEAVE_SOCKET={lab.socket(host)}", sys.executable, "-ISE", PLUGIN_SCRIPT)
         _write_script(place / "plugins" / "weave", *plugin)

@@ -7,8 +7,9 @@ from tests.system import agent
 from tests.system.deployment import ARP_VIP, BGP_VIP, EAST, EGRESS_IP, SERVICE_PORTS, WEST, Deployment
 from tests.system.matrix import BALANCED, JOINED_BACKEND, Case, Cell, Event, Phase, Target, Traffic
 from tests.system.model import Outcome, Source, expect
+from tests.system.replies import Reply
 from tests.system.underlay import ANNOUNCED, LAN, MACHINES, WAN
-from tests.system.verdict import Reply, Result
+from tests.system.verdict import Result
 
 ATTEMPTS = 24
 """Connections of a cell whose backend or route is a choice between two. All miss a fault in 1 of 16 million runs."""

@@ -9,7 +9,8 @@ from tests.system.invariants import growth
 from tests.system.known_failures import KnownFailure
 from tests.system.matrix import Case, Cell, Client, Event, Phase, Setup, Target, Traffic
 from tests.system.model import Outcome, Source, expect
-from tests.system.verdict import Reply, Verdict, disagreement, evaluate, evaluate_check, mismatch
+from tests.system.replies import Reply
+from tests.system.verdict import Verdict, disagreement, evaluate, evaluate_check, mismatch
 
 RIGHT = Reply("web2", Source.CLIENT)
 TIMEOUT = Reply(error="timeout")

@@ -7,19 +7,9 @@ from dataclasses import dataclass, field, replace
 from tests.system.known_failures import KNOWN_FAILURES, KnownFailure
 from tests.system.matrix import FINAL_EVENTS, HOSTS, OWNER_DOWN, Case, Event, Phase, Setup, cells
 from tests.system.model import Outcome, expect, is_answered
+from tests.system.replies import ERRORS, Reply
 
 MAX_SHOWN = 40
-ERRORS = {"timeout": "a timeout", "reset": Outcome.RESET.value, "HTTP 403": Outcome.FORBIDDEN.value}
-
-
-@dataclass(frozen=True, slots=True)
-class Reply:
-    """The server that answered and the source that the server saw, or the client's error."""
-
-    server: str = ""
-    source: str = ""
-    error: str = ""
-
 
 Result = tuple[Reply, ...]
 """The distinct replies to the connections of one cell."""
@@ -60,7 +50,7 @@ def mismatch(case: Case, result: Result) -> str | None:
     return None
 
 
-def cause(case: Case) -> KnownFailure | None:
+def cause(case: Case) -> KnownFailure[Case] | None:
     """Return the first known failure that applies to a case."""
     return next((known for known in KNOWN_FAILURES if known.applies(case)), None)
 

@@ -1,17 +1,12 @@
 """The namespaces and processes of a lab: routers, policy controllers and the LAN machine."""
 
-import signal
-import subprocess
-import sys
-from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
 from dataclasses import replace
 from pathlib import Path
 
 import trio
 
 from store import Put, open_store
-from tests.lab.forking import ForkingLab
+from tests.system.policy_lab import PolicyLab
 from tests.system.properties.configuration import (
     FIRST_HOST,
     HOSTS,
@@ -22,15 +17,11 @@ from tests.system.properties.configuration import (
     East,
     host_address,
 )
-from weave.api.client import Client
 from weave.controllers.peer_state import SEED_BYTES, SEED_KEY, SELF_TABLE
-from weave.lab import kernel, probes
-from weave.lab.controllers import npc_log_file
+from weave.lab import kernel
 from weave.lab.names import SWITCH, namespace, underlay_mac
 from weave.lab.state import LabState, lab_directory
 
-DEADLINE_S = 60.0
-"""For anything that must happen. A busy machine takes many times longer than an idle one."""
 UDP_TIMEOUTS = ("net.netfilter.nf_conntrack_udp_timeout=3", "net.netfilter.nf_conntrack_udp_timeout_stream=3")
 """Idle conntrack entries expire this quickly, so that only the entries of running flows remain to be compared."""
 FORWARDING = ("net.ipv4.ip_forward=1", "net.ipv6.conf.all.forwarding=1")
@@ -40,16 +31,14 @@ WEST = ["--ipalloc-range=10.32.0.0/15,fd00:32::/64", "--ipalloc-default-subnet=1
 EAST = ["--ipalloc-range=10.48.0.0/15,fd00:33::/64", "--ipalloc-default-subnet=10.48.0.0/16,fd00:33::/64"]
 
 
-class Hosts(ForkingLab):
+class Hosts(PolicyLab):
     """A lab in which each router has its own options, and a peer name that is the same in every lab."""
 
     def __init__(self, name: str) -> None:
         super().__init__(name)
-        self.policy_dir = lab_directory(name) / "policies"
         self.lan_netns = namespace(name, SWITCH, LAN_MACHINE)
         self._resolv_conf = lab_directory(name) / "resolv.conf"
         self._options: dict[str, list[str]] = {}
-        self._controllers: dict[str, subprocess.Popen[bytes]] = {}
 
     def create(self, configuration: Configuration) -> None:
         """Start the routers, and plug in the LAN machine."""
@@ -83,45 +72,6 @@ class Hosts(ForkingLab):
         kernel.add_namespace(netns)
         _sysctl(netns, *UDP_TIMEOUTS)
 
-    def start_npc(self, host: str) -> None:
-        """Start `weave-npc`, without waiting for it."""
-        command, environment = self.command(host, [*_NPC, "--policy-dir", str(self.policy_dir)])
-        with npc_log_file(self, host).open("ab") as log:
-            self._controllers[host] = subprocess.Popen(
-                command, env=environment, stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True
-            )
-
-    def wait_for_npc(self, host: str) -> None:
-        probes.wait_for(
-            lambda: Client(self.npc_socket(host)).request_json("GET", "policy", "status"),
-            lambda status: isinstance(status, dict) and status["ready"],
-            f"weave-npc on {host} was not ready",
-            DEADLINE_S,
-        )
-
-    def stop_npc(self, host: str, number: signal.Signals) -> None:
-        controller = self._controllers.pop(host)
-        controller.send_signal(number)
-        controller.wait(DEADLINE_S)
-
-    @contextmanager
-    def npc_paused(self, machine: str) -> Iterator[None]:
-        """Suspend `weave-npc` while the block runs, if the machine has one."""
-        with ExitStack() as stack:
-            if controller := self._controllers.get(machine):
-                controller.send_signal(signal.SIGSTOP)
-                stack.callback(controller.send_signal, signal.SIGCONT)
-            yield
-
-    def remove_npc(self, host: str) -> None:
-        """Stop using `weave-npc`, as the reference describes."""
-        self.stop_npc(host, signal.SIGTERM)
-        probes.run(self, host, *_NPC, "--wipe", timeout=DEADLINE_S)
-
-    def kill_controllers(self) -> None:
-        for host in list(self._controllers):
-            self.stop_npc(host, signal.SIGKILL)
-
     def _add_host(self, state: LabState, name: str, number: int, options: list[str]) -> None:
         super()._add_host(state, name, number, options)
         _sysctl(namespace(self.name, name), *UDP_TIMEOUTS, *FORWARDING)
@@ -132,9 +82,6 @@ class Hosts(ForkingLab):
     def _start_router(self, state: LabState, name: str, *, initial_peers: int) -> None:
         state.hosts[name].options = self._options[name]
         super()._start_router(replace(state, hosts={name: state.hosts[name]}), name, initial_peers=0)
-
-
-_NPC = (sys.executable, "-m", "weave.npc")
 
 
 def _router_options(configuration: Configuration, host: str) -> list[str]:

@@ -8,9 +8,9 @@ import time
 from dataclasses import dataclass
 from itertools import count
 
+from tests.system.policy_lab import DEADLINE_S
 from tests.system.properties import kernel_state
 from tests.system.properties.history import Step, generate
-from tests.system.properties.hosts import DEADLINE_S
 from tests.system.properties.network import Network, Violation, network
 from tests.system.properties.restart import SETTLE_EVERY
 

@@ -55,7 +55,7 @@ def read(running: Network) -> set[str]:
         names = {**clusterset_ips, **_proxy_mac(running, machine)}
         with running.hosts.npc_paused(machine):  # it renews a set twice a second, and nft starts over after each change
             ruleset = _run(netns, "nft --stateless list ruleset")
-        for line in (*_tables(ruleset), *_network_state(netns), *_nat_entries(netns, configuration)):
+        for line in (*table_lines(ruleset), *_network_state(netns), *_nat_entries(netns, configuration)):
             lines.add(f"{machine}: {' '.join(names.get(word, word) for word in line.split())}")
     return lines
 
@@ -80,7 +80,8 @@ def _run(netns: str, script: str) -> str:
     return subprocess.run(command, capture_output=True, text=True, timeout=READ_DEADLINE_S, check=True).stdout
 
 
-def _tables(ruleset: str) -> Iterator[str]:
+def table_lines(ruleset: str) -> Iterator[str]:
+    """Yield one line for each table, object, rule and lasting set element of an `nft list` output."""
     for table, objects in _TABLE.findall(ruleset):
         yield f"table {table}"
         for name, body in _OBJECT.findall(objects):

@@ -10,6 +10,7 @@ from functools import partial
 from typing import Any
 
 from tests.lab.world import World
+from tests.system.policy_lab import DEADLINE_S
 from tests.system.properties.configuration import (
     DOMAIN,
     EAST_HOST,
@@ -31,7 +32,7 @@ from tests.system.properties.configuration import (
 )
 from tests.system.properties.expectation import Kind, Observation, Probe, expect, gained, missing
 from tests.system.properties.history import Step
-from tests.system.properties.hosts import DEADLINE_S, Hosts
+from tests.system.properties.hosts import Hosts
 from tests.system.properties.manifests import manifests
 from tests.system.properties.traffic import Traffic
 from weave.api.client import NotRunning

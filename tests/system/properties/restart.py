@@ -12,10 +12,10 @@ from enum import StrEnum
 from random import Random
 from typing import assert_never
 
+from tests.system.policy_lab import DEADLINE_S
 from tests.system.properties.configuration import HOSTS
 from tests.system.properties.expectation import Kind, Observation, expect, gained, missing
 from tests.system.properties.history import STEPS, Step, generate
-from tests.system.properties.hosts import DEADLINE_S
 from tests.system.properties.network import Network, Violation, network
 
 OBSERVATION_S = 4.0
