@@ -100,6 +100,7 @@ def test_a_suggested_policy_keeps_the_recorded_traffic(site: Site, tmp_path: Pat
     ("client", "source", "destination", "is_allowed"),
     [
         ("agent", "agent", f"{NAMES['evil.example']}:80", False),
+        ("job", "job", f"{NAMES['evil.example']}:80", True),
         ("lan", LAN, f"{HOST}:{PUBLISHED['office']}", True),
         ("lan", "lan", f"{HOST}:{PUBLISHED['db']}", False),
         ("job", "job", f"{HOST}:{PUBLISHED['web']}", True),
