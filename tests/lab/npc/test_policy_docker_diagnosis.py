@@ -22,7 +22,7 @@ pytestmark = [*LAB, pytest.mark.compat, pytest.mark.needs("dockerd", "docker", "
 
 @pytest.fixture(scope="module")
 def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
-    with open_site("npco", VERSIONS[-1], tmp_path_factory.mktemp("docker")) as made:
+    with open_site("npcdd", VERSIONS[-1], tmp_path_factory.mktemp("docker")) as made:
         yield made
 
 

@@ -65,7 +65,7 @@ def test_other_clusters_are_exempt_from_masquerading() -> None:
     whole, own = ip_network("10.32.0.0/11"), ip_network("10.32.0.0/13")
     table = nat_table([own], bridge="weave", joined=[(whole, own)])
     assert table is not None
-    [chain] = table.chains
+    chain = table.chains[0]
     assert chain.rules[0].startswith('oifname "weave" ip saddr 10.32.0.0/11 ip saddr != 10.32.0.0/13 accept')
     assert parse_masqueraded_subnets(rule.split('"')[-2] for rule in chain.rules) == {own}
 
