@@ -50,7 +50,7 @@ CONTAINER_FAILURES: tuple[KnownFailure[containers.Case], ...] = (
         is_certain=lambda _: False,
     ),
     KnownFailure(
-        "the HTTP proxy refuses the requests of a local client to a published port of a Podman container",
+        "with nested subnets, hairpin SNAT picks an unexpected host IP, so HTTP rules see an unknown client",
         lambda case: (
             (is_hairpin(case) or is_exempt_host(case))
             and case.state.has_policies
