@@ -31,6 +31,13 @@ def test_the_first_configuration_must_call_weave(tmp_path, name, config, overrid
     assert find_overriding_config(tmp_path) == (name if overrides else "")
 
 
+@pytest.mark.parametrize("content", ["", "{"])
+def test_a_first_file_that_the_runtime_cannot_parse_overrides(tmp_path, content):
+    (tmp_path / "10-weave.conflist").write_text(json.dumps(WEAVE))
+    (tmp_path / "05-cilium.conf").write_text(content)
+    assert find_overriding_config(tmp_path) == "05-cilium.conf"
+
+
 @pytest.mark.parametrize(
     ("pod", "attachment", "is_reported"),
     [

@@ -23,7 +23,8 @@ CNI_CONFIG_OVERRIDDEN = FindingType(
     "cni-config-overridden",
     "container",
     BROKEN,
-    "new pods bypass weave and its network policies, because the container runtime uses the CNI configuration {file}",
+    "new pods bypass weave and its network policies, or do not start, because the container runtime uses the CNI "
+    "configuration {file}",
     remedy="uninstall the other pod network, and remove {file} from the node's /etc/cni/net.d",
 )
 PODS_NOT_ATTACHED = FindingType(

@@ -205,8 +205,8 @@ class Agent:
         if name := await self._cni_monitor.check_config():
             remove_file(self._options.ready_file)
             raise EnvironmentFailure(
-                f"new pods bypass weave and its network policies, because the container runtime uses {name} "
-                "in the node's CNI configuration directory; remove that file"
+                "new pods bypass weave and its network policies, or do not start, because the container runtime uses "
+                f"{name} in the node's CNI configuration directory; remove that file"
             )
         write_if_changed(self._options.ready_file, b"", 0o600)
 

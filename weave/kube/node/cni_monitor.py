@@ -13,6 +13,7 @@ import trio
 from weave.cni.network_files import read_cni_configs_by_file
 from weave.kube.informer import Informer
 from weave.kube.node.clients import RouterClient
+from weave.kube.node.cni_install import CONFLIST
 from weave.kube.resource import Object, as_list, as_mapping, as_text, metadata
 from weave.labels import POD_NAME, POD_NAMESPACE
 from weave.logs import fields
@@ -32,9 +33,13 @@ DEFAULT_NETWORK = "v1.multus-cni.io/default-network"
 
 
 def find_overriding_config(directory: Path) -> str:
-    """Return the name of the CNI configuration that the runtime uses, if that file bypasses weave; otherwise ""."""
+    """Return the name of the CNI configuration that the runtime uses, if that file bypasses weave; otherwise "".
+
+    The runtime does not skip a file that it cannot parse: it starts no pod. The agent repairs or reports weave's own.
+    """
     for name, config in read_cni_configs_by_file(directory):
-        return "" if _calls_weave(config.values) else name
+        calls_weave = name == CONFLIST if config is None else _calls_weave(config.values)
+        return "" if calls_weave else name
     return ""
 
 
