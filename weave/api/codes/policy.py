@@ -93,6 +93,14 @@ POLICY_NOT_ENFORCED = FindingType(
     "{networks}, and no weave network",
     remedy="run the container in a weave network, or change its labels",
 )
+POLICY_MISSES_SHARED_NETNS = FindingType(
+    "policy-misses-shared-netns",
+    "policy",
+    BROKEN,
+    "{policies} matches the labels of {container}, but does not apply to it: it shares the network namespace of "
+    "{owner}, whose labels decide",
+    remedy="move the labels to {owner}, or give {container} its own network",
+)
 POLICY_COVERAGE_NOT_CHECKED = FindingType(
     "policy-coverage-not-checked",
     "policy",

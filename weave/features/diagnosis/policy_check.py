@@ -16,8 +16,10 @@ from weave.features.diagnosis.findings.containers import container_display_name,
 from weave.features.diagnosis.findings.policy_coverage import (
     closed_port_finding,
     list_containers_outside_weave,
+    list_sidecars,
     outside_weave_finding,
     select_ungoverned_links,
+    sidecar_finding,
     ungoverned_link_findings,
 )
 from weave.features.diagnosis.gather.interfaces import read_links_by_container
@@ -59,6 +61,8 @@ class PolicyCoverageChecker:
             for container, networks in list_containers_outside_weave(containers, attached):
                 if policies := await self._npc_client.list_policies_matching_labels(container.labels):
                     findings.append(outside_weave_finding(host, container, networks, policies))
+            for sidecar, owner in list_sidecars(containers, attached):
+                findings += await self._check_sidecar(host, sidecar, owner)
             for container in containers:
                 findings += await self._check_published_ports(host, container)
         except WeaveError as exc:
@@ -82,6 +86,12 @@ class PolicyCoverageChecker:
                 name = container_display_name(container, names)
                 findings += ungoverned_link_findings(status.nickname, name, ungoverned, policies)
         return findings
+
+    async def _check_sidecar(self, host: str, sidecar: RuntimeContainer, owner: RuntimeContainer) -> list[Finding]:
+        intended = await self._npc_client.list_policies_matching_labels(sidecar.labels)
+        enforced = await self._npc_client.list_policies_matching_labels(owner.labels)
+        missed = [policy for policy in intended if policy not in enforced]
+        return [sidecar_finding(host, sidecar, owner, missed)] if missed else []
 
     async def _check_published_ports(self, host: str, container: RuntimeContainer) -> list[Finding]:
         ports = sorted({(port.protocol, port.container_port) for port in container.networking.published_ports})

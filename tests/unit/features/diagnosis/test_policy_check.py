@@ -99,3 +99,19 @@ async def test_a_published_port_has_the_verdict_of_its_container(
     result = conclude_without_probes(trace)
     assert result is not None
     assert [error.code for error in result.errors] == ["policy-denies"] * is_denied
+
+
+@pytest.mark.parametrize(("owner_labels", "expected"), [({}, ["policy-misses-shared-netns"]), (LABELS, [])])
+async def test_check_reports_a_policy_that_matches_only_a_sidecar(
+    tmp_path: Path, owner_labels: dict[str, str], expected: list[str]
+) -> None:
+    async def list_pair() -> list[RuntimeContainer]:
+        return [
+            RuntimeContainer("db", "vpn", owner_labels, ContainerNetworking()),
+            RuntimeContainer("sidecar", "sidecar", LABELS, ContainerNetworking(netns_owner="db")),
+        ]
+
+    components = ComponentRegistry([Component(name="runtime", list_runtime_containers=list_pair)])
+    async with serve_policy(tmp_path) as client:
+        checker = PolicyCoverageChecker(client, components, lambda: ATTACHMENTS, lambda: FOREIGN)
+        assert [finding.code for finding in await checker.check(parse_status(report()))] == expected

@@ -67,6 +67,23 @@ def outside_weave_finding(host: str, container: RuntimeContainer, networks: str,
     )
 
 
+def list_sidecars(
+    containers: Sequence[RuntimeContainer], attached_ids: Collection[str]
+) -> Iterator[tuple[RuntimeContainer, RuntimeContainer]]:
+    """Yield each container that shares the network namespace of an attached container, with that owner."""
+    owners = {container.container_id: container for container in containers if container.container_id in attached_ids}
+    for container in containers:
+        if owner := owners.get(container.networking.netns_owner):
+            yield container, owner
+
+
+def sidecar_finding(host: str, sidecar: RuntimeContainer, owner: RuntimeContainer, policies: Sequence[str]) -> Finding:
+    """Return the finding for `policies` that select a sidecar, but not the owner of its network namespace."""
+    return codes.POLICY_MISSES_SHARED_NETNS.finding(
+        host, container=sidecar.name, owner=owner.name, policies=abbreviate_list(policies, MAX_LISTED)
+    )
+
+
 def closed_port_finding(host: str, container: RuntimeContainer, closed: Mapping[str, Any]) -> Finding:
     """Return the note for an entry of weave-npc's response to `GET /policy/closed`."""
     mappings = {
