@@ -152,6 +152,7 @@ BASE_CHAINS: dict[str, tuple[BaseChain, ...]] = {
         BaseChain(POLICY, "stage-host", -10),
         BaseChain(SERVICES, "filter_input", 0),
         BaseChain(VIP_DNAT, "filter_input", 0),
+        BaseChain(POLICY, "receiving", 300),  # after the host's firewall and NAT
         BaseChain(DNS_PORT_REWRITE, "queries", 1000),  # after all firewalls
     ),
     "inet forward": (
@@ -209,11 +210,14 @@ BASE_CHAINS: dict[str, tuple[BaseChain, ...]] = {
     "ip6 prerouting": (BaseChain(RELAYS[6], "relay", -140), BaseChain(RELAYS[6], "forward_errors", -80)),
     # packets that a Docker or Podman container sends
     "ip output": (BaseChain(QUERIES[4], "queries", -300), BaseChain(REDIRECT, "queries", -100, "nat")),
+    "ip input": (BaseChain(QUERIES[4], "block_resolver", -300),),
     "ip6 output": (BaseChain(QUERIES[6], "queries", -300),),
     "ip postrouting": (BaseChain(REDIRECT, "source", 100, "nat"),),
 }
 """The chains at each hook, in the order in which the kernel calls them. The order of equal priorities is undefined."""
 
+DNS_DENIED_SETS = {4: "dns_denied4", 6: "dns_denied6"}
+"""The sets of the table `ADMISSION` with the IPs whose egress policies allow no DNS, which the router reads."""
 POLICY_REPORTS = 6781
 """NFLOG group for denied packets, which weave-npc reads."""
 NAME_REPLIES = 6782

@@ -352,7 +352,7 @@ class PolicyController:
             proxy_redirects=steering,
             holds_new_ports=holds_new_ports,
         )
-        self.domain_learner.start_if_dns_diverted(rules, placed.local_pods.foreign_addresses)
+        self.domain_learner.start_if_dns_diverted(rules)
         return placed, rules
 
     async def _block_until_policies_load(self, endpoints: Sequence[NetworkEndpoint]) -> None:

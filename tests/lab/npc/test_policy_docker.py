@@ -27,7 +27,7 @@ from tests.scripts import read_script
 from weave.lab import kernel
 from weave.lab.names import SWITCH, UNDERLAY, namespace, underlay_address
 
-pytestmark = [*LAB, pytest.mark.compat, pytest.mark.needs("dockerd", "docker", "haproxy", "curl")]
+pytestmark = [*LAB, pytest.mark.compat, pytest.mark.needs("dockerd", "docker", "haproxy", "curl", "dig")]
 
 HOST = str(underlay_address(1))
 LAN = str(UNDERLAY.network_address + 250)
@@ -36,6 +36,7 @@ NAMES = {
     "api.example": "198.18.0.1",
     "cdn.example": "198.18.0.2",
     "files.example": "198.18.0.3",
+    "mirror.example": "198.18.0.4",
     "evil.example": "198.18.0.9",
 }
 RESOLVE = read_script("dns/static_server")
@@ -58,8 +59,11 @@ POLICIES = (
     policy(
         "office", "office", ingress=[{"from": [{"ipBlock": {"cidr": cidr}} for cidr in (LAN + "/32", "172.16.0.0/12")]}]
     ),
+    policy("offline", "offline", egress=[]),
     cilium_policy("orders", ingress=[{"fromEntities": ["all"], "toPorts": ONLY_GET}]),
-    cilium_policy("agent", egress=[DNS, {"toFQDNs": [{"matchName": "api.example"}, {"matchName": "cdn.example"}]}]),
+    cilium_policy(
+        "agent", egress=[DNS, {"toFQDNs": [{"matchName": f"{name}.example"} for name in ("api", "cdn", "mirror")]}]
+    ),
     cilium_policy("reader", egress=[DNS, {"toFQDNs": [{"matchName": "files.example"}], "toPorts": ONLY_GET}]),
 )
 
@@ -180,6 +184,27 @@ def test_a_container_reaches_its_domain_and_nothing_else(site: Site) -> None:
 def test_a_domain_rule_learns_from_a_resolver_that_the_container_queries_itself(site: Site) -> None:
     with site.running("second", f"--dns={LAN}", app="agent"):
         assert site.wget("second", "cdn.example").returncode == 0
+
+
+def test_a_domain_rule_learns_from_the_queries_of_the_host(site: Site) -> None:
+    """Docker 28 forwards queries from the host's network, also to a resolver that is not on loopback."""
+    assert site.is_blocked("agent", NAMES["mirror.example"])
+    assert NAMES["mirror.example"] in site.net.inside("h1", "dig", "+short", f"@{LAN}", "mirror.example")
+    assert site.status("agent", NAMES["mirror.example"]) == "200"
+
+
+def test_a_container_without_egress_resolves_only_the_names_of_weave(site: Site) -> None:
+    def resolves(name: str) -> bool:
+        return not site.docker.call(
+            "exec", "offline", "busybox", "timeout", "3", "nslookup", "-type=a", name
+        ).returncode
+
+    with site.running("offline"):
+        assert (resolves("web"), resolves("evil.example")) == (True, False)
+        site.controllers.set(*(manifest for manifest in POLICIES if manifest["metadata"]["name"] != "offline"))
+        site.net.until(lambda: resolves("evil.example"), bool, "Docker's resolver stays blocked")
+        site.controllers.set(*POLICIES)
+        site.net.until(lambda: not resolves("evil.example"), bool, "Docker's resolver stays open")
 
 
 def test_the_first_packets_of_a_container_are_filtered(site: Site) -> None:

@@ -185,3 +185,17 @@ def test_another_host_gets_only_the_requests_of_the_clients_that_it_may_snat(wor
     allowed = plan.ingress_rules[ip_address("10.32.0.2"), 80].allowed_requests_by_peer_group
     group = plan.client_group_by_cidr.get(ip_network("10.32.0.9"), plan.client_group_by_cidr[ip_network("0.0.0.0/0")])
     assert [pattern.method for _, pattern in allowed[group]] == methods
+
+
+@pytest.mark.parametrize(
+    ("egress", "is_denied"),
+    [
+        ([{"toEndpoints": [{}]}], True),
+        ([{"toEntities": ["world"], "toPorts": [{"ports": [{"port": "443"}]}]}], True),
+        ([{"toEntities": ["world"]}], False),
+        ([{"toEndpoints": [{}], "toPorts": [{"ports": [{"port": "53"}]}]}], False),
+    ],
+)
+def test_the_router_learns_which_containers_may_not_use_dns(egress, is_denied) -> None:
+    denied = compile_rules(place(cilium(egress=egress))).dns_denied_sets["dns_denied4"].elements
+    assert ("10.32.0.2" in denied) == is_denied

@@ -12,6 +12,7 @@ from tests.conformance.policy.runner import passes
 from tests.unit.npc.random_clusters import OUTSIDE, PORTS, REMOTE, clusters, joined_clusters
 from weave.addresses import IPAddress
 from weave.foreign_interfaces import ForeignInterface
+from weave.nft.hooks import DNS_DENIED_SETS
 from weave.npc.policy.evaluator import evaluate
 from weave.npc.policy.matching import ConnectionEndpoint, PodConnection, PolicyIndex
 from weave.npc.policy.model import (
@@ -33,7 +34,7 @@ from weave.npc.ruleset.changes import diff_rulesets
 from weave.npc.ruleset.compiler import LocalPods, RulesetCompiler
 from weave.npc.ruleset.foreign_ports import build_foreign_port_sets
 from weave.npc.ruleset.interpreter import NewConnectionPacket, simulate_packet
-from weave.npc.ruleset.model import PolicyRuleset
+from weave.npc.ruleset.model import ADDRESS, PolicyRuleset, PolicySet
 from weave.npc.ruleset.nft_text import render_ruleset
 
 
@@ -174,6 +175,7 @@ def test_what_selects_no_pod_of_this_host_costs_nothing() -> None:
             for name in ("egress", "ingress", "unknown_client", "snat_client")
             for family in (4, 6)
         },
+        dns_denied_sets={name: PolicySet(ADDRESS[family], frozenset()) for family, name in DNS_DENIED_SETS.items()},
         foreign_port_sets=build_foreign_port_sets((), ()),
         policy_selected_addresses={4: frozenset(), 6: frozenset()},
         bridge_allowlist_ips={4: frozenset(), 6: frozenset()},

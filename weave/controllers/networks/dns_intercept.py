@@ -23,6 +23,7 @@ from weave.controllers.networks.dns_ruleset import (
     dns_intercept_transaction,
     extract_query,
     is_from_loopback_to_remote_ip,
+    resolver_block_transaction,
 )
 from weave.dns.message import BadQuery, NotAQuery, parse_query
 from weave.dns.relay import build_servfail
@@ -56,21 +57,33 @@ Answer = Callable[[bytes], bytes | None]
 
 
 async def open_dns_nfqueue(
-    namespace: int, name_server: IPAddress | None, *, is_handover: bool = False
+    namespace: int, name_server: IPAddress | None, *, is_handover: bool = False, is_blocked: bool = False
 ) -> socket.socket:
     """Queue a namespace's queries to `name_server` (None: any server); raise `EnvironmentFailure` on failure.
 
-    `is_handover` means that the standby has answered the queries so far.
+    `is_handover` means that the standby has answered the queries so far. `is_blocked` is as in `block_resolver`.
     """
 
     def intercept(_cleanup: ExitStack) -> socket.socket:
         with ExitStack() as on_failure:
             queue_socket = on_failure.enter_context(_bind_nfqueue(QUEUE))  # first, so that no query bypasses the queue
             _redirect_queries(name_server, QUEUE, is_handover=is_handover)
+            if name_server is not None and (is_blocked or is_handover):
+                _load_resolver_block(name_server, is_blocked=is_blocked)
             on_failure.pop_all()
         return queue_socket
 
     return await run_in_netns_async(namespace, intercept)
+
+
+async def block_resolver(namespace: int, resolver: IPAddress, *, is_blocked: bool) -> None:
+    """Drop or admit the queries that the router does not answer; raise `EnvironmentFailure` on failure."""
+    await run_in_netns_async(namespace, lambda _cleanup: _load_resolver_block(resolver, is_blocked=is_blocked))
+
+
+def _load_resolver_block(resolver: IPAddress, *, is_blocked: bool) -> None:
+    with Netlink(NETLINK_NETFILTER) as rules:
+        rules.transact(resolver_block_transaction(resolver, is_blocked=is_blocked), "filter a container's DNS queries")
 
 
 async def bind_standby_nfqueues(namespaces: Sequence[int], stack: ExitStack) -> list[socket.socket]:

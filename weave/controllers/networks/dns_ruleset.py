@@ -8,6 +8,9 @@ port 53 of that address to another port, after weave's rules. With Podman, the r
 
 The router's replies are marked `notrack`. Otherwise conntrack would create an entry for a reply, match later queries
 from the same port to that entry, and skip their DNAT to Docker's resolver.
+
+Docker's resolver forwards queries from the host's network, outside network policy. So in a container whose policies
+allow no DNS, a second chain drops all packets to that resolver. The router still answers for weave's names.
 """
 
 from collections.abc import Sequence
@@ -18,29 +21,33 @@ from weave.netlink.codec import Message, attribute, nested, string_attribute
 from weave.netlink.constants import NLM_F_APPEND, NLM_F_CREATE
 from weave.netlink.nftables import (
     GENERIC,
-    NFNL_MSG_BATCH_BEGIN,
-    NFNL_MSG_BATCH_END,
     NFNL_SUBSYS_NFTABLES,
     NFT_MSG_DELRULE,
     NFT_MSG_NEWCHAIN,
     NFT_MSG_NEWRULE,
     NFTA_CHAIN_HOOK,
     NFTA_CHAIN_NAME,
+    NFTA_DATA_VERDICT,
     NFTA_HOOK_HOOKNUM,
     NFTA_RULE_CHAIN,
     NFTA_TABLE_NAME,
+    NFTA_VERDICT_CODE,
+    wrap_in_batch,
 )
 from weave.nft.hooks import QUERIES, lookup_base_chain
 from weave.system.checksum import checksum, with_checksum
 
 CHAIN = "queries"
+BLOCK_CHAIN = "block_resolver"
 DNS_PORT = 53
 QUEUE = 6783
 """The NFQUEUE number in the container's namespace. Processes in the container may use the low numbers."""
 STANDBY_QUEUE = 6784
 """The NFQUEUE that `dns_standby` serves while the router restarts."""
 _NFPROTO = {4: 2, 6: 10}
-_NF_INET_LOCAL_OUT = 3
+_HOOK_NUMBERS = {"input": 1, "output": 3}
+_NFT_MSG_DELCHAIN = 5
+_NF_DROP = 0
 _NFT_MSG_NEWTABLE = 0
 _NFT_MSG_DELTABLE = 2
 _NFTA_HOOK_PRIORITY = 2
@@ -72,35 +79,64 @@ def dns_intercept_transaction(
     Some kernels have only the NFQUEUE target of iptables. With `by_iptables`, the rules use that target.
     A handover between the router and the standby keeps the chain, because deleting a chain drops the queued packets.
     """
-    edge = GENERIC.pack(0, 0, NFNL_SUBSYS_NFTABLES)
-    head = GENERIC.pack(_NFPROTO[version], 0, 0)
-    table = head + string_attribute(NFTA_TABLE_NAME, QUERIES[version].name)
-    hook = nested(
-        NFTA_CHAIN_HOOK,
-        attribute(NFTA_HOOK_HOOKNUM, _BE32.pack(_NF_INET_LOCAL_OUT)),
-        attribute(_NFTA_HOOK_PRIORITY, _SIGNED.pack(lookup_base_chain(QUERIES[version], CHAIN)[1].priority)),
-    )
-    chain = table + string_attribute(NFTA_CHAIN_NAME, CHAIN) + hook + string_attribute(_NFTA_CHAIN_TYPE, "filter")
+    table = _table_header(version)
     replies = [*_dns_match_expressions(name_server, _SOURCE_AT[version], 0), _pack_expression("notrack")]
     queries = [
         *_dns_match_expressions(name_server, _DESTINATION_AT[version], 2),
         _nfqueue_target(queue) if by_iptables else _queue_expression(queue),
     ]
-    return [
-        Message(NFNL_MSG_BATCH_BEGIN, 0, edge),
+    replace_table = [
         Message(_nft_message_type(_NFT_MSG_NEWTABLE), NLM_F_CREATE, table),
-        Message(_nft_message_type(NFT_MSG_DELRULE if is_handover else _NFT_MSG_DELTABLE), 0, table),
+        Message(_nft_message_type(_NFT_MSG_DELTABLE), 0, table),
+    ]
+    return wrap_in_batch(
+        [*([] if is_handover else replace_table), *_chain_messages(version, CHAIN, [replies, queries])]
+    )
+
+
+def resolver_block_transaction(resolver: IPAddress, *, is_blocked: bool) -> Sequence[Message]:
+    """Return the nftables transaction that adds or deletes the chain that drops all packets to Docker's resolver."""
+    version = resolver.version
+    verdict = nested(NFTA_DATA_VERDICT, attribute(NFTA_VERDICT_CODE, _BE32.pack(_NF_DROP)))
+    drop = [
+        *_address_match_expressions(resolver, _DESTINATION_AT[version]),
+        _pack_expression("immediate", attribute(1, _BE32.pack(0)), nested(2, verdict)),
+    ]
+    if is_blocked:
+        return wrap_in_batch(_chain_messages(version, BLOCK_CHAIN, [drop]))
+    chain = _table_header(version) + string_attribute(NFTA_CHAIN_NAME, BLOCK_CHAIN)
+    return wrap_in_batch(
+        [*_chain_messages(version, BLOCK_CHAIN, []), Message(_nft_message_type(_NFT_MSG_DELCHAIN), 0, chain)]
+    )
+
+
+def _table_header(version: int) -> bytes:
+    return GENERIC.pack(_NFPROTO[version], 0, 0) + string_attribute(NFTA_TABLE_NAME, QUERIES[version].name)
+
+
+def _chain_messages(version: int, name: str, rules: Sequence[Sequence[bytes]]) -> list[Message]:
+    """Return the messages that create a base chain unless it exists, and replace its rules."""
+    table = _table_header(version)
+    hook_name, base_chain = lookup_base_chain(QUERIES[version], name)
+    hook = nested(
+        NFTA_CHAIN_HOOK,
+        attribute(NFTA_HOOK_HOOKNUM, _BE32.pack(_HOOK_NUMBERS[hook_name])),
+        attribute(_NFTA_HOOK_PRIORITY, _SIGNED.pack(base_chain.priority)),
+    )
+    chain = table + string_attribute(NFTA_CHAIN_NAME, name) + hook + string_attribute(_NFTA_CHAIN_TYPE, "filter")
+    in_chain = table + string_attribute(NFTA_RULE_CHAIN, name)
+    return [
         Message(_nft_message_type(_NFT_MSG_NEWTABLE), NLM_F_CREATE, table),
         Message(_nft_message_type(NFT_MSG_NEWCHAIN), NLM_F_CREATE, chain),
+        Message(_nft_message_type(NFT_MSG_DELRULE), 0, in_chain),
         *(
             Message(
                 _nft_message_type(NFT_MSG_NEWRULE),
                 NLM_F_CREATE | NLM_F_APPEND,
-                table + string_attribute(NFTA_RULE_CHAIN, CHAIN) + nested(_NFTA_RULE_EXPRESSIONS, *expressions),
+                in_chain + nested(_NFTA_RULE_EXPRESSIONS, *expressions),
             )
-            for expressions in (replies, queries)
+            for expressions in rules
         ),
-        Message(NFNL_MSG_BATCH_END, 0, edge),
     ]
 
 
@@ -116,12 +152,11 @@ def _dns_match_expressions(name_server: IPAddress | None, address_offset: int, p
         _payload_expression(_TRANSPORT_HEADER, port_offset, 2),
         _cmp_eq_expression(_PORT.pack(DNS_PORT)),
     ]
-    if name_server is not None:
-        expressions += [
-            _payload_expression(_NETWORK_HEADER, address_offset, len(name_server.packed)),
-            _cmp_eq_expression(name_server.packed),
-        ]
-    return expressions
+    return expressions if name_server is None else expressions + _address_match_expressions(name_server, address_offset)
+
+
+def _address_match_expressions(address: IPAddress, offset: int) -> list[bytes]:
+    return [_payload_expression(_NETWORK_HEADER, offset, len(address.packed)), _cmp_eq_expression(address.packed)]
 
 
 def _payload_expression(base: int, offset: int, length: int) -> bytes:

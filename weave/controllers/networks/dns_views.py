@@ -8,7 +8,7 @@ router, `dns_standby` answers the queries.
 import logging
 import os
 import socket
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from contextlib import ExitStack
 from dataclasses import dataclass
 from pathlib import Path
@@ -18,7 +18,7 @@ import trio
 from weave.addresses import IPAddress
 from weave.controllers.containers.endpoint_publisher import EndpointPublisher
 from weave.controllers.containers.names import NameRegistrar
-from weave.controllers.networks.dns_intercept import open_dns_nfqueue, serve_queries
+from weave.controllers.networks.dns_intercept import block_resolver, open_dns_nfqueue, serve_queries
 from weave.controllers.networks.dns_snapshot import take_snapshot
 from weave.controllers.networks.dns_standby import InterceptedContainer, StandbyDnsProcess
 from weave.controllers.networks.registry import NetworkRegistry
@@ -47,6 +47,7 @@ class _InterceptedNamespace:
     """The names in the container's networks of other drivers; None after a change, until the next query."""
     is_served_by_this_process: bool = False
     """Whether this router answers the queries. Until it has synced, the previous router's standby may answer them."""
+    is_resolver_blocked: bool = False
 
 
 class DnsInterceptor:
@@ -63,6 +64,8 @@ class DnsInterceptor:
         self.find_bridge_names = QueryHook[[str], frozenset[str]]()
         """Returns the names in a container's networks of other drivers. Call `invalidate_container_networks` after a
         change."""
+        self.select_dns_denied = QueryHook[[Collection[IPAddress]], frozenset[IPAddress]]()
+        """Returns the IPs whose policies allow no DNS. Call `sync_resolver_blocks` after a change."""
         self._name_registrar = name_registrar
         self._registry = registry
         self._endpoint_publisher = endpoint_publisher
@@ -157,6 +160,34 @@ class DnsInterceptor:
         for namespace in self._intercepted_namespaces.values():
             namespace.network_names = namespace.bridge_names = None
 
+    async def sync_resolver_blocks(self) -> None:
+        """Block Docker's resolver in exactly the containers whose policies allow no DNS."""
+        async with self._nfqueue_handover_lock:
+            served = [entry for entry in self._intercepted_namespaces.values() if entry.is_served_by_this_process]
+            denied = self._list_dns_denied_macs(served)
+            for namespace in served:
+                is_blocked = not namespace.macs.isdisjoint(denied)
+                if namespace.macs and namespace.name_server is not None and is_blocked != namespace.is_resolver_blocked:
+                    descriptor = os.dup(namespace.netns_fd)  # the container may be detached in the meantime
+                    try:
+                        await block_resolver(descriptor, namespace.name_server, is_blocked=is_blocked)
+                    finally:
+                        os.close(descriptor)
+                    namespace.is_resolver_blocked = is_blocked
+
+    def _list_dns_denied_macs(self, namespaces: Iterable[_InterceptedNamespace]) -> set[str]:
+        """Return the interfaces without DNS in these namespaces. Podman has no resolver inside its containers."""
+        macs = {mac for namespace in namespaces if namespace.name_server is not None for mac in namespace.macs}
+        if not macs:
+            return set()
+        mac_by_ip = {
+            address.ip: endpoint.mac
+            for endpoint in self._endpoint_publisher.local_endpoints()
+            if endpoint.mac in macs
+            for address in endpoint.addresses
+        }
+        return {mac_by_ip[address] for address in self.select_dns_denied.first_result(mac_by_ip.keys()) or ()}
+
     async def _serve_namespace(
         self, mac: str, netns: Path, name_server: IPAddress | None, task_status: trio.TaskStatus[None]
     ) -> None:
@@ -187,7 +218,10 @@ class DnsInterceptor:
 
     async def _open_queue(self, namespace: _InterceptedNamespace) -> socket.socket:
         is_handover = self._dns_standby.is_serving_netns(namespace.netns_fd)
-        queue = await open_dns_nfqueue(namespace.netns_fd, namespace.name_server, is_handover=is_handover)
+        namespace.is_resolver_blocked = not namespace.macs.isdisjoint(self._list_dns_denied_macs([namespace]))
+        queue = await open_dns_nfqueue(
+            namespace.netns_fd, namespace.name_server, is_handover=is_handover, is_blocked=namespace.is_resolver_blocked
+        )
         namespace.is_served_by_this_process = True
         self._dns_standby.stop_serving_netns(namespace.netns_fd)
         return queue

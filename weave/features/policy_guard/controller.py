@@ -9,11 +9,12 @@ That table also holds new ports of other bridges, and the router releases those 
 
 import logging
 import socket
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Collection, Sequence
 from pathlib import Path
 
 import trio
 
+from weave.addresses import IPAddress
 from weave.api import codes
 from weave.api.findings import Finding
 from weave.controllers.component import Component
@@ -24,8 +25,9 @@ from weave.features.policy_guard.ruleset import blocking_ruleset
 from weave.net.naming import HOST_PREFIX
 from weave.netlink.codec import KernelReply
 from weave.netlink.nftables import NFT_MSG_DELTABLE, NFT_MSG_DESTROYTABLE, changed_table_name
+from weave.nft.admission import SETS as ADMITTED_SETS
 from weave.nft.admission import has_policy_admission_table, has_policy_table
-from weave.nft.hooks import ADMISSION
+from weave.nft.hooks import ADMISSION, DNS_DENIED_SETS
 from weave.nft.kernel import host_nftables
 from weave.nft.runner import load
 from weave.system.reconciler import Reconciler
@@ -46,10 +48,20 @@ def may_have_removed_admission_table(notifications: Sequence[KernelReply] | None
     )
 
 
+def may_have_changed_admission_table(notifications: Sequence[KernelReply] | None) -> bool:
+    """Return whether the notifications report any change of a table of `weave-npc`, or were lost (None)."""
+    return notifications is None or ADMISSION.name in map(changed_table_name, notifications)
+
+
 class PolicyFailClosedGuard:
     """Stores whether this host has network policies, and blocks its containers while their rules are missing."""
 
-    def __init__(self, database: Path, foreign_interfaces: ForeignInterfaceTracker) -> None:
+    def __init__(
+        self,
+        database: Path,
+        foreign_interfaces: ForeignInterfaceTracker,
+        sync_resolver_blocks: Callable[[], Awaitable[None]],
+    ) -> None:
         """The marker is a separate file beside `database`, so that restoring the state file does not change it."""
         self._npc_required_flag_file = database.with_name(f"{database.name}.policy")
         self._lock = trio.Lock()
@@ -58,6 +70,9 @@ class PolicyFailClosedGuard:
         self._foreign_interfaces = foreign_interfaces
         self._port_reconciler = Reconciler(
             "port-release", self._resync_ports, impact="new containers outside the weave network have no connectivity"
+        )
+        self._resolver_reconciler = Reconciler(
+            "docker-resolver", sync_resolver_blocks, impact="Docker's resolver does not follow the egress policies"
         )
         foreign_interfaces.on_unrelated_ports_changed.subscribe(self._sync_ports)
         self._reconciler = Reconciler(
@@ -73,7 +88,7 @@ class PolicyFailClosedGuard:
         return Component(
             name="policy guard",
             restore_state=self._restore_blocking_state,
-            tasks=(self._run, self._port_reconciler.run),
+            tasks=(self._run, self._port_reconciler.run, self._resolver_reconciler.run),
             warnings=self._warnings,
         )
 
@@ -85,11 +100,24 @@ class PolicyFailClosedGuard:
                 await self._reconciler.run(task_status)
 
     def _on_nftables_change(self, notifications: Sequence[KernelReply] | None) -> None:
+        if self._is_npc_required and may_have_changed_admission_table(notifications):
+            self._resolver_reconciler.trigger()
         if not may_have_removed_admission_table(notifications):
             return
         self._port_reconciler.trigger()  # weave-npc deletes the table whenever it replaces the table
         if self._is_npc_required:
             self._reconciler.trigger()
+
+    def select_dns_denied(self, addresses: Collection[IPAddress]) -> frozenset[IPAddress]:
+        """Return the IPs whose policies allow no DNS, or whose policies are not loaded yet."""
+        if not self._is_npc_required:
+            return frozenset()
+        admitted, denied = (
+            {key for name in names.values() for key in host_nftables().element_keys(ADMISSION, name)}
+            for names in (ADMITTED_SETS, DNS_DENIED_SETS)
+        )
+        allowed = admitted - denied
+        return frozenset(address for address in addresses if address.packed not in allowed)
 
     def _sync_ports(self) -> None:
         """Update the kernel at once, because a container that joins weave may be about to start."""
@@ -111,6 +139,7 @@ class PolicyFailClosedGuard:
             except OSError as exc:
                 raise EnvironmentFailure(f"cannot update {self._npc_required_flag_file}: {exc.strerror}") from exc
             self._is_npc_required = is_required
+            self._resolver_reconciler.trigger()
 
     def _persist_npc_required(self, is_required: bool) -> None:
         if is_required == self._npc_required_flag_file.exists():

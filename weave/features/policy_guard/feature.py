@@ -10,5 +10,7 @@ from weave.features.policy_guard.controller import PolicyFailClosedGuard
 
 def build(core: RouterCore) -> Component:
     """Build the guard, which must block the containers before the router recovers them."""
-    guard = PolicyFailClosedGuard(core.settings.database_path, core.foreign_interfaces)
+    dns = core.networks.dns_interceptor
+    guard = PolicyFailClosedGuard(core.settings.database_path, core.foreign_interfaces, dns.sync_resolver_blocks)
+    dns.select_dns_denied.subscribe(guard.select_dns_denied)
     return replace(guard.component, stage=Stage.BEFORE_CONTAINERS, api_operations=routes.api_operations(guard))

@@ -3,6 +3,7 @@
     DNS server ──► chain `delay` ──► this module adds the addresses to nftables sets ──► kernel ──► pod
 
 The rules divert only replies to pods with domain name rules, and only from the host's and the cluster's DNS servers.
+Without Kubernetes, they also divert the resolvers' replies to the host, where Docker resolves names for containers.
 Every reply is forwarded, so name resolution always works. If this process exits, the kernel stops diverting replies
 after `nft_text.DELAYING_S`, and no new addresses are learned.
 """
@@ -10,7 +11,7 @@ after `nft_text.DELAYING_S`, and no new addresses are learned.
 import errno
 import logging
 import socket
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from socket import AF_INET, AF_INET6
@@ -34,6 +35,7 @@ from weave.npc.domains.streams import TcpReassembler
 from weave.npc.kernel.enforcer import RulesetEnforcer
 from weave.npc.kernel.reports import RECEIVE_BYTES, open_nflog_socket, parse_nflog_packets
 from weave.npc.policy.model import ClusterSnapshot
+from weave.npc.ruleset.blocks import format_address
 from weave.npc.ruleset.model import PolicyRuleset
 from weave.system.sockets import set_buffer_size
 
@@ -132,7 +134,7 @@ class DomainLearner:
     """The number of receive buffer overflows."""
     _dns_diversion_enabled_event: trio.Event = field(default_factory=trio.Event)
     _tcp_reassembler: TcpReassembler = field(default_factory=TcpReassembler)
-    _foreign_addresses: frozenset[IPAddress] = frozenset()
+    _weave_ips: Mapping[int, frozenset[str]] = field(default_factory=dict)
     _has_unreported_addresses: bool = False
     _pending_dns_reply_count: int = 0
     _last_seen_policies: tuple[object, object] = (None, None)
@@ -146,9 +148,9 @@ class DomainLearner:
             self._last_seen_policies = (cluster.policies, cluster.cluster_policies)
             self.address_cache.set_policy_peer_patterns(collect_domain_patterns(cluster))
 
-    def start_if_dns_diverted(self, rules: PolicyRuleset, foreign_addresses: frozenset[IPAddress]) -> None:
+    def start_if_dns_diverted(self, rules: PolicyRuleset) -> None:
         """Start reading DNS replies if the ruleset diverts them."""
-        self._foreign_addresses = foreign_addresses
+        self._weave_ips = rules.bridge_allowlist_ips
         if rules.diverts_dns_replies:
             self._dns_diversion_enabled_event.set()
 
@@ -206,12 +208,11 @@ class DomainLearner:
                 while True:
                     await trio.lowlevel.wait_readable(replies)
                     for packet in self._receive_dns_replies(replies):
-                        self._forward_reply(packet, routed if self._is_outside_weave(packet) else bridged, nursery)
+                        self._forward_reply(packet, bridged if self._is_to_weave_ip(packet) else routed, nursery)
 
-    def _is_outside_weave(self, packet: ParsedPacket) -> bool:
-        """Return whether a reply goes to the host's loopback interface, or to a foreign interface."""
-        client = ip_address(packet.packed_destination_ip)
-        return client.is_loopback or client in self._foreign_addresses
+    def _is_to_weave_ip(self, packet: ParsedPacket) -> bool:
+        """Return False for a reply to the host itself, or to a foreign interface."""
+        return format_address(ip_address(packet.packed_destination_ip)) in self._weave_ips.get(packet.ip_version, ())
 
     async def _renew_dns_diversion(self) -> None:
         """Periodically renew the expiring nftables element that diverts DNS replies to this process."""

@@ -49,6 +49,11 @@ def list_named_dns_servers(policies: Iterable[NetworkPolicy | ClusterPolicy]) ->
                     yield block.cidr.network_address
 
 
+def has_dns_rule(policy: NetworkPolicy | ClusterPolicy) -> bool:
+    """Return whether a policy has an egress rule that allows only port 53."""
+    return any(map(_is_dns_allow_rule, policy.egress or ()))
+
+
 def _add_resolvers(rule: Rule, dns: HostDns) -> Rule:
     if not rule.peers or not _is_dns_allow_rule(rule) or not any(_matches_weave_dns(peer, dns) for peer in rule.peers):
         return rule

@@ -73,8 +73,8 @@ def diff_rulesets(old: PolicyRuleset, new: PolicyRuleset) -> RulesetChange:
         known = old.sets.get(name)
         if known is not None and known is not nft_set:
             _diff_set(POLICY, name, nft_set.kind, known.elements, nft_set.elements, removed, added)
-    for name, nft_set in new.foreign_port_sets.items():
-        known = old.foreign_port_sets.get(name)
+    for name, nft_set in {**new.foreign_port_sets, **new.dns_denied_sets}.items():
+        known = old.foreign_port_sets.get(name) or old.dns_denied_sets.get(name)
         _diff_set(
             ADMISSION, name, nft_set.kind, known.elements if known else frozenset(), nft_set.elements, removed, added
         )

@@ -10,11 +10,11 @@ pod is cheap. A new compiler returns the same ruleset for the same cluster.
 
 from collections import Counter
 from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from weave.addresses import IPAddress
 from weave.foreign_interfaces import ForeignInterface
-from weave.npc.policy.host_dns import allow_host_resolvers, list_named_dns_servers
+from weave.npc.policy.host_dns import allow_host_resolvers, has_dns_rule, list_named_dns_servers
 from weave.npc.policy.model import (
     ClusterIdentity,
     ClusterPolicy,
@@ -41,6 +41,7 @@ from weave.npc.ruleset.chains import (
     compile_tier,
     deny_chain_name,
 )
+from weave.npc.ruleset.dns_access import build_dns_denied_sets
 from weave.npc.ruleset.foreign_ports import build_foreign_port_sets
 from weave.npc.ruleset.membership import (
     NO_LABELS,
@@ -166,6 +167,7 @@ class _ChainsAndSets:
     """The compiled chains of policies and tiers, each with its source object."""
     profiles_with_domain_rules: frozenset[_Identity] = frozenset()
     """The profiles that have domain name rules."""
+    chains_with_dns_rule: set[str] = field(default_factory=set)
     set_names_by_domain: Mapping[tuple[str, int], tuple[str, ...]] = field(default_factory=dict)
 
 
@@ -212,7 +214,7 @@ class RulesetCompiler:
             dispatch[name][address] = self._chains_and_sets.pod_chain_names[identity]
             policed[family].add(address)
         self._sets = self._populate_sets()
-        return PolicyRuleset(
+        rules = PolicyRuleset(
             self._sets,
             self._chains_and_sets.chains,
             dispatch,
@@ -227,6 +229,8 @@ class RulesetCompiler:
             ),
             snat_source_ips=self._list_snat_source_ips() if local.detects_snat_clients else {},
         )
+        with_dns_rule = self._chains_and_sets.chains_with_dns_rule
+        return replace(rules, dns_denied_sets=build_dns_denied_sets(rules, cluster.host_dns, with_dns_rule))
 
     def _list_snat_source_ips(self) -> dict[int, frozenset[str]]:
         return {family: self._set_element_tracker.elements(ALL_NODES, family) for family in FAMILIES}
@@ -329,6 +333,9 @@ class RulesetCompiler:
             scope, _ = identity
             shared = {policy for policy in map(id, profile.network_policies) if users[scope, policy] > 1}
             made.pod_chain_names[identity] = self._compile_profile(made, profile, scope, shared)
+            tiers = (profile.admin_policies, profile.network_policies, profile.baseline_policies)
+            if any(any(map(has_dns_rule, tier)) for tier in tiers):
+                made.chains_with_dns_rule.add(made.pod_chain_names[identity])
         _add_dns_interception(made)
         return made
 

@@ -278,6 +278,8 @@ class PolicyRuleset:
     """The sets with the addresses of each name or wildcard, by family."""
     foreign_port_sets: Mapping[str, PolicySet] = field(default_factory=dict)
     """The sets of the table `bridge weave-npc` for the foreign interfaces (`foreign_ports`)."""
+    dns_denied_sets: Mapping[str, PolicySet] = field(default_factory=dict)
+    """The sets of that table with the IPs whose egress policies allow no DNS (`dns_access`)."""
     holds_new_ports: bool = False
     """New ports of Docker's and Podman's bridges are blocked until they are identified (`weave.nft.foreign_ports`)."""
     snat_source_ips: Mapping[int, frozenset[str]] = field(default_factory=dict)

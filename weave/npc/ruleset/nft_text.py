@@ -88,7 +88,6 @@ _NEIGHBOURS = "{ 130, 131, 132, 133, 135, 136, 143 }"
 The router's port guard validates the content of neighbour advertisements at the sender's port.
 """
 _MULTICAST = {4: "224.0.0.0/4", 6: "ff00::/8"}
-_LOOPBACK = {4: "127.0.0.0/8", 6: "::1"}
 SAFE = frozenset("abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789-_./:, ")
 
 
@@ -229,8 +228,8 @@ def _dns_diversion_lines(ruleset: PolicyRuleset, *, is_reading_dns_replies: bool
     drop in an IP hook would return an error to the server's TCP stack, which would treat the segment as unsent, ignore
     the client's ACK, and never send the next segment.
 
-    If the host's resolver is on loopback, the Docker daemon queries it on behalf of the containers. All replies of that
-    resolver are then diverted, and their originals are dropped at the input hook.
+    The Docker daemon queries the host's resolvers on behalf of the containers. So their replies to the host are
+    diverted too.
     """
     at = POLICY
     yield f"add set {at} {DELAYING} {{ type inet_proto; flags timeout; }}"
@@ -244,9 +243,7 @@ def _dns_diversion_lines(ruleset: PolicyRuleset, *, is_reading_dns_replies: bool
     yield f"add rule {at} delay drop"
     yield _render_base_chain(ADMISSION, "drop_diverted")
     yield f"add rule {ADMISSION} drop_diverted meta mark {DIVERTED} drop"
-    yield f"add chain {at} delay-loopback"
-    yield f"add rule {at} delay-loopback log group {NAME_REPLIES} meta mark set {DIVERTED}"
-    yield f"insert rule {at} stage-host meta mark {DIVERTED} drop"
+    yield f"add chain {at} host-replies"
     yield f"add chain {at} replies"
     for family in FAMILIES:
         name = domain_rule_pods_set_name(family)
@@ -258,15 +255,16 @@ def _dns_diversion_lines(ruleset: PolicyRuleset, *, is_reading_dns_replies: bool
         yield f"{rule} ct reply {protocol} saddr @{dns_server_set_name(family)} goto delay"
         yield f"{rule} ct reply {protocol} saddr @{resolver_set_name(family)} goto delay"
         yield (
-            f"add rule {at} replies {protocol} daddr {_LOOPBACK[family]} "
-            f"ct original {protocol} daddr @{resolver_set_name(family)} goto delay-loopback"
+            f"add rule {at} host-replies ct original {protocol} daddr @{resolver_set_name(family)} "
+            f"log group {NAME_REPLIES} drop"
         )
-    yield _render_base_chain(POLICY, "sending")
-    for transport in ("udp", "tcp"):
-        yield (
-            f"add rule {at} sending meta l4proto {transport} ct direction reply ct original proto-dst 53 "
-            f"meta l4proto @{DELAYING} goto replies"
-        )
+    for chain, target in (("sending", "replies"), ("receiving", "host-replies")):
+        yield _render_base_chain(POLICY, chain)
+        for transport in ("udp", "tcp"):
+            yield (
+                f"add rule {at} {chain} meta l4proto {transport} ct direction reply ct original proto-dst 53 "
+                f"meta l4proto @{DELAYING} goto {target}"
+            )
 
 
 def _multicast_rule_lines(chain: str, bridge: str, *, multicast: bool) -> Iterator[str]:
@@ -310,6 +308,7 @@ def _bridge_port_filter_lines(ruleset: PolicyRuleset, port_prefix: str, *, multi
         yield _render_base_chain(ADMISSION, name)
         yield f"add rule {at} {name} {device} {port} goto {name}-port"
     yield from _render_sets(ruleset.foreign_port_sets or build_foreign_port_sets((), ()), ADMISSION)
+    yield from _render_sets(ruleset.dns_denied_sets, ADMISSION)
     yield from foreign_port_chain_lines(_NEIGHBOURS)
     yield f"add rule {at} sending iif @{RESTRICTED_PORTS} goto sending-foreign"
     yield f'add rule {at} sending iifname "{PORT_PREFIX}*" goto sending-foreign'

@@ -263,8 +263,8 @@ class _HttpRuleCompiler:
         )
         names = ", ".join(f"{policy.namespace}/{policy.name}" for policy in governing)
         allowed = {**dict.fromkeys(free), **{group: tuple(patterns) for group, patterns in opened.items()}}
-        # The proxy cannot tell another host from the clients that it SNATs. If the kernel admits those clients to this
-        # port, the host gets only their requests.
+        # The proxy cannot distinguish another host from the clients that it SNATs. If the kernel admits those clients
+        # to this port, the host gets only their requests.
         for own, group in self._snat_source_groups.items():
             model = self._unknown_client_group if self._unknown_client_group in allowed else own
             if model in allowed:

@@ -62,7 +62,7 @@ async def test_only_a_deletion_on_a_host_with_policies_triggers_a_check(
     monkeypatch.setattr(controller, "host_nftables", lambda: nftables)
     monkeypatch.setattr(controller, "has_policy_admission_table", lambda: True)
     guard = controller.PolicyFailClosedGuard(
-        tmp_path / "weave.db", ForeignInterfaceTracker("weave", list, lambda: None)
+        tmp_path / "weave.db", ForeignInterfaceTracker("weave", list, lambda: None), trio.lowlevel.checkpoint
     )
     async with trio.open_nursery() as nursery:
         await nursery.start(guard.component.tasks[0])
