@@ -25,7 +25,7 @@ CNI_CONFIG_OVERRIDDEN = FindingType(
     BROKEN,
     "new pods bypass weave and its network policies, or do not start, because the container runtime uses the CNI "
     "configuration {file}",
-    remedy="uninstall the other pod network, and remove {file} from the node's /etc/cni/net.d",
+    remedy="uninstall the other pod network, remove {file} from the node's /etc/cni/net.d, and reboot the node",
 )
 PODS_NOT_ATTACHED = FindingType(
     "pods-not-attached",
