@@ -58,7 +58,7 @@ SLEEP_S = 0.1
 """The sleep interval for measuring the scheduling latency of this process."""
 REPAIRABLE = "forwarding"
 """The category (`Subject`) of findings that the router can repair."""
-LOCAL_SUBJECTS = frozenset({"addresses", "link", "names", "router"})
+LOCAL_SUBJECTS = frozenset({"addresses", "container", "link", "names", "policy", "router"})
 """The categories of mesh findings that only the affected host can report."""
 PUBLIC_NAME = "example.com."
 """A name that every public name server resolves (RFC 2606)."""

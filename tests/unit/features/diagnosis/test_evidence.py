@@ -120,3 +120,17 @@ def test_lost_pings_between_hosts_are_an_error_only_with_other_evidence(loss: Fi
         codes.QDISC.finding("h1", kind="netem", device="eth0"),
     ):
         assert severity(loss, evidence) == "broken"
+
+
+def test_another_host_reports_that_its_pods_bypass_weave() -> None:
+    warning = codes.CNI_CONFIG_OVERRIDDEN.finding(file="10-flannel.conflist")
+    status = replace(STATUS, dns=None, warnings=(warning,))
+    reader = Mock(container_names_by_veth=dict)
+    checker = host_check.HostChecker(Mock(no_source_guard=True), reader, Mock(), Mock(), Mock(), str, lambda _: None)
+    with (
+        patch.object(host_check, "_read_host_facts", side_effect=CommandTimeout("`nft` did not finish in 3 s")),
+        patch.object(host_check, "read_tc_and_xfrm_state", return_value=TcAndXfrmState()),
+        patch("weave.features.diagnosis.link_quality.LinkQualityMeter.measure", AsyncMock(return_value=(status, {}))),
+    ):
+        findings = trio.run(lambda: checker.check_host(status, is_initiator=False))
+    assert ("cni-config-overridden", "h1") in [(finding.code, finding.host) for finding in findings]
