@@ -375,10 +375,7 @@ class RouterCore:
         )
         self.leases = IpamLeases(self.state_store, self.address_manager)
         self.range_watch = RouteOverlapMonitor(
-            datapath,
-            settings.ipalloc_range,
-            self.address_manager.allocated_addresses,
-            self.endpoint_publisher.local_endpoints,
+            datapath, settings.ipalloc_range, self.address_manager.allocated_addresses
         )
         self.spool = CniDelSpool(settings.socket.parent / spool.DIRECTORY)
         self._masquerade_exemptions = Reconciler(

@@ -3,17 +3,15 @@
 import re
 import socket
 from ipaddress import ip_address, ip_network
-from unittest.mock import Mock
 
 import pytest
 import trio
-import trio.testing
 
 from store import MemoryStore
 from store.changes import Put
 from weave.addresses import ip_interface
 from weave.config.settings import parse_settings
-from weave.controllers.containers.range_watch import RouteOverlapMonitor, diverts_container_traffic
+from weave.controllers.containers.range_watch import diverts_container_traffic
 from weave.errors import LocalError
 from weave.ipam import ConsensusMode
 from weave.ipam.bootstrap.modes import RejoinMode
@@ -100,23 +98,13 @@ def test_the_default_range_is_refused_only_if_a_route_overlaps_it() -> None:
         ("10.32.0.0/12", "10.8.0.2", True),
         ("10.0.0.0/8", "10.8.0.2", False),  # the bridge has a longer prefix
         ("10.32.0.0/12", "10.32.0.1", False),  # a bridge whose addresses come from us
+        ("10.32.0.0/24", "10.32.0.1", True),  # flannel's leftover bridge
         ("fd00::/64", "10.8.0.2", False),
     ],
 )
 def test_a_route_is_reported_if_it_takes_packets_for_containers(destination: str, address: str, harmful: bool) -> None:
     route = ForeignRoute(ip_network(destination), "tun0", (ip_address(address),))
-    assert diverts_container_traffic(route, ip_network("10.32.0.0/12"), [ip_address("10.32.0.1")]) is harmful
-
-
-async def test_a_leftover_bridge_with_the_ip_of_our_bridge_is_reported(nursery: trio.Nursery) -> None:
-    gateway = ip_interface("10.42.0.1/16")
-    datapath = Mock(overlapping_routes=lambda _: [ForeignRoute(ip_network("10.42.0.0/24"), "cni0", (gateway.ip,))])
-    monitor = RouteOverlapMonitor(
-        datapath, [gateway.network], lambda: [gateway.ip], lambda: [Mock(addresses=[gateway])]
-    )
-    await nursery.start(monitor.reconciler.run)
-    await trio.testing.wait_all_tasks_blocked()
-    assert ["cni0" in warning for warning in monitor.warnings] == [True]
+    assert diverts_container_traffic(route, ip_network("10.32.0.0/12"), [ip_interface("10.32.0.1/12")]) is harmful
 
 
 @pytest.mark.parametrize(

@@ -182,9 +182,9 @@ class AddressManager:
         """Return the local IPAM allocations, each with the prefix length of its subnet."""
         return frozenset(held for addresses in self.allocations_by_owner().values() for held in addresses)
 
-    def allocated_addresses(self) -> frozenset[IPAddress]:
-        """Return the addresses that the allocator of this host has assigned."""
-        return frozenset(held.ip for addresses in self.allocations_by_owner().values() for held in addresses)
+    def allocated_addresses(self) -> frozenset[IPInterface]:
+        """Return the addresses that the allocator of this host has assigned, with their prefix lengths."""
+        return frozenset(held for addresses in self.allocations_by_owner().values() for held in addresses)
 
     def is_allocated_to_other_owner(self, owner_id: str, address: IPAddress) -> bool:
         """Return whether the allocator of this host has assigned an address to another owner."""

@@ -4,12 +4,12 @@ The host misroutes packets for the overlapping addresses, so it cannot reach tho
 """
 
 import logging
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Sequence
 
 import trio
 
-from weave.addresses import IPAddress, IPNetwork, is_subnet_of
-from weave.net import Datapath, Endpoint, ForeignRoute
+from weave.addresses import IPInterface, IPNetwork, is_subnet_of
+from weave.net import Datapath, ForeignRoute
 from weave.system.reconciler import Reconciler
 
 log = logging.getLogger("weave.router")
@@ -24,18 +24,13 @@ class RouteOverlapMonitor:
     """Polls the routing table and keeps one warning for each route that overlaps a container range."""
 
     def __init__(
-        self,
-        datapath: Datapath,
-        ranges: Sequence[IPNetwork],
-        allocated: Callable[[], Collection[IPAddress]],
-        endpoints: Callable[[], Iterable[Endpoint]],
+        self, datapath: Datapath, ranges: Sequence[IPNetwork], allocated: Callable[[], Collection[IPInterface]]
     ) -> None:
-        """`allocated` returns the locally allocated IPs, and `endpoints` the local endpoints with the bridge's own."""
+        """Watch for routes that overlap the container ranges; `allocated` returns the locally allocated addresses."""
         self.warnings: list[str] = []
         self._datapath = datapath
         self._ranges = ranges
         self._allocated_addresses = allocated
-        self._list_endpoints = endpoints
         self.reconciler = Reconciler(
             "route-overlaps",
             self._poll,
@@ -44,14 +39,12 @@ class RouteOverlapMonitor:
         )
 
     async def _poll(self) -> None:
-        started = trio.current_time()
-        on_bridge = {address.ip for endpoint in self._list_endpoints() for address in endpoint.addresses}
-        delegated = frozenset(self._allocated_addresses()) - on_bridge
+        started, allocated = trio.current_time(), frozenset(self._allocated_addresses())
         warnings = [
             format_route_overlap_warning(route, range_)
             for range_ in self._ranges
             for route in self._datapath.overlapping_routes(range_)
-            if diverts_container_traffic(route, range_, delegated)
+            if diverts_container_traffic(route, range_, allocated)
         ]
         for text in warnings:
             if text not in self.warnings:
@@ -66,13 +59,14 @@ def is_route_inside_range(route: ForeignRoute, range_: IPNetwork) -> bool:
     return is_subnet_of(route.destination, range_)
 
 
-def diverts_container_traffic(route: ForeignRoute, range_: IPNetwork, delegated: Collection[IPAddress]) -> bool:
+def diverts_container_traffic(route: ForeignRoute, range_: IPNetwork, allocated: Collection[IPInterface]) -> bool:
     """Return whether a host route diverts container traffic away from the bridge.
 
-    A route is harmless if its device has a `delegated` IP: one from this host's IPAM that no weave interface has. Such
-    a device connects containers that use `weave-ipam` with another CNI plugin.
+    A route is harmless if its device has an IP from this host's IPAM, and the route is that IP's subnet. Such a device
+    connects containers that use `weave-ipam` with another CNI plugin. Flannel's leftover bridge has a longer prefix.
     """
-    return is_route_inside_range(route, range_) and not any(address in delegated for address in route.addresses)
+    is_own = any(held.ip in route.addresses and held.network == route.destination for held in allocated)
+    return is_route_inside_range(route, range_) and not is_own
 
 
 def format_route_overlap_warning(route: ForeignRoute, range_: IPNetwork) -> str:
