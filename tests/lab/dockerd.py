@@ -21,7 +21,8 @@ from weave.features.docker.driver.aliases import NAMES
 from weave.lab import kernel, probes
 from weave.lab.names import namespace
 
-READY_S = 90.0
+READY_S = 180.0
+"""A starting daemon answers no command until it has restarted all its containers."""
 EXPLAIN = """
 echo "answers $(timeout 8 wget -qO- http://127.0.0.1/ 2>&1)"; grep -v '^#' /etc/resolv.conf
 for name; do echo "$name is" $(timeout 2 nslookup "$name" 2>&1 | grep Address); done
@@ -182,7 +183,7 @@ class Dockerd:
             capture_output=True,
             text=True,
             check=False,
-            timeout=60,
+            timeout=READY_S,
             env={**os.environ, "DOCKER_HOST": f"unix://{self.socket}"},
         )
 
