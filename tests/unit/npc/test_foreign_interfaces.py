@@ -163,6 +163,7 @@ def test_the_upstreams_of_systemd_resolved_count_as_resolvers(tmp_path: Path, mo
 @pytest.mark.parametrize(("weave_nsid", "released"), [(1, [3]), (None, [])])
 def test_without_the_router_only_ports_of_namespaces_without_weave_are_released(weave_nsid, released) -> None:
     ports = [("vethwe1", weave_nsid, True), ("veth2", 1, True), ("veth3", 2, True), ("veth4", None, False)]
+    ports.append(("weave-direct", None, True))
     links = [
         SimpleNamespace(index=index, name=name, kind="veth", master=9, peer_nsid=nsid, has_carrier=has_carrier)
         for index, (name, nsid, has_carrier) in enumerate(ports, 1)

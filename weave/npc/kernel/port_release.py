@@ -6,6 +6,7 @@ can join the weave network without the router, so a network namespace without a 
 
 from collections.abc import Sequence
 
+from weave.foreign_interfaces import PORT_PREFIX
 from weave.netlink import messages
 from weave.netlink.connection import Netlink, NetlinkFailure
 from weave.netlink.constants import NETLINK_NETFILTER
@@ -16,7 +17,8 @@ from weave.nft.foreign_ports import encode_ifindex, unrelated_port_elements
 
 def select_unrelated_ports(links: Sequence[NetworkDevice], weave_port_prefix: str) -> list[int]:
     """Return the ifindexes of the bridge ports whose peers are in a namespace without a weave interface."""
-    ports = [link for link in links if link.kind == "veth" and link.master]
+    prefixes = (PORT_PREFIX, weave_port_prefix)  # other ports are never held
+    ports = [link for link in links if link.kind == "veth" and link.master and link.name.startswith(prefixes)]
     weave_nsids = {port.peer_nsid for port in ports if port.name.startswith(weave_port_prefix)}
     if None in weave_nsids:  # Docker has yet to move a weave interface, into any of the namespaces
         return []
