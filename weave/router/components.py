@@ -29,9 +29,11 @@ from weave.features.diagnosis import feature as diagnosis
 from weave.features.docker import feature as docker
 from weave.features.egress import feature as egress
 from weave.features.exports import feature as exports
+from weave.features.external_ips import feature as external_ips
 from weave.features.flow_cache import feature as flow_cache
 from weave.features.flows import feature as flows
 from weave.features.hosts import feature as hosts
+from weave.features.load_balancers import feature as load_balancers
 from weave.features.networks import feature as networks
 from weave.features.podman import feature as podman
 from weave.features.policy_guard import feature as policy_guard
@@ -71,7 +73,9 @@ class RouterComponents:
         self._features = (
             policy_guard.build(core),
             vips := vip.build(core),
-            balancer := services.build(core, vips.controller),
+            dnat := external_ips.build(core, vips.controller),
+            kubernetes := load_balancers.build(core, vips.controller, dnat.controller),
+            balancer := services.build(core, vips.controller, dnat.controller, kubernetes.controller),
             egress.build(core, vips.controller),
             bgp.build(core, vips.controller, balancer.controller),
             directory := hosts.build(core, vips.controller.protect_addresses),

@@ -35,11 +35,11 @@ from weave.errors import EnvironmentFailure, FirewallNotCleaned, LocalError, Wea
 from weave.features.clusters.assignment import apply_assignment
 from weave.features.clusters.name_controller import read_assignment
 from weave.features.egress.source_routing import sync_source_routing_rules
+from weave.features.external_ips.reply_routes import remove_reply_routes
 from weave.features.flows.collector import flow_snapshot_path
 from weave.features.revocation.feature import build_gate
 from weave.features.services.cleanup import remove_container_tables
 from weave.features.vip.lan import remove_leftover_vips
-from weave.features.vip.reply_routes import remove_reply_routes
 from weave.features.vip.reverse_path import remove_rp_filter_rules
 from weave.logs import fields
 from weave.mesh.handshake.password import OPEN_PSK, password_to_psk

@@ -19,12 +19,12 @@ from weave.features.balancing.ruleset import build_table
 from weave.features.balancing.slots import assign_hash_slots
 from weave.features.egress.ruleset import EgressBridge, EgressTableContents, egress_tables
 from weave.features.egress.state import SourceRoute
+from weave.features.external_ips.relay import IngressRelayConfig, ingress_relay_tables
+from weave.features.external_ips.ruleset import ReturnPathConfig, return_path_tables
+from weave.features.external_ips.uplinks import Uplink, uplink_fwmark_table
 from weave.features.flows.ruleset import build_flow_counter_table
 from weave.features.podman.ruleset import published_ports_table
 from weave.features.vip.eligibility import Nic
-from weave.features.vip.relay import IngressRelayConfig, ingress_relay_tables
-from weave.features.vip.ruleset import ReturnPathConfig, return_path_tables
-from weave.features.vip.uplinks import Uplink, uplink_fwmark_table
 from weave.net.bridge.dns_address import dns_forwarding_table
 from weave.net.bridge.dns_port import port_rewrite_table
 from weave.net.crypt.ruleset import encryption_filter_table

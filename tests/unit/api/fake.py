@@ -413,11 +413,12 @@ class FakeControl:
             "clusters": (None, self.cluster_name),
             "egress": (self.egress,),
             "flows": (self.flows,),
+            "load_balancers": (self.load_balancers,),
             "policy_guard": (self.policy_guard,),
             "policy_rollback": (self.policy_changes.start,),
             "revocation": (self.revocation_controller, self.invitations, None),
             "services": (self.services,),
-            "vip": (self.load_balancers, self.drain),
+            "vip": (self.drain,),
         }
         operations = [*network_routes.api_operations(self.networks.network_reports, self.remove_docker_networks)]
         for name, build in FEATURE_ROUTES.items():

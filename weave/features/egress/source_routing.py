@@ -9,7 +9,7 @@ For `ip rule add from SUBNET table 102` and an egress IP in that subnet, the egr
 from collections.abc import Collection
 
 from weave.features.egress.state import SourceRoute
-from weave.features.vip.uplinks import RULE_PRIORITY
+from weave.features.vip.lan import RULE_PRIORITY
 from weave.net.host.inspection import read_ip_rules
 from weave.net.host.sysctl import enabled_ip_versions
 from weave.netlink import policy_routing

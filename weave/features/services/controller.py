@@ -36,6 +36,8 @@ from weave.controllers.replicated import COMPACT_INTERVAL_S, GossipTable, Replic
 from weave.controllers.synced import InitialGossipSync
 from weave.errors import EnvironmentFailure, WeaveError
 from weave.features.balancing.pools import Pools
+from weave.features.external_ips.dnat import DnatController
+from weave.features.load_balancers.controller import LoadBalancerServiceTracker
 from weave.features.services import findings
 from weave.features.services.balancer import BackendPoolInputs, ClientSideLoadBalancer
 from weave.features.services.balancing import UsableBackendHosts
@@ -51,8 +53,9 @@ from weave.features.services.registry import Reserve, ServiceRegistry
 from weave.features.services.report import service_reports
 from weave.features.services.sockets import count_backend_connections, read_established_sockets
 from weave.features.services.state import ServiceState
-from weave.features.vip.feature import VipFeature
-from weave.features.vip.handover import REBALANCE_DELAY_S
+from weave.features.vip.controller import VipController
+from weave.features.vip.drain import HostDrainController
+from weave.features.vip.handover import REBALANCE_DELAY_S, ConnectionHandover
 from weave.hooks import AsyncHook, Hook
 from weave.ipam import Allocators
 from weave.mesh.gossip.entries import ChannelChange
@@ -95,7 +98,11 @@ class ServiceController:
         exposure: HostExposure,
         containers: AttachmentManager,
         endpoints: Callable[[], Iterable[Endpoint]],
-        vips: VipFeature,
+        vips: VipController,
+        handover: ConnectionHandover,
+        host_drain: HostDrainController,
+        dnat: DnatController,
+        load_balancers: LoadBalancerServiceTracker,
         find_secondary_ips: Callable[[Iterable[Collection[IPInterface]]], Collection[IPAddress]],
         joined_addresses: Callable[[], Iterable[IPAddress]] = tuple,
     ) -> None:
@@ -109,7 +116,9 @@ class ServiceController:
         self._host_exposure = exposure
         self._attachment_manager = containers
         self._endpoints = endpoints
-        self._vip_feature = vips
+        self._vips = vips
+        self._dnat = dnat
+        self._load_balancers = load_balancers
         self._find_secondary_ips = find_secondary_ips
         self._state = ServiceState()
         self.on_changed = Hook[[]]()
@@ -117,7 +126,7 @@ class ServiceController:
         self.wait_for_imported_services = AsyncHook[[]]()
         """Returns once a restarted router has called `set_imported_pools` for all imported services."""
         self._external_ip_controller = ExternalIpController(
-            self._state, vips, settings.external_range, settings.container_ranges
+            self._state, vips, dnat, settings.external_range, settings.container_ranges
         )
         self._create_gossip_writers(store, address_manager, reserve)
         self._balancer = ClientSideLoadBalancer(
@@ -142,7 +151,7 @@ class ServiceController:
         self._initial_sync_done_at = inf
         self._is_ready = trio.Event()
         self._create_reconcilers()
-        self._subscribe_to_hooks(vips, exposure)
+        self._subscribe_to_hooks(handover, host_drain, exposure)
 
     def _create_gossip_writers(self, store: Store, address_manager: AddressManager, reserve: Reserve) -> None:
         """Create the writers of the gossip channels `services`, `backends` and `drains`."""
@@ -172,18 +181,18 @@ class ServiceController:
             "services-gc", self._collect_garbage, impact="unused service IPs are not released"
         )
 
-    def _subscribe_to_hooks(self, vips: VipFeature, exposure: HostExposure) -> None:
-        vips.controller.subscribe(self._sync.trigger)
-        vips.controller.on_protected_addresses_changed.subscribe(
+    def _subscribe_to_hooks(
+        self, handover: ConnectionHandover, host_drain: HostDrainController, exposure: HostExposure
+    ) -> None:
+        self._vips.subscribe(self._sync.trigger)
+        self._vips.on_protected_addresses_changed.subscribe(
             self._balancer.set_protected_addresses, lambda _addresses: self._sync.trigger()
         )
-        vips.drain.on_drain_changed.subscribe(self.set_host_drained)
-        vips.drain.get_service_reports.subscribe(self.reports)
-        vips.drain.count_backend_connections.subscribe(self._count_backend_connections)
-        vips.controller.handover.on_inbound_handover.subscribe(
-            self._balancer.routed_client_table.briefly_drop_untracked_tcp
-        )
-        vips.controller.handover.on_udp_flows_imported.subscribe(self._schedule_conntrack_rebalance)
+        host_drain.on_drain_changed.subscribe(self.set_host_drained)
+        host_drain.get_service_reports.subscribe(self.reports)
+        host_drain.count_backend_connections.subscribe(self._count_backend_connections)
+        handover.on_inbound_handover.subscribe(self._balancer.routed_client_table.briefly_drop_untracked_tcp)
+        handover.on_udp_flows_imported.subscribe(self._schedule_conntrack_rebalance)
         exposure.on_bridge_addresses_published.subscribe(lambda _addresses: self.containers_changed())
         self._name_registrar.on_local_names_changed.subscribe(self._reselect_all_backends)
 
@@ -275,12 +284,12 @@ class ServiceController:
                 await self._balancer.host_client_table.wait_until_kernel_in_sync()
                 await self._balancer.routed_client_table.wait_until_kernel_in_sync()
                 if service.external_ips:
-                    await self._vip_feature.dnat.reconciler.reconcile_now()
+                    await self._dnat.reconciler.reconcile_now()
             except WeaveError as exc:
                 raise EnvironmentFailure(
                     f"the service {name} is stored, but does not work on this host: {exc}"
                 ) from exc
-        await self._vip_feature.controller.wait_for_owners(() if service is None else service.external_ips)
+        await self._vips.wait_for_owners(() if service is None else service.external_ips)
 
     async def remove(self, name: str) -> None:
         """Remove a service from all hosts."""
@@ -309,11 +318,7 @@ class ServiceController:
         containers = {
             address.ip: endpoint.container for endpoint in self._endpoints() for address in endpoint.addresses
         }
-        vips = (
-            self._vip_feature.controller.vip_reports()
-            if any(service.external_ips for service in services.values())
-            else []
-        )
+        vips = self._vips.vip_reports() if any(service.external_ips for service in services.values()) else []
         return service_reports(
             self._state,
             services,
@@ -427,7 +432,7 @@ class ServiceController:
     def announce_graceful_restart(self) -> None:
         """Make other hosts keep the sticky clients of this host's backends for `RESTART_S` after the router stops."""
         services = self._state.services_by_name(self._published_backends).values()
-        if self._vip_feature.load_balancers.has_local_sticky_pod or any(service.spec.is_sticky for service in services):
+        if self._load_balancers.has_local_sticky_pod or any(service.spec.is_sticky for service in services):
             for peer in sorted(self._peer_reachability.currently_reachable - {self._local_peer}):
                 self._mesh.send(peer, RESTART_MESSAGE, b"")
 
@@ -440,7 +445,7 @@ class ServiceController:
         self._sync.trigger()
 
     def _report_restarting_peers(self) -> None:
-        self._vip_feature.load_balancers.set_restarting_peers(
+        self._load_balancers.set_restarting_peers(
             self._usable_backend_hosts().restarting,
             is_starting=trio.current_time() < self._initial_sync_done_at + RESTART_S,
         )
@@ -517,7 +522,7 @@ class ServiceController:
             self._state.definitions.all_keys()
             or self._state.imported_backend_pools
             or self._drains.has_entries
-            or self._vip_feature.controller.requested_vips()
+            or self._vips.requested_vips()
             or self._registry.has_allocated_ips
         ):
             now = trio.current_time()
@@ -528,7 +533,7 @@ class ServiceController:
         self._schedule_periodic_passes()
         self._report_restarting_peers()
         hosts = self._usable_backend_hosts()
-        failed = self._vip_feature.controller.recently_failed_owners()
+        failed = self._vips.recently_failed_owners()
         now = trio.current_time()
         if hosts.restarting:
             self._sync.trigger_at(self._peer_reachability.next_expiry_time(now))

@@ -7,12 +7,13 @@ from weave.addresses import IPAddress, IPNetwork, parse_address
 from weave.api.errors import Conflict
 from weave.api.services import ANY, ServiceSpec
 from weave.errors import LocalError
+from weave.features.external_ips.dnat import DnatController
 from weave.features.services.balancing import UsableBackendHosts, external_ip_pools
 from weave.features.services.gossip import Service
 from weave.features.services.port_conflicts import PortConflict, find_port_conflicts, lost_port_conflicts
 from weave.features.services.state import ServiceState
+from weave.features.vip.controller import VipController
 from weave.features.vip.election import VipRequest, merge_requests
-from weave.features.vip.feature import VipFeature
 from weave.names import PeerName
 
 SOURCE = "services"
@@ -26,13 +27,14 @@ class ExternalIpController:
     def __init__(
         self,
         state: ServiceState,
-        vips: VipFeature,
+        vips: VipController,
+        dnat: DnatController,
         external_range: AddressRanges,
         container_ranges: Iterable[IPNetwork],
     ) -> None:
         self._state = state
-        self._vip_controller = vips.controller
-        self._dnat = vips.dnat
+        self._vip_controller = vips
+        self._dnat = dnat
         self._external_range = external_range
         self._container_ranges = tuple(container_ranges)
         self._services_with_external_ips: set[str] = set()

@@ -2,12 +2,16 @@
 
 from weave.controllers.component import Feature
 from weave.controllers.router_core import RouterCore
+from weave.features.external_ips.dnat import DnatController
+from weave.features.load_balancers.controller import LoadBalancerServiceTracker
 from weave.features.services import routes
 from weave.features.services.controller import ServiceController
 from weave.features.vip.feature import VipFeature
 
 
-def build(core: RouterCore, vips: VipFeature) -> Feature[ServiceController]:
+def build(
+    core: RouterCore, vips: VipFeature, dnat: DnatController, load_balancers: LoadBalancerServiceTracker
+) -> Feature[ServiceController]:
     """Build the service controller, which requests its external IPs from `vips`."""
     services = ServiceController(
         core.settings,
@@ -22,7 +26,11 @@ def build(core: RouterCore, vips: VipFeature) -> Feature[ServiceController]:
         name_registrar=core.name_registrar,
         exposure=core.exposure,
         containers=core.containers,
-        vips=vips,
+        vips=vips.controller,
+        handover=vips.controller.handover,
+        host_drain=vips.drain,
+        dnat=dnat,
+        load_balancers=load_balancers,
         endpoints=lambda: [*core.endpoint_publisher.local_endpoints(), *core.link_manager.reachable_endpoints()],
         find_secondary_ips=core.networks.previous_addresses.find_secondary_ips,
         joined_addresses=core.joined_cluster_container_ips,
@@ -33,7 +41,7 @@ def build(core: RouterCore, vips: VipFeature) -> Feature[ServiceController]:
         await vips.controller.wait_until_claims_published()  # the claims for the external IPs of these services
 
     def prepare_stop(is_restart: bool) -> None:
-        if is_restart or vips.load_balancers.has_local_sticky_pod:  # Kubernetes starts the router again
+        if is_restart or load_balancers.has_local_sticky_pod:  # Kubernetes starts the router again
             services.announce_graceful_restart()
 
     return Feature(

@@ -1,1 +1,1 @@
-"""Virtual IPs (VIPs) on the hosts' LAN: election of an owner, failover, and DNAT to backends."""
+"""Virtual IPs (VIPs): election of an owner, failover, and handover of connections."""

@@ -205,10 +205,10 @@ class VipController:
 
         VIPs on kube-proxy's `kube-ipvs0` cannot stay, because only a running router answers ARP for them.
         """
-        self.vips_kept_at_shutdown = (
+        self.vips_kept_at_shutdown |= (
             self.owned_vips().intersection({*vips, *self._adopted_vip_deadlines}) - self._interfaces.lan.ipvs_addresses
         )
-        self._bgp_vips_kept_at_shutdown = self.bgp_eligible_vips().intersection(vips)
+        self._bgp_vips_kept_at_shutdown |= self.bgp_eligible_vips().intersection(vips)
 
     def subscribe(self, on_changed: Callable[[], None]) -> None:
         """Register a callback that runs when any host's claim in the VIP election changes. It must not block."""

@@ -24,7 +24,6 @@ from ipaddress import IPv4Address, IPv6Address
 
 from weave.addresses import IPAddress, IPNetwork, ip_network
 from weave.features.vip.eligibility import LanSnapshot, Nic
-from weave.features.vip.uplinks import RULE_PRIORITY
 from weave.net.host import inspection
 from weave.net.host.inspection import read_ip_rules
 from weave.net.host.sysctl import enabled_ip_versions, kernel_supports_ipv6
@@ -39,6 +38,10 @@ LEASE_ADDRESS = IPv4Address("169.254.67.83")
 LEASE_S = 6
 RESTART_LEASE_S = 60
 """The time for a restart or an upgrade. The DNAT rules are not updated in the meantime, so the time is limited."""
+RULE_PRIORITY = 6790
+"""The priority of the ip rules for VIPs."""
+FIRST_TABLE = 6790
+"""The routing table for reverse path filters. The table of a secondary uplink is this number plus the uplink's."""
 _INTERNET: Mapping[int, IPAddress] = {4: IPv4Address("192.88.99.1"), 6: IPv6Address("2001:2::1")}
 """Reserved global addresses, which only a default route covers. They are looked up, and never sent to."""
 _MAIN_RULE_PRIORITY = 32766

@@ -25,8 +25,7 @@ import trio
 from weave.addresses import IPNetwork
 from weave.controllers.component import Component
 from weave.features.vip.controller import ADOPTION_S, VipController
-from weave.features.vip.lan import sync_lookup_main_rules
-from weave.features.vip.uplinks import FIRST_TABLE, RULE_PRIORITY
+from weave.features.vip.lan import FIRST_TABLE, RULE_PRIORITY, sync_lookup_main_rules
 from weave.net.host import inspection
 from weave.netlink import policy_routing
 from weave.netlink.connection import Netlink, NetlinkFailure

@@ -1,4 +1,4 @@
-"""The API operations that drain this host, and that sync the LoadBalancer services of Kubernetes."""
+"""The API operations that drain this host."""
 
 from functools import partial
 
@@ -6,7 +6,6 @@ from weave.api.server.operations import WAIT_DEADLINE_S, ApiCall, ArgumentSpec, 
 from weave.api.server.replies import ApiReply
 from weave.api.vip import VipOwnerPolicy, parse_owner_policy
 from weave.features.vip.drain import HostDrainController
-from weave.features.vip.load_balancers import LoadBalancerServiceTracker
 
 OWNER_FIELDS = (
     ArgumentSpec("prefer_hosts", ArgumentType.TEXTS, "The nicknames of the preferred owners of the VIP.", ("h1",)),
@@ -20,10 +19,6 @@ def read_owner_policy(call: ApiCall) -> VipOwnerPolicy:
     return parse_owner_policy(call.list_argument("prefer_hosts"), call.list_argument("exclude_hosts"))
 
 
-async def _update_load_balancers(controller: LoadBalancerServiceTracker, call: ApiCall) -> ApiReply:
-    return ApiReply(json_value=await controller.update_services(call.body))
-
-
 async def _set_host_drain(drain: HostDrainController, _call: ApiCall, *, is_drained: bool) -> ApiReply:
     return ApiReply(json_value=await drain.set_drained(is_drained=is_drained))
 
@@ -32,19 +27,9 @@ async def _drain_report(drain: HostDrainController, _call: ApiCall) -> ApiReply:
     return ApiReply(json_value=await drain.report())
 
 
-def api_operations(controller: LoadBalancerServiceTracker, drain: HostDrainController) -> tuple[Operation, ...]:
+def api_operations(drain: HostDrainController) -> tuple[Operation, ...]:
     """Return the API operations of this feature."""
     return (
-        Operation(
-            "POST",
-            "/load-balancers",
-            "Sync the LoadBalancer services",
-            partial(_update_load_balancers, controller),
-            "`complete`: the router has all services; `held`: the VIPs that this host owns; `vacant`: why other "
-            "VIPs have no owner",
-            openapi_tag="services",
-            takes_raw_body=True,
-        ),
         Operation(
             "GET",
             "/drain",

@@ -23,6 +23,8 @@ from weave.dns import RecordStore
 from weave.errors import EnvironmentFailure, WeaveError
 from weave.features.balancing.pools import Frontend
 from weave.features.balancing.ruleset import Assignments
+from weave.features.external_ips import feature as external_ips
+from weave.features.load_balancers import feature as load_balancers
 from weave.features.services import balancer, local_backends, tables
 from weave.features.services.controller import ServiceController
 from weave.features.services.gossip import BACKENDS, Backend
@@ -104,6 +106,21 @@ class Host:
         self.previous_addresses = PreviousAddressStore(
             store, SimpleNamespace(has_ipam_range=False), SimpleNamespace(on_changed=Hook()), SimpleNamespace()
         )
+        router: Any = SimpleNamespace(
+            settings=settings,
+            mesh=mesh,
+            local_peer=ME,
+            state_store=store,
+            mirrored_store=store,
+            exposure=exposure,
+            synced=synced,
+            endpoint_publisher=SimpleNamespace(local_endpoints=list),
+            link_manager=SimpleNamespace(endpoints=self._endpoints),
+            containers=SimpleNamespace(attachments=list),
+            datapath=SimpleNamespace(restore_table_before_snat=lambda _table: None),
+        )
+        vips = VipFeature(router)
+        dnat = external_ips.build(router, vips).controller
         self.services = ServiceController(
             settings,
             mesh=mesh,
@@ -119,21 +136,11 @@ class Host:
             containers=SimpleNamespace(attachments=lambda: self.attachments),
             endpoints=self._endpoints,
             find_secondary_ips=self.previous_addresses.find_secondary_ips,
-            vips=VipFeature(
-                SimpleNamespace(
-                    settings=settings,
-                    mesh=mesh,
-                    local_peer=ME,
-                    state_store=store,
-                    mirrored_store=store,
-                    exposure=exposure,
-                    synced=synced,
-                    endpoint_publisher=SimpleNamespace(local_endpoints=list),
-                    link_manager=SimpleNamespace(endpoints=self._endpoints),
-                    containers=SimpleNamespace(attachments=list),
-                    datapath=SimpleNamespace(restore_table_before_snat=lambda _table: None),
-                )
-            ),
+            vips=vips.controller,
+            handover=vips.controller.handover,
+            host_drain=vips.drain,
+            dnat=dnat,
+            load_balancers=load_balancers.build(router, vips, dnat).controller,
         )
 
     async def start(self, nursery: trio.Nursery) -> None:

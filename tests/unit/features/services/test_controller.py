@@ -16,10 +16,10 @@ from weave.controllers.names.name_servers import RESTART_S
 from weave.errors import EnvironmentFailure, LocalError
 from weave.features.balancing.frontend_table import EMPTY
 from weave.features.balancing.pools import Frontend
+from weave.features.load_balancers.controller import LoadBalancerServiceTracker
 from weave.features.services import balancer, local_backends, registry
 from weave.features.services.controller import RESTART_MESSAGE, RESYNC_S
 from weave.features.services.gossip import Backend, BackendState
-from weave.features.vip.load_balancers import LoadBalancerServiceTracker
 from weave.nft.hooks import SERVICES
 from weave.nft.table import TableSchema, table_deletion_script
 from weave.system.reconciler import running_reconcilers

@@ -3,8 +3,8 @@
 import pytest
 
 from weave.addresses import parse_address
+from weave.features.external_ips.uplinks import is_routing_change
 from weave.features.vip.lan import LEASE_ADDRESS, requires_resync
-from weave.features.vip.uplinks import is_routing_change
 from weave.netlink import constants as nl
 from weave.netlink import policy_routing, vips
 from weave.netlink.codec import KernelReply, Message

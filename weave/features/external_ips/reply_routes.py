@@ -9,15 +9,14 @@ import trio
 
 from weave.addresses import IPAddress
 from weave.controllers.component import Component
-from weave.features.vip.uplinks import (
-    FIRST_TABLE,
+from weave.features.external_ips.uplinks import (
     MAX_UPLINKS,
-    RULE_PRIORITY,
     Uplink,
     find_secondary_uplinks,
     is_routing_change,
     uplink_fwmark_table,
 )
+from weave.features.vip.lan import FIRST_TABLE, RULE_PRIORITY
 from weave.net.host import inspection
 from weave.netlink import constants as nl
 from weave.netlink import messages, policy_routing

@@ -14,6 +14,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 
 from weave.addresses import IPAddress, IPNetwork
+from weave.features.vip.lan import FIRST_TABLE
 from weave.netlink import constants as nl
 from weave.netlink.codec import KernelReply, read_fixed_header
 from weave.netlink.messages import ROUTE
@@ -23,9 +24,6 @@ from weave.nft.table import IP, NftSet, SetUpdateMethod, Table, address_sets, ba
 
 MAX_UPLINKS = 15
 """The number of nonzero values of `UPLINK_MASK`."""
-FIRST_TABLE = 6790
-"""The routing table of an uplink is this number plus the uplink's number."""
-RULE_PRIORITY = 6790
 ROUTER_TIMEOUT = "10m"
 MAX_ROUTERS = 16
 

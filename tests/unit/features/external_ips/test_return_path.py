@@ -1,6 +1,6 @@
 """Replies to external clients avoid hosts that no longer translate them."""
 
-from weave.features.vip.return_path import GRACEFUL_RESTART_S, RETENTION_S, UnreachableHostTracker
+from weave.features.external_ips.return_path import GRACEFUL_RESTART_S, RETENTION_S, UnreachableHostTracker
 from weave.names import PeerName
 
 H1, H2, H3 = (PeerName(f"02:00:00:00:00:0{number}") for number in (1, 2, 3))

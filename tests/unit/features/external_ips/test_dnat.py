@@ -12,11 +12,11 @@ from tests.unit.nft.test_managed import FakeKernel
 from weave.controllers.synced import InitialGossipSync
 from weave.features.balancing.connections import BackendPoolSnapshot
 from weave.features.balancing.pools import BackendAddress, Frontend, Pool
-from weave.features.vip import dnat
+from weave.features.external_ips import dnat
+from weave.features.external_ips.dnat import DnatController
+from weave.features.external_ips.former_backends import local_ports_of_connections
 from weave.features.vip.controller import VipController, poll_until
-from weave.features.vip.dnat import DnatController
 from weave.features.vip.election import VipClaim
-from weave.features.vip.former_backends import local_ports_of_connections
 from weave.features.vip.gossip import CHANNEL, encode_claim
 from weave.hooks import Hook
 from weave.mesh.gossip.entries import ChannelChange

@@ -3,8 +3,8 @@
 from ipaddress import ip_address, ip_network
 
 from weave.features.balancing.pools import BackendAddress, Frontend
-from weave.features.vip.relay import ingress_relay_configs, ingress_relay_tables
-from weave.features.vip.ruleset import ReturnPathConfig, return_path_tables
+from weave.features.external_ips.relay import ingress_relay_configs, ingress_relay_tables
+from weave.features.external_ips.ruleset import ReturnPathConfig, return_path_tables
 
 MAC = "02:00:00:00:00:01"
 RANGES = (ip_network("10.32.0.0/12"), ip_network("fd00:32::/64"))

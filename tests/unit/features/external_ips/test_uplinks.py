@@ -3,7 +3,8 @@
 import pytest
 
 from weave.addresses import parse_address, parse_ip_interface, parse_network
-from weave.features.vip.uplinks import FIRST_TABLE, Uplink, find_secondary_uplinks, uplink_fwmark_table
+from weave.features.external_ips.uplinks import Uplink, find_secondary_uplinks, uplink_fwmark_table
+from weave.features.vip.lan import FIRST_TABLE
 from weave.netlink.replies import Address, KernelRoute
 
 MAIN = 254

@@ -11,8 +11,8 @@ from weave.addresses import IPAddress
 from weave.api.vip import VipReport
 from weave.errors import LocalError
 from weave.features.balancing.pools import Frontend, Pool, PoolRegistry
+from weave.features.load_balancers.controller import LoadBalancerServiceTracker
 from weave.features.vip.election import VipRequest
-from weave.features.vip.load_balancers import LoadBalancerServiceTracker
 from weave.features.vip.reasons import NO_CLAIM
 from weave.names import PeerName
 

@@ -13,15 +13,15 @@ from weave.addresses import IPAddress
 from weave.cni.reading import JsonFields, decode_cni_config
 from weave.controllers.component import Component
 from weave.errors import LocalError
-from weave.features.vip.controller import VipController
-from weave.features.vip.dnat import DnatController
-from weave.features.vip.load_balancer_spec import (
+from weave.features.external_ips.dnat import DnatController
+from weave.features.load_balancers.spec import (
     LoadBalancerService,
     build_backend_pools,
     parse_service,
     vip_requests,
     virtual_servers,
 )
+from weave.features.vip.controller import VipController
 from weave.features.vip.report import find_vips_without_eligible_host
 from weave.logs import fields
 from weave.names import PeerName

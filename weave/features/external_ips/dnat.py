@@ -22,19 +22,19 @@ from weave.features.balancing.conntrack import end_stale_connections
 from weave.features.balancing.host_table import LoadBalancerTable
 from weave.features.balancing.pools import PoolChanges, PoolRegistry, Pools
 from weave.features.balancing.slots import assign_hash_slots_for_changes
-from weave.features.vip.conntrack import repair_br_netfilter_entries
-from weave.features.vip.controller import VipController
-from weave.features.vip.former_backends import find_connected_backends
-from weave.features.vip.handover import REBALANCE_DELAY_S
-from weave.features.vip.relay import ingress_relay_configs, ingress_relay_tables
-from weave.features.vip.return_path import UnreachableHostTracker
-from weave.features.vip.ruleset import (
+from weave.features.external_ips.former_backends import find_connected_backends
+from weave.features.external_ips.relay import ingress_relay_configs, ingress_relay_tables
+from weave.features.external_ips.return_path import UnreachableHostTracker
+from weave.features.external_ips.ruleset import (
     MAX_NEXT_HOPS,
     OVERFLOW,
     ReturnPathConfig,
     missing_backend_set_elements,
     return_path_tables,
 )
+from weave.features.vip.conntrack import repair_br_netfilter_entries
+from weave.features.vip.controller import VipController
+from weave.features.vip.handover import REBALANCE_DELAY_S
 from weave.mesh.gossip.entries import ChannelChange
 from weave.mesh.service import MeshService
 from weave.names import PeerName

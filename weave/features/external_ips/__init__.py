@@ -1,0 +1,1 @@
+"""External IPs: the DNAT to the backends, and the return path of their replies."""

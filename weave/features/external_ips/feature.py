@@ -1,0 +1,31 @@
+"""Register the DNAT of external IPs with the router."""
+
+from weave.controllers.component import Feature
+from weave.controllers.router_core import RouterCore
+from weave.features.external_ips.dnat import DnatController
+from weave.features.external_ips.reply_routes import ReplyRouteController
+from weave.features.vip.controller import poll_until
+from weave.features.vip.feature import VipFeature
+
+
+def build(core: RouterCore, vips: VipFeature) -> Feature[DnatController]:
+    """Build the DNAT controller, to which services and LoadBalancer services pass their backend pools."""
+    settings = core.settings
+    reply_routes = ReplyRouteController(settings.bridge, [peer.address for peer in settings.bgp_peers])
+    dnat = DnatController(
+        settings.container_ranges,
+        settings.bridge,
+        core.mesh,
+        core.local_peer,
+        vips.controller,
+        lambda: [*core.endpoint_publisher.local_endpoints(), *core.link_manager.endpoints()],
+        core.containers.attachments,
+        on_vips_changed=reply_routes.set_vips,
+    )
+    # Otherwise the replies of backends are masqueraded.
+    core.datapath.restore_table_before_snat(dnat.return_path_nft_tables)
+    for source in ("services", "kubernetes"):
+        vips.controller.require_nft_tables_for_vips(source, dnat.reconciler)
+    vips.find_vips_with_backend.subscribe(dnat.vips_with_backend)
+    vips.wait_for_dnat_rules.subscribe(lambda: poll_until(dnat.are_rules_up_to_date))
+    return Feature(name="DNAT", controller=dnat, parts=(dnat.component, reply_routes.component))

@@ -1,0 +1,1 @@
+"""The LoadBalancer services of Kubernetes, as the node agent reports them."""
