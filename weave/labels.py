@@ -23,6 +23,13 @@ NOMAD_NAMESPACE = "com.hashicorp.nomad.namespace"
 NOMAD_JOB = "com.hashicorp.nomad.job_id"
 NOMAD_GROUP = "com.hashicorp.nomad.task_group_name"
 """The labels that the CNI plugin sets for a Nomad allocation. Nomad's Docker driver uses the same keys."""
+COMPOSE_PROJECT = "com.docker.compose.project"
+COMPOSE_SERVICE = "com.docker.compose.service"
+"""The labels that Docker Compose and podman-compose set for a container."""
+
+HAS_VOLUME = "weave.local/has-volume"
+"""Marks a Compose container that stores data on its host. The router sets the label."""
+
 NAMESPACE = "weave.local/namespace"
 """The namespace of containers that are not pods."""
 DEFAULT_NAMESPACE = "default"
@@ -83,6 +90,13 @@ def pod_key_of(labels: Labels) -> tuple[str, str] | None:
     namespace = labels.get(POD_NAMESPACE)
     name = labels.get(POD_NAME)
     return (namespace, name) if namespace and name else None
+
+
+def compose_service_of(labels: Labels) -> tuple[str, str] | None:
+    """Return the Compose project and service of a container; None if Compose did not create the container."""
+    project = labels.get(COMPOSE_PROJECT)
+    service = labels.get(COMPOSE_SERVICE)
+    return (project, service) if project and service else None
 
 
 def workload_name_of(name: str) -> str:

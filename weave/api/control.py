@@ -66,6 +66,8 @@ class AttachSpec:
     """Refuse with `Conflict` if the interface exists already."""
     temporary_ifname: str | None = None
     """If set, the interface stays on the host under this name, and the runtime moves it into the container."""
+    network_name: str = ""
+    """The name of the Docker or Podman network, for display."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,6 +100,8 @@ class ContainerAttachment:
     """Name of the CNI network; None for `weave attach`."""
     already_routed_subnets: tuple[IPNetwork, ...] = ()
     """Destinations of the optional routes that were left out; set only in the result of `attach`."""
+    network_name: str = ""
+    """The name of the Docker or Podman network, for display."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -244,6 +244,8 @@ class EndpointReport(TypedDict):
     NickName: str
     Local: bool
     Labels: Mapping[str, str]
+    Network: NotRequired[str]
+    """The name of the interface's Docker or Podman network; absent if there is none, or the name is unknown."""
 
 
 class LinkReport(TypedDict):

@@ -16,6 +16,8 @@ from weave.api.flows import FlowEndpointReport, FlowReport, FlowsReport
 from weave.api.report import EndpointReport, Report
 from weave.api.text.hosts import EXPOSE
 from weave.labels import (
+    COMPOSE_PROJECT,
+    COMPOSE_SERVICE,
     DEFAULT_NAMESPACE,
     NAMESPACE,
     NOMAD_GROUP,
@@ -23,6 +25,7 @@ from weave.labels import (
     NOMAD_NAMESPACE,
     POD_NAMESPACE,
     Labels,
+    compose_service_of,
     pod_key_of,
     workload_name_of,
 )
@@ -30,10 +33,8 @@ from weave.labels import (
 SHORT_ID = 12
 _NUMBER = re.compile(r"(?<=.)[-_.][0-9]{1,9}\Z|(?<=[a-z]{2})[0-9]{1,9}\Z")
 _SEPARATOR = re.compile("[-_]")
-_COMPOSE_PROJECT = "com.docker.compose.project"
-_COMPOSE_SERVICE = "com.docker.compose.service"
 _NOMAD_LABELS = (NOMAD_NAMESPACE, NOMAD_JOB, NOMAD_GROUP)
-WORKLOAD_LABEL_SETS = ((_COMPOSE_PROJECT, _COMPOSE_SERVICE), _NOMAD_LABELS, (POD_NAMESPACE, "app"), (NAMESPACE, "app"))
+WORKLOAD_LABEL_SETS = ((COMPOSE_PROJECT, COMPOSE_SERVICE), _NOMAD_LABELS, (POD_NAMESPACE, "app"), (NAMESPACE, "app"))
 """The sets of labels that identify both a project and a workload in that project."""
 
 
@@ -71,17 +72,17 @@ def _identify_nomad_group(allocation: str, labels: Labels) -> ContainerWorkload:
 def with_compose_labels(names: Collection[str], labels: Labels) -> Labels:
     """Return a container's labels, plus its Compose project and service if its DNS names identify them."""
     compose = _compose_project_and_service(names, labels)
-    return labels if compose is None else {**labels, _COMPOSE_PROJECT: compose[0], _COMPOSE_SERVICE: compose[1]}
+    return labels if compose is None else {**labels, COMPOSE_PROJECT: compose[0], COMPOSE_SERVICE: compose[1]}
 
 
 def _compose_project_and_service(names: Collection[str], labels: Labels) -> tuple[str, str] | None:
     """Return the Compose project and service of a container, or None.
 
-    A container attached by weave's Docker driver has no Compose labels in gossip. Its project and service are derived
-    from its DNS names, SERVICE and PROJECT-SERVICE-NUMBER.
+    Older routers gossip no Compose labels. The project and service of their containers are derived from the DNS names,
+    SERVICE and PROJECT-SERVICE-NUMBER.
     """
-    if labels.get(_COMPOSE_PROJECT) and labels.get(_COMPOSE_SERVICE):
-        return labels[_COMPOSE_PROJECT], labels[_COMPOSE_SERVICE]
+    if (labelled := compose_service_of(labels)) is not None:
+        return labelled
     stems = [stem for name in sorted(names) if (stem := _NUMBER.sub("", name)) != name]
     known = set(names)
     return next(

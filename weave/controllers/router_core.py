@@ -405,6 +405,7 @@ class RouterCore:
             endpoint_publisher=self.endpoint_publisher,
             ranges=settings.ipalloc_range,
             used_addresses=self._local_and_remote_used_ips,
+            remote_endpoints=self.link_manager.reachable_endpoints,
             dns_standby=StandbyDnsProcess(settings.socket),
             synced=self.synced,
         )

@@ -16,7 +16,8 @@ within the container's own networks, and `db.shop_back` resolves within the netw
 to the DNS server resolve only names outside the isolated networks.
 
 If a service and containers in the same network share a name, the name resolves only to the service IP. An
-unhealthy container is omitted while a healthy container in the same networks has the name.
+unhealthy container is omitted while a healthy container in the same networks has the name. `tasks.web` lists the
+containers named `web` on all hosts, and never a service IP.
 
 `db.east` resolves within the cluster `east`. A name that the local cluster lacks is looked up in the joined clusters.
 
@@ -68,6 +69,8 @@ class NameRecord:
 
 COMMON = ""
 """The network of all containers outside Docker networks with their own subnet."""
+TASKS = b"tasks"
+"""The first label of the name that lists all replicas, as in Docker Swarm."""
 LOCALHOST: Labels = (b"localhost",)
 _SOA_TIMERS = Struct("!5I")
 _LOOPBACK = {rtypes.A: bytes((127, 0, 0, 1)), rtypes.AAAA: bytes(15) + b"\1"}
@@ -79,7 +82,7 @@ class ResolvedAddress:
 
     address: IPAddress
     is_local: bool
-    """Whether the address belongs to this host."""
+    """Whether the address belongs to this host, and takes precedence over the addresses of other hosts."""
 
 
 class RecordStore:
@@ -342,9 +345,19 @@ class RecordStore:
                 break
         if not candidates and named is None and COMMON in networks and not self._has_non_isolated_address(name):
             candidates = self._resolve_multi_cluster_name(name)
+        lists_replicas = not candidates and inner == 2 and name[0] == TASKS
+        if lists_replicas:
+            candidates = [
+                (owner, entry.address)
+                for owner, entry in self._reachable_entries(name[1:])
+                if entry.container != SERVICE and self.network_of(entry.address) in networks
+            ]
         unhealthy = self.unhealthy_ips()
         healthy = [candidate for candidate in candidates if candidate[1] not in unhealthy] if unhealthy else candidates
-        return [ResolvedAddress(address, owner == self._local_peer) for owner, address in healthy or candidates]
+        return [
+            ResolvedAddress(address, owner == self._local_peer and not lists_replicas)
+            for owner, address in healthy or candidates
+        ]
 
     def _resolve_multi_cluster_name(self, name: Labels) -> list[tuple[PeerName, IPAddress]]:
         """Resolve a name that may include a cluster name, such as `db.east.weave.local`.

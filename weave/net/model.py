@@ -113,6 +113,8 @@ class Endpoint:
     peer: PeerName | None
     """None if the host is this host, or is not known yet."""
     labels: Mapping[str, str] = field(default_factory=dict, hash=False)
+    network_name: str = ""
+    """The name of the Docker or Podman network, for display."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -218,8 +218,8 @@ class _NetworkNameResolver:
 
     def find_name(self, row: EndpointReport) -> str:
         """Return the name of the interface's Docker or Podman network, or else the interface's subnet."""
-        if not row["Addresses"]:
-            return ""
+        if "Network" in row or not row["Addresses"]:
+            return row.get("Network", "")
         address, _, length = row["Addresses"][0].partition("/")
         is_cacheable = "." in address and int(length) <= 24
         key = f"{address.rpartition('.')[0]}/{length}" if is_cacheable else row["Addresses"][0]

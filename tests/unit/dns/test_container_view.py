@@ -3,7 +3,7 @@
 shop_front 10.40.1.0/24: web, db        shop_back 10.40.2.0/24: db, cache        common: all others
 """
 
-from ipaddress import ip_network
+from ipaddress import ip_address, ip_network
 
 import dns.flags
 import dns.message
@@ -123,3 +123,14 @@ def test_a_long_answer_is_shortened_without_the_tc_bit(view: ContainerDnsView) -
 @pytest.mark.parametrize(("name", "is_answered"), [("six", False), ("BOTH", False), ("six.weave.local", True)])
 def test_docker_answers_for_a_name_in_a_bridge_network(view: ContainerDnsView, name: str, is_answered: bool) -> None:
     assert (view.answer_query(make_query(name).to_wire(), [""], {"six", "both"}) is not None) is is_answered
+
+
+def test_tasks_lists_the_replicas_of_all_hosts_in_the_networks_of_the_client() -> None:
+    store = small_catalogue(ZONE, network_of=network_of)
+    store.set_service_ips("both", [ip_address("10.32.9.9")])
+    view = ContainerDnsView(store)
+    reply = ask(view, "tasks.both", "")
+    assert reply is not None
+    assert {str(record) for record in reply.answer[0]} == {"10.32.0.1", "10.33.0.1"}
+    assert ask(view, "tasks.both", "shop_front") is None
+    assert ask(view, "tasks.db.example.org", "shop_back") is None

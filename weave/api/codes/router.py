@@ -101,6 +101,15 @@ COMPOSE_CONFIG_DIFFERS = FindingType(
     remedy="if the projects are independent, rename one project (`docker compose -p`) or give its networks "
     "`driver_opts: {{scope: host}}`",
 )
+COMPOSE_VOLUME_DUPLICATED = FindingType(
+    "compose-volume-duplicated",
+    "router",
+    WARNING,
+    "{project}/{service} has a volume and runs on {hosts}; each host has its own data, and clients use the nearest "
+    "container",
+    remedy="run `docker compose rm --stop {service}` on each host that should not run it, and place it with a Compose "
+    "profile; if the replicas are intended, add the label `weave.replicas: {count}`",
+)
 SERVICE_FAULT = FindingType("service-fault", "router", BROKEN, "{message}")
 SERVICE_VERSION_MISMATCH = FindingType("service-version-mismatch", "router", WARNING, "{message}")
 SERVICE_TABLE_FAILED = FindingType(

@@ -1,8 +1,8 @@
 """Encode and decode endpoints as entries of the gossip channel `endpoints`.
 
 key    the six bytes of the MAC
-value  map {"a": addresses with prefix length, "c": container, "i": interface, "l": labels, if any};
-       unknown keys are skipped
+value  map {"a": addresses with prefix length, "c": container, "i": interface, "l": labels, if any,
+       "n": the name of the Docker or Podman network, if any}; unknown keys are skipped
 """
 
 from weave.addresses import IPInterface, mac_bytes, parse_ip_interface
@@ -18,6 +18,7 @@ MAC_BYTES = 6
 MAX_ADDRESSES = 64
 MAX_CONTAINER = 255
 MAX_INTERFACE = 15
+MAX_NETWORK_NAME = 255
 
 
 def encode_endpoint(endpoint: Endpoint) -> tuple[bytes, bytes]:
@@ -29,6 +30,8 @@ def encode_endpoint(endpoint: Endpoint) -> tuple[bytes, bytes]:
     }
     if endpoint.labels:
         body["l"] = dict(sorted(endpoint.labels.items()))
+    if endpoint.network_name:
+        body["n"] = endpoint.network_name[:MAX_NETWORK_NAME]
     return mac_to_key(endpoint.mac), pack(body)
 
 
@@ -57,6 +60,7 @@ def decode_endpoint(owner: PeerName, key: bytes, value: bytes) -> Endpoint:
         interface=expect_str(body.get("i"), "an interface", max_len=MAX_INTERFACE),
         peer=owner,
         labels=_decode_labels(body.get("l", {})),
+        network_name=expect_str(body.get("n", ""), "a network", max_len=MAX_NETWORK_NAME),
     )
 
 
@@ -80,7 +84,7 @@ def _decode_address(encoded: object) -> IPInterface:
 
 def endpoint_to_report(endpoint: Endpoint, peer: PeerName, nickname: str, *, is_local: bool) -> EndpointReport:
     """Return the status report's row for an endpoint on the host `peer`."""
-    return {
+    row: EndpointReport = {
         "MAC": endpoint.mac,
         "Addresses": [str(address) for address in endpoint.addresses],
         "ContainerID": endpoint.container,
@@ -90,3 +94,6 @@ def endpoint_to_report(endpoint: Endpoint, peer: PeerName, nickname: str, *, is_
         "Local": is_local,
         "Labels": dict(endpoint.labels),
     }
+    if endpoint.network_name:
+        row["Network"] = endpoint.network_name
+    return row

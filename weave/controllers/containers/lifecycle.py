@@ -273,6 +273,7 @@ class AttachmentManager:
             fqdns=tuple(sorted({*spec.fqdns, *names})),
             labels=_merge_labels(labels, spec.labels),
             network=spec.network or network,
+            network_name=spec.network_name or ("" if existing is None else existing.network_name),
         )
 
     def _refuse_duplicate_mac(self, spec: AttachSpec, mac: str) -> None:

@@ -184,6 +184,7 @@ def attachment_to_endpoint(attachment: ContainerAttachment) -> Endpoint:
         interface=attachment.interface,
         peer=None,
         labels=attachment.labels,
+        network_name=attachment.network_name,
     )
 
 
@@ -208,6 +209,7 @@ def _encode_attachment(attachment: ContainerAttachment) -> bytes:
             "fqdns": list(attachment.fqdns),
             "labels": dict(attachment.labels),
             "network": attachment.network,
+            **({"network_name": attachment.network_name} if attachment.network_name else {}),
         }
     )
 
@@ -238,6 +240,7 @@ def _decode_attachment(row: bytes) -> ContainerAttachment:
                 }
             ),
             network=network if isinstance(network, str) else None,
+            network_name=expect_str(body.get("network_name", ""), "network_name"),
         )
     except WeaveError as exc:
         raise LocalError(

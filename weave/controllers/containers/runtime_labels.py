@@ -7,19 +7,31 @@ projects can use the same label.
 """
 
 import logging
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from pathlib import PurePosixPath
 
 from weave.addresses import IPNetwork
 from weave.api.address_request import AddressRequest, DynamicIpRequest
 from weave.api.services import LABEL, ONE_OFF_LABEL, ServiceSpec, parse_service_label
 from weave.controllers.containers.lifecycle import AttachmentManager
 from weave.errors import WeaveError
-from weave.labels import Labels, is_label_key, is_label_value
+from weave.labels import (
+    COMPOSE_PROJECT,
+    COMPOSE_SERVICE,
+    HAS_VOLUME,
+    MAX_LABELS,
+    Labels,
+    compose_service_of,
+    is_label_key,
+    is_label_value,
+)
 from weave.logs import fields
 
 log = logging.getLogger("weave.containers")
 
 LABELS_OF_TOOLS = ("com.docker.", "desktop.docker.", "org.opencontainers.")
+SYSTEM_PATHS = ("/dev", "/proc", "/run", "/sys", "/var/run", "/etc/localtime", "/etc/timezone")
+"""The paths in a container at which a mount stores no data of the application."""
 
 DefineService = Callable[[ServiceSpec, Sequence[AddressRequest]], Awaitable[object]]
 
@@ -28,16 +40,25 @@ def labels_for_policy_selectors(labels: Labels) -> dict[str, str]:
     """Return the container labels that network policies can select on. Omit the labels that Docker's tools add.
 
     Of the label `weave.service`, only the first word (the service name) is kept. The label of a one-off container is
-    kept too, so that services can exclude the container.
+    kept too, so that services can exclude the container. So are the Compose project and service, which identify the
+    workload, unless the container's own labels leave no room for them.
     """
     name = labels.get(LABEL, "").partition(" ")[0]
     labels = {**labels, LABEL: name} if name else labels
     one_off = {ONE_OFF_LABEL: "True"} if labels.get(ONE_OFF_LABEL) == "True" else {}
-    return one_off | {
-        key: value
-        for key, value in labels.items()
-        if is_label_key(key) and is_label_value(value) and not key.startswith(LABELS_OF_TOOLS)
-    }
+    valid = {key: value for key, value in labels.items() if is_label_key(key) and is_label_value(value)}
+    workload = {key: valid.pop(key) for key in (COMPOSE_PROJECT, COMPOSE_SERVICE, HAS_VOLUME) if key in valid}
+    selected = one_off | {key: value for key, value in valid.items() if not key.startswith(LABELS_OF_TOOLS)}
+    return selected | workload if len(selected) + len(workload) <= MAX_LABELS else selected
+
+
+def with_volume_label(labels: Labels, writable_mounts: Iterable[str]) -> Labels:
+    """Add the label `HAS_VOLUME` to a Compose container that has a writable volume or bind mount at a data path."""
+    has_volume = any(
+        not path.endswith(".sock") and not any(map(PurePosixPath(path).is_relative_to, SYSTEM_PATHS))
+        for path in writable_mounts
+    )
+    return {**labels, HAS_VOLUME: "true"} if has_volume and compose_service_of(labels) else labels
 
 
 class LabelledServices:

@@ -1,14 +1,16 @@
 """The networks of a host, as the Docker driver and the Podman driver use them."""
 
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Iterable
 
 from store import Store
 from weave.addresses import IPInterface, IPNetwork
+from weave.api.findings import Finding
 from weave.api.networks import NetworkReport
 from weave.controllers.component import Component
 from weave.controllers.containers.addresses import AddressManager
 from weave.controllers.containers.endpoint_publisher import EndpointPublisher
 from weave.controllers.containers.names import NameRegistrar
+from weave.controllers.networks.compose import duplicate_volume_findings
 from weave.controllers.networks.dns_standby import StandbyDnsProcess
 from weave.controllers.networks.dns_views import DnsInterceptor
 from weave.controllers.networks.isolation import NetworkIsolation
@@ -16,6 +18,7 @@ from weave.controllers.networks.previous_addresses import PreviousAddressStore
 from weave.controllers.networks.registry import NetworkRegistry
 from weave.controllers.networks.subnet_allocator import SubnetAllocator
 from weave.controllers.synced import InitialGossipSync
+from weave.net import Endpoint
 
 
 class NetworkController:
@@ -32,16 +35,21 @@ class NetworkController:
         endpoint_publisher: EndpointPublisher,
         ranges: tuple[IPNetwork, ...],
         used_addresses: Callable[[], Collection[IPInterface]],
+        remote_endpoints: Callable[[], Iterable[Endpoint]],
         dns_standby: StandbyDnsProcess,
         synced: InitialGossipSync,
     ) -> None:
-        """`used_addresses` returns the addresses that are in use on any host."""
+        """`used_addresses` returns the addresses that are in use on any host.
+
+        `remote_endpoints` returns the endpoints of the other reachable hosts.
+        """
         self.registry = registry
         self.isolation = isolation
         self.subnet_allocator = SubnetAllocator(registry, address_manager, ranges, used_addresses)
         self.previous_addresses = PreviousAddressStore(store, address_manager, registry, self.subnet_allocator)
         self.dns_interceptor = DnsInterceptor(name_registrar, registry, endpoint_publisher, dns_standby, synced)
         self._endpoint_publisher = endpoint_publisher
+        self._list_remote_endpoints = remote_endpoints
         self._unhealthy_ids_by_runtime: dict[str, frozenset[str]] = {}
         """The ids of the containers that fail their health check, by runtime."""
         if name_registrar.is_enabled:
@@ -55,7 +63,7 @@ class NetworkController:
             restore_state=self.previous_addresses.load_stored_addresses,
             tasks=(self.dns_interceptor.run,),
             on_graceful_shutdown=self.dns_interceptor.hand_over_to_standby,
-            warnings=self.subnet_allocator.subnet_overlap_findings,
+            warnings=self._list_warnings,
             on_containers_changed=self._handle_containers_changed,
         )
 
@@ -67,6 +75,13 @@ class NetworkController:
         """Make DNS on all hosts omit these containers of a runtime, while a healthy container has the same name."""
         self._unhealthy_ids_by_runtime[runtime] = containers
         self._publish_unhealthy_container_ips()
+
+    def _list_warnings(self) -> list[Finding]:
+        endpoints = (*self._endpoint_publisher.local_endpoints(), *self._list_remote_endpoints())
+        return [
+            *self.subnet_allocator.subnet_overlap_findings(),
+            *duplicate_volume_findings(endpoints, self.registry.find_nickname),
+        ]
 
     def _handle_containers_changed(self) -> None:
         self.dns_interceptor.invalidate_container_networks()

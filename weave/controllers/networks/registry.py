@@ -11,8 +11,9 @@ A network with the option `scope=host` is published as `NAME@PEER`, so that it m
 
 key    the Docker id of the network; `podman/NAME` for a Podman network; `fixed` for the host's static IPs;
        `unhealthy` for the IPs that DNS omits: those of unhealthy containers, and temporary primary IPs
-value  map {"n": name, "s": subnets, "f": static IPs, "c": [Compose service, digest of its configuration] pairs,
-       "u": unhealthy IPs}; unknown keys are ignored
+value  map {"n": name, "s": subnets, "f": static IPs, "u": unhealthy IPs,
+       "p": [Compose service, digests of its configuration, repository, image and command] rows};
+       unknown keys are ignored
 """
 
 import logging
@@ -28,6 +29,7 @@ from weave.api.findings import Finding
 from weave.api.networks import NetworkReport
 from weave.controllers.component import Component
 from weave.controllers.lww import ChannelCodec, PerPeerMap
+from weave.controllers.networks.compose import ComposeServiceDigests, find_unrelated_services
 from weave.controllers.networks.spec import NetworkOptions
 from weave.controllers.replicated import GossipTable
 from weave.errors import LocalError
@@ -41,6 +43,8 @@ log = logging.getLogger("weave.networks")
 
 CHANNEL = "networks"
 TABLE = "router.networks"
+DOCKER_PREFIX = "docker:"
+"""Precedes the Docker endpoint id in an attachment's `network` field."""
 PODMAN_PREFIX = "podman/"
 """Precedes the name of a Podman network, in the keys of this channel and in attachments."""
 STATIC_IPS = "fixed"
@@ -53,7 +57,7 @@ MAX_IPS = 1024
 """The maximum number of static or unhealthy IPs in one gossip entry. A full entry is 20 kB."""
 MAX_SERVICES = 128
 MAX_SERVICE_CHARACTERS = 63
-"""The limits for the Compose services in one gossip entry. A full entry is 10 kB."""
+"""The limits for the Compose services in one gossip entry. A full entry is 13 kB."""
 HOST_SEPARATOR = "@"
 
 
@@ -67,8 +71,8 @@ class NetworkEntry:
     """The dedicated subnets; empty if the network uses the common subnet."""
     static_ips: tuple[IPAddress, ...] = ()
     """The static IPs of all containers on the host, including stopped containers."""
-    compose_service_digests: tuple[tuple[str, str], ...] = ()
-    """The running Compose services, each with a digest of its configuration."""
+    compose_service_digests: tuple[ComposeServiceDigests, ...] = ()
+    """The running Compose services."""
     unhealthy_container_ips: tuple[IPAddress, ...] = ()
 
 
@@ -138,6 +142,11 @@ class NetworkRegistry:
         entries = self.local_docker_networks.values()
         return sorted(self._strip_host_suffix(network.name, self._local_peer) for network in entries if network.name)
 
+    def docker_network_name(self, network_id: str) -> str:
+        """Return the name of a Docker network of this host; empty if the name has not been read yet."""
+        network = self._local_networks.get(network_id)
+        return "" if network is None else self._strip_host_suffix(network.name, self._local_peer)
+
     def cluster_wide_network_name(self, name: str, options: NetworkOptions) -> str:
         """Return the name under which a network is gossiped, which is `NAME@PEER` with `scope=host`."""
         return f"{name}{HOST_SEPARATOR}{self._local_peer}" if options.is_host_scoped else name
@@ -175,7 +184,7 @@ class NetworkRegistry:
         return frozenset(warning.text for warning in self._list_warnings())
 
     def _list_warnings(self) -> list[Finding]:
-        """Return the conflicts as findings. A Compose digest also differs between directories and during an update."""
+        """Return the conflicts as findings. A Compose digest also differs between directories."""
         return sorted(
             self.subnet_mismatch_findings() | self._find_compose_conflicts(), key=lambda warning: warning.cause
         )
@@ -189,19 +198,10 @@ class NetworkRegistry:
         }
         warnings = set()
         for peer, remote in self._list_peer_network_pairs() if local else ():
-            digests = local.get(remote.name, ())
-            names = {name for name, _ in digests}
-            different = sorted(
-                {
-                    name
-                    for name, digest in remote.compose_service_digests
-                    if name in names and (name, digest) not in digests
-                }
-            )
-            if different:
+            if different := find_unrelated_services(local.get(remote.name, ()), remote.compose_service_digests):
                 warnings.add(
                     codes.COMPOSE_CONFIG_DIFFERS.finding(
-                        network=remote.name, peer=self._find_nickname(peer), services=", ".join(different)
+                        network=remote.name, peer=self.find_nickname(peer), services=", ".join(different)
                     )
                 )
         return frozenset(warnings)
@@ -280,7 +280,7 @@ class NetworkRegistry:
                 "Name": (shown := self._strip_host_suffix(name, min(peers))),
                 "Subnets": list(subnets),
                 "Scope": "global" if shown == name else "host",
-                "Hosts": sorted(map(self._find_nickname, peers)),
+                "Hosts": sorted(map(self.find_nickname, peers)),
             }
             for (name, subnets), peers in sorted(hosts.items())
         ]
@@ -289,7 +289,8 @@ class NetworkRegistry:
     def _strip_host_suffix(name: str, peer: PeerName) -> str:
         return name.removesuffix(f"{HOST_SEPARATOR}{peer}")
 
-    def _find_nickname(self, peer: PeerName) -> str:
+    def find_nickname(self, peer: PeerName) -> str:
+        """Return the name under which findings and reports list a host."""
         return self._mesh.core.nicknames().get(peer) or peer
 
     def _list_peer_network_pairs(self) -> list[tuple[PeerName, NetworkEntry]]:
@@ -319,8 +320,9 @@ def encode_network(network: NetworkEntry) -> bytes:
     if network.static_ips:
         body["f"] = _to_strings(network.static_ips[:MAX_IPS])
     if network.compose_service_digests:
-        body["c"] = [
-            [name[:MAX_SERVICE_CHARACTERS], digest] for name, digest in network.compose_service_digests[:MAX_SERVICES]
+        body["p"] = [
+            [name[:MAX_SERVICE_CHARACTERS], *digests]
+            for name, *digests in network.compose_service_digests[:MAX_SERVICES]
         ]
     if network.unhealthy_container_ips:
         body["u"] = _to_strings(network.unhealthy_container_ips)
@@ -341,7 +343,7 @@ def decode_network(value: bytes) -> NetworkEntry:
             tuple(
                 map(
                     _decode_compose_service_digest,
-                    expect_list(body.get("c", []), "Compose services", max_len=MAX_SERVICES),
+                    expect_list(body.get("p", []), "Compose services", max_len=MAX_SERVICES),
                 )
             ),
             _decode_addresses(body.get("u", []), "unhealthy IPs"),
@@ -355,14 +357,11 @@ def _decode_addresses(value: object, subject: str) -> tuple[IPAddress, ...]:
     return tuple(parse_address(expect_str(text, "an address")) for text in texts)
 
 
-def _decode_compose_service_digest(value: object) -> tuple[str, str]:
-    texts = [
-        expect_str(text, "a Compose service", max_len=MAX_SERVICE_CHARACTERS)
-        for text in expect_list(value, "a Compose service", max_len=2)
-    ]
-    if len(texts) != 2:
-        raise WireError("invalid Compose service entry: expected the service's name and a hash of its configuration")
-    return texts[0], texts[1]
+def _decode_compose_service_digest(value: object) -> ComposeServiceDigests:
+    texts = expect_list(value, "a Compose service", size=len(ComposeServiceDigests._fields))
+    return ComposeServiceDigests(
+        *(expect_str(text, "a Compose service", max_len=MAX_SERVICE_CHARACTERS) for text in texts)
+    )
 
 
 CODEC = ChannelCodec(CHANNEL, str.encode, bytes.decode, encode_network, lambda _key, value: decode_network(value))

@@ -23,7 +23,7 @@ from weave.controllers.networks.controller import NetworkController
 from weave.errors import WeaveError
 from weave.features.docker.bridge_names import BridgeNameTracker
 from weave.features.docker.daemon import DockerDaemon
-from weave.features.docker.driver.aliases import DRIVER, socket_path, symlink_legacy_driver_names
+from weave.features.docker.driver.aliases import DRIVER, socket_path, symlink_driver_aliases
 from weave.features.docker.driver.creation import NetworkProvisioner
 from weave.features.docker.driver.ipam import DockerIpamDriver
 from weave.features.docker.driver.network import DockerDriver
@@ -149,7 +149,7 @@ class DockerIntegration:
                 )
             else:
                 log.info("serving Docker's network driver", extra=fields(socket=path))
-                with symlink_legacy_driver_names(plugins):
+                with symlink_driver_aliases(plugins):
                     await trio.sleep_forever()
             nursery.cancel_scope.cancel()
 

@@ -14,9 +14,15 @@ from typing import Any
 import trio
 
 from weave.addresses import IPAddress, IPNetwork, is_subnet_of, parse_address, parse_network
+from weave.controllers.networks.compose import ComposeServiceDigests, digest_compose_service
 from weave.errors import EnvironmentFailure, LocalError
 from weave.features.docker.driver.aliases import NAMES
-from weave.features.docker.engine import DockerApiClient, JoiningContainer, translate_parse_errors
+from weave.features.docker.engine import (
+    DockerApiClient,
+    JoiningContainer,
+    read_container_labels,
+    translate_parse_errors,
+)
 from weave.hooks import Hook
 
 TIMEOUT_S = 1.0
@@ -26,7 +32,6 @@ SERVING_TIMEOUT_S = 5.0
 gateway, which a busy host must not cause."""
 LOCKED_S = 0.05
 """The extra latency of an inspect request that indicates a starting container, which Docker keeps locked."""
-DIGEST_CHARACTERS = 12
 MAX_INSPECTED = 64
 """The maximum number of containers that are inspected to find the starting container."""
 UNRESPONSIVE_INTERVAL_S = 0.5
@@ -87,14 +92,20 @@ class DockerContainerInfo:
     endpoint_ids: frozenset[str]
     static_ips: tuple[IPAddress, ...]
     """The static IPs in the container's configuration."""
+    image: str = ""
+    """The image's name, or its id if the name now belongs to another image."""
+    image_id: str = ""
+    command: str = ""
 
     @property
-    def compose_service_and_config_hash(self) -> tuple[str, str] | None:
-        """Return the Compose service of a running container, with a digest of the service's configuration."""
-        name, digest, is_one_off = (
+    def compose_service_digests(self) -> ComposeServiceDigests | None:
+        """Return the Compose service of a running container, with the digests of its configuration."""
+        name, config_hash, is_one_off = (
             self.labels.get(f"com.docker.compose.{key}", "") for key in ("service", "config-hash", "oneoff")
         )
-        return (name, digest[:DIGEST_CHARACTERS]) if name and self.is_running and is_one_off != "True" else None
+        if not name or not self.is_running or is_one_off == "True":
+            return None
+        return digest_compose_service(name, config_hash, self.image, self.image_id, self.command)
 
 
 @dataclass(frozen=True, slots=True)
@@ -279,10 +290,13 @@ def _parse_container_info(description: Mapping[str, Any]) -> DockerContainerInfo
             (str(name).removeprefix("/") for name in description.get("Names") or ("",)), key=_is_legacy_link_alias
         ),
         is_running=description.get("State") in ("running", "paused"),
-        labels=description.get("Labels") or {},
+        labels=read_container_labels(description),
         network_names=frozenset(networks),
         endpoint_ids=frozenset(str(endpoint.get("EndpointID")) for endpoint in attached if endpoint.get("EndpointID")),
         static_ips=tuple(static_ips),
+        image=str(description.get("Image") or ""),
+        image_id=str(description.get("ImageID") or ""),
+        command=str(description.get("Command") or ""),
     )
 
 

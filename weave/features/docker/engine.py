@@ -17,6 +17,7 @@ from typing import Any
 import trio
 
 from weave.api.http1 import HttpResponse, ResponseReader, encode_request, request_path
+from weave.controllers.containers.runtime_labels import with_volume_label
 from weave.errors import EnvironmentFailure, LocalError, RemoteError
 
 DEADLINE_S = 5.0
@@ -76,7 +77,7 @@ class DockerApiClient:
             return JoiningContainer(
                 container_id=str(listed[0]["Id"]),
                 name=name,
-                labels=dict(listed[0].get("Labels") or {}),
+                labels=read_container_labels(listed[0]),
                 mac=str(matches[0].get("MacAddress") or "") or None,
                 addresses=tuple(str(matches[0][key]) for key in ("IPv4Address", "IPv6Address") if matches[0].get(key)),
                 is_running=listed[0].get("State") == "running",
@@ -170,6 +171,14 @@ async def list_container_ids(engine: DockerApiClient, **filters: str) -> list[st
     listed = await engine.call("GET", "containers", "json", query=query)
     with translate_parse_errors("the list of containers"):
         return [str(entry["Id"]) for entry in listed]  # type: ignore[attr-defined]
+
+
+def read_container_labels(entry: Mapping[str, Any]) -> Mapping[str, str]:
+    """Return the labels in an entry of Docker's container list, with the mark of a container that has a volume."""
+    mounts = [mount for mount in entry.get("Mounts") or () if mount.get("Type") in ("volume", "bind")]
+    return with_volume_label(
+        dict(entry.get("Labels") or {}), [str(mount.get("Destination")) for mount in mounts if mount.get("RW")]
+    )
 
 
 def container_display_name(description: Mapping[str, Any], container: str) -> str:

@@ -20,6 +20,7 @@ from weave.api.text.ids import short_id
 from weave.controllers.containers.lifecycle import AttachmentManager
 from weave.controllers.containers.names import NameRegistrar
 from weave.controllers.networks.dns_views import DnsInterceptor
+from weave.controllers.networks.registry import DOCKER_PREFIX
 from weave.errors import LocalError
 from weave.features.docker.engine import START_DEADLINE_S, DockerApiClient, translate_parse_errors
 from weave.features.docker.events import ContainerEvent
@@ -27,8 +28,6 @@ from weave.net.host.namespace import open_namespace
 
 RESOLVER = IPv4Address("127.0.0.11")
 """The address of Docker's resolver in each container."""
-NETWORK = "docker:"
-"""The prefix that precedes the Docker endpoint id in an attachment's `network` field."""
 NAMESPACE_INTERVAL_S = 0.005
 """The initial poll interval for a new namespace. The container's process starts about 50 ms after it is created."""
 INTERVAL_GROWTH = 0.01
@@ -101,7 +100,7 @@ class DockerDnsController:
         description = await self.engine.inspect("containers", container, "json")
         for row in rows:
             with translate_parse_errors(f"container {container[:12]}"):
-                names = list_container_names(description, str(row.network).removeprefix(NETWORK))
+                names = list_container_names(description, str(row.network).removeprefix(DOCKER_PREFIX))
             desired = self.dns_interceptor.names_to_fqdns(names)
             if row.netns is None or not names or set(desired) == set(row.fqdns):
                 continue
@@ -115,7 +114,7 @@ class DockerDnsController:
 
     def _list_attachments(self) -> list[ContainerAttachment]:
         """Return the container attachments that were created through the Docker driver."""
-        return [row for row in self.attachment_manager.attachments() if (row.network or "").startswith(NETWORK)]
+        return [row for row in self.attachment_manager.attachments() if (row.network or "").startswith(DOCKER_PREFIX)]
 
 
 def list_container_names(container: Any, endpoint: str) -> list[str]:

@@ -19,6 +19,7 @@ from tempfile import NamedTemporaryFile
 from typing import Any
 
 from weave.addresses import ip_address
+from weave.controllers.containers.runtime_labels import with_volume_label
 from weave.errors import EnvironmentFailure
 from weave.features.podman.boltdb import BoltFile
 from weave.features.podman.processes import BOLT_FILE
@@ -68,7 +69,9 @@ def parse_config(text: bytes | str) -> ContainerConfig:
         config = json.loads(text)
         return ContainerConfig(
             name=str(config["name"]),
-            labels={key: str(value) for key, value in (config.get("labels") or {}).items()},
+            labels=with_volume_label(
+                {key: str(value) for key, value in (config.get("labels") or {}).items()}, _list_writable_mounts(config)
+            ),
             pod=str(config.get("pod") or ""),
             is_infra=config.get("pause") is True,
             netns_owner=str(config.get("netNsCtr") or ""),
@@ -77,6 +80,16 @@ def parse_config(text: bytes | str) -> ContainerConfig:
         )
     except (ValueError, LookupError, TypeError, AttributeError, RecursionError) as exc:
         raise EnvironmentFailure(f"the configuration of a container has an unknown format ({exc!r})") from exc
+
+
+def _list_writable_mounts(config: Mapping[str, Any]) -> list[str]:
+    """Return the paths in a container of its writable volumes and bind mounts."""
+    binds = [mount for mount in (config.get("spec") or {}).get("mounts") or () if mount.get("type") == "bind"]
+    mounts = [
+        *((volume.get("dest"), volume.get("options")) for volume in config.get("namedVolumes") or ()),
+        *((mount.get("destination"), mount.get("options")) for mount in binds),
+    ]
+    return [str(path) for path, options in mounts if "ro" not in (options or ())]
 
 
 def _parse_networking(config: Mapping[str, Any]) -> ContainerNetworking:

@@ -184,6 +184,7 @@ class NetavarkPlugin:
                 multicast_route=False,
                 labels=await self.labels.read_labels(call.container) if is_container_id(call.container) else {},
                 network=PODMAN_PREFIX + request.network.name,
+                network_name=request.network.name,
                 fail_if_exists=True,
             )
         )

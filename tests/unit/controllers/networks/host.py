@@ -29,6 +29,7 @@ def build_networks(home: FakeHost, ranges: Sequence[IPNetwork] = (RANGE,)) -> Ne
         name_registrar=home.name_registrar,
         endpoint_publisher=home.endpoint_publisher,
         ranges=tuple(ranges),
+        remote_endpoints=tuple,
         dns_standby=StandbyDnsProcess(Path("/nonexistent/weave.sock")),
         synced=InitialGossipSync(ME, expects_peers=False),
         used_addresses=lambda: [

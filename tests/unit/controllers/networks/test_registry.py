@@ -7,6 +7,7 @@ from trio.testing import MockClock
 from store import MemoryStore
 from tests.unit.component_warnings import warning_texts
 from tests.unit.controllers.host import ME, FakeMesh
+from weave.controllers.networks.compose import ComposeServiceDigests
 from weave.controllers.networks.registry import NetworkEntry, NetworkRegistry, encode_network
 from weave.controllers.networks.spec import NetworkOptions
 from weave.mesh.gossip.entries import ChannelChange
@@ -89,10 +90,16 @@ def test_senseless_entries_of_others_are_counted() -> None:
     assert not networks.isolated_subnets()
 
 
+def digests(**configs: str) -> tuple[ComposeServiceDigests, ...]:
+    return tuple(
+        ComposeServiceDigests(name, config, "repository", "image", "command") for name, config in configs.items()
+    )
+
+
 async def test_a_service_with_another_configuration_on_another_host_is_reported(autojump_clock: MockClock) -> None:
     networks = made(MemoryStore())
-    await networks.put("a", NetworkEntry("app_default", (FRONT,), compose_service_digests=(("db", "1"), ("web", "2"))))
-    remote = NetworkEntry("app_default", (FRONT,), compose_service_digests=(("cache", "3"), ("db", "4"), ("web", "2")))
+    await networks.put("a", NetworkEntry("app_default", (FRONT,), compose_service_digests=digests(db="1", web="2")))
+    remote = NetworkEntry("app_default", (FRONT,), compose_service_digests=digests(cache="3", db="4", web="2"))
     networks.apply_network_gossip([ChannelChange(OTHERS[0], b"id", encode_network(remote))])
     [warning] = warning_texts(networks.component)
     assert f"app_default is shared with {OTHERS[0]}, which runs db with a different configuration" in warning

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from weave.features.docker.driver.aliases import DRIVER, LEGACY_NAMES, NAMES, socket_path, symlink_legacy_driver_names
+from weave.features.docker.driver.aliases import DRIVER, LEGACY_NAMES, NAMES, socket_path, symlink_driver_aliases
 
 
 @pytest.fixture
@@ -27,7 +27,7 @@ def served(path: Path) -> socket.socket:
 
 
 def test_each_driver_name_points_to_the_weave_socket(plugins: Path) -> None:
-    with served(socket_path(plugins, DRIVER)), symlink_legacy_driver_names(plugins):
+    with served(socket_path(plugins, DRIVER)), symlink_driver_aliases(plugins):
         assert all(socket_path(plugins, name).is_socket() for name in NAMES)
     assert list(plugins.iterdir()) == [socket_path(plugins, DRIVER)]
 
@@ -35,7 +35,7 @@ def test_each_driver_name_points_to_the_weave_socket(plugins: Path) -> None:
 def test_a_socket_of_another_program_stays_and_a_dead_one_is_replaced(plugins: Path) -> None:
     busy, dead = (socket_path(plugins, name) for name in LEGACY_NAMES[:2])
     served(dead).close()
-    with served(socket_path(plugins, DRIVER)), served(busy), symlink_legacy_driver_names(plugins):
+    with served(socket_path(plugins, DRIVER)), served(busy), symlink_driver_aliases(plugins):
         assert not busy.is_symlink()
         assert dead.is_symlink()
     assert busy.is_socket()

@@ -145,7 +145,7 @@ async def test_a_container_takes_its_address_over_and_frees_it_when_it_leaves(au
         assert joined["InterfaceName"] == {"SrcName": "wveeeeeeeeeeee", "DstPrefix": "ethwe"}
         [attachment] = home.containers.attachments()
         assert (attachment.container, attachment.interface) == ("c0ffee", "ethwe0")
-        assert attachment.labels == {"app": "shop"}
+        assert attachment.labels == {"app": "shop", "com.docker.compose.service": "web"}
         assert attachment.fqdns == ("web.weave.local.",)
         assert home.service.owned()["c0ffee/ethwe0"] == list(attachment.addresses)
         await call(driver, "NetworkDriver.Leave", EndpointID=ENDPOINT)
@@ -270,3 +270,17 @@ async def test_a_network_may_have_ipv6_addresses_alone(autojump_clock: MockClock
             Interface={"Address": "", "AddressIPv6": "fd00:32::5/64", "MacAddress": ""},
         )
         assert "Err" not in response
+
+
+async def test_docker_gets_no_gateway_for_an_address_without_a_subnet_route(autojump_clock: MockClock) -> None:
+    async with fake_host() as home, trio.open_nursery() as nursery:
+        await home.address_manager.ensure_bridge_ip()
+        engine = FakeEngine()
+        driver = made(home, engine, is_gateway=True)
+        await nursery.start(driver.run)
+        address = str((await call(driver, "IpamDriver.RequestAddress", PoolID=POOL))["Address"])
+        engine.address = f"{address.partition('/')[0]}/32"
+        joined = await call(driver, "NetworkDriver.Join", NetworkID="n", EndpointID=ENDPOINT, SandboxKey="/s")
+        assert "InterfaceName" in joined
+        assert "Gateway" not in joined
+        nursery.cancel_scope.cancel()

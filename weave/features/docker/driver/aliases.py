@@ -1,6 +1,6 @@
 """The names of the Docker driver: `weave`, and the legacy names of Weave Net that existing compose files use.
 
-Docker finds a driver by the name of its socket. Each legacy name is a symlink to weave's socket, unless another process
+Docker finds a driver by the name of its socket. Each alias is a symlink to weave's socket, unless another process
 serves that name. A network keeps the driver name that it was created with, because compose rejects a changed name.
 """
 
@@ -21,7 +21,11 @@ LEGACY_NAMES = (
     "weaveworks/net-plugin",
     *(f"weaveworks/net-plugin:{tag}" for tag in ("latest", "latest_release", "2.8.1")),
 )
-NAMES = (DRIVER, *LEGACY_NAMES)
+PORTABLE_IPAM_NAME = "host-local"
+"""The name of Podman's default IPAM driver, which weave replaces there. Podman rejects the name `weave`, so a Compose
+file for both runtimes uses this name."""
+ALIASES = (*LEGACY_NAMES, PORTABLE_IPAM_NAME)
+NAMES = (DRIVER, *ALIASES)
 
 
 def socket_path(plugins: Path, name: str) -> Path:
@@ -30,11 +34,11 @@ def socket_path(plugins: Path, name: str) -> Path:
 
 
 @contextmanager
-def symlink_legacy_driver_names(plugins: Path) -> Iterator[None]:
-    """Create the symlinks for the legacy driver names. The driver's socket must already be served."""
+def symlink_driver_aliases(plugins: Path) -> Iterator[None]:
+    """Create the symlinks for the driver's aliases. The driver's socket must already be served."""
     made = []
     try:
-        for name in LEGACY_NAMES:
+        for name in ALIASES:
             link = socket_path(plugins, name)
             try:
                 link.parent.mkdir(exist_ok=True)
@@ -44,7 +48,7 @@ def symlink_legacy_driver_names(plugins: Path) -> Iterator[None]:
                     made.append(link)
             except OSError as exc:
                 log.warning(
-                    "cannot register a legacy name of the Docker driver; use `driver: weave` instead",
+                    "cannot register an alias of the Docker driver; use `driver: weave` instead",
                     extra=fields(name=name, reason=exc),
                 )
         yield

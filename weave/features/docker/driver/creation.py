@@ -160,9 +160,7 @@ class NetworkProvisioner:
         if await self._withdraw_if_subnet_conflicts(network):
             return
         services = {
-            container.compose_service_and_config_hash
-            for container in containers
-            if network.name in container.network_names
+            container.compose_service_digests for container in containers if network.name in container.network_names
         }
         await self._network_registry.put(
             network.network_id,

@@ -192,6 +192,8 @@ class DockerIpamDriver:
             if self._subnet_allocator.find_subnet(address) == subnet and address not in used
         }
         is_common = subnet in self._address_manager.default_subnets
+        if is_common:  # a container in several networks fails to start unless the driver identifies it
+            await self._daemon.ping_if_unresponsive()
         containers = await self._daemon.list_containers()
         if containers is None:
             if len(last) > 1 and not is_static and not self._daemon.is_serving_api():

@@ -26,7 +26,7 @@ from weave.controllers.containers.addresses import AddressManager
 from weave.controllers.containers.lifecycle import AttachmentManager
 from weave.controllers.containers.runtime_labels import labels_for_policy_selectors
 from weave.controllers.networks.controller import NetworkController
-from weave.controllers.networks.registry import STATIC_IPS, NetworkEntry
+from weave.controllers.networks.registry import DOCKER_PREFIX, STATIC_IPS, NetworkEntry
 from weave.controllers.networks.spec import parse_options
 from weave.errors import EnvironmentFailure, LocalError, WeaveError
 from weave.features.docker.daemon import DockerContainerInfo, DockerDaemon
@@ -39,8 +39,8 @@ from weave.features.docker.driver.sandboxes import SandboxTracker
 from weave.features.docker.engine import JoiningContainer
 from weave.features.docker.events import ContainerEvent
 from weave.features.docker.hairpin import HairpinRule
-from weave.features.docker.names import NETWORK, DockerDnsController
-from weave.labels import LABELS_UNKNOWN
+from weave.features.docker.names import DockerDnsController
+from weave.labels import LABELS_UNKNOWN, MAX_LABELS
 from weave.logs import fields
 from weave.names import PeerName
 from weave.net import Datapath
@@ -72,6 +72,8 @@ class DockerEndpoint:
     mac: str
     interface: str = ""
     """The interface name that the user requested, if any."""
+    has_subnet_route: bool = True
+    """False if Docker configures a /32 or /128 address. Docker then has no route to a gateway in the subnet."""
 
 
 class DockerDriver:
@@ -193,12 +195,22 @@ class DockerDriver:
         )
         await self._ipam_driver.sync_ip_reservations(containers)
         await self._reserve_ips_of_running_containers(containers)
+        await self._add_missing_labels(containers)
+
+    async def _add_missing_labels(self, containers: Sequence[DockerContainerInfo]) -> None:
+        """Give running containers the labels that an earlier release omitted, such as their Compose service."""
+        labels_by_id = {container.container_id: container.labels for container in containers}
+        for attachment in self._attachment_manager.attachments():
+            if attachment.container in labels_by_id and (attachment.network or "").startswith(DOCKER_PREFIX):
+                labels = labels_for_policy_selectors(labels_by_id[attachment.container]) | dict(attachment.labels)
+                if labels != attachment.labels and len(labels) <= MAX_LABELS:
+                    await self._attachment_manager.set_labels(attachment.container, attachment.interface, labels)
 
     async def _reserve_ips_of_running_containers(self, containers: Sequence[DockerContainerInfo]) -> None:
         """Reserve the IPs that the background job of `Join` has not stored, because it failed or the router stopped."""
         attachments = {attachment.network: attachment for attachment in self._attachment_manager.attachments()}
         for container in containers:
-            networks = [NETWORK + endpoint for endpoint in sorted(container.endpoint_ids) if container.is_running]
+            networks = [DOCKER_PREFIX + endpoint for endpoint in sorted(container.endpoint_ids) if container.is_running]
             attached = [attachments[network] for network in networks if network in attachments]
             await self._ipam_driver.reserve_missing_ips(
                 container.name, [address.ip for attachment in attached for address in attachment.addresses]
@@ -271,6 +283,7 @@ class DockerDriver:
             tuple(map(self._ipam_driver.with_subnet_prefix_length, addresses)),
             mac or container_mac(endpoint, DEFAULT_INTERFACE, self._local_peer),
             name,
+            _has_subnet_route(addresses),
         )
         subnets = [address.network for address in created.addresses]
         await self._provisioner.check_subnets_and_publish_network(_read_string(request, "NetworkID"), subnets)
@@ -307,7 +320,8 @@ class DockerDriver:
             address_requests=tuple(map(StaticIpRequest, created.addresses)),
             fqdns=() if joining is None else self._network_controller.dns_interceptor.names_to_fqdns([joining.name]),
             labels={LABELS_UNKNOWN: "true"} if joining is None else labels_for_policy_selectors(joining.labels),
-            network=NETWORK + endpoint,
+            network=DOCKER_PREFIX + endpoint,
+            network_name=self._network_controller.registry.docker_network_name(_read_string(request, "NetworkID")),
             multicast_route=False,
         )
         waits_as = f"wv{endpoint[:12]}"
@@ -320,14 +334,16 @@ class DockerDriver:
             replace(spec, temporary_ifname=waits_as, fail_if_exists=True)
         )
         await self._sandboxes.remove_overlapping_routes(sandbox, endpoint, spec)
-        self._run_in_background(self._dns_controller.intercept_dns, NETWORK + endpoint, attachment.mac, spec.netns)
+        self._run_in_background(
+            self._dns_controller.intercept_dns, DOCKER_PREFIX + endpoint, attachment.mac, spec.netns
+        )
         self._run_in_background(self._sandboxes.wait_and_register_attachment, sandbox, endpoint)
         self._schedule_resync()
         needs_gateway = joining is not None and not (joining.is_network_internal or joining.is_running or is_publishing)
         return {
             "InterfaceName": {"SrcName": waits_as, "DstPrefix": prefix},
             "StaticRoutes": [] if present else [MULTICAST_ROUTE],  # a container has one such route
-            **(self._build_gateway_fields(created.addresses) if needs_gateway else {}),
+            **(self._build_gateway_fields(created.addresses) if needs_gateway and created.has_subnet_route else {}),
         }
 
     def _rebuild_endpoint_from_docker(self, joining: JoiningContainer | None) -> DockerEndpoint:
@@ -336,8 +352,12 @@ class DockerDriver:
             raise EnvironmentFailure(
                 "the router restarted while Docker was starting this container; start the container again"
             )
-        addresses = map(parse_ip_interface, joining.addresses)
-        return DockerEndpoint(tuple(map(self._ipam_driver.with_subnet_prefix_length, addresses)), joining.mac or "")
+        addresses = [*map(parse_ip_interface, joining.addresses)]
+        return DockerEndpoint(
+            tuple(map(self._ipam_driver.with_subnet_prefix_length, addresses)),
+            joining.mac or "",
+            has_subnet_route=_has_subnet_route(addresses),
+        )
 
     def _build_gateway_fields(self, addresses: Sequence[IPInterface]) -> Mapping[str, object]:
         """Return the `Join` response fields that make the bridge the default gateway; empty if it cannot be one."""
@@ -355,11 +375,11 @@ class DockerDriver:
 
     async def _leave(self, request: Request) -> Mapping[str, object]:
         endpoint = _read_string(request, "EndpointID")
-        self._dns_controller.stop_intercepting_dns(NETWORK + endpoint)
+        self._dns_controller.stop_intercepting_dns(DOCKER_PREFIX + endpoint)
         self._sandboxes.remove_endpoint(endpoint)
-        self._attachment_manager.deleted_interface_tracker.forget_interfaces_of(network=NETWORK + endpoint)
+        self._attachment_manager.deleted_interface_tracker.forget_interfaces_of(network=DOCKER_PREFIX + endpoint)
         for attachment in self._attachment_manager.attachments():
-            if attachment.network == NETWORK + endpoint:
+            if attachment.network == DOCKER_PREFIX + endpoint:
                 await self._attachment_manager.detach(DetachSpec(attachment.container, attachment.interface))
         self._schedule_resync()
         return {}
@@ -380,6 +400,10 @@ async def _run_logging_errors(job: Callable[..., Awaitable[None]], *arguments: o
         log.warning("a background job of the Docker driver failed", extra=fields(job=job.__name__, reason=exc))
     except Exception:  # a supervisor: an unexpected response from Docker must not crash the router
         log.exception("internal error in a background job of the Docker driver", extra=fields(job=job.__name__))
+
+
+def _has_subnet_route(addresses: Sequence[IPInterface]) -> bool:
+    return all(address.network.prefixlen < address.max_prefixlen for address in addresses)
 
 
 def _constant_handler(response: Mapping[str, object]) -> Handler:

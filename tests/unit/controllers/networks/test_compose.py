@@ -1,0 +1,102 @@
+"""The mistakes of running one Compose file on several hosts."""
+
+from ipaddress import ip_interface
+
+import pytest
+
+from weave.api.services import ONE_OFF_LABEL
+from weave.api.workloads import identify_workload
+from weave.controllers.containers.runtime_labels import labels_for_policy_selectors
+from weave.controllers.networks.compose import (
+    REPLICAS_LABEL,
+    digest_compose_service,
+    duplicate_volume_findings,
+    find_unrelated_services,
+)
+from weave.features.docker.engine import read_container_labels
+from weave.labels import COMPOSE_PROJECT, COMPOSE_SERVICE, HAS_VOLUME, MAX_LABELS, Labels
+from weave.names import PeerName
+from weave.net import Endpoint
+
+DB = {COMPOSE_PROJECT: "shop", COMPOSE_SERVICE: "db"}
+VOLUME = {"Type": "volume", "Destination": "/data", "RW": True}
+
+
+def docker_labels(labels: Labels, *mounts: object) -> Labels:
+    return labels_for_policy_selectors(read_container_labels({"Labels": labels, "Mounts": mounts}))
+
+
+def database(host: int, subnet: int = 7, labels: Labels | None = None) -> Endpoint:
+    addresses = (ip_interface(f"10.42.{subnet}.{host}/24"),)
+    return Endpoint(
+        "", addresses, "db", "ethwe0", PeerName(f"h{host}"), docker_labels({**DB, **(labels or {})}, VOLUME)
+    )
+
+
+def test_a_workload_comes_from_the_labels_whatever_the_name_of_the_container() -> None:
+    labels = docker_labels({**DB, "com.docker.compose.version": "2"})
+    assert labels == DB
+    assert identify_workload("c0ffee", ["orders-database"], labels).workload_name == "shop/db"
+
+
+def test_the_compose_labels_never_push_a_container_over_the_label_limit() -> None:
+    own = {f"key{number}": "" for number in range(MAX_LABELS)}
+    assert docker_labels(own | DB) == own
+
+
+@pytest.mark.parametrize(
+    ("mount", "has_volume"),
+    [
+        (VOLUME, True),
+        ({**VOLUME, "Type": "bind"}, True),
+        ({**VOLUME, "RW": False}, False),
+        ({**VOLUME, "Type": "tmpfs"}, False),
+        ({**VOLUME, "Destination": "/tmp/docker.sock"}, False),
+        ({**VOLUME, "Destination": "/etc/localtime"}, False),
+    ],
+)
+def test_only_a_writable_mount_at_a_data_path_is_a_volume(mount: object, has_volume: bool) -> None:
+    assert (HAS_VOLUME in docker_labels(DB, mount)) is has_volume
+
+
+def test_a_service_with_a_volume_on_two_hosts_is_reported_once() -> None:
+    [finding] = duplicate_volume_findings([database(1), database(2), database(1, 8), database(2, 8)], str)
+    assert finding.cause.startswith("shop/db has a volume and runs on h1, h2;")
+
+
+@pytest.mark.parametrize(
+    ("second", "is_reported"),
+    [
+        (database(1), False),
+        (database(2, subnet=8), False),
+        (database(2, labels={COMPOSE_PROJECT: "blog"}), False),
+        (database(2, labels={ONE_OFF_LABEL: "True"}), False),
+        (database(2, labels={REPLICAS_LABEL: "2"}), False),
+        (database(2, labels={REPLICAS_LABEL: "any"}), False),
+        (database(2, labels={REPLICAS_LABEL: "1"}), True),
+        (database(2, labels={REPLICAS_LABEL: "many"}), True),
+    ],
+)
+def test_declared_replicas_and_containers_of_other_networks_are_not_reported(
+    second: Endpoint, is_reported: bool
+) -> None:
+    assert bool([*duplicate_volume_findings([database(1), second], str)]) is is_reported
+
+
+@pytest.mark.parametrize(
+    ("config", "image", "image_id", "command", "is_unrelated"),
+    [
+        ("a", "registry:5000/shop:1", "sha256:11", "serve", False),
+        ("b", "registry:5000/shop:2", "sha256:22", "serve --new", False),
+        ("b", "sha256:22", "sha256:22", "serve --old", False),
+        ("b", "mirror/store:2", "sha256:22", "serve", False),
+        ("b", "registry:5000/blog:1", "sha256:22", "nginx", True),
+        ("b", "registry:5000/shop:1", "sha256:11", "nginx", True),
+    ],
+)
+def test_a_rolling_image_update_is_not_taken_for_another_project(
+    config: str, image: str, image_id: str, command: str, is_unrelated: bool
+) -> None:
+    local = digest_compose_service("web", "a", "registry:5000/shop:1", "sha256:11", "serve")
+    remote = digest_compose_service("web", config, image, image_id, command)
+    assert find_unrelated_services([local], [remote]) == ["web"] * is_unrelated
