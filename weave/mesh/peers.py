@@ -70,6 +70,10 @@ class MeshConfig:
         "services",
     )
     durable_channels: frozenset[str] = frozenset({"drains", "egress", "imports", "ipam", "services"})
+    negotiated_channels: frozenset[str] = frozenset()
+    """Further channels, which are gossiped only to neighbours whose hello has a feature of the channel's name.
+
+    An older router would log each entry as refused, and would never answer an anti-entropy exchange."""
     retention_by_channel: Mapping[str, RetentionRule] = field(default_factory=dict)
     """The retention rules by channel. A durable channel without a rule retains every entry that is not a tombstone."""
     decoders_by_channel: Mapping[str, Decoder] = field(default_factory=dict)

@@ -130,12 +130,13 @@ class Gossip:
         self.own_versions = LocalVersionTracker(local_peer.incarnation)
         self._local_peer = local_peer.name
         self._verifier = verifier
+        self._negotiated_channels = config.negotiated_channels
         self._decoders_by_channel = {**config.decoders_by_channel, topology.CHANNEL: topology.decode_entry}
         self._peers_with_stored_identity: set[PeerName] = set()
         self._purged_entry_digests: OrderedDict[int, None] = OrderedDict()
         """The digests of garbage-collected entries that older routers still offer, the oldest first."""
         self.pinned_keys.pin(local_peer.name, local_peer.identity)
-        for name in sorted({topology.CHANNEL, *config.channels}):
+        for name in sorted({topology.CHANNEL, *config.channels, *config.negotiated_channels}):
             replica = ChannelReplica(GossipChannel(name, durable=name in config.durable_channels))
             self.replicas[name] = replica
             self.anti_entropy[name] = AntiEntropy(replica)
@@ -220,7 +221,9 @@ class Gossip:
         `is_first` marks the first heartbeat on the connection. `is_quiet` means that no peer joined or left recently.
         """
         messages: list[Message] = []
-        for anti_entropy in self.anti_entropy.values():
+        for name, anti_entropy in self.anti_entropy.items():
+            if not self._has_channel(connection, name):
+                continue
             if is_first:
                 messages += anti_entropy.start_first_exchange(connection, now)
             else:
@@ -362,7 +365,11 @@ class Gossip:
             received.has_new_entries = True
             replica.merge_count += len(merged)
             for connection in next_hops(group.owner, connection_id, now):
-                connection.outbox.add(channel.name, merged)
+                if self._has_channel(connection, channel.name):
+                    connection.outbox.add(channel.name, merged)
+
+    def _has_channel(self, connection: MeshConnection, name: str) -> bool:
+        return name not in self._negotiated_channels or name in connection.remote.features
 
     def _handle_received_own_entries(
         self, replica: ChannelReplica, fresh: list[GossipEntry], received: GossipReceiveResult, now: float
@@ -410,7 +417,8 @@ class Gossip:
         replica.merge_count += len(written.entries)
         replica.last_merged_at = now
         for connection in next_hops(self._local_peer, None, now):
-            connection.outbox.add(name, written.entries)
+            if self._has_channel(connection, name):
+                connection.outbox.add(name, written.entries)
         return (
             self._entries_to_rows(name, self._local_peer, written.entries, written.keys_below_min_version)
             if replica.channel.is_durable
