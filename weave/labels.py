@@ -104,8 +104,18 @@ def workload_name_of(name: str) -> str:
     return _REPLICA.sub("", name) if "/" in name else name
 
 
+def namespaces_of(labels: Labels) -> tuple[str, ...]:
+    """Return the policy namespaces of a container, its own first. A Compose container is also in `default`."""
+    if (pod := pod_key_of(labels)) is not None:
+        return (pod[0],)
+    compose = compose_service_of(labels)
+    if labels.get(NAMESPACE) or compose is None or compose[0] == DEFAULT_NAMESPACE:
+        return (labels.get(NAMESPACE) or DEFAULT_NAMESPACE,)
+    return compose[0], DEFAULT_NAMESPACE
+
+
 def namespace_and_pod_name(labels: Labels, container: str) -> tuple[str, str]:
-    """Return the namespace and pod name under which network policies see a container, even outside Kubernetes."""
+    """Return a pod's namespace and name; for another container, its declared namespace or `default`, and its ID."""
     return pod_key_of(labels) or (labels.get(NAMESPACE) or DEFAULT_NAMESPACE, container)
 
 
@@ -128,6 +138,11 @@ def check_labels(labels: Labels) -> dict[str, str]:
 
 def parse_labels(texts: Iterable[str]) -> dict[str, str]:
     """Parse `key=value` labels; raise `LocalError` if a label is invalid or a key is repeated."""
+    return check_labels(split_labels(texts))
+
+
+def split_labels(texts: Iterable[str]) -> dict[str, str]:
+    """Split `key=value` labels without checking their syntax; raise `LocalError` if a key is repeated."""
     labels: dict[str, str] = {}
     for text in texts:
         key, equals, value = text.partition("=")
@@ -135,7 +150,7 @@ def parse_labels(texts: Iterable[str]) -> dict[str, str]:
             raise LocalError(f"{text[:80]!r} is not a valid label; write it like app=web")
         if labels.setdefault(key, value) != value:
             raise LocalError(f"the label {key[:80]!r} is given twice, as {labels[key][:80]!r} and {value[:80]!r}")
-    return check_labels(labels)
+    return labels
 
 
 def is_label_value(value: str, longest: int = MAX_VALUE_CHARACTERS) -> bool:

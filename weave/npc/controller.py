@@ -316,7 +316,6 @@ class PolicyController:
 
     def _build_compiler_input(self, endpoints: Sequence[NetworkEndpoint]) -> CompilerInput:
         """Combine the policies with the router's endpoints and the learned IPs of domain names."""
-        self.domain_learner.set_policies(self.policy_store.snapshot)
         hosts = self.endpoint_store.mesh_hosts
         known = self._fail_closed_rewriter.apply(
             self.policy_store.snapshot,
@@ -325,6 +324,7 @@ class PolicyController:
             subnets=subnets_of(endpoints) if self.pod_source is PodSource.CONTAINERS else (),
         )
         placed = self._input_builder.build(known, endpoints, hosts.hosts, self.endpoint_store.host_network)
+        self.domain_learner.set_policies(placed.cluster)
         return replace(
             placed,
             cluster=replace(

@@ -50,7 +50,7 @@ class NetworkEndpoint:
 
     @property
     def namespaced_name(self) -> NamespacedName:
-        """Return the namespace and name under which policies see this container. Other hosts may use the same name."""
+        """Return the declared namespace and the ID of the container. Other hosts may use the same ID."""
         return NamespacedName(*namespace_and_pod_name(self.labels, self.container))
 
 

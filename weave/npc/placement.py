@@ -14,7 +14,7 @@ are removed. A container whose labels the router has lost could be any pod, so i
 
 Without a source of pods (`PodSource.CONTAINERS`), every container of every host counts as a pod. A Pod manifest then
 only adds named ports and a service account to its container. A local container also has the IPs of its foreign
-interfaces.
+interfaces. A Compose container is the pod `PROJECT/SERVICE`, and a container's policy labels become a policy.
 
 Every host of the mesh is a node. A host adds its addresses to the Node object of the same name, if there is one.
 """
@@ -26,15 +26,19 @@ from enum import Enum
 from hashlib import sha256
 
 from weave.addresses import IPAddress
+from weave.api.text.ids import short_id
 from weave.foreign_interfaces import ForeignInterface
-from weave.labels import LABELS_UNKNOWN
+from weave.labels import LABELS_UNKNOWN, Labels, compose_service_of, namespaces_of, pod_key_of
 from weave.npc.endpoints import HostNetwork, MeshHost, NetworkEndpoint
 from weave.npc.policy.fields import MAX_NAME_CHARACTERS
+from weave.npc.policy.label_policies import SUBJECT_LABEL, LabelPolicyBuilder
 from weave.npc.policy.manifests import NAME_LABEL
 from weave.npc.policy.model import SERVICE_ACCOUNT_LABEL, ClusterSnapshot, HostDns, Namespace, NamespacedName, Node, Pod
 from weave.npc.ruleset.compiler import LocalPods
+from weave.policy_labels import has_policy_labels
 
 NAMELESS = "nameless"
+RUNTIME_ID_CHARACTERS = 64
 DIGEST_CHARACTERS = 12
 """The length of the hash in a shortened name. Two names collide with a probability of 10^-14."""
 _Home = tuple[NamespacedName, str, str]
@@ -71,6 +75,7 @@ class CompilerInputBuilder:
     """The namespaces that have no manifest."""
     _cached_namespaces: tuple[Mapping[str, Namespace], Mapping[str, Namespace]] = ({}, {})
     """A cached pair: the source's namespaces, and the same namespaces plus those that have no manifest."""
+    _label_policy_builder: LabelPolicyBuilder = field(default_factory=LabelPolicyBuilder)
     _host_dns: HostDns = field(default_factory=HostDns)
     _nodes_cache_key: tuple[object, ...] = ()
     _cached_nodes_and_local_name: tuple[Mapping[str, Node], str] = ({}, "")
@@ -153,9 +158,7 @@ class CompilerInputBuilder:
         for pod, interface in foreign:
             foreign_ips[pod] = foreign_ips.get(pod, ()) + interface.addresses
         made = {
-            key: self._intern_pod(
-                key, _container_to_pod(key, group, cluster.pods.get(group[0].namespaced_name), foreign_ips.get(key, ()))
-            )
+            key: self._intern_pod(key, _container_to_pod(key, group, cluster.pods, foreign_ips.get(key, ())))
             for key, group in named.items()
         }
         self._interned_pods = made
@@ -172,11 +175,11 @@ class CompilerInputBuilder:
             detects_snat_clients=True,
             remote_bridge_addresses=_sort_addresses(remote_bridges),
         )
-        return CompilerInput(everything, local_pods)
+        return CompilerInput(self._label_policy_builder.add_policies(everything), local_pods)
 
     def _all_namespaces(self, cluster: ClusterSnapshot, pods: Mapping[NamespacedName, Pod]) -> Mapping[str, Namespace]:
         """Return all namespaces, including undeclared namespaces of pods. Reuse the last result if nothing changed."""
-        missing = sorted({key.namespace for key in pods} - cluster.namespaces.keys())
+        missing = sorted({name for pod in pods.values() for name in pod.namespaces} - cluster.namespaces.keys())
         if self._cached_namespaces[0] is not cluster.namespaces or missing != list(self._undeclared_namespaces):
             self._undeclared_namespaces = {
                 name: self._undeclared_namespaces.get(name) or Namespace(name, {NAME_LABEL: name}) for name in missing
@@ -236,19 +239,43 @@ def _resolve_pod_addresses(pod: Pod, local_addresses: Set[IPAddress], endpoints:
     return replace(pod, addresses=_sort_addresses(local_addresses | elsewhere))
 
 
+def workload_key_of(labels: Labels, container: str) -> NamespacedName:
+    """Return the name of a container's pod, before replicas are distinguished."""
+    if (pod := pod_key_of(labels)) is not None:
+        return NamespacedName(*pod)
+    namespace = namespaces_of(labels)[0]
+    if (compose := compose_service_of(labels)) is not None:
+        return NamespacedName(namespace, compose[1])
+    return NamespacedName(namespace, short_id(container) if len(container) == RUNTIME_ID_CHARACTERS else container)
+
+
+def _merge_labels(group: Sequence[NetworkEndpoint]) -> dict[str, str]:
+    return {name: value for endpoint in group for name, value in endpoint.labels.items()}
+
+
 def _assign_unique_names(
     groups: Mapping[_Home, Sequence[NetworkEndpoint]],
 ) -> dict[NamespacedName, Sequence[NetworkEndpoint]]:
     """Return the endpoints of each container, keyed by a name that is unique across hosts.
 
     Containers on different hosts may have the same name (`ip netns add blue`). The local container then keeps the name
-    `blue`, and the container on host h2 is called `blue@h2`.
+    `blue`, and the container on host h2 is called `blue@h2`. The replicas of a Compose service have the same names on
+    all hosts: `web@h2`, or `web-ID` if h2 has several.
     """
-    homes = Counter(key for key, _, _ in groups)
+    labels = {home: _merge_labels(group) for home, group in groups.items()}
+    keys = {home: workload_key_of(labels[home], group[0].container) for home, group in groups.items()}
+    replicas = Counter(keys.values())
+    replicas_by_host = Counter((key, host, peer) for (_, host, peer), key in keys.items())
     named: dict[NamespacedName, Sequence[NetworkEndpoint]] = {}
-    for (key, host, peer), group in groups.items():
+    for home, group in groups.items():
+        _, host, peer = home
+        key = keys[home]
         name = key.name or NAMELESS
-        name = _truncate_pod_name(name if homes[key] == 1 or group[0].is_local else f"{name}@{host or peer}")
+        if replicas_by_host[key, host, peer] > 1:
+            name = f"{name}-{short_id(group[0].container)}"
+        elif replicas[key] > 1 and (not group[0].is_local or compose_service_of(labels[home])):
+            name = f"{name}@{host or peer}"
+        name = _truncate_pod_name(name)
         while (
             NamespacedName(key.namespace, name) in named
         ):  # two hosts have the same nickname, or a container has such a name
@@ -280,14 +307,31 @@ def _truncate_pod_name(name: str) -> str:
 
 
 def _container_to_pod(
-    key: NamespacedName, group: Sequence[NetworkEndpoint], manifest: Pod | None, foreign_ips: tuple[IPAddress, ...]
+    key: NamespacedName,
+    group: Sequence[NetworkEndpoint],
+    manifests: Mapping[NamespacedName, Pod],
+    foreign_ips: tuple[IPAddress, ...],
 ) -> Pod:
-    labels = {name: value for endpoint in group for name, value in endpoint.labels.items()}
+    labels = _merge_labels(group)
+    container = group[0].container
+    manifest = None
+    if manifests:
+        manifest = manifests.get(group[0].namespaced_name) or manifests.get(workload_key_of(labels, container))
     if manifest is not None and SERVICE_ACCOUNT_LABEL in manifest.labels:
         labels[SERVICE_ACCOUNT_LABEL] = manifest.labels[SERVICE_ACCOUNT_LABEL]
-    addresses = _sort_addresses({address for endpoint in group for address in endpoint.addresses}) + foreign_ips
-    ports = () if manifest is None else manifest.ports
-    return Pod(key.namespace, key.name, labels, addresses, ports, _truncate_pod_name(group[0].peer_nickname))
+    labels.pop(SUBJECT_LABEL, None)
+    if has_policy_labels(labels):
+        labels[SUBJECT_LABEL] = sha256(str(key).encode()).hexdigest()
+    return Pod(
+        key.namespace,
+        key.name,
+        labels,
+        _sort_addresses({address for endpoint in group for address in endpoint.addresses}) + foreign_ips,
+        () if manifest is None else manifest.ports,
+        _truncate_pod_name(group[0].peer_nickname),
+        is_also_in_default=len(namespaces_of(labels)) > 1,
+        container_id=container,
+    )
 
 
 def _sort_addresses(addresses: Set[IPAddress]) -> tuple[IPAddress, ...]:

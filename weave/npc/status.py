@@ -38,12 +38,14 @@ from weave.npc.explain.closed_ports import find_closed_ports
 from weave.npc.explain.endpoints import parse_port
 from weave.npc.explain.label_matches import list_policies_matching_labels
 from weave.npc.explain.unmatched import find_unmatched_selectors, unmatchable_peer_warnings
+from weave.npc.policy.label_policies import list_label_policies
 from weave.npc.policy.matching import PolicyIndex
 from weave.npc.policy.model import (
     SERVICE_ACCOUNT_LABEL,
     ClusterSnapshot,
     Direction,
     Namespace,
+    NamespacedName,
     Node,
     Pod,
     Protocol,
@@ -200,6 +202,7 @@ def _get_status(controller: PolicyController, _: Request) -> object:
     done = controller.enforcer.update_counters
     cluster = ClusterSnapshot() if placed is None else placed.cluster
     directory = controller.policy_source.directory
+    label_policies = [policy for policy, _, _ in list_label_policies(cluster)]
     return {
         "ready": controller.is_ready,
         "trouble": controller.enforcement_error,
@@ -225,6 +228,7 @@ def _get_status(controller: PolicyController, _: Request) -> object:
             {"object": str(identity), "problem": problem}
             for identity, problem in (
                 *controller.policy_store.problems(),
+                *((policy.display_name, problem) for policy in label_policies for problem in policy.problems),
                 *unmatchable_peer_warnings(cluster),
                 ("host addresses", controller.unknown_host_ips_warning),
             )
@@ -239,6 +243,13 @@ def _get_status(controller: PolicyController, _: Request) -> object:
                 )
             }
         ),
+        "invalid_labels": [
+            {"container": str(key), "problem": problem}
+            for policy, pod, _ in list_label_policies(cluster)
+            if placed is not None
+            and (key := NamespacedName(pod.namespace, pod.name)) in placed.local_pods.addresses_by_pod
+            for problem in policy.problems
+        ],
         "kernel": {
             "stands": None not in controller.netlink.table_fingerprints(),
             "intact": controller.enforcer.are_tables_intact(),
@@ -278,6 +289,11 @@ def _get_cluster_snapshot(controller: PolicyController, _: Request) -> object:
         "synced": controller.policy_store.is_synced,
         "manifests": [*_snapshot_to_manifests(cluster), *controller.policy_store.raw_manifests.values()],
         "services": list(_service_manifests(cluster)),
+        "containers": {
+            str(key): {"id": pod.container_id, "also_in_default": pod.is_also_in_default}
+            for key, pod in cluster.pods.items()
+            if pod.container_id
+        },
         **_joined_clusters_json(cluster),
         "foreign_addresses": []
         if controller.compiler_input is None
@@ -410,7 +426,8 @@ def _get_unmatched_selectors(controller: PolicyController, request: Request) -> 
     """
     cluster = ClusterSnapshot() if controller.compiler_input is None else controller.compiler_input.cluster
     near = set(map(ip_address, filter(None, request.query_params.get("near", "").split(","))))
-    namespaces = {pod.namespace for pod in cluster.pods.values() if near & set(pod.addresses)} if near else None
+    pods = [pod for pod in cluster.pods.values() if near & set(pod.addresses)]
+    namespaces = {name for pod in pods for name in pod.namespaces} if near else None
     return {
         "unmatched": [
             {"policy": unmatched_selector.policy_name, "selector": unmatched_selector.selector}

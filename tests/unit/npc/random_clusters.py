@@ -30,6 +30,7 @@ from weave.npc.policy.model import (
     Operator,
     Pod,
     PodPeer,
+    PolicyOrigin,
     PolicyRule,
     PolicyService,
     PortRange,
@@ -45,7 +46,7 @@ from weave.npc.policy.model import (
 )
 from weave.npc.policy.selectors import make_selector
 
-NAMESPACES = ("x", "y", "z")
+NAMESPACES = ("x", "y", "default")
 PORTS = (80, 81)
 OUTSIDE = (ip_address("192.0.2.1"), ip_address("2001:db8::1"))
 NODES = {f"n{number}": ip_address(f"198.51.100.{number}") for number in (1, 2)}
@@ -145,13 +146,15 @@ def pods(draw: st.DrawFn, number: int) -> Pod:
     addresses = draw(st.sampled_from(((4,), (6,), (4, 6))))
     known = {4: ip_address(f"10.32.0.{number}"), 6: ip_address(f"fd00::{number}")}
     named = draw(st.dictionaries(st.sampled_from(("web", "dns")), st.tuples(st.sampled_from(PORTS), protocols)))
+    namespace = draw(st.sampled_from(NAMESPACES))
     return Pod(
-        draw(st.sampled_from(NAMESPACES)),
+        namespace,
         f"p{number}",
         draw(labels),
         tuple(known[family] for family in addresses),
         tuple(ContainerPort(name, port, protocol) for name, (port, protocol) in sorted(named.items())),
         draw(st.sampled_from(sorted(NODES))),
+        is_also_in_default=namespace != "default" and draw(st.booleans()),
     )
 
 
@@ -191,6 +194,29 @@ def clusters(draw: st.DrawFn) -> ClusterSnapshot:
             NamespacedName(one.namespace, one.name): EndpointSlice(one.namespace, one.name, one.name, OUTSIDE)
             for one in services
         },
+    )
+
+
+@st.composite
+def mixed_origin_clusters(draw: st.DrawFn) -> ClusterSnapshot:
+    """Draw a cluster with policies of all origins, which have the same names and often select the same pods."""
+    subjects = st.just(Selector()) | selectors
+    rule_lists = st.lists(tier_rules, max_size=2).map(tuple)
+    policies = [
+        NetworkPolicy(
+            draw(st.sampled_from(NAMESPACES)), "np", draw(subjects), draw(directions), draw(directions), origin=origin
+        )
+        for origin in PolicyOrigin
+    ]
+    tiers = [
+        ClusterPolicy(tier.value, tier, 0, Selector(), draw(subjects), draw(rule_lists), draw(rule_lists), (), origin)
+        for origin in (PolicyOrigin.HOST, PolicyOrigin.NETWORK)
+        for tier in Tier
+    ]
+    return replace(
+        draw(clusters()),
+        policies={policy.key: policy for policy in policies},
+        cluster_policies={policy.key: policy for policy in tiers},
     )
 
 

@@ -314,6 +314,7 @@ def test_an_edit_with_the_same_size_and_mtime_is_loaded(poller: Poller, tmp_path
         ({"source": {"well": True, "overridden_policies": ["x/db in a.yaml is overridden"]}}, "policy-overridden"),
         ({"source": {"well": True, "held_removals": ["NetworkPolicy x/db"]}}, "policy-removal-held"),
         ({"source": {"well": True}, "policies_with_problems": ["NetworkPolicy x/db"]}, "policy-has-problems"),
+        ({"invalid_labels": [{"container": "shop/db", "problem": "no port."}]}, "policy-label-invalid"),
     ],
 )
 def test_check_reports_policies_that_are_not_in_force_as_written(status: dict[str, object], code: str) -> None:

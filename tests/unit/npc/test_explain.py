@@ -129,6 +129,7 @@ def test_json_trace_matches_the_text():
         "rule": None,
         "rule_name": "",
         "reason": "",
+        "origin": "host",
     }
 
 

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given, settings
 
 from tests.conformance.policy.runner import passes
-from tests.unit.npc.random_clusters import OUTSIDE, PORTS, REMOTE, clusters, joined_clusters
+from tests.unit.npc.random_clusters import OUTSIDE, PORTS, REMOTE, clusters, joined_clusters, mixed_origin_clusters
 from weave.addresses import IPAddress
 from weave.foreign_interfaces import ForeignInterface
 from weave.nft.hooks import DNS_DENIED_SETS
@@ -66,7 +66,7 @@ def packets(cluster: ClusterSnapshot) -> Iterator[NewConnectionPacket]:
 
 @pytest.mark.slow
 @settings(max_examples=25, deadline=None)
-@given(clusters() | joined_clusters())
+@given(clusters() | joined_clusters() | mixed_origin_clusters())
 def test_rules_decide_as_the_evaluator_does(cluster: ClusterSnapshot) -> None:
     policies = PolicyIndex(cluster)
     hosts = {
@@ -89,7 +89,7 @@ def test_rules_decide_as_the_evaluator_does(cluster: ClusterSnapshot) -> None:
 
 @pytest.mark.slow
 @settings(max_examples=25, deadline=None)
-@given(clusters())
+@given(clusters() | mixed_origin_clusters())
 def test_rules_decide_for_unknown_clients_as_the_evaluator_does(cluster: ClusterSnapshot) -> None:
     policies = PolicyIndex(cluster)
     foreign = tuple(
@@ -106,7 +106,7 @@ def test_rules_decide_for_unknown_clients_as_the_evaluator_does(cluster: Cluster
 
 @pytest.mark.slow
 @settings(max_examples=25, deadline=None)
-@given(clusters(), clusters(), joined_clusters())
+@given(clusters() | mixed_origin_clusters(), clusters(), joined_clusters())
 def test_a_compiler_that_knew_other_clusters_makes_the_same_rules(
     one: ClusterSnapshot, two: ClusterSnapshot, three: ClusterSnapshot
 ) -> None:

@@ -122,9 +122,17 @@ def test_containers_count_as_pods_without_kubernetes() -> None:
     )
     assert placed.cluster.pods == {
         NamespacedName("default", "c"): Pod(
-            "default", "c", {"app": "web"}, (ONE, TWO), (ContainerPort("web", 80, Protocol.TCP),), "h1"
+            "default",
+            "c",
+            {"app": "web"},
+            (ONE, TWO),
+            (ContainerPort("web", 80, Protocol.TCP),),
+            "h1",
+            container_id="c",
         ),
-        NamespacedName("y", "far"): Pod("y", "far", {"weave.local/namespace": "y"}, (THREE,), (), "h1"),
+        NamespacedName("y", "far"): Pod(
+            "y", "far", {"weave.local/namespace": "y"}, (THREE,), (), "h1", container_id="far"
+        ),
     }
     assert placed.local_pods == LocalPods(
         {NamespacedName("default", "c"): (ONE, TWO)},

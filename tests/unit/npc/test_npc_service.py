@@ -12,8 +12,10 @@ from typing import Any, cast
 import pytest
 import trio
 
+from tests.unit.npc.containers import compose
 from tests.unit.npc.test_npc_source import pod, policy, upsert
 from weave.api.client import Client, Refused
+from weave.cli.policy.controller import restore_containers
 from weave.labels import MAX_VALUE_CHARACTERS, POD_NAME, POD_NAMESPACE
 from weave.npc.controller import PolicyController
 from weave.npc.endpoints import EndpointStore, NetworkEndpoint
@@ -26,6 +28,7 @@ from weave.npc.router_watch import RouterEndpointWatcher
 from weave.npc.ruleset.compiler import RulesetCompiler
 from weave.npc.source.store import Deliver
 from weave.npc.status import serve_unix
+from weave.policy_labels import ALLOW_LABEL, encode_policy_labels
 
 DEADLINE_S = 10.0
 Answers = Callable[[str], tuple[int, object]]
@@ -221,6 +224,7 @@ def test_the_state_can_be_evaluated_elsewhere(tmp_path: Path) -> None:
         {"labels": {"weave.local/namespace": "n" * MAX_VALUE_CHARACTERS}},
         {"labels": {"app": "a" * MAX_VALUE_CHARACTERS}},
         {"labels": {POD_NAMESPACE: "x", POD_NAME: "n" * MAX_VALUE_CHARACTERS}},
+        {"labels": compose("shop/db", encode_policy_labels({ALLOW_LABEL: "web:80, 10.0.0.0/8"}))},
     ],
 )
 def test_state_is_parsable_for_any_endpoint(tmp_path: Path, parts: dict[str, Any]) -> None:
@@ -229,7 +233,8 @@ def test_state_is_parsable_for_any_endpoint(tmp_path: Path, parts: dict[str, Any
     far = replace(one, **{"mac": "m2", "addresses": (ip_address("10.32.0.2"),), "peer_name": "p2", **parts})
     made.compiler_input = CompilerInputBuilder(PodSource.CONTAINERS).build(made.policy_store.snapshot, [one, far])
     [state] = asking(made, tmp_path / "npc.sock", {"words": ["policy", "state"]})
-    assert build_snapshot([parse_manifest(manifest) for manifest in state["manifests"]]) == made.compiler_input.cluster
+    parsed = build_snapshot([parse_manifest(manifest) for manifest in state["manifests"]])
+    assert restore_containers(parsed, state["containers"]) == made.compiler_input.cluster
 
 
 @pytest.mark.parametrize(

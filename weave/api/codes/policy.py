@@ -78,6 +78,20 @@ POLICY_HAS_PROBLEMS = FindingType(
     "parts of {policies} are invalid, or may not match as intended",
     remedy="fix what `weave policy status` reports",
 )
+POLICY_LABEL_INVALID = FindingType(
+    "policy-label-invalid",
+    "policy",
+    BROKEN,
+    "{container} is blocked by an invalid policy label: {error}",
+    remedy="correct the label, and recreate the container",
+)
+POLICY_LABEL_NOT_ENFORCED = FindingType(
+    "policy-label-not-enforced",
+    "policy",
+    BROKEN,
+    "the label {label} of {container} has no effect: {reason}",
+    remedy="run the container in a weave network, with its own network namespace",
+)
 POLICY_BYPASSED_BY_INTERFACE = FindingType(
     "policy-bypassed-by-interface",
     "policy",
@@ -113,6 +127,14 @@ PUBLISHED_PORT_CLOSED = FindingType(
     NOTE,
     "{policies} closes the published port {ports} of {container} to external clients that no rule allows{proxy}",
     remedy="to open the port to all clients, add this ingress rule to a {kind} that selects {container}: {rule}",
+)
+PUBLISHED_PORT_CLOSED_BY_LABEL = FindingType(
+    "published-port-closed-by-label",
+    "policy",
+    NOTE,
+    "the label {kind} closes the published port {ports} of {container} to external clients that it does not "
+    "list{proxy}",
+    remedy="to open the port to all clients, add this entry to the label: {rule}",
 )
 PUBLISHED_PORT_DENIED = FindingType(
     "published-port-denied",

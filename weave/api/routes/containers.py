@@ -20,7 +20,8 @@ from weave.api.server.operations import WAIT_DEADLINE_S, ApiCall, ArgumentSpec, 
 from weave.api.server.replies import DONE, ApiReply
 from weave.errors import LocalError
 from weave.foreign_interfaces import foreign_interface_to_json
-from weave.labels import parse_labels
+from weave.labels import check_labels, split_labels
+from weave.policy_labels import encode_policy_labels
 
 MIN_MTU = 576
 MAX_MTU = 65535
@@ -79,7 +80,7 @@ async def _attach(call: ApiCall) -> ApiReply:
             mtu=call.int_argument("mtu"),
             default_route=call.bool_argument("default_route"),
             multicast_route=call.bool_argument("multicast_route", default=True),
-            labels=parse_labels(call.list_argument("labels")),
+            labels=check_labels(encode_policy_labels(split_labels(call.list_argument("labels")))),
         )
     )
     return ApiReply(json_value=_attachment_to_json(done))

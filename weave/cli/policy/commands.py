@@ -25,7 +25,7 @@ from weave.cli.policy.apply import apply
 from weave.cli.policy.backends import resolve_remote_cluster_ip, resolve_service_backend
 from weave.cli.policy.controller import npc_option, query_npc
 from weave.cli.policy.manifests import load_snapshot_from_files, preview_change_from_snapshot, warn
-from weave.cli.policy.options import npc_socket_path, with_cluster_snapshot
+from weave.cli.policy.options import npc_socket_path, origin_option, with_cluster_snapshot
 from weave.cli.policy.published_ports import resolve_published_port
 from weave.cli.policy.replay import dry_run_policy_change, suggest
 
@@ -230,21 +230,31 @@ def table(port: str | None, cluster: "ClusterSnapshot", as_json: bool, **_: obje
 @policy.command(epilog="Example: weave policy diff new-policy.yaml")
 @click.argument("files", nargs=-1, required=True, metavar="FILE...", type=click.Path(path_type=Path))
 @click.option("--replace", is_flag=True, help="Treat FILEs as the complete set of policies, without any others.")
+@origin_option
 @with_output_options
 @with_cluster_snapshot
 def diff(
-    files: Sequence[Path], replace: bool, cluster: "ClusterSnapshot", namespace: str, as_json: bool, **_: object
+    files: Sequence[Path],
+    replace: bool,
+    origin: str | None,
+    cluster: "ClusterSnapshot",
+    namespace: str,
+    as_json: bool,
+    **_: object,
 ) -> None:
     """Show which connections would open and which would close if the policies in FILEs were applied.
 
     A FILE may be a directory, or `-` for standard input.
     """
     from weave.npc.explain import allowed_requests, reachability
+    from weave.npc.policy.model import PolicyOrigin
 
     change = load_snapshot_from_files(files, namespace)
     if not change.policies and not change.cluster_policies:
         warn(f"there is no policy in {', '.join(map(str, files))}")
-    before, after = preview_change_from_snapshot(cluster, change, replace=replace)
+    before, after = preview_change_from_snapshot(
+        cluster, change, replace=replace, origin=PolicyOrigin(origin) if origin else None
+    )
     changes = [
         (family, reachability.diff_reachability(before, after, family))
         for family in reachability.pod_ip_families(before)

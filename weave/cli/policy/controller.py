@@ -2,7 +2,7 @@
 
 import os
 from dataclasses import replace
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -46,6 +46,7 @@ def fetch_cluster_snapshot(path: str) -> "ClusterSnapshot":
     from weave.npc.endpoints import parse_cluster_identity, parse_joined_cluster_endpoints
     from weave.npc.policy.manifests import build_snapshot, parse_manifest
     from weave.npc.policy.model import HostDns
+    from weave.npc.policy.origins import add_network_policies
     from weave.npc.policy.unknown_labels import UnknownLabelRewriter
 
     state = query_npc(path, "state")
@@ -60,6 +61,11 @@ def fetch_cluster_snapshot(path: str) -> "ClusterSnapshot":
     dns = state.get("host_dns")  # earlier releases omit it
     servers = [tuple(map(ip_address, dns[key])) for key in ("addresses", "resolvers")] if isinstance(dns, dict) else []
     cluster = build_snapshot([parse_manifest(manifest) for manifest in (*manifests, *services)])
+    network, containers = state.get("network_manifests"), state.get("containers")  # earlier releases omit them
+    if isinstance(network, list):
+        cluster = add_network_policies(cluster, build_snapshot(list(map(parse_manifest, network))))
+    if isinstance(containers, dict) and containers:
+        cluster = restore_containers(cluster, containers)
     foreign = state.get("foreign_addresses")
     return replace(
         UnknownLabelRewriter().add_deny_rules(_prefer_weave_ips(cluster, foreign if isinstance(foreign, list) else [])),
@@ -68,6 +74,19 @@ def fetch_cluster_snapshot(path: str) -> "ClusterSnapshot":
         joined_cluster_endpoints=parse_joined_cluster_endpoints(state)[1] or (),
         host_dns=HostDns(*servers),
     )
+
+
+def restore_containers(cluster: "ClusterSnapshot", containers: dict[str, Any]) -> "ClusterSnapshot":
+    """Add what a Pod manifest cannot describe: each container's ID, its second namespace and its label policy."""
+    from weave.npc.policy.label_policies import LabelPolicyBuilder
+
+    pods = {
+        key: replace(pod, container_id=row["id"], is_also_in_default=row["also_in_default"])
+        if (row := containers.get(str(key)))
+        else pod
+        for key, pod in cluster.pods.items()
+    }
+    return LabelPolicyBuilder().add_policies(replace(cluster, pods=pods))
 
 
 def _prefer_weave_ips(cluster: "ClusterSnapshot", foreign_ips: list[str]) -> "ClusterSnapshot":

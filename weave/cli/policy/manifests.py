@@ -11,7 +11,7 @@ from weave.errors import LocalError
 from weave.system.text_files import read_file
 
 if TYPE_CHECKING:
-    from weave.npc.policy.model import ClusterSnapshot
+    from weave.npc.policy.model import ClusterSnapshot, PolicyOrigin
     from weave.npc.source.files import FileContents
 
 MAX_MANIFEST_BYTES = 64 << 20
@@ -92,7 +92,7 @@ def manifests_to_snapshot(files: "Mapping[Path, FileContents]") -> "ClusterSnaps
 
 
 def _merge_policy_change(
-    cluster: "ClusterSnapshot", change: "ClusterSnapshot", *, replace: bool
+    cluster: "ClusterSnapshot", change: "ClusterSnapshot", origin: "PolicyOrigin", *, replace: bool
 ) -> "tuple[ClusterSnapshot, ClusterSnapshot]":
     """Return the pods and policies before and after a policy change.
 
@@ -101,6 +101,8 @@ def _merge_policy_change(
     import dataclasses
 
     from weave.npc.policy.cilium import original_cilium_policy_name, remove_translated_policies
+    from weave.npc.policy.model import PolicyOrigin
+    from weave.npc.policy.origins import add_network_policies, select_origins
 
     for name, namespace in change.namespaces.items():
         known = cluster.namespaces.get(name)
@@ -113,37 +115,57 @@ def _merge_policy_change(
         services={**change.services, **cluster.services},
         endpoint_slices={**change.endpoint_slices, **cluster.endpoint_slices},
     )
-    former = remove_translated_policies(
-        cluster, {original_cilium_policy_name(str(name)) for name in (*change.policies, *change.cluster_policies)}
-    )
+    names = {original_cilium_policy_name(str(name)) for name in (*change.policies, *change.cluster_policies)}
     kept = (
-        change
+        select_origins(before, set(PolicyOrigin) - {origin})
         if replace
-        else dataclasses.replace(
-            change,
-            policies={**former.policies, **change.policies},
-            cluster_policies={**former.cluster_policies, **change.cluster_policies},
-        )
+        else remove_translated_policies(before, names, origin)
     )
-    return before, kept
+    if origin is PolicyOrigin.NETWORK:
+        return before, add_network_policies(kept, change)
+    return before, dataclasses.replace(
+        kept,
+        policies={**kept.policies, **change.policies},
+        cluster_policies={**kept.cluster_policies, **change.cluster_policies},
+    )
+
+
+def _default_origin(cluster: "ClusterSnapshot") -> "PolicyOrigin":
+    from weave.npc.policy.model import PolicyOrigin
+    from weave.npc.policy.origins import select_origins
+
+    network = select_origins(cluster, [PolicyOrigin.NETWORK])
+    return PolicyOrigin.NETWORK if network.policies or network.cluster_policies else PolicyOrigin.HOST
 
 
 def preview_change_from_snapshot(
-    cluster: "ClusterSnapshot", change: "ClusterSnapshot", *, replace: bool = False
+    cluster: "ClusterSnapshot",
+    change: "ClusterSnapshot",
+    *,
+    replace: bool = False,
+    origin: "PolicyOrigin | None" = None,
 ) -> "tuple[ClusterSnapshot, ClusterSnapshot]":
-    """Return the pods and policies before and after a policy change.
+    """Return the pods and policies before and after a change to the policies of one origin.
+
+    Without `origin`, the change is to the network's set if that has policies, and otherwise to the host's files.
 
     Print a warning for each node, service or CIDR selector in `change` that matches nothing.
     """
     from weave.npc.policy.matrix import replace_policies
 
-    before, desired = _merge_policy_change(cluster, change, replace=replace)
+    before, desired = _merge_policy_change(cluster, change, origin or _default_origin(cluster), replace=replace)
     warn_of_unmatched_selectors(replace_policies(before, change))
     return before, replace_policies(before, desired)
 
 
 def preview_change_from_files(
-    cluster: "ClusterSnapshot", files: Sequence[Path], remove: Sequence[str], namespace: str, *, replace: bool
+    cluster: "ClusterSnapshot",
+    files: Sequence[Path],
+    remove: Sequence[str],
+    namespace: str,
+    *,
+    replace: bool,
+    origin: "PolicyOrigin | None" = None,
 ) -> "tuple[ClusterSnapshot, ClusterSnapshot]":
     """Return the pods and policies before and after applying `files` and deleting the policies in `remove`.
 
@@ -154,7 +176,7 @@ def preview_change_from_files(
     change = load_snapshot_from_files(files, namespace)
     if files and not replace and not change.policies and not change.cluster_policies:
         warn(f"there is no policy in {', '.join(map(str, files))}")
-    before, after = preview_change_from_snapshot(cluster, change, replace=replace)
+    before, after = preview_change_from_snapshot(cluster, change, replace=replace, origin=origin)
     after = remove_policies(after, remove, namespace)
     for name in unresolved_domains(before, after):
         warn(
@@ -228,12 +250,14 @@ def _add_containers_as_pods(cluster: "ClusterSnapshot") -> "ClusterSnapshot":
         parse_mesh_hosts,
         parse_router_endpoints,
     )
-    from weave.npc.placement import CompilerInputBuilder, PodSource
+    from weave.npc.placement import CompilerInputBuilder, PodSource, workload_key_of
 
     response = _fetch_endpoints(is_needed=not cluster.pods)
     endpoints = [] if response is None else parse_router_endpoints(response)[1]
-    running = {endpoint.namespaced_name for endpoint in endpoints if not endpoint.is_host_interface}
-    if not running or not cluster.pods.keys() <= running:
+    containers = [endpoint for endpoint in endpoints if not endpoint.is_host_interface]
+    running = {endpoint.namespaced_name for endpoint in containers}
+    workloads = {workload_key_of(endpoint.labels, endpoint.container) for endpoint in containers}
+    if not running or not cluster.pods.keys() <= running | workloads:
         return cluster
     warn(f"the manifests define no pods with IPs, so the {len(running)} running containers are used as the pods")
     builder = CompilerInputBuilder(PodSource.CONTAINERS)

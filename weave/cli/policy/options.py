@@ -17,6 +17,12 @@ namespace_option = click.option(
     default=DEFAULT_NAMESPACE,
     help="Default namespace for objects in files, and for pods in arguments.",
 )
+origin_option = click.option(
+    "--origin",
+    type=click.Choice(["host", "network"]),
+    help="Treat the change as an edit of this host's policy files, or of the network's set. Default: the set, unless "
+    "it is empty.",
+)
 since_option = click.option(
     "--since", metavar="TIME", default="8d", show_default=True, help="Time range of recorded flows to use, up to 8d."
 )

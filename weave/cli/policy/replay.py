@@ -10,7 +10,7 @@ from weave.cli import completion
 from weave.cli.common import detect_terminal, print_json, with_output_options
 from weave.cli.policy.backends import expand_services_to_backends, resolve_to_selector_or_ip
 from weave.cli.policy.manifests import preview_change_from_files, warn
-from weave.cli.policy.options import since_option, with_cluster_snapshot
+from weave.cli.policy.options import origin_option, since_option, with_cluster_snapshot
 from weave.errors import LocalError
 
 if TYPE_CHECKING:
@@ -26,6 +26,7 @@ if TYPE_CHECKING:
     help="Try without this policy: [NAMESPACE/]NAME, or the name of a ClusterNetworkPolicy. Repeatable.",
 )
 @click.option("--replace", is_flag=True, help="Treat FILEs as the complete set of policies, without any others.")
+@origin_option
 @since_option
 @with_output_options
 @with_cluster_snapshot
@@ -33,6 +34,7 @@ def dry_run_policy_change(
     files: Sequence[Path],
     remove: Sequence[str],
     replace: bool,
+    origin: str | None,
     since: str,
     cluster: "ClusterSnapshot",
     namespace: str,
@@ -47,10 +49,13 @@ def dry_run_policy_change(
     from weave.cli.policy.flow_history import read_flow_history
     from weave.npc.explain import replay as replaying
     from weave.npc.explain.change_effects import format_newly_allowed_traffic, newly_allowed_traffic
+    from weave.npc.policy.model import PolicyOrigin
 
     if not files and not remove:
         raise click.UsageError("nothing to test: specify policy files, or a policy to --remove")
-    before, after = preview_change_from_files(cluster, files, remove, namespace, replace=replace)
+    before, after = preview_change_from_files(
+        cluster, files, remove, namespace, replace=replace, origin=PolicyOrigin(origin) if origin else None
+    )
     record = read_flow_history(since)
     replayed = replaying.replay_flows(before, after, record.flows, record.container_by_ip)
     for gap in record.missing_flow_warnings:

@@ -35,6 +35,7 @@ from weave.hooks import QueryHook
 from weave.labels import Labels
 from weave.logs import fields
 from weave.net import BandwidthLimit, Datapath
+from weave.policy_labels import encode_policy_labels, override_labels
 
 log = logging.getLogger("weave.cni")
 
@@ -193,7 +194,9 @@ class WeaveNetPlugin:
     async def _collect_labels(self, call: CniCall) -> Labels:
         """Return the container's labels. Those of the CNI request take precedence over those of the runtime."""
         reading = self._runtime_labels.first_result(call.container, Path(call.netns))
-        return {**({} if reading is None else await reading), **plan.container_labels(call)}
+        return override_labels(
+            {} if reading is None else await reading, encode_policy_labels(plan.container_labels(call))
+        )
 
     def _build_attach_spec(
         self, call: CniCall, requests: Sequence[AddressRequest], routes: Sequence[ResultRoute], labels: Labels

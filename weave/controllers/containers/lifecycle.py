@@ -43,6 +43,7 @@ from weave.labels import LABELS_UNKNOWN, Labels, check_labels
 from weave.logs import fields
 from weave.net import Attachment as KernelAttachment
 from weave.net import AttachRequest, Datapath, Route, in_order
+from weave.policy_labels import override_labels
 from weave.system.reconciler import Reconciler
 
 log = logging.getLogger("weave.containers")
@@ -479,7 +480,7 @@ class AttachmentManager:
 def _merge_labels(present: Labels, added: Labels) -> dict[str, str]:
     """Add labels to those of a container. The added labels replace the mark of unknown labels."""
     kept = {key: value for key, value in present.items() if key != LABELS_UNKNOWN or not added}
-    return check_labels({**kept, **added})
+    return check_labels(override_labels(kept, added))
 
 
 def _refuse_mac_or_mtu_change(spec: AttachSpec, existing: ContainerAttachment) -> None:

@@ -26,6 +26,7 @@ from weave.labels import (
     is_label_value,
 )
 from weave.logs import fields
+from weave.policy_labels import encode_policy_labels
 
 log = logging.getLogger("weave.containers")
 
@@ -44,7 +45,7 @@ def labels_for_policy_selectors(labels: Labels) -> dict[str, str]:
     workload, unless the container's own labels leave no room for them.
     """
     name = labels.get(LABEL, "").partition(" ")[0]
-    labels = {**labels, LABEL: name} if name else labels
+    labels = encode_policy_labels({**labels, LABEL: name} if name else labels)
     one_off = {ONE_OFF_LABEL: "True"} if labels.get(ONE_OFF_LABEL) == "True" else {}
     valid = {key: value for key, value in labels.items() if is_label_key(key) and is_label_value(value)}
     workload = {key: valid.pop(key) for key in (COMPOSE_PROJECT, COMPOSE_SERVICE, HAS_VOLUME) if key in valid}

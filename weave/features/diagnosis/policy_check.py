@@ -4,6 +4,7 @@ The check applies only to hosts without Kubernetes, whose policies select Docker
 """
 
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 
 import trio
 
@@ -15,6 +16,7 @@ from weave.errors import WeaveError
 from weave.features.diagnosis.findings.containers import container_display_name, dns_names_by_container
 from weave.features.diagnosis.findings.policy_coverage import (
     closed_port_finding,
+    ineffective_label_findings,
     list_containers_outside_weave,
     list_sidecars,
     outside_weave_finding,
@@ -30,6 +32,8 @@ from weave.runtime_containers import RuntimeContainer
 
 MAX_PORTS = 64
 """The maximum number of published ports of one container that are evaluated. A range can have thousands."""
+RUNTIME_TIMEOUT_S = 1.0
+"""On a host without policies, a slow runtime must not delay `weave check`."""
 
 
 class PolicyCoverageChecker:
@@ -49,15 +53,16 @@ class PolicyCoverageChecker:
 
     async def check(self, status: RouterStatus) -> list[Finding]:
         """Return the findings of this host. Other checks report a weave-npc that does not respond."""
-        if not await self._npc_client.has_container_policies():
-            return []
         host = status.nickname
+        if not await self._npc_client.has_container_policies():
+            return await self._check_labels_only(host)
         findings: list[Finding] = []
         try:
             findings += await self._check_interfaces(status)
             attached = {attachment.container for attachment in self._list_attachments()}
             containers = await self._components.list_runtime_containers()
             attached |= {attachment.container for attachment in self._list_attachments()}  # started in the meantime
+            findings += ineffective_label_findings(host, containers, self._list_attachments())
             for container, networks in list_containers_outside_weave(containers, attached):
                 if policies := await self._npc_client.list_policies_matching_labels(container.labels):
                     findings.append(outside_weave_finding(host, container, networks, policies))
@@ -68,6 +73,13 @@ class PolicyCoverageChecker:
         except WeaveError as exc:
             findings.append(codes.POLICY_COVERAGE_NOT_CHECKED.finding(host, error=exc))
         return findings
+
+    async def _check_labels_only(self, host: str) -> list[Finding]:
+        """Find policy labels outside the weave network. Other checks report a runtime that does not respond."""
+        with trio.move_on_after(RUNTIME_TIMEOUT_S), suppress(WeaveError):
+            containers = await self._components.list_runtime_containers()
+            return list(ineffective_label_findings(host, containers, self._list_attachments()))
+        return []
 
     async def _check_interfaces(self, status: RouterStatus) -> list[Finding]:
         links_by_container = await trio.to_thread.run_sync(read_links_by_container, self._list_attachments())

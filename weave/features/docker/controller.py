@@ -27,6 +27,7 @@ from weave.features.docker.driver.aliases import DRIVER, socket_path, symlink_dr
 from weave.features.docker.driver.creation import NetworkProvisioner
 from weave.features.docker.driver.ipam import DockerIpamDriver
 from weave.features.docker.driver.network import DockerDriver
+from weave.features.docker.driver.policy_labels import PolicyLabelRecord
 from weave.features.docker.driver.protocol import build_plugin_app
 from weave.features.docker.engine import DockerApiClient
 from weave.features.docker.events import DockerEventWatcher
@@ -200,6 +201,7 @@ def build_docker_integration(
         addresses=addresses,
         provisioner=NetworkProvisioner(daemon, networks),
         hairpin=hairpin,
+        policy_labels=PolicyLabelRecord(store),
         gateways=gateways,
     )
     secondary_networks = DockerSecondaryNetworks(store, engine, secondary_interfaces)

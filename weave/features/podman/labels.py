@@ -25,6 +25,7 @@ from weave.features.podman.identity import is_podman_attachment
 from weave.features.podman.processes import PROC, find_databases
 from weave.labels import LABELS_UNKNOWN, Labels, check_labels
 from weave.logs import fields
+from weave.policy_labels import override_labels
 from weave.system.reconciler import Reconciler
 from weave.system.text_files import StatSignature, stat_signature
 
@@ -202,4 +203,4 @@ def choose_labels(
     if is_from_netavark:
         return labels
     outdated = {*UNKNOWN.items(), *(() if previous is None else labels_for_policy_selectors(previous.labels).items())}
-    return labels | {key: value for key, value in attachment.labels.items() if (key, value) not in outdated}
+    return override_labels(labels, dict(attachment.labels.items() - outdated))

@@ -2,14 +2,16 @@
 
 JSON: `{"source", "destination", "protocol", "port", "allowed", "egress": D, "ingress": D}`, plus `request` for an HTTP
 request. Source and destination are `{"pod", "address"}`, plus `domain` for a domain name, or `unknown_client`. D is
-`{"allowed", "findings": [{"stage", "verdict", "policies", "rule", "rule_name", "reason"}], "problems": [{"policy",
-"problem"}]}`. `verdict` is accept, deny or next. `rule` is the rule's index from 0, as in the manifest of a
-NetworkPolicy.
+`{"allowed", "findings": [{"stage", "verdict", "policies", "rule", "rule_name", "reason", "origin"}], "problems":
+[{"policy", "problem"}]}`. `verdict` is accept, deny or next. `rule` is the rule's index from 0, as in the manifest of a
+NetworkPolicy. `origin` is host, network or label.
 """
 
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
+from itertools import groupby
 
+from weave.labels import COMPOSE_PROJECT, COMPOSE_SERVICE
 from weave.npc.policy.evaluator import (
     DirectionDecision,
     EvaluationStage,
@@ -29,6 +31,8 @@ from weave.npc.policy.matching import (
 from weave.npc.policy.model import (
     AnyPort,
     CidrPeer,
+    ClusterPolicy,
+    ClusterSnapshot,
     Direction,
     DomainPeer,
     ExternalPeer,
@@ -38,20 +42,29 @@ from weave.npc.policy.model import (
     MultiClusterPeer,
     NamedPort,
     NamespacedName,
+    NetworkPolicy,
     NodePeer,
+    Operator,
     Peer,
     PodPeer,
+    PolicyOrigin,
     PolicyRule,
     Port,
     PortRange,
+    Selector,
     ServicePeer,
     TierRule,
 )
 from weave.npc.policy.requests import describe_l7_pattern
-from weave.npc.policy.selectors import format_selector
+from weave.npc.policy.selectors import EVERYTHING, format_selector
 
 CLUSTER_STAGES = (EvaluationStage.ADMIN, EvaluationStage.BASELINE)
 PREPOSITIONS = {Direction.EGRESS: "to", Direction.INGRESS: "from"}
+ORIGIN_HEADINGS = {
+    PolicyOrigin.HOST: "the host's policy files",
+    PolicyOrigin.NETWORK: "the network's policy set",
+    PolicyOrigin.LABEL: "the container's labels",
+}
 
 
 # Text
@@ -125,15 +138,17 @@ def _allowed_http_request_lines(
     """If the queried HTTP request is denied, yield the request patterns that are allowed on the same connection."""
     if denied.is_allowed or connection.request is None:
         return
-    decided = evaluate_direction(policies, replace(connection, request=None), denied.direction).stage_results[-1]
+    results = evaluate_direction(policies, replace(connection, request=None), denied.direction).stage_results
+    if results[-1].verdict is StageVerdict.DENY:
+        return
+    decided = [result for result in results if result.origin is denied.stage_results[-1].origin][-1]
     if (
         decided.stage is EvaluationStage.POLICY
         and decided.verdict is StageVerdict.ACCEPT
         and decided.rule_index is not None
     ):
-        rule = (
-            rules_of(policies.snapshot.policies[_parse_policy_key(decided.policy_names[0])], denied.direction) or ()
-        )[decided.rule_index]
+        policy = _find_network_policy(policies.snapshot, decided.policy_names[0], decided.origin)
+        rule = (rules_of(policy, denied.direction) or ())[decided.rule_index]
         yield ", or ".join(map(describe_l7_pattern, rule.allowed_requests or ()))
 
 
@@ -150,7 +165,12 @@ def explain_denial(policies: PolicyIndex, connection: PodConnection) -> str:
 def summarise_allowed_connection(policies: PolicyIndex, connection: PodConnection) -> str:
     """Describe an allowed connection in one line, with the policies that allow it."""
     verdict = evaluate(policies, connection)
-    names = [name for decision in (verdict.egress, verdict.ingress) for name in decision.stage_results[-1].policy_names]
+    names = [
+        name
+        for result in (*verdict.egress.stage_results, *verdict.ingress.stage_results)
+        if result.verdict is StageVerdict.ACCEPT
+        for name in result.policy_names
+    ]
     return (
         f"{_describe_endpoint(connection.source)} → {_describe_endpoint(connection.destination)} "
         f"{_format_port(connection)} "
@@ -179,10 +199,22 @@ def _format_port(connection: PodConnection) -> str:
 
 
 def _decision_lines(policies: PolicyIndex, decision: DirectionDecision) -> Iterator[str]:
-    for finding in decision.stage_results:
-        yield from _explain_evaluation_stage(policies, decision.direction, finding)
+    has_headings = any(result.origin is not PolicyOrigin.HOST for result in decision.stage_results)
+    stages = (result for result in decision.stage_results if not _is_omitted(result))
+    for origin, results in groupby(stages, key=lambda result: result.origin):
+        if has_headings:
+            yield f"[{ORIGIN_HEADINGS[origin]}]"
+        for result in results:
+            yield from _explain_evaluation_stage(policies, decision.direction, result)
     for name, problem in _policy_errors(policies, decision):
         yield f"! {name}: {problem}"
+
+
+def _is_omitted(result: StageResult) -> bool:
+    """Return whether a stage needs no explanation: the connection is not exempt, or labels have no such stage."""
+    if result.stage is EvaluationStage.EXEMPT:
+        return result.verdict is StageVerdict.NEXT
+    return result.origin is PolicyOrigin.LABEL and result.stage is not EvaluationStage.POLICY
 
 
 def _explain_evaluation_stage(policies: PolicyIndex, direction: Direction, finding: StageResult) -> Iterator[str]:
@@ -196,14 +228,14 @@ def _explain_evaluation_stage(policies: PolicyIndex, direction: Direction, findi
                 finding.verdict
             ]
             title = f" {finding.rule_name!r}" if finding.rule_name else ""
-            rule = tier_rules_of(policies.snapshot.cluster_policies[name], direction)[number]
+            rule = tier_rules_of(policies.snapshot.cluster_policies[finding.origin.qualify(name)], direction)[number]
             place = rule.field_path or f"{direction.value}[{number}]"
             yield f"{stage.value}: {cluster_policy_display_name(name)} {verb} it, {place}{title}"
             yield f"  {_describe_rule(rule, direction)}"
         case StageResult(stage=stage) if stage in CLUSTER_STAGES:
             yield f"{stage.value}: no rule matches"
         case StageResult(verdict=StageVerdict.ACCEPT, policy_names=(name,), rule_index=int(number)):
-            rules = rules_of(policies.snapshot.policies[_parse_policy_key(name)], direction)
+            rules = rules_of(_find_network_policy(policies.snapshot, name, finding.origin), direction)
             assert rules is not None
             yield f"NetworkPolicy {name} opens it, {rules[number].field_path or f'{direction.value}[{number}]'}"
             yield f"  {_describe_rule(rules[number], direction)}"
@@ -219,9 +251,14 @@ def cluster_policy_display_name(name: str) -> str:
     return name.replace("/", " ", 1) if "/" in name else f"ClusterNetworkPolicy {name}"
 
 
-def _parse_policy_key(name: str) -> NamespacedName:
+def parse_policy_key(name: str, origin: PolicyOrigin) -> NamespacedName:
+    """Return the key of the NetworkPolicy that a `StageResult` names."""
     namespace, _, own = name.partition("/")
-    return NamespacedName(namespace, own)
+    return NamespacedName(namespace, origin.qualify(own))
+
+
+def _find_network_policy(cluster: ClusterSnapshot, name: str, origin: PolicyOrigin) -> NetworkPolicy:
+    return cluster.policies[parse_policy_key(name, origin)]
 
 
 def _describe_rule(rule: PolicyRule | TierRule, direction: Direction) -> str:
@@ -236,6 +273,8 @@ def describe_peer(peer: Peer) -> str:
     """Describe the peer (source or destination) of a policy rule for display."""
     match peer:
         case PodPeer(namespaces, pods):
+            if namespaces == EVERYTHING and (service := _name_compose_service(pods)):
+                return f"the Compose service {service}"
             which = f"pods {format_selector(pods)}" if pods.requirements else "all pods"
             if namespaces is None:
                 return f"{which} of its namespace"
@@ -265,6 +304,14 @@ def describe_peer(peer: Peer) -> str:
             return f"something unclear ({reason})"
 
 
+def _name_compose_service(selector: Selector) -> str:
+    """Return `PROJECT/SERVICE` if a selector matches exactly one Compose service; otherwise an empty string."""
+    shape = [(term.key, term.operator, len(term.values)) for term in selector.requirements]
+    if shape != [(COMPOSE_PROJECT, Operator.IN, 1), (COMPOSE_SERVICE, Operator.IN, 1)]:
+        return ""
+    return "/".join(min(term.values) for term in selector.requirements)
+
+
 def _describe_port(port: Port | InvalidRuleEntry) -> str:
     match port:
         case AnyPort(protocol):
@@ -283,10 +330,10 @@ def _policy_errors(policies: PolicyIndex, decision: DirectionDecision) -> Iterat
     """Yield the errors of the policies that took part in a decision."""
     for finding in decision.stage_results:
         for name in finding.policy_names:
-            policy = (
-                policies.snapshot.cluster_policies[name]
+            policy: NetworkPolicy | ClusterPolicy = (
+                policies.snapshot.cluster_policies[finding.origin.qualify(name)]
                 if finding.stage in CLUSTER_STAGES
-                else policies.snapshot.policies[_parse_policy_key(name)]
+                else _find_network_policy(policies.snapshot, name, finding.origin)
             )
             for problem in policy.problems:
                 yield name, problem
@@ -349,6 +396,7 @@ def _decision_json(policies: PolicyIndex, decision: DirectionDecision) -> object
                 "rule": finding.rule_index,
                 "rule_name": finding.rule_name,
                 "reason": finding.reason,
+                "origin": finding.origin.value,
             }
             for finding in decision.stage_results
         ],

@@ -76,7 +76,7 @@ def find_endpoint_or_service(
     """Resolve a name or address to an endpoint or a service; raise `UnknownEndpointError` if nothing matches."""
     place, slash, name = query.rpartition("/")
     key = NamespacedName(place if slash else namespace, name)
-    pod = policies.snapshot.pods.get(key)
+    pod = policies.snapshot.pods.get(key) or _find_container(policies, key)
     service = policies.snapshot.services.get(key) or _find_service(policies, query)
     if pod is not None:
         return ConnectionEndpoint(None, pod)
@@ -93,6 +93,16 @@ def find_endpoint_or_service(
     if slash:
         raise UnknownEndpointError(f"there is no pod {query}; `weave policy table` lists the pods")
     return _resolve_ip_or_domain(policies, query, namespace)
+
+
+def _find_container(policies: PolicyIndex, key: NamespacedName) -> Pod | None:
+    """Return the pod whose full container ID is the name in `key`, if exactly one pod has that ID."""
+    pods = [
+        pod
+        for pod in policies.snapshot.pods.values()
+        if key.name and pod.container_id == key.name and key.namespace in pod.namespaces
+    ]
+    return pods[0] if len(pods) == 1 else None
 
 
 def _find_service(policies: PolicyIndex, query: str) -> PolicyService | None:
@@ -164,7 +174,7 @@ def _service_backends(
     pods = [
         pod
         for pod in policies.snapshot.pods.values()
-        if service.selector and pod.namespace == service.namespace and service.selector.items() <= pod.labels.items()
+        if service.selector and service.namespace in pod.namespaces and service.selector.items() <= pod.labels.items()
     ]
     backends = [(ConnectionEndpoint(None, pod), number) for pod in pods for number in _target_ports(port, pod)]
     if not backends:

@@ -1,18 +1,21 @@
 """Find the labels that distinguish a workload's pods from all other pods in their namespace. No I/O.
 
 Pods belong to one workload if their labels are equal, ignoring labels that change with each version or replica. A
-selector uses as few labels as possible, and prefers well-known ones such as `app`.
+selector uses as few labels as possible, and prefers well-known ones such as `app`. A Compose service is one workload,
+which is selected by its project and service.
 """
 
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from weave.labels import is_label_key, is_label_value
+from weave.labels import COMPOSE_PROJECT, COMPOSE_SERVICE, compose_service_of, is_label_key, is_label_value
 from weave.npc.policy.fields import MAX_LABEL_VALUE_CHARACTERS
 from weave.npc.policy.model import ClusterSnapshot, Labels, NamespacedName, Operator, Pod, Requirement, Selector
-from weave.npc.policy.selectors import make_selector, matches_requirement
+from weave.npc.policy.selectors import make_selector, matches_requirement, select_by_labels
+from weave.policy_labels import POLICY_LABELS
 
 PREFERRED = (
+    COMPOSE_SERVICE,
     "app.kubernetes.io/name",
     "app",
     "k8s-app",
@@ -34,9 +37,13 @@ CHANGING = frozenset(
         "apps.kubernetes.io/pod-index",
         "app.kubernetes.io/version",
         "helm.sh/chart",
+        *POLICY_LABELS,
     }
 )
 CHANGING_PREFIXES = ("batch.kubernetes.io/", "io.cilium.", "io.kubernetes.", "org.opencontainers.", "weave.local/")
+_LabelSet = frozenset[tuple[str, str]]
+_Identity = tuple[str, _LabelSet]
+"""The namespace of a workload, and the labels that its pods share."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,23 +82,34 @@ class WorkloadIndex:
             if not is_label_value(value, MAX_LABEL_VALUE_CHARACTERS)
         }
         """The label keys that have a value which is valid on a container but too long for a selector."""
-        self._pods_by_labels: dict[str, dict[frozenset[tuple[str, str]], list[NamespacedName]]] = {}
+        self._pods_by_identity: dict[_Identity, list[NamespacedName]] = {}
+        self._label_sets_by_namespace: dict[str, set[_LabelSet]] = {}
         for key, pod in pods.items():
-            own = frozenset(self._stable_labels(pod).items())
-            self._pods_by_labels.setdefault(pod.namespace, {}).setdefault(own, []).append(key)
-        self._workload_cache: dict[tuple[str, frozenset[tuple[str, str]]], Workload] = {}
+            self._pods_by_identity.setdefault(self._identify(pod), []).append(key)
+            for namespace in pod.namespaces:
+                label_sets = self._label_sets_by_namespace.setdefault(namespace, set())
+                label_sets.add(frozenset(self._stable_labels(pod).items()))
+        self._workload_cache: dict[_Identity, Workload] = {}
 
     def workload_of(self, pod: Pod) -> Workload:
         """Return the workload of a pod that does not use the host network."""
+        identity = self._identify(pod)
+        if identity not in self._workload_cache:
+            pods = tuple(sorted(self._pods_by_identity[identity], key=str))
+            self._workload_cache[identity] = Workload(pod.namespace, self._choose_selector(*identity), pods)
+        return self._workload_cache[identity]
+
+    def _identify(self, pod: Pod) -> _Identity:
         labels = self._stable_labels(pod)
-        own = frozenset(labels.items())
-        if (pod.namespace, own) not in self._workload_cache:
-            alike = self._pods_by_labels[pod.namespace]
-            others = [dict(label_set) for label_set in alike if label_set != own]
-            self._workload_cache[pod.namespace, own] = Workload(
-                pod.namespace, _minimal_selector(labels, others), tuple(sorted(alike[own], key=str))
-            )
-        return self._workload_cache[pod.namespace, own]
+        if compose_service_of(labels) is not None:
+            labels = {key: labels[key] for key in (COMPOSE_PROJECT, COMPOSE_SERVICE)}
+        return pod.namespace, frozenset(labels.items())
+
+    def _choose_selector(self, namespace: str, own: _LabelSet) -> Selector:
+        labels = dict(own)
+        if compose_service_of(labels) is not None:
+            return select_by_labels(labels)
+        return _minimal_selector(labels, [dict(other) for other in self._label_sets_by_namespace[namespace] - {own}])
 
     def _stable_labels(self, pod: Pod) -> Labels:
         """Return the labels that identify a pod for as long as its workload exists."""

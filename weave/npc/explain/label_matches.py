@@ -2,7 +2,7 @@
 
 from dataclasses import replace
 
-from weave.labels import namespace_and_pod_name
+from weave.labels import namespaces_of
 from weave.npc.policy.cilium import original_cilium_policy_name
 from weave.npc.policy.manifests import NAME_LABEL
 from weave.npc.policy.matching import PolicyIndex
@@ -11,9 +11,9 @@ from weave.npc.policy.model import ClusterSnapshot, Direction, Labels, Namespace
 
 def list_policies_matching_labels(cluster: ClusterSnapshot, labels: Labels) -> list[str]:
     """Return the policies that would select a container. An empty selector means only weave's containers."""
-    namespace, name = namespace_and_pod_name(labels, "")
-    pod = Pod(namespace, name, labels, ())
-    namespaces = {namespace: Namespace(namespace, {NAME_LABEL: namespace}), **cluster.namespaces}
+    homes = namespaces_of(labels)
+    pod = Pod(homes[0], "", labels, (), is_also_in_default=len(homes) > 1)
+    namespaces = {**{name: Namespace(name, {NAME_LABEL: name}) for name in homes}, **cluster.namespaces}
     policies = PolicyIndex(replace(cluster, namespaces=namespaces))
     names = set()
     for direction in Direction:

@@ -14,10 +14,10 @@ from functools import cache, partial
 from weave.api.flows import FlowReport, PairKey, flow_group_key
 from weave.api.text.formatting import align_columns, format_age, format_port
 from weave.errors import LocalError
-from weave.npc.explain.connection import CLUSTER_STAGES, cluster_policy_display_name
+from weave.npc.explain.connection import CLUSTER_STAGES, cluster_policy_display_name, parse_policy_key
 from weave.npc.explain.recorded import Owners, resolve_flows
 from weave.npc.policy.cilium import original_cilium_policy_name, remove_translated_policies
-from weave.npc.policy.evaluator import DirectionDecision, EvaluationStage, evaluate_direction
+from weave.npc.policy.evaluator import DirectionDecision, StageResult, evaluate_direction
 from weave.npc.policy.groups import collect_references
 from weave.npc.policy.matching import PodConnection, PolicyIndex
 from weave.npc.policy.model import ClusterSnapshot, Direction, NamespacedName, Tier
@@ -79,8 +79,7 @@ def replay_flows(
     changed = _pods_with_changed_policies(old, new)
 
     def denied(flow: FlowReport, decision: DirectionDecision) -> ReplayedFlow:
-        finding = decision.stage_results[-1]
-        return _to_replayed_flow(flow, decision.direction.value, deciding(finding.stage, finding.policy_names))
+        return _to_replayed_flow(flow, decision.direction.value, deciding(decision.stage_results[-1]))
 
     for recorded_connection in recorded.connections:
         if changed.isdisjoint(_connection_pods_with_direction(recorded_connection.connection)):
@@ -179,16 +178,15 @@ def _to_replayed_flow(flow: FlowReport, direction: str = "", policies: tuple[str
     )
 
 
-def _denying_policy_names(
-    before: ClusterSnapshot, after: ClusterSnapshot, stage: EvaluationStage, policies: tuple[str, ...]
-) -> tuple[str, ...]:
-    """Return the policy names to report for a connection that `policies` deny.
+def _denying_policy_names(before: ClusterSnapshot, after: ClusterSnapshot, denial: StageResult) -> tuple[str, ...]:
+    """Return the policy names to report for a denial.
 
-    If any of `policies` are NetworkPolicies that differ between `before` and `after`, return only the changed ones.
+    If any of its NetworkPolicies differ between `before` and `after`, return only the changed ones.
     """
-    if stage in CLUSTER_STAGES:
+    policies = denial.policy_names
+    if denial.stage in CLUSTER_STAGES:
         return tuple(map(cluster_policy_display_name, policies))
-    keys = {name: NamespacedName(*name.split("/", 1)) for name in policies}
+    keys = {name: parse_policy_key(name, denial.origin) for name in policies}
     changed = tuple(name for name, key in keys.items() if before.policies.get(key) != after.policies.get(key))
     return changed or policies
 
@@ -223,14 +221,15 @@ def _merge_flows(flows: Iterable[ReplayedFlow]) -> list[ReplayedFlow]:
 
 def remove_policies(cluster: ClusterSnapshot, names: Sequence[str], namespace: str) -> ClusterSnapshot:
     """Return the cluster without the named policies; raise `LocalError` for an unknown policy name."""
-    origins = set()
+    namespaced = {policy.display_name for policy in cluster.policies.values()}
+    cluster_wide = {policy.name for policy in cluster.cluster_policies.values()}
+    objects = set()
     for name in names:
-        place, _, own = name.rpartition("/")
-        key = NamespacedName(place or namespace, own)
-        if key not in cluster.policies and name not in cluster.cluster_policies:
+        qualified = name if "/" in name else f"{namespace}/{name}"
+        if qualified not in namespaced and name not in cluster_wide:
             raise LocalError(f"there is no policy {name}; write a NetworkPolicy as NAMESPACE/NAME")
-        origins.add(original_cilium_policy_name(str(key) if key in cluster.policies else name))
-    return remove_translated_policies(cluster, origins)
+        objects.add(original_cilium_policy_name(qualified if qualified in namespaced else name))
+    return remove_translated_policies(cluster, objects)
 
 
 def unresolved_domains(before: ClusterSnapshot, after: ClusterSnapshot) -> list[str]:

@@ -27,13 +27,13 @@ from weave.npc.policy.model import (
     ClusterSnapshot,
     Direction,
     NamespacedName,
-    Operator,
     Pod,
+    PolicyOrigin,
     Protocol,
-    Requirement,
     Selector,
 )
-from weave.npc.policy.selectors import make_selector, selector_matches
+from weave.npc.policy.origins import select_origins
+from weave.npc.policy.selectors import select_by_labels, selector_matches
 
 SYSTEM_NAMESPACE = "kube-system"
 """The pods in this namespace serve the whole cluster, including clients that have not used them yet. They get a policy
@@ -148,11 +148,12 @@ def suggest_policies(
         subjects &= {workloads.workload_of(pod) for pod in named}
     else:
         subjects = {workload for workload in subjects if workload.namespace != SYSTEM_NAMESPACE}
-    taken = {key: policy.pod_selector for key, policy in cluster.policies.items()}
+    taken = {NamespacedName(policy.namespace, policy.name): policy.pod_selector for policy in cluster.policies.values()}
     domains = {
         address: name for name, addresses in sorted(cluster.addresses_by_domain.items()) for address in addresses
     }
-    access = CurrentPolicyChecker(policies)
+    # No policy can lift a label's restrictions.
+    access = CurrentPolicyChecker(PolicyIndex(select_origins(cluster, (PolicyOrigin.HOST, PolicyOrigin.NETWORK))))
     suggested = []
     restricted: list[FlowReport] = []
     for workload in sorted(subjects, key=_workload_sort_key):
@@ -221,10 +222,8 @@ def select_pods(
     """Return the pods that `query` selects: labels (`app=web`), `[NAMESPACE/]POD`, or a filter of `weave flows`."""
     pods = [pod for pod in cluster.pods.values() if not pod.host_network]
     if "=" in query:
-        selector = make_selector(
-            [Requirement(key, Operator.IN, frozenset({value})) for key, value in parse_labels(query.split(",")).items()]
-        )
-        return [pod for pod in pods if pod.namespace == namespace and selector_matches(selector, pod.labels)]
+        selector = select_by_labels(parse_labels(query.split(",")))
+        return [pod for pod in pods if namespace in pod.namespaces and selector_matches(selector, pod.labels)]
     place, slash, name = query.rpartition("/")
     key = NamespacedName(place if slash else namespace, name)
     matching = [pod for pod in pods if NamespacedName(pod.namespace, pod.name) == key]

@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from itertools import chain
 
 from weave.npc.explain.connection import PREPOSITIONS, describe_peer
+from weave.npc.policy.cilium import original_cilium_policy_name
 from weave.npc.policy.cilium_peers import CONTROL_PLANE
 from weave.npc.policy.joined import unresolved_cluster_selector_reason
 from weave.npc.policy.matching import PolicyIndex, rules_of, tier_rules_of
@@ -29,6 +30,7 @@ from weave.npc.policy.model import (
     ServicePeer,
     TierRule,
 )
+from weave.npc.policy.namespaces import labels_of_namespace, matches_namespace_labels
 from weave.npc.policy.selectors import EVERYTHING, format_selector, selector_matches
 
 
@@ -50,15 +52,16 @@ def find_unmatched_selectors(
     All cluster policies are checked. NetworkPolicies are checked only in `namespaces` (None means all namespaces).
     """
     pods = _PodLabelIndex(cluster)
-    for key, policy in sorted(cluster.policies.items(), key=lambda entry: str(entry[0])):
+    for policy in sorted(cluster.policies.values(), key=lambda policy: policy.display_name):
         if namespaces is not None and policy.namespace not in namespaces:
             continue
         if policy.pod_selector != EVERYTHING and not pods.any_pod_matches(policy.pod_selector, None, policy.namespace):
-            yield UnmatchedSelector(str(key), f"podSelector {format_selector(policy.pod_selector)}")
+            yield UnmatchedSelector(policy.display_name, f"podSelector {format_selector(policy.pod_selector)}")
         for direction in Direction:
             peers = chain.from_iterable(rule.peers or () for rule in rules_of(policy, direction) or ())
-            yield from _unmatched_peers(str(key), direction, peers, pods, policy.namespace)
-    for name, subject in sorted(cluster.cluster_policies.items()):
+            yield from _unmatched_peers(policy.display_name, direction, peers, pods, policy.namespace)
+    for subject in sorted(cluster.cluster_policies.values(), key=lambda policy: policy.name):
+        name = subject.name
         if (subject.namespace_selector, subject.pod_selector) != (EVERYTHING, EVERYTHING) and not pods.any_pod_matches(
             subject.pod_selector, subject.namespace_selector, ""
         ):
@@ -70,21 +73,35 @@ def find_unmatched_selectors(
             yield from _unmatched_peers(name, direction, peers, pods, "")
 
 
+def list_policies_without_subjects(cluster: ClusterSnapshot) -> list[str]:
+    """Return the names of the policies that select no pod of the cluster."""
+    pods = _PodLabelIndex(cluster)
+    names = [
+        policy.display_name
+        for policy in cluster.policies.values()
+        if not pods.any_pod_matches(policy.pod_selector, None, policy.namespace)
+    ]
+    names += [
+        policy.name
+        for policy in cluster.cluster_policies.values()
+        if not pods.any_pod_matches(policy.pod_selector, policy.namespace_selector, "")
+    ]
+    return sorted(set(map(original_cilium_policy_name, names)))
+
+
 def unmatchable_peer_warnings(cluster: ClusterSnapshot) -> Iterator[tuple[str, str]]:
     """Yield a policy name and a warning for each node, service, CIDR or cluster peer that cannot match as written."""
     policies = PolicyIndex(cluster)
-    named: list[tuple[object, NetworkPolicy | ClusterPolicy]] = [
-        *cluster.policies.items(),
-        *cluster.cluster_policies.items(),
-    ]
-    for name, policy in named:
+    both_kinds: list[NetworkPolicy | ClusterPolicy] = [*cluster.policies.values(), *cluster.cluster_policies.values()]
+    for policy in both_kinds:
+        name = policy.display_name
         rules: Sequence[PolicyRule | TierRule] = (*(policy.ingress or ()), *(policy.egress or ()))
         for peer in dict.fromkeys(peer for rule in rules for peer in rule.peers or ()):
             if reason := _why_peer_cannot_match(policies, peer, rules):
-                yield str(name), f"{reason}, so the rule for {describe_peer(peer)} matches nothing."
+                yield name, f"{reason}, so the rule for {describe_peer(peer)} matches nothing."
             elif isinstance(peer, MultiClusterPeer) and (reason := unresolved_cluster_selector_reason(peer, cluster)):
                 effect = "also denies" if peer.is_in_deny_rule else "does not allow"
-                yield str(name), f"{reason}, so the rule for {describe_peer(peer)} {effect} peers that it cannot check."
+                yield name, f"{reason}, so the rule for {describe_peer(peer)} {effect} peers that it cannot check."
 
 
 def _why_peer_cannot_match(policies: PolicyIndex, peer: Peer, rules: Sequence[PolicyRule | TierRule]) -> str:
@@ -148,14 +165,14 @@ class _PodLabelIndex:
     """An index of the distinct pod label sets, which is much smaller than the list of pods."""
 
     def __init__(self, cluster: ClusterSnapshot) -> None:
-        by_namespace: dict[str, dict[tuple[tuple[str, str], ...], Labels]] = defaultdict(dict)
+        by_namespace: dict[tuple[str, ...], dict[tuple[tuple[str, str], ...], Labels]] = defaultdict(dict)
         for pod in cluster.pods.values():
-            by_namespace[pod.namespace].setdefault(tuple(sorted(pod.labels.items())), pod.labels)
-        self._pod_labels_by_namespace: Mapping[str, Collection[Labels]] = {
-            name: rows.values() for name, rows in by_namespace.items()
+            by_namespace[pod.namespaces].setdefault(tuple(sorted(pod.labels.items())), pod.labels)
+        self._pod_labels_by_namespace: Mapping[tuple[str, ...], Collection[Labels]] = {
+            names: rows.values() for names, rows in by_namespace.items()
         }
         self._namespace_labels = {
-            name: (row.labels if (row := cluster.namespaces.get(name)) else {}) for name in by_namespace
+            names: [labels_of_namespace(cluster.namespaces, name) for name in names] for names in by_namespace
         }
         self._node_labels = [node.labels for node in cluster.nodes.values()]
         self._match_cache: dict[tuple[Selector, Selector | str], bool] = {}
@@ -168,14 +185,12 @@ class _PodLabelIndex:
         """Return whether any pod matches both selectors. If `namespaces` is None, search only `own_namespace`."""
         key = (pods, own_namespace if namespaces is None else namespaces)
         if key not in self._match_cache:
-            places = (
-                [own_namespace]
-                if namespaces is None
-                else [name for name, labels in self._namespace_labels.items() if selector_matches(namespaces, labels)]
-            )
+            places = [
+                names
+                for names, label_sets in self._namespace_labels.items()
+                if (own_namespace in names if namespaces is None else matches_namespace_labels(namespaces, label_sets))
+            ]
             self._match_cache[key] = any(
-                selector_matches(pods, labels)
-                for name in places
-                for labels in self._pod_labels_by_namespace.get(name, ())
+                selector_matches(pods, labels) for names in places for labels in self._pod_labels_by_namespace[names]
             )
         return self._match_cache[key]

@@ -31,8 +31,14 @@ from operator import eq, itemgetter
 from weave.addresses import ip_network
 from weave.npc.http.config import MAX_PREVIOUS_GENERATIONS, PREVIOUS
 from weave.npc.policy.domains import domain_to_regex
-from weave.npc.policy.model import ContentPattern, RequestPattern, ServerNamePattern
-from weave.npc.policy.requests import ANY_PATH, PLACEHOLDER, exclude_chars_from_regex, expanded_regex_length
+from weave.npc.policy.model import ContentPattern, PatternIntersection, RequestPattern, ServerNamePattern
+from weave.npc.policy.requests import (
+    ANY_PATH,
+    PLACEHOLDER,
+    exclude_chars_from_regex,
+    expanded_regex_length,
+    flatten_pattern,
+)
 from weave.npc.ruleset.requests import HttpRuleset, PortHttpRules
 
 Rows = tuple[tuple[str, str], ...]
@@ -84,9 +90,10 @@ def compile_haproxy_maps(plan: HttpRuleset, generation: int, former_servers: Seq
             rules += _http_rules_to_map_regexes(numbers[identity], server, generation)
             dropped_peer_rules.append(_dropped_peers_regex(numbers[identity], server, generation))
         has_headers = any(
-            isinstance(pattern, RequestPattern) and pattern.headers
+            isinstance(part, RequestPattern) and part.headers
             for opened in server.allowed_requests_by_peer_group.values()
             for _, pattern in opened or ()
+            for part in flatten_pattern(pattern)
         )
         servers.append(
             (
@@ -131,6 +138,9 @@ def _pattern_to_regex_parts(endpoint_ids: str, pattern: ContentPattern | None) -
     """Return the parts of the haproxy regex that allows a request pattern; a pattern of None allows all requests."""
     if pattern is None:
         return (f"{_ANY_KIND}{endpoint_ids}",)
+    if isinstance(pattern, PatternIntersection):
+        lookahead = "".join(_pattern_to_regex_parts(endpoint_ids, pattern.first))
+        return f"(?={lookahead})", *_pattern_to_regex_parts(endpoint_ids, pattern.second)
     if isinstance(pattern, ServerNamePattern):
         return f"TLS {endpoint_ids}", *_split_literal_prefix(domain_to_regex(pattern.name)), f"$(?!{_LINE[1]})"
     method, host = (

@@ -33,6 +33,7 @@ from weave.npc.policy.model import (
     Operator,
     Peer,
     PodPeer,
+    PolicyOrigin,
     PolicyRule,
     Requirement,
     Selector,
@@ -69,20 +70,18 @@ def original_cilium_policy_name(name: str) -> str:
     return name.partition(":")[0] if name.startswith((f"{CILIUM_KIND}/", f"{CLUSTERWIDE_KIND}/")) else name
 
 
-def remove_translated_policies(cluster: ClusterSnapshot, origins: Collection[str]) -> ClusterSnapshot:
-    """Return the cluster without the policies that were translated from the objects named in `origins`."""
+def remove_translated_policies(
+    cluster: ClusterSnapshot, names: Collection[str], origin: PolicyOrigin | None = None
+) -> ClusterSnapshot:
+    """Return the cluster without the policies that were translated from the named objects of one origin, or of all."""
+
+    def is_kept(policy: NetworkPolicy | ClusterPolicy) -> bool:
+        return origin not in (None, policy.origin) or original_cilium_policy_name(policy.display_name) not in names
+
     return replace(
         cluster,
-        policies={
-            key: policy
-            for key, policy in cluster.policies.items()
-            if original_cilium_policy_name(str(key)) not in origins
-        },
-        cluster_policies={
-            name: policy
-            for name, policy in cluster.cluster_policies.items()
-            if original_cilium_policy_name(name) not in origins
-        },
+        policies={key: policy for key, policy in cluster.policies.items() if is_kept(policy)},
+        cluster_policies={key: policy for key, policy in cluster.cluster_policies.items() if is_kept(policy)},
     )
 
 

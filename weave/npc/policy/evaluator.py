@@ -5,17 +5,20 @@ runs the evaluators in order, and the first that does not return `NEXT` decides:
 
     exempt ──► tier Admin ──► NetworkPolicy ──► tier Baseline ──► accepted
 
+The stages after `exempt` run once for each origin whose policies select the pod, and every origin must accept.
+
 `exempt` accepts the traffic to which policies never apply: traffic of non-pods and host-network pods, from a pod to
 itself, and from a node to its local pods. A connection is evaluated after DNAT, so a service address has already been
 translated to a pod's address.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from enum import Enum
 
 from weave.npc.policy.matching import (
     ConnectionEndpoint,
+    OriginPolicies,
     PodConnection,
     PolicyIndex,
     matches_peer,
@@ -23,7 +26,16 @@ from weave.npc.policy.matching import (
     rules_of,
     tier_rules_of,
 )
-from weave.npc.policy.model import Direction, InvalidRuleEntry, Pod, PolicyRule, Tier, TierAction, TierRule
+from weave.npc.policy.model import (
+    ClusterPolicy,
+    Direction,
+    InvalidRuleEntry,
+    Pod,
+    PolicyOrigin,
+    PolicyRule,
+    TierAction,
+    TierRule,
+)
 from weave.npc.policy.requests import matches_l7_pattern
 
 
@@ -58,11 +70,12 @@ class StageResult:
     rule_name: str = ""
     reason: str = ""
     """The reason why the connection is exempt."""
+    origin: PolicyOrigin = PolicyOrigin.HOST
 
 
 @dataclass(frozen=True, slots=True)
 class DirectionDecision:
-    """The verdict for ingress or egress. The last stage in `findings` decided the verdict."""
+    """The verdict for ingress or egress. The last of `stage_results` decided the verdict."""
 
     direction: Direction
     stage_results: tuple[StageResult, ...]
@@ -86,8 +99,13 @@ class PolicyVerdict:
         return self.egress.is_allowed and self.ingress.is_allowed
 
 
-_UNDECIDED = {stage: StageResult(stage, StageVerdict.NEXT) for stage in EvaluationStage}
+_UNDECIDED = {
+    (stage, origin): StageResult(stage, StageVerdict.NEXT, origin=origin)
+    for stage in EvaluationStage
+    for origin in PolicyOrigin
+}
 """A preallocated `NEXT` result for each stage, because `NEXT` is the most frequent result."""
+_NO_POLICIES = (OriginPolicies(PolicyOrigin.HOST),)
 
 
 # The verdict
@@ -103,13 +121,31 @@ def evaluate(policies: PolicyIndex, connection: PodConnection) -> PolicyVerdict:
 
 def evaluate_direction(policies: PolicyIndex, connection: PodConnection, direction: Direction) -> DirectionDecision:
     """Evaluate a connection against the policies of one direction."""
-    findings = []
-    for evaluator in EVALUATORS:
-        finding = evaluator(policies, connection, direction)
-        findings.append(finding)
-        if finding.verdict is not StageVerdict.NEXT:
+    results = [_evaluate_exemptions(policies, connection, direction)]
+    subject, _ = _subject_and_peer(connection, direction)
+    if subject.pod is None or results[0].verdict is StageVerdict.ACCEPT:
+        return DirectionDecision(direction, tuple(results))
+    for selecting in policies.policies_by_origin(subject.pod, direction) or _NO_POLICIES:
+        for result in _evaluate_stages(policies, selecting, connection, direction):
+            results.append(result)
+            if result.verdict is not StageVerdict.NEXT:
+                break
+        if results[-1].verdict is StageVerdict.DENY:
             break
-    return DirectionDecision(direction, tuple(findings))
+    return DirectionDecision(direction, tuple(results))
+
+
+def _evaluate_stages(
+    policies: PolicyIndex, selecting: OriginPolicies, connection: PodConnection, direction: Direction
+) -> Iterator[StageResult]:
+    """Yield the result of each stage for the policies of one origin."""
+    origin = selecting.origin
+    undecided = _UNDECIDED[EvaluationStage.ADMIN, origin]
+    yield _evaluate_tier(policies, selecting.admin_policies, connection, direction, undecided)
+    yield _evaluate_network_policies(policies, selecting, connection, direction)
+    undecided = _UNDECIDED[EvaluationStage.BASELINE, origin]
+    yield _evaluate_tier(policies, selecting.baseline_policies, connection, direction, undecided)
+    yield StageResult(EvaluationStage.DEFAULT, StageVerdict.ACCEPT, origin=origin)
 
 
 def _evaluate_exemptions(policies: PolicyIndex, connection: PodConnection, direction: Direction) -> StageResult:
@@ -126,30 +162,28 @@ def _evaluate_exemptions(policies: PolicyIndex, connection: PodConnection, direc
     return (
         StageResult(EvaluationStage.EXEMPT, StageVerdict.ACCEPT, reason=reason)
         if reason
-        else _UNDECIDED[EvaluationStage.EXEMPT]
+        else _UNDECIDED[EvaluationStage.EXEMPT, PolicyOrigin.HOST]
     )
 
 
-def _evaluate_admin_tier(policies: PolicyIndex, connection: PodConnection, direction: Direction) -> StageResult:
-    return _evaluate_tier(policies, connection, direction, Tier.ADMIN, EvaluationStage.ADMIN)
-
-
-def _evaluate_baseline_tier(policies: PolicyIndex, connection: PodConnection, direction: Direction) -> StageResult:
-    return _evaluate_tier(policies, connection, direction, Tier.BASELINE, EvaluationStage.BASELINE)
-
-
 def _evaluate_tier(
-    policies: PolicyIndex, connection: PodConnection, direction: Direction, tier: Tier, stage: EvaluationStage
+    policies: PolicyIndex,
+    tier: Sequence[ClusterPolicy],
+    connection: PodConnection,
+    direction: Direction,
+    undecided: StageResult,
 ) -> StageResult:
-    """Apply the first matching rule of a policy tier. A Pass rule skips the rest of the tier."""
+    """Apply the first matching rule of a policy tier, or return `undecided`. A Pass rule skips the rest of the tier."""
     subject, peer = _subject_and_peer(connection, direction)
     assert subject.pod is not None
-    for policy in policies.tier_policies(subject.pod, direction, tier):
+    for policy in tier:
         for index, rule in enumerate(tier_rules_of(policy, direction)):
             action = _matching_rule_action(policies, rule, subject.pod, peer, connection)
             if action is not None:
-                return StageResult(stage, _VERDICTS[action], (policy.name,), index, rule.name)
-    return _UNDECIDED[stage]
+                return StageResult(
+                    undecided.stage, _VERDICTS[action], (policy.name,), index, rule.name, origin=policy.origin
+                )
+    return undecided
 
 
 _VERDICTS = {
@@ -165,62 +199,45 @@ def _matching_rule_action(
     """Return a rule's action for a connection; None if the rule does not match."""
     if any(isinstance(part, InvalidRuleEntry) for part in (*rule.peers, *(rule.ports or ()))):
         return None if rule.action is TierAction.ACCEPT else TierAction.DENY
-    is_peer = _matches_any_peer(policies, rule, subject, peer)
+    is_peer = _matches_any_peer(policies, rule, None, subject, peer)
     return rule.action if is_peer and matches_ports(rule.ports, connection) else None
 
 
 def _matches_any_peer(
-    policies: PolicyIndex, rule: PolicyRule | TierRule, subject: Pod, peer: ConnectionEndpoint
+    policies: PolicyIndex, rule: PolicyRule | TierRule, namespace: str | None, subject: Pod, peer: ConnectionEndpoint
 ) -> bool:
+    """Return whether a rule matches a peer. `namespace` is that of the rule's policy."""
     is_deny = isinstance(rule, TierRule) and rule.action is TierAction.DENY
-    namespace = subject.namespace if isinstance(rule, PolicyRule) else None
     return rule.peers is None or any(
         matches_peer(policies, rule_peer, peer, own_namespace=namespace, own_node=subject.node, is_deny=is_deny)
         for rule_peer in rule.peers
     )
 
 
-def _evaluate_network_policies(policies: PolicyIndex, connection: PodConnection, direction: Direction) -> StageResult:
+def _evaluate_network_policies(
+    policies: PolicyIndex, selecting: OriginPolicies, connection: PodConnection, direction: Direction
+) -> StageResult:
     """Evaluate NetworkPolicies: if any policy selects the pod, allow only the traffic that a rule matches."""
     subject, peer = _subject_and_peer(connection, direction)
     assert subject.pod is not None
-    governing = policies.selecting_policies(subject.pod, direction)
-    for policy in governing:
+    for policy in selecting.network_policies:
         for index, rule in enumerate(rules_of(policy, direction) or ()):
-            if _rule_allows(policies, subject.pod, rule, peer, connection):
+            is_peer = _matches_any_peer(policies, rule, policy.namespace, subject.pod, peer)
+            if is_peer and _allows_port_and_request(rule, connection):
                 return StageResult(
-                    EvaluationStage.POLICY, StageVerdict.ACCEPT, (f"{policy.namespace}/{policy.name}",), index
+                    EvaluationStage.POLICY, StageVerdict.ACCEPT, (policy.display_name,), index, origin=policy.origin
                 )
-    names = tuple(f"{policy.namespace}/{policy.name}" for policy in governing)
-    return StageResult(EvaluationStage.POLICY, StageVerdict.DENY if names else StageVerdict.NEXT, names)
+    names = tuple(policy.display_name for policy in selecting.network_policies)
+    verdict = StageVerdict.DENY if names else StageVerdict.NEXT
+    return StageResult(EvaluationStage.POLICY, verdict, names, origin=selecting.origin)
 
 
-def _rule_allows(
-    policies: PolicyIndex, subject: Pod, rule: PolicyRule, peer: ConnectionEndpoint, connection: PodConnection
-) -> bool:
-    return (
-        _matches_any_peer(policies, rule, subject, peer)
-        and matches_ports(rule.ports, connection)
-        and (
-            rule.allowed_requests is None
-            or connection.request is None
-            or any(matches_l7_pattern(pattern, connection.request) for pattern in rule.allowed_requests)
-        )
+def _allows_port_and_request(rule: PolicyRule, connection: PodConnection) -> bool:
+    return matches_ports(rule.ports, connection) and (
+        rule.allowed_requests is None
+        or connection.request is None
+        or any(matches_l7_pattern(pattern, connection.request) for pattern in rule.allowed_requests)
     )
-
-
-def _evaluate_default(policies: PolicyIndex, connection: PodConnection, direction: Direction) -> StageResult:  # noqa: ARG001
-    return StageResult(EvaluationStage.DEFAULT, StageVerdict.ACCEPT)
-
-
-Evaluator = Callable[[PolicyIndex, PodConnection, Direction], StageResult]
-EVALUATORS: Sequence[Evaluator] = (
-    _evaluate_exemptions,
-    _evaluate_admin_tier,
-    _evaluate_network_policies,
-    _evaluate_baseline_tier,
-    _evaluate_default,
-)
 
 
 # Subject and peer

@@ -87,13 +87,14 @@ class FailClosedRewriter:
         inputs = (knows_hosts, can_list_services, subnets, cluster.policies, cluster.cluster_policies)
         if inputs != self._cache_key:
             self._cache_key = inputs
-            self._cached_snapshot = reduce(_rewrite_policies, substitutes, cluster)
+            self._cached_snapshot = reduce(rewrite_peers, substitutes, cluster)
         return replace(
             cluster, policies=self._cached_snapshot.policies, cluster_policies=self._cached_snapshot.cluster_policies
         )
 
 
-def _rewrite_policies(cluster: ClusterSnapshot, substitute: Substitute) -> ClusterSnapshot:
+def rewrite_peers(cluster: ClusterSnapshot, substitute: Substitute) -> ClusterSnapshot:
+    """Return only the policies of a cluster, with each peer replaced. An unchanged policy keeps its identity."""
     return ClusterSnapshot(
         policies={key: _rewrite_policy(policy, substitute) for key, policy in cluster.policies.items()},
         cluster_policies={

@@ -224,6 +224,7 @@ def _group_pods(
             pod.host_network,
             pod.node if mentions.has_local_node_peer else None,
             pod.namespace if pod.namespace in mentions.namespaces_with_policies else None,
+            pod.is_also_in_default,
             namespaces.get(pod.namespace, _label_values(nothing, namespace_label_keys)),
             _label_values(pod.labels, pod_label_keys),
             frozenset((name, *port) for name in mentions.named_ports for port in resolve_named_port(name, pod))

@@ -5,7 +5,7 @@ host. Weave DNS forwards to the same resolvers. So a DNS rule, which has only po
 if it allows weave DNS. The container gains no answer by that, and one policy works on all hosts.
 """
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
 from typing import TypeVar
 
@@ -14,11 +14,13 @@ from weave.npc.policy.model import (
     DNS_PORT,
     CidrPeer,
     ClusterPolicy,
+    DomainPeer,
     ExternalPeer,
     HostDns,
     HostPeer,
     NetworkPolicy,
     Peer,
+    PolicyOrigin,
     PolicyRule,
     PortRange,
     TierAction,
@@ -37,7 +39,32 @@ def allow_host_resolvers(policy: Policy, dns: HostDns) -> Policy:
     return policy if egress == policy.egress else replace(policy, egress=egress)
 
 
-def list_named_dns_servers(policies: Iterable[NetworkPolicy | ClusterPolicy]) -> Iterator[IPAddress]:
+def list_trusted_dns_servers(policies: Sequence[NetworkPolicy | ClusterPolicy]) -> set[IPAddress]:
+    """Return the servers that policies name, and whose responses may open the domain name rules of this host.
+
+    All rules share the learned IPs. So an origin's servers count only if no earlier origin has domain name rules, and
+    a label's servers only if every label with domain names lists them.
+    """
+    servers: set[IPAddress] = set()
+    for origin in (PolicyOrigin.HOST, PolicyOrigin.NETWORK):
+        own = [policy for policy in policies if policy.origin is origin]
+        servers.update(_list_named_dns_servers(own))
+        if any(map(has_domain_rule, own)):
+            return servers
+    named_by_labels = [set(_list_named_dns_servers([policy])) for policy in policies if has_domain_rule(policy)]
+    return servers | set.intersection(*named_by_labels) if named_by_labels else servers
+
+
+def has_domain_rule(policy: NetworkPolicy | ClusterPolicy) -> bool:
+    """Return whether a policy has an egress rule with domain names."""
+    return any(
+        isinstance(peer.cidr_or_domain if isinstance(peer, ExternalPeer) else peer, DomainPeer)
+        for rule in policy.egress or ()
+        for peer in rule.peers or ()
+    )
+
+
+def _list_named_dns_servers(policies: Iterable[NetworkPolicy | ClusterPolicy]) -> Iterator[IPAddress]:
     """Yield the servers that DNS rules allow by their exact IP, such as the `dns:` server of a Compose service."""
     for policy in policies:
         for rule in filter(_is_dns_allow_rule, policy.egress or ()):

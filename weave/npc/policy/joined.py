@@ -8,12 +8,14 @@ a deny rule. A deny rule also matches every address of other clusters for which 
 """
 
 from collections.abc import Iterator
+from dataclasses import replace
 
 from weave.addresses import IPAddress
-from weave.labels import LABELS_UNKNOWN, MAX_LABELS, Labels, PodLabels, namespace_and_pod_name, pod_key_of
+from weave.labels import LABELS_UNKNOWN, MAX_LABELS, Labels, PodLabels, namespaces_of, pod_key_of
 from weave.npc.policy.cilium_peers import ALL_PEERS, NAMESPACE_NAME
 from weave.npc.policy.model import (
     CLUSTER_LABEL,
+    NETWORK_LABEL_PREFIX,
     SERVICE_ACCOUNT_LABEL,
     ClusterIdentity,
     ClusterSnapshot,
@@ -22,7 +24,9 @@ from weave.npc.policy.model import (
     Peer,
     RemoteClusterEndpoint,
     Requirement,
+    Selector,
 )
+from weave.npc.policy.namespaces import matches_namespace_labels
 from weave.npc.policy.selectors import matches_requirement, selector_matches
 
 
@@ -108,29 +112,27 @@ def _match_remote_endpoint_labels(peer: MultiClusterPeer, endpoint: RemoteCluste
         return False
     if LABELS_UNKNOWN in endpoint.labels:
         return None
-    results = {
-        None if labels is None else matches_requirement(requirement, labels)
-        for requirement, labels in _requirement_label_pairs(peer, endpoint)
-    }
+    results = set(_match_requirements(peer, endpoint))
     if False in results:
         return False
     return None if None in results else True
 
 
-def _requirement_label_pairs(
-    peer: MultiClusterPeer, endpoint: RemoteClusterEndpoint
-) -> Iterator[tuple[Requirement, Labels | None]]:
-    """Yield (requirement, labels to test) for each requirement of the peer's namespace and pod selectors.
-
-    The labels are those of `endpoint` or of its namespace, or None if they are unknown.
-    """
+def _match_requirements(peer: MultiClusterPeer, endpoint: RemoteClusterEndpoint) -> Iterator[bool | None]:
+    """Yield whether an endpoint meets each requirement of the peer's selectors; None if its labels are unknown."""
     assert peer.pod_peer.namespace_selector is not None, "the parser sets the policy's namespace"
     known = PodLabels(endpoint.labels) if pod_key_of(endpoint.labels) is None else endpoint.kubernetes_labels
-    name = {NAMESPACE_NAME: namespace_and_pod_name(endpoint.labels, "")[0]}
+    names = [{NAMESPACE_NAME: name} for name in namespaces_of(endpoint.labels)]
     for requirement in peer.pod_peer.namespace_selector.requirements:
-        yield requirement, name if requirement.key == NAMESPACE_NAME else known.namespace_labels
+        if requirement.key == NAMESPACE_NAME:
+            yield matches_namespace_labels(Selector((requirement,)), names)
+        else:
+            key = requirement.key.removeprefix(NETWORK_LABEL_PREFIX)
+            yield _match_if_known(replace(requirement, key=key), known.namespace_labels)
     for requirement in peer.pod_peer.pod_selector.requirements:
-        yield (
-            requirement,
-            None if requirement.key == SERVICE_ACCOUNT_LABEL else known.pod_labels,
-        )  # a pod can set this label on itself
+        is_spoofable = requirement.key == SERVICE_ACCOUNT_LABEL  # a pod can set this label on itself
+        yield _match_if_known(requirement, None if is_spoofable else known.pod_labels)
+
+
+def _match_if_known(requirement: Requirement, labels: Labels | None) -> bool | None:
+    return None if labels is None else matches_requirement(requirement, labels)

@@ -262,12 +262,8 @@ def build_snapshot(manifests: Sequence[Manifest]) -> ClusterSnapshot:
         },
         namespaces={manifest.name: manifest for manifest in manifests if isinstance(manifest, Namespace)},
         nodes={manifest.name: manifest for manifest in manifests if isinstance(manifest, Node)},
-        policies={
-            NamespacedName(manifest.namespace, manifest.name): manifest
-            for manifest in manifests
-            if isinstance(manifest, NetworkPolicy)
-        },
-        cluster_policies={manifest.name: manifest for manifest in manifests if isinstance(manifest, ClusterPolicy)},
+        policies={manifest.key: manifest for manifest in manifests if isinstance(manifest, NetworkPolicy)},
+        cluster_policies={manifest.key: manifest for manifest in manifests if isinstance(manifest, ClusterPolicy)},
         services={
             NamespacedName(manifest.namespace, manifest.name): manifest
             for manifest in manifests

@@ -20,16 +20,15 @@ from weave.npc.policy.model import (
     HostPeer,
     IcmpType,
     InvalidRuleEntry,
-    Labels,
     MultiClusterPeer,
     NamedPort,
-    Namespace,
     NetworkPolicy,
     Node,
     NodePeer,
     Peer,
     Pod,
     PodPeer,
+    PolicyOrigin,
     PolicyRule,
     Port,
     PortRange,
@@ -38,6 +37,7 @@ from weave.npc.policy.model import (
     Tier,
     TierRule,
 )
+from weave.npc.policy.namespaces import selects_namespace_of
 from weave.npc.policy.requests import HttpRequest, TlsConnection
 from weave.npc.policy.selectors import selector_matches
 from weave.npc.policy.services import ServiceBackends, backends_of
@@ -71,7 +71,38 @@ class PodConnection:
     """None means any request. HTTP rules then also match, because the kernel opens the port for them."""
 
 
-_NOTHING: Labels = {}
+@dataclass(frozen=True, slots=True)
+class OriginPolicies:
+    """The policies of one origin that select a pod in one direction, in evaluation order."""
+
+    origin: PolicyOrigin
+    admin_policies: Sequence[ClusterPolicy] = ()
+    network_policies: Sequence[NetworkPolicy] = ()
+    baseline_policies: Sequence[ClusterPolicy] = ()
+
+    @property
+    def all_policies(self) -> tuple[NetworkPolicy | ClusterPolicy, ...]:
+        """Return the policies of all stages."""
+        return (*self.admin_policies, *self.network_policies, *self.baseline_policies)
+
+
+def split_by_origin(
+    admin: Sequence[ClusterPolicy], network_policies: Sequence[NetworkPolicy], baseline: Sequence[ClusterPolicy]
+) -> list[OriginPolicies]:
+    """Group the policies that select a pod by origin. Omit the origins that have none."""
+    origins = [policy.origin for stage in (admin, network_policies, baseline) for policy in stage]
+    if origins and origins.count(origins[0]) == len(origins):  # the common case
+        return [OriginPolicies(origins[0], admin, network_policies, baseline)]
+    return [
+        OriginPolicies(
+            origin,
+            [policy for policy in admin if policy.origin is origin],
+            [policy for policy in network_policies if policy.origin is origin],
+            [policy for policy in baseline if policy.origin is origin],
+        )
+        for origin in PolicyOrigin
+        if origin in origins
+    ]
 
 
 @dataclass(frozen=True)
@@ -85,10 +116,11 @@ class PolicyIndex:
         default_factory=dict, init=False
     )
     """The tier policies of each pod, keyed by namespace, pod name, direction and tier."""
-    _tier_policies_by_namespace: dict[tuple[str, bool], Sequence[ClusterPolicy]] = field(
+    _tier_policies_by_namespace: dict[tuple[tuple[str, ...], bool], Sequence[ClusterPolicy]] = field(
         default_factory=dict, init=False
     )
-    """The tier policies by (namespace, is Admin). Cilium policies can produce many tier policies per namespace."""
+    """The tier policies by (namespaces, is Admin). Cilium policies can produce many tier policies per namespace."""
+    _origins_by_pod: dict[tuple[str, str, bool], Sequence[OriginPolicies]] = field(default_factory=dict, init=False)
     _backends_by_service: dict[ServicePeer, ServiceBackends] = field(default_factory=dict, init=False)
     _joined_cluster_ips_cache: dict[MultiClusterPeer, frozenset[IPAddress]] = field(default_factory=dict, init=False)
 
@@ -145,18 +177,25 @@ class PolicyIndex:
         """Return the connection endpoint for an IP address, with the pod that owns the address, if any."""
         return ConnectionEndpoint(address, self._pods_by_address.get(address))
 
-    def namespace_labels(self, pod: Pod) -> Labels:
-        """Return the labels of a pod's namespace; empty if the namespace is unknown."""
-        namespace: Namespace | None = self.snapshot.namespaces.get(pod.namespace)
-        return namespace.labels if namespace else _NOTHING
+    def policies_by_origin(self, pod: Pod, direction: Direction) -> Sequence[OriginPolicies]:
+        """Return the policies that select a pod in this direction, for each origin that has any."""
+        key = pod.namespace, pod.name, direction is Direction.INGRESS
+        if key not in self._origins_by_pod:
+            self._origins_by_pod[key] = split_by_origin(
+                self.tier_policies(pod, direction, Tier.ADMIN),
+                self.selecting_policies(pod, direction),
+                self.tier_policies(pod, direction, Tier.BASELINE),
+            )
+        return self._origins_by_pod[key]
 
     def selecting_policies(self, pod: Pod, direction: Direction) -> Sequence[NetworkPolicy]:
-        """Return the NetworkPolicies that select a pod and apply to this direction, sorted by name."""
+        """Return the NetworkPolicies of all origins that select a pod in this direction, by namespace and name."""
         key = pod.namespace, pod.name, direction is Direction.INGRESS
         if key not in self._policies_by_pod:
             self._policies_by_pod[key] = [
                 policy
-                for policy in self._policies_by_namespace.get(pod.namespace, ())
+                for namespace in pod.namespaces
+                for policy in self._policies_by_namespace.get(namespace, ())
                 if rules_of(policy, direction) is not None and selector_matches(policy.pod_selector, pod.labels)
             ]
         return self._policies_by_pod[key]
@@ -167,13 +206,12 @@ class PolicyIndex:
             return ()
         key = pod.namespace, pod.name, direction is Direction.INGRESS, tier is Tier.ADMIN
         if key not in self._tier_policies_by_pod:
-            rule_path = pod.namespace, tier is Tier.ADMIN
+            rule_path = pod.namespaces, tier is Tier.ADMIN
             if rule_path not in self._tier_policies_by_namespace:
-                labels = self.namespace_labels(pod)
                 self._tier_policies_by_namespace[rule_path] = [
                     policy
                     for policy in self._policies_by_tier[tier]
-                    if selector_matches(policy.namespace_selector, labels)
+                    if selects_namespace_of(policy.namespace_selector, pod, self.snapshot.namespaces)
                 ]
             self._tier_policies_by_pod[key] = [
                 policy
@@ -283,8 +321,8 @@ def _matches_pod_peer(policies: PolicyIndex, peer: PodPeer, pod: Pod, own_namesp
     if pod.host_network or not selector_matches(peer.pod_selector, pod.labels):
         return False
     if peer.namespace_selector is None:
-        return pod.namespace == own_namespace
-    return selector_matches(peer.namespace_selector, policies.namespace_labels(pod))
+        return own_namespace in pod.namespaces
+    return selects_namespace_of(peer.namespace_selector, pod, policies.snapshot.namespaces)
 
 
 def matches_ports(ports: Iterable[Port | InvalidRuleEntry] | None, connection: PodConnection) -> bool:

@@ -8,11 +8,12 @@ allowed.
 
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field, replace
-from functools import cached_property
+from functools import cached_property, reduce
 
 from weave.npc.policy.groups import EndpointGroup, EndpointGroupKind, PortEquivalenceClass, collect_references
 from weave.npc.policy.matching import (
     ConnectionEndpoint,
+    OriginPolicies,
     PolicyIndex,
     matches_peer,
     resolve_named_port,
@@ -21,6 +22,7 @@ from weave.npc.policy.matching import (
 )
 from weave.npc.policy.model import (
     AnyPort,
+    ClusterPolicy,
     ClusterSnapshot,
     ContentPattern,
     Direction,
@@ -29,6 +31,7 @@ from weave.npc.policy.model import (
     InvalidRuleEntry,
     NamedPort,
     NetworkPolicy,
+    PatternIntersection,
     Peer,
     Pod,
     PodPeer,
@@ -38,14 +41,18 @@ from weave.npc.policy.model import (
     Protocol,
     Requirement,
     Selector,
-    Tier,
     TierAction,
     TierRule,
 )
+from weave.npc.policy.namespaces import selects_namespace_of
 from weave.npc.policy.selectors import matches_requirement
 
 Bits = int
 """A bit set of groups: bit i stands for group i."""
+HttpFilters = tuple[Bits, Sequence[tuple[str, ContentPattern, Bits]]]
+"""The peer groups without unrestricted access to a port, and the requests that they may send.
+
+Each request pattern has the name of its policy, and the peer groups to which it applies."""
 
 
 @dataclass(frozen=True)
@@ -67,35 +74,35 @@ class ReachabilityMatrix:
         """Return a table in which `[port group][source group]` is the bit set of the reachable destination groups."""
         return [self._reachable_groups_on_ports(ports) for ports in self.port_classes]
 
-    def http_rules_on_port(
-        self, index: int, port: int, direction: Direction
-    ) -> tuple[Bits, Sequence[tuple[str, ContentPattern, Bits]]]:
-        """Return (filtered peer groups, HTTP rules that filter them) for one TCP port of the pod group `index`.
-
-        The groups are a bit set. Each rule is (policy name, request pattern, peer groups to which the pattern applies).
-        Call this only if a NetworkPolicy selects the pod group in this direction.
-        """
+    def http_rules_on_port(self, index: int, port: int, direction: Direction) -> HttpFilters:
+        """Return the HTTP rules for one TCP port of the pod group `index`, which a NetworkPolicy must select."""
         pod = self.groups[index].representative.pod
         ports = PortEquivalenceClass(Protocol.TCP, ((port, port),))
         assert pod is not None
-        admin = [
-            rule
-            for policy in self.policies.tier_policies(pod, direction, Tier.ADMIN)
-            for rule in tier_rules_of(policy, direction)
-        ]
-        _, candidates = self._evaluate_tier(index, ports, direction, admin, self._all_groups_mask)
+        origins = self.policies.policies_by_origin(pod, direction)
+        filters = [self._http_rules_of_origin(index, ports, direction, selecting) for selecting in origins]
+        if len(filters) == 1:
+            return filters[0]
+        denied = self._all_groups_mask & ~self._allowed_peer_groups(index, ports, direction)
+        filters.append((denied, ()))
+        return reduce(_intersect_http_filters, filters)
+
+    def _http_rules_of_origin(
+        self, index: int, ports: PortEquivalenceClass, direction: Direction, selecting: OriginPolicies
+    ) -> HttpFilters:
+        if not selecting.network_policies:
+            return 0, ()  # tiers have no HTTP rules
+        _, candidates = self._evaluate_tier(index, ports, direction, selecting.admin_policies, self._all_groups_mask)
         filters = []
-        for policy in self.policies.selecting_policies(pod, direction):
+        for policy in selecting.network_policies:
             for rule in rules_of(policy, direction) or ():
-                matched = self._groups_matching_rule(rule, index) & self._groups_matching_ports(
+                matched = self._groups_matching_rule(rule, index, policy.namespace) & self._groups_matching_ports(
                     rule.ports, index, ports, direction
                 )
                 if rule.allowed_requests is None:
                     candidates &= ~matched
                 else:
-                    filters += [
-                        (f"{policy.namespace}/{policy.name}", pattern, matched) for pattern in rule.allowed_requests
-                    ]
+                    filters += [(policy.display_name, pattern, matched) for pattern in rule.allowed_requests]
         return candidates, [(name, pattern, matched & candidates) for name, pattern, matched in filters]
 
     @cached_property
@@ -125,51 +132,46 @@ class ReachabilityMatrix:
         pod = self.groups[index].representative.pod
         if pod is None or pod.host_network:
             return self._all_groups_mask
-        admin = self.policies.tier_policies(pod, direction, Tier.ADMIN)
-        own = self.policies.selecting_policies(pod, direction)
-        base = () if own else self.policies.tier_policies(pod, direction, Tier.BASELINE)
         # For ingress, named ports resolve on the pod itself, so pods with different names need separate entries.
         names = frozenset(pod.ports) if direction is Direction.INGRESS else None
         node = pod.node if self._has_local_node_peer else None
-        key = (ports, direction, names, node, *(id(rule) for rule in (*admin, *own, *base)))
-        if key not in self._allowed_peer_groups_cache:
-            admin_rules, base_rules = (
-                [rule for policy in tier for rule in tier_rules_of(policy, direction)] for tier in (admin, base)
-            )
-            self._allowed_peer_groups_cache[key] = self._evaluate_all_tiers(
-                index, ports, direction, admin_rules, own, base_rules
-            )
-        return self._allowed_peer_groups_cache[key]
+        allowed = self._all_groups_mask
+        for selecting in self.policies.policies_by_origin(pod, direction):
+            key = (ports, direction, names, node, *map(id, selecting.all_policies))
+            if key not in self._allowed_peer_groups_cache:
+                self._allowed_peer_groups_cache[key] = self._evaluate_all_tiers(index, ports, direction, selecting)
+            allowed &= self._allowed_peer_groups_cache[key]
+        return allowed
 
     def _evaluate_all_tiers(
+        self, index: int, ports: PortEquivalenceClass, direction: Direction, selecting: OriginPolicies
+    ) -> Bits:
+        admin, own, baseline = selecting.admin_policies, selecting.network_policies, selecting.baseline_policies
+        accepted, remaining = self._evaluate_tier(index, ports, direction, admin, self._all_groups_mask)
+        if own:
+            return accepted | remaining & self._allowed_by_network_policies(index, ports, direction, own)
+        also, left = self._evaluate_tier(index, ports, direction, baseline, remaining)
+        return accepted | also | left
+
+    def _evaluate_tier(
         self,
         index: int,
         ports: PortEquivalenceClass,
         direction: Direction,
-        admin: Iterable[TierRule],
-        network_policies: Sequence[NetworkPolicy],
-        base: Iterable[TierRule],
-    ) -> Bits:
-        accepted, remaining = self._evaluate_tier(index, ports, direction, admin, self._all_groups_mask)
-        if network_policies:
-            return accepted | remaining & self._allowed_by_network_policies(index, ports, direction, network_policies)
-        also, left = self._evaluate_tier(index, ports, direction, base, remaining)
-        return accepted | also | left
-
-    def _evaluate_tier(
-        self, index: int, ports: PortEquivalenceClass, direction: Direction, rules: Iterable[TierRule], candidates: Bits
+        tier: Iterable[ClusterPolicy],
+        candidates: Bits,
     ) -> tuple[Bits, Bits]:
         """Return the peer groups that a policy tier accepts, and the groups that it passes to the next stage."""
         accepted = 0
         passed = 0
         undecided = candidates
-        for rule in rules:
+        for rule in (rule for policy in tier for rule in tier_rules_of(policy, direction)):
             is_invalid = any(isinstance(part, InvalidRuleEntry) for part in (*rule.peers, *(rule.ports or ())))
             if is_invalid and rule.action is TierAction.ACCEPT:
                 continue
             matched = undecided
             if not is_invalid:
-                matched &= self._groups_matching_rule(rule, index) & self._groups_matching_ports(
+                matched &= self._groups_matching_rule(rule, index, None) & self._groups_matching_ports(
                     rule.ports, index, ports, direction
                 )
             undecided &= ~matched
@@ -185,30 +187,30 @@ class ReachabilityMatrix:
         opened = 0
         for policy in network_policies:
             for rule in rules_of(policy, direction) or ():
-                opened |= self._groups_matching_rule(rule, index) & self._groups_matching_ports(
+                opened |= self._groups_matching_rule(rule, index, policy.namespace) & self._groups_matching_ports(
                     rule.ports, index, ports, direction
                 )
         return opened
 
-    def _groups_matching_rule(self, rule: PolicyRule | TierRule, index: int) -> Bits:
-        """Return the bit set of the endpoint groups that a rule's peers match, when applied to pod group `index`."""
+    def _groups_matching_rule(self, rule: PolicyRule | TierRule, index: int, namespace: str | None) -> Bits:
+        """Return the endpoint groups that a rule of a policy in `namespace` matches, for the pod group `index`."""
         pod = self.groups[index].representative.pod
         assert pod is not None
         if rule.peers is None:
             return self._all_groups_mask
         matched = 0
         for peer in rule.peers:
-            matched |= self._groups_matching_peer(peer, pod)
+            matched |= self._groups_matching_peer(peer, pod, namespace)
         return matched
 
-    def _groups_matching_peer(self, peer: Peer, subject: Pod) -> Bits:
+    def _groups_matching_peer(self, peer: Peer, subject: Pod, namespace: str | None) -> Bits:
         if isinstance(peer, PodPeer):
             spaces = (
-                self._groups_in_namespace(subject.namespace)
+                self._groups_in_namespace(namespace)
                 if peer.namespace_selector is None
-                else self._groups_matching_selector(peer.namespace_selector, of_namespaces=True)
+                else self._groups_in_selected_namespaces(peer.namespace_selector)
             )
-            return spaces & self._groups_matching_selector(peer.pod_selector, of_namespaces=False)
+            return spaces & self._groups_matching_selector(peer.pod_selector)
         node = subject.node if isinstance(peer, HostPeer) else None
         if (peer, node) not in self._peer_match_cache:
             self._peer_match_cache[peer, node] = self._groups_where(
@@ -216,32 +218,33 @@ class ReachabilityMatrix:
             )
         return self._peer_match_cache[peer, node]
 
-    def _groups_matching_selector(self, selector: Selector, *, of_namespaces: bool) -> Bits:
-        """Return the pod groups that match a selector, by pod labels or by namespace labels."""
+    def _groups_matching_selector(self, selector: Selector) -> Bits:
+        """Return the pod groups that match a pod selector."""
         selected = self._pod_groups_mask
         for requirement in selector.requirements:
-            selected &= self._groups_matching_requirement(requirement, of_namespaces=of_namespaces)
+            selected &= self._groups_matching_requirement(requirement)
         return selected
 
-    def _groups_matching_requirement(self, requirement: Requirement, *, of_namespaces: bool) -> Bits:
-        key = (requirement, of_namespaces)
-        if key not in self._peer_match_cache:
-            self._peer_match_cache[key] = self._groups_where(
-                lambda endpoint: (
-                    endpoint.pod is not None
-                    and matches_requirement(
-                        requirement,
-                        self.policies.namespace_labels(endpoint.pod) if of_namespaces else endpoint.pod.labels,
-                    )
-                )
+    def _groups_matching_requirement(self, requirement: Requirement) -> Bits:
+        if requirement not in self._peer_match_cache:
+            self._peer_match_cache[requirement] = self._groups_where(
+                lambda endpoint: endpoint.pod is not None and matches_requirement(requirement, endpoint.pod.labels)
             )
-        return self._peer_match_cache[key]
+        return self._peer_match_cache[requirement]
+
+    def _groups_in_selected_namespaces(self, selector: Selector) -> Bits:
+        if selector not in self._peer_match_cache:
+            namespaces = self.policies.snapshot.namespaces
+            self._peer_match_cache[selector] = self._groups_where(
+                lambda endpoint: endpoint.pod is not None and selects_namespace_of(selector, endpoint.pod, namespaces)
+            )
+        return self._peer_match_cache[selector]
 
     def _groups_in_namespace(self, name: str | None) -> Bits:
         key = ("namespace", name)
         if key not in self._peer_match_cache:
             self._peer_match_cache[key] = self._groups_where(
-                lambda endpoint: endpoint.pod is not None and endpoint.pod.namespace == name
+                lambda endpoint: endpoint.pod is not None and name in endpoint.pod.namespaces
             )
         return self._peer_match_cache[key]
 
@@ -295,6 +298,26 @@ class ReachabilityMatrix:
                 lambda endpoint: endpoint.pod is not None and selected in list(resolve_named_port(name, endpoint.pod))
             )
         return self._peer_match_cache[key]
+
+
+def _intersect_http_filters(first: HttpFilters, second: HttpFilters) -> HttpFilters:
+    """Return the HTTP rules that allow a request only if the rules of both origins allow it.
+
+    An intersection that no request can match is kept. The kernel admits its peers, so the proxy must filter them.
+    """
+    (first_groups, first_rules), (second_groups, second_rules) = first, second
+    rules = [(name, pattern, groups & ~second_groups) for name, pattern, groups in first_rules]
+    rules += [(name, pattern, groups & ~first_groups) for name, pattern, groups in second_rules]
+    for name, pattern, groups in first_rules:
+        identical = 0
+        for _, other, other_groups in second_rules:
+            identical |= groups & other_groups if other == pattern else 0
+        rules.append((name, pattern, identical))
+        rules += [
+            (name, PatternIntersection(pattern, other), groups & other_groups & ~identical)
+            for _, other, other_groups in second_rules
+        ]
+    return first_groups | second_groups, [rule for rule in rules if rule[2]]
 
 
 def bit_indexes(bits: Bits) -> Iterable[int]:

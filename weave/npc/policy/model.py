@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from enum import Enum
 
 from weave.addresses import IPAddress, IPNetwork
-from weave.labels import UNKNOWN_LABELS, PodLabels
+from weave.labels import DEFAULT_NAMESPACE, UNKNOWN_LABELS, PodLabels
 
 Labels = Mapping[str, str]
 SERVICE_ACCOUNT_LABEL = "io.cilium.k8s.policy.serviceaccount"
@@ -20,6 +20,8 @@ SERVICE_ACCOUNT_LABEL = "io.cilium.k8s.policy.serviceaccount"
 DEFAULT_SERVICE_ACCOUNT = "default"
 CLUSTER_LABEL = "io.cilium.k8s.policy.cluster"
 """The selector key for a cluster's name, as in Cilium. The value comes from the router, never from a pod's labels."""
+NETWORK_LABEL_PREFIX = "network:"
+"""Marks a namespace label that only the network's policy set sees. No selector in a manifest can have such a key."""
 ICMP_TYPES = {4: (1, 127), 6: (128, 255)}
 """The range of ICMP types that can start a connection, by IP family. The ranges are disjoint."""
 ECHO_REQUEST = {4: 8, 6: 128}
@@ -39,6 +41,21 @@ class Direction(Enum):
 
     EGRESS = "egress"
     INGRESS = "ingress"
+
+
+class PolicyOrigin(Enum):
+    """Where a policy is defined. A connection must pass each origin whose policies select the pod, in this order."""
+
+    HOST = "host"
+    """The host's policy files, or the Kubernetes API."""
+    NETWORK = "network"
+    """The network's replicated policy set."""
+    LABEL = "label"
+    """The labels of the container itself."""
+
+    def qualify(self, name: str) -> str:
+        """Return a policy's name as a key that is unique across origins. No name can contain a no-break space."""
+        return name if self is PolicyOrigin.HOST else f"{name}\N{NO-BREAK SPACE}({self.value})"
 
 
 class Operator(Enum):
@@ -94,6 +111,15 @@ class Pod:
     """The name of the pod's node."""
     host_network: bool = False
     """The pod uses its node's addresses, and no policy selects it as a subject or as a peer."""
+    is_also_in_default: bool = False
+    """The namespace is the container's Compose project (`weave.npc.policy.namespaces`)."""
+    container_id: str = ""
+    """Empty for a pod that a manifest or the API server describes."""
+
+    @property
+    def namespaces(self) -> tuple[str, ...]:
+        """Return the namespaces that the pod is in."""
+        return (self.namespace, DEFAULT_NAMESPACE) if self.is_also_in_default else (self.namespace,)
 
 
 @dataclass(frozen=True, slots=True)
@@ -319,7 +345,15 @@ class ServerNamePattern:
     """A domain name or wildcard, as in `DomainPeer`."""
 
 
-ContentPattern = RequestPattern | ServerNamePattern
+@dataclass(frozen=True, slots=True)
+class PatternIntersection:
+    """Matches what both patterns match. No policy has this pattern; it results from HTTP rules of two origins."""
+
+    first: "ContentPattern"
+    second: "ContentPattern"
+
+
+ContentPattern = RequestPattern | ServerNamePattern | PatternIntersection
 
 
 @dataclass(frozen=True, slots=True)
@@ -348,6 +382,17 @@ class NetworkPolicy:
     egress: tuple[PolicyRule, ...] | None
     problems: tuple[str, ...] = ()
     """Error messages about the invalid parts of the policy."""
+    origin: PolicyOrigin = PolicyOrigin.HOST
+
+    @property
+    def display_name(self) -> str:
+        """Return `NAMESPACE/NAME`. Policies of different origins may have the same name."""
+        return f"{self.namespace}/{self.name}"
+
+    @property
+    def key(self) -> "NamespacedName":
+        """Return the policy's key in `ClusterSnapshot.policies`."""
+        return NamespacedName(self.namespace, self.origin.qualify(self.name))
 
 
 class Tier(Enum):
@@ -398,6 +443,17 @@ class ClusterPolicy:
     ingress: tuple[TierRule, ...]
     egress: tuple[TierRule, ...]
     problems: tuple[str, ...] = ()
+    origin: PolicyOrigin = PolicyOrigin.HOST
+
+    @property
+    def display_name(self) -> str:
+        """Return the name. Policies of different origins may have the same name."""
+        return self.name
+
+    @property
+    def key(self) -> str:
+        """Return the policy's key in `ClusterSnapshot.cluster_policies`."""
+        return self.origin.qualify(self.name)
 
 
 @dataclass(frozen=True, slots=True)

@@ -11,7 +11,7 @@ interpret differently, such as one with a `..` segment, matches only the pattern
 """
 
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import lru_cache
 from itertools import pairwise
@@ -19,7 +19,7 @@ from urllib.parse import unquote
 
 from weave.npc.policy.domains import matching_patterns
 from weave.npc.policy.fields import ManifestError, expect_text, quote
-from weave.npc.policy.model import ContentPattern, RequestPattern, ServerNamePattern
+from weave.npc.policy.model import ContentPattern, PatternIntersection, RequestPattern, ServerNamePattern
 
 MAX_PATTERN_CHARACTERS = 1000
 MAX_GROUPS = 100
@@ -217,9 +217,20 @@ def normalise_path(target: str) -> str | None:
 
 def matches_l7_pattern(pattern: ContentPattern, content: HttpRequest | TlsConnection) -> bool:
     """Return whether a request or a TLS connection matches a pattern."""
+    if isinstance(pattern, PatternIntersection):
+        return all(matches_l7_pattern(part, content) for part in flatten_pattern(pattern))
     if isinstance(content, TlsConnection):
         return isinstance(pattern, ServerNamePattern) and pattern.name in matching_patterns(content.server_name)
     return isinstance(pattern, RequestPattern) and matches_request(pattern, content)
+
+
+def flatten_pattern(pattern: ContentPattern) -> Iterator[RequestPattern | ServerNamePattern]:
+    """Yield the patterns of an intersection, or else the pattern itself."""
+    if isinstance(pattern, PatternIntersection):
+        yield from flatten_pattern(pattern.first)
+        yield from flatten_pattern(pattern.second)
+    else:
+        yield pattern
 
 
 def matches_request(pattern: RequestPattern, request: HttpRequest) -> bool:
@@ -247,6 +258,8 @@ def _compile_regex(pattern: str) -> re.Pattern[str]:
 
 def describe_l7_pattern(pattern: ContentPattern) -> str:
     """Describe a policy's HTTP request pattern or TLS server name for display."""
+    if isinstance(pattern, PatternIntersection):
+        return " if also ".join(map(describe_l7_pattern, flatten_pattern(pattern)))
     if isinstance(pattern, ServerNamePattern):
         return f"TLS to {pattern.name}"
     parts = [pattern.method or "any method", pattern.path or "any path"]

@@ -40,6 +40,11 @@ def make_selector(requirements: list[Requirement]) -> Selector:
     return Selector(tuple(sorted(set(requirements), key=_requirement_sort_key)))
 
 
+def select_by_labels(labels: Labels) -> Selector:
+    """Return the selector that requires each of these labels, as `matchLabels` does."""
+    return make_selector([Requirement(key, Operator.IN, frozenset({value})) for key, value in labels.items()])
+
+
 def _requirement_sort_key(requirement: Requirement) -> tuple[str, str, list[str]]:
     return requirement.key, requirement.operator.value, sorted(requirement.values)
 

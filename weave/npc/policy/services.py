@@ -7,8 +7,8 @@ the pods that the service selects. For a service without a selector, they are th
 from dataclasses import dataclass
 
 from weave.addresses import IPAddress
-from weave.npc.policy.model import ClusterSnapshot, NamespacedName, Operator, Requirement, Selector, ServicePeer
-from weave.npc.policy.selectors import make_selector, selector_matches
+from weave.npc.policy.model import ClusterSnapshot, NamespacedName, Selector, ServicePeer
+from weave.npc.policy.selectors import select_by_labels, selector_matches
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,14 +30,7 @@ def backends_of(peer: ServicePeer, cluster: ClusterSnapshot) -> ServiceBackends:
         and selector_matches(peer.service_selector, service.labels)
     }
     pods = tuple(
-        (
-            key.namespace,
-            make_selector(
-                [Requirement(label, Operator.IN, frozenset([value])) for label, value in service.selector.items()]
-            ),
-        )
-        for key, service in matched.items()
-        if service.selector
+        (key.namespace, select_by_labels(service.selector)) for key, service in matched.items() if service.selector
     )
     without_selector = {key for key, service in matched.items() if not service.selector}
     return ServiceBackends(

@@ -53,7 +53,7 @@ class UnknownLabelRewriter:
         if (cluster.policies, cluster.cluster_policies) != self._cache_key:
             self._cache_key = (cluster.policies, cluster.cluster_policies)
             added = {
-                policy.name: policy
+                policy.key: policy
                 for policy in (_unknown_label_isolation_policy(cluster), *_unknown_label_deny_policies(cluster))
             }
             self._cached_policies = {
@@ -83,26 +83,28 @@ def _unknown_label_isolation_policy(cluster: ClusterSnapshot) -> ClusterPolicy:
 
 def _unknown_label_deny_policies(cluster: ClusterSnapshot) -> Iterator[ClusterPolicy]:
     """Yield for each policy a policy with the same subjects that denies the unknown containers as peers."""
-    for key, policy in cluster.policies.items():
+    for policy in cluster.policies.values():
         namespace = Selector((Requirement(NAME_LABEL, Operator.IN, frozenset({policy.namespace})),))
         yield ClusterPolicy(
-            f"{NAME}:{key}",
+            f"{NAME}:{policy.display_name}",
             Tier.ADMIN,
             FIRST - 1,
             namespace,
             policy.pod_selector,
             _make_deny_rules(policy.ingress),
             _make_deny_rules(policy.egress),
+            origin=policy.origin,
         )
-    for name, tiered in cluster.cluster_policies.items():
+    for tiered in cluster.cluster_policies.values():
         yield ClusterPolicy(
-            f"{NAME}::{name}",
+            f"{NAME}::{tiered.name}",
             Tier.ADMIN,
             FIRST - 1,
             tiered.namespace_selector,
             tiered.pod_selector,
             _make_deny_rules(tiered.ingress),
             _make_deny_rules(tiered.egress),
+            origin=tiered.origin,
         )
 
 

@@ -2,7 +2,7 @@
 
 Only policies that apply to a pod of this host become rules. A pod's chain evaluates the Admin tier, then each
 NetworkPolicy that selects the pod, and then denies. If no NetworkPolicy selects the pod, the Baseline tier follows the
-Admin tier instead.
+Admin tier instead. If several origins select the pod, the packet must pass these stages for each origin.
 
 The compiler caches its results for each policy, selector and local pod, by object identity, so that the change of one
 pod is cheap. A new compiler returns the same ruleset for the same cluster.
@@ -14,22 +14,23 @@ from dataclasses import dataclass, field, replace
 
 from weave.addresses import IPAddress
 from weave.foreign_interfaces import ForeignInterface
-from weave.npc.policy.host_dns import allow_host_resolvers, has_dns_rule, list_named_dns_servers
+from weave.npc.policy.host_dns import allow_host_resolvers, has_dns_rule, has_domain_rule, list_trusted_dns_servers
+from weave.npc.policy.matching import OriginPolicies, split_by_origin
 from weave.npc.policy.model import (
     ClusterIdentity,
     ClusterPolicy,
     ClusterSnapshot,
     Direction,
-    DomainPeer,
-    ExternalPeer,
     NamespacedName,
     NetworkPolicy,
     Operator,
     Pod,
+    PolicyOrigin,
     Requirement,
     Selector,
     Tier,
 )
+from weave.npc.policy.namespaces import selects_namespace_of
 from weave.npc.policy.selectors import selector_matches
 from weave.npc.ruleset.blocks import format_address
 from weave.npc.ruleset.chains import (
@@ -43,22 +44,20 @@ from weave.npc.ruleset.chains import (
 )
 from weave.npc.ruleset.dns_access import build_dns_denied_sets
 from weave.npc.ruleset.foreign_ports import build_foreign_port_sets
-from weave.npc.ruleset.membership import (
-    NO_LABELS,
-    DomainAddressesSpec,
-    PodAddressesSpec,
-    SetContents,
-    SetElementTracker,
-)
+from weave.npc.ruleset.membership import DomainAddressesSpec, PodAddressesSpec, SetContents, SetElementTracker
 from weave.npc.ruleset.model import (
     ADDRESS,
     FAMILIES,
+    Accept,
     DenialReason,
+    Goto,
     Jump,
     NftRule,
     PolicyChain,
     PolicyRuleset,
     PolicySet,
+    Return,
+    RuleAction,
     SetType,
     dispatch_map_name,
     dns_server_set_name,
@@ -111,18 +110,8 @@ class _PolicyProfile:
     @property
     def has_domain_rules(self) -> bool:
         """Return whether any of these policies has an egress rule with domain names."""
-        peers = (
-            *(
-                peer
-                for tiered in (*self.admin_policies, *self.baseline_policies)
-                for rule in tiered.egress
-                for peer in rule.peers
-            ),
-            *(peer for policy in self.network_policies for rule in policy.egress or () for peer in rule.peers or ()),
-        )
-        return any(
-            isinstance(peer.cidr_or_domain if isinstance(peer, ExternalPeer) else peer, DomainPeer) for peer in peers
-        )
+        stages = (self.admin_policies, self.network_policies, self.baseline_policies)
+        return any(has_domain_rule(policy) for stage in stages for policy in stage)
 
     @property
     def cache_key(self) -> tuple[tuple[int, ...], ...]:
@@ -131,8 +120,8 @@ class _PolicyProfile:
         )
 
 
-_PodClass = tuple[str, frozenset[tuple[str, str]]]
-"""The namespace and labels of a pod, which determine its policies."""
+_PodClass = tuple[str, bool, frozenset[tuple[str, str]]]
+"""The namespaces and labels of a pod, which determine its policies."""
 _Identity = tuple[ChainScope, tuple[tuple[int, ...], ...]]
 """The identity of a profile in a scope. It is equal if the profile contains the same objects."""
 
@@ -167,7 +156,8 @@ class _ChainsAndSets:
     """The compiled chains of policies and tiers, each with its source object."""
     profiles_with_domain_rules: frozenset[_Identity] = frozenset()
     """The profiles that have domain name rules."""
-    chains_with_dns_rule: set[str] = field(default_factory=set)
+    dns_probes: dict[str, PolicyChain] = field(default_factory=dict)
+    """For each egress chain, the rules that must allow a query to a resolver (`dns_access`)."""
     set_names_by_domain: Mapping[tuple[str, int], tuple[str, ...]] = field(default_factory=dict)
 
 
@@ -182,7 +172,8 @@ class RulesetCompiler:
         self._policy_index_cache_key: tuple[object, ...] = ()
         self._policies_by_namespace: dict[str, list[NetworkPolicy]] = {}
         self._policies_by_tier: dict[Tier, list[ClusterPolicy]] = {}
-        self._resolver_sets: dict[str, PolicySet] = {}
+        self._resolver_sets: dict[str, PolicySet] | None = None
+        """None after a change of the policies or of the profiles."""
         self._cached_local_pods: dict[NamespacedName, _LocalPod] = {}
         """The local pods of the last compilation, sorted."""
 
@@ -198,6 +189,7 @@ class RulesetCompiler:
         profiles = {identity: profile for _, _, identity, profile in governed}
         if profiles.keys() != self._chains_and_sets.profiles.keys():
             self._chains_and_sets = self._build_chains_and_sets(profiles)
+            self._resolver_sets = None
             specs = [spec for _, _, spec in self._chains_and_sets.dynamic_sets.values()]
             self._set_element_tracker.retain_sets([*specs, *([ALL_NODES] if local.detects_snat_clients else ())])
         dispatch: dict[str, dict[str, str]] = {
@@ -213,7 +205,7 @@ class RulesetCompiler:
                 resolving[family].add(address)
             dispatch[name][address] = self._chains_and_sets.pod_chain_names[identity]
             policed[family].add(address)
-        self._sets = self._populate_sets()
+        self._sets = self._populate_sets(cluster)
         rules = PolicyRuleset(
             self._sets,
             self._chains_and_sets.chains,
@@ -229,8 +221,8 @@ class RulesetCompiler:
             ),
             snat_source_ips=self._list_snat_source_ips() if local.detects_snat_clients else {},
         )
-        with_dns_rule = self._chains_and_sets.chains_with_dns_rule
-        return replace(rules, dns_denied_sets=build_dns_denied_sets(rules, cluster.host_dns, with_dns_rule))
+        probes = self._chains_and_sets.dns_probes
+        return replace(rules, dns_denied_sets=build_dns_denied_sets(rules, cluster.host_dns, probes))
 
     def _list_snat_source_ips(self) -> dict[int, frozenset[str]]:
         return {family: self._set_element_tracker.elements(ALL_NODES, family) for family in FAMILIES}
@@ -251,7 +243,7 @@ class RulesetCompiler:
             elif pod is None or pod.host_network:
                 yield key, _build_local_pod(pod, addresses, {}, foreign, detects_snat_clients=False)
             else:
-                pod_class = (pod.namespace, frozenset(pod.labels.items()))
+                pod_class = (pod.namespace, pod.is_also_in_default, frozenset(pod.labels.items()))
                 if pod_class not in classes:
                     classes[pod_class] = self._profiles_of(pod, cluster)
                 yield (
@@ -261,7 +253,7 @@ class RulesetCompiler:
                     ),
                 )
 
-    def _populate_sets(self) -> dict[str, PolicySet]:
+    def _populate_sets(self, cluster: ClusterSnapshot) -> dict[str, PolicySet]:
         """Return the nftables sets with their current elements. Unchanged sets keep their object identity."""
         filled = dict(self._chains_and_sets.constant_sets)
         for name, (kind, family, spec) in self._chains_and_sets.dynamic_sets.items():
@@ -269,6 +261,7 @@ class RulesetCompiler:
             known = self._sets.get(name)
             filled[name] = known if known is not None and known.elements is elements else PolicySet(kind, elements)
         if self._chains_and_sets.profiles_with_domain_rules:
+            self._resolver_sets = self._resolver_sets or _build_resolver_sets(cluster, self._chains_and_sets.profiles)
             filled |= self._resolver_sets
         return filled
 
@@ -289,23 +282,22 @@ class RulesetCompiler:
             (allow_host_resolvers(policy, cluster.host_dns) for policy in cluster.cluster_policies.values()),
             key=lambda policy: (policy.priority, policy.name),
         )
-        self._resolver_sets = _build_resolver_sets(cluster)
+        self._resolver_sets = None
         self._policies_by_tier = {tier: [policy for policy in ordered if policy.tier is tier] for tier in Tier}
 
     def _profiles_of(self, pod: Pod, cluster: ClusterSnapshot) -> dict[Direction, _PolicyProfile]:
         """Return the policies that select a pod, as one `_PolicyProfile` for each direction that has policies."""
-        home = cluster.namespaces.get(pod.namespace)
-        labels = NO_LABELS if home is None else home.labels
         policies = [
             policy
-            for policy in self._policies_by_namespace.get(pod.namespace, ())
+            for namespace in pod.namespaces
+            for policy in self._policies_by_namespace.get(namespace, ())
             if selector_matches(policy.pod_selector, pod.labels)
         ]
         tiers = {
             tier: [
                 policy
                 for policy in policies
-                if selector_matches(policy.namespace_selector, labels)
+                if selects_namespace_of(policy.namespace_selector, pod, cluster.namespaces)
                 and selector_matches(policy.pod_selector, pod.labels)
             ]
             for tier, policies in self._policies_by_tier.items()
@@ -333,41 +325,69 @@ class RulesetCompiler:
             scope, _ = identity
             shared = {policy for policy in map(id, profile.network_policies) if users[scope, policy] > 1}
             made.pod_chain_names[identity] = self._compile_profile(made, profile, scope, shared)
-            tiers = (profile.admin_policies, profile.network_policies, profile.baseline_policies)
-            if any(any(map(has_dns_rule, tier)) for tier in tiers):
-                made.chains_with_dns_rule.add(made.pod_chain_names[identity])
         _add_dns_interception(made)
         return made
 
     def _compile_profile(
         self, structure: _ChainsAndSets, profile: _PolicyProfile, scope: ChainScope, shared: Container[int]
     ) -> str:
-        """Create the nftables chain for the policies that select a pod, and return the chain's name.
+        """Create the nftables chain for the policies that select a pod, and return the chain's name."""
+        origins = split_by_origin(profile.admin_policies, profile.network_policies, profile.baseline_policies)
+        parts = [[NftRule((), Jump(self._compile_filter(structure, earlier, scope)))] for earlier in origins[:-1]]
+        parts.append(self._compile_last_origin(structure, origins[-1], scope, shared))
+        name = _add_hashed_chain(structure, scope.direction.value, scope, [rule for part in parts for rule in part])
+        if scope.direction is Direction.EGRESS:
+            without_dns_rule = (
+                part
+                for policies, part in zip(origins, parts, strict=True)
+                if not any(map(has_dns_rule, policies.all_policies))
+            )
+            probe = tuple(rule for part in without_dns_rule for rule in part)
+            structure.dns_probes[name] = PolicyChain(scope.family, probe)
+        return name
 
-        A policy's rules are inlined in the chain. A policy in `shared`, which the chains of several profiles use, gets
-        its own chain instead. Fewer chains make updates faster, because the kernel checks all chains of the table for
-        loops whenever a map element with a jump is added.
+    def _compile_last_origin(
+        self, structure: _ChainsAndSets, policies: OriginPolicies, scope: ChainScope, shared: Container[int]
+    ) -> list[NftRule]:
+        """Return the rules that give the final verdict.
+
+        A policy's rules are inlined. A policy in `shared`, which the chains of several profiles use, gets its own chain
+        instead. Fewer chains make updates faster, because the kernel checks all chains of the table for loops whenever
+        a map element with a jump is added.
         """
-        rules = (
-            [NftRule((), Jump(self._compile_tier(structure, profile.admin_policies, scope)))]
-            if profile.admin_policies
-            else []
-        )
-        for policy in profile.network_policies:
+        rules = []
+        if policies.admin_policies:
+            rules.append(_jump_to(structure, self._compile_tier(structure, policies.admin_policies, scope)))
+        for policy in policies.network_policies:
             compiled = self._compile_policy(structure, policy, scope)
             if id(policy) in shared:
-                structure.chains[compiled.name] = compiled.chain
-                rules.append(NftRule((), Jump(compiled.name), f"{policy.namespace}/{policy.name}"))
+                rules.append(_jump_to(structure, compiled, policy.display_name))
             else:
                 rules += compiled.chain.rules
-        if profile.network_policies:
-            rules += _default_deny_rules(structure, profile.network_policies, scope.direction, scope.family)
-        elif profile.baseline_policies:
-            rules.append(NftRule((), Jump(self._compile_tier(structure, profile.baseline_policies, scope))))
-        chain = PolicyChain(scope.family, tuple(rules))
-        name = f"{scope.direction.value}-{short_hash(chain)}"
-        structure.chains[name] = chain
-        return name
+        if policies.network_policies:
+            rules += _default_deny_rules(structure, policies.network_policies, scope.direction, scope.family)
+        elif policies.baseline_policies:
+            rules.append(_jump_to(structure, self._compile_tier(structure, policies.baseline_policies, scope)))
+        return rules
+
+    def _compile_filter(self, structure: _ChainsAndSets, policies: OriginPolicies, scope: ChainScope) -> str:
+        """Create a chain that denies what one origin denies, and otherwise returns. Return the chain's name.
+
+        `return` leaves only one chain, so all stages are inlined or reached by `goto`.
+        """
+        rules: list[NftRule] = []
+        for policy in policies.network_policies:
+            rules += _return_instead_of_accept(self._compile_policy(structure, policy, scope), Return())
+        if policies.network_policies:
+            rules += _default_deny_rules(structure, policies.network_policies, scope.direction, scope.family)
+        elif policies.baseline_policies:
+            baseline = self._compile_tier(structure, policies.baseline_policies, scope)
+            rules += _return_instead_of_accept(baseline, Return())
+        if policies.admin_policies:
+            after_admin = Goto(_add_hashed_chain(structure, "filter", scope, rules))
+            admin = self._compile_tier(structure, policies.admin_policies, scope)
+            rules = [*_return_instead_of_accept(admin, after_admin), NftRule((), after_admin)]
+        return _add_hashed_chain(structure, "filter", scope, rules)
 
     def _compile_policy(self, structure: _ChainsAndSets, policy: NetworkPolicy, scope: ChainScope) -> CompiledChain:
         at = (scope, id(policy))
@@ -375,19 +395,40 @@ class RulesetCompiler:
         compiled = known[1] if known else compile_policy(policy, scope, self._cluster_identity)
         return _add_chain(structure, at, policy, compiled)
 
-    def _compile_tier(self, structure: _ChainsAndSets, policies: Sequence[ClusterPolicy], scope: ChainScope) -> str:
+    def _compile_tier(
+        self, structure: _ChainsAndSets, policies: Sequence[ClusterPolicy], scope: ChainScope
+    ) -> CompiledChain:
         at = (scope, *map(id, policies))
         known = structure.compiled_chain_cache.get(at) or self._chains_and_sets.compiled_chain_cache.get(at)
         compiled = known[1] if known else compile_tier(policies, scope, self._cluster_identity)
-        tier = _add_chain(structure, at, policies, compiled)
-        structure.chains[tier.name] = tier.chain
-        return tier.name
+        return _add_chain(structure, at, policies, compiled)
 
 
-def _add_chain(structure: _ChainsAndSets, cache_key: object, origin: object, compiled: CompiledChain) -> CompiledChain:
-    """Add a compiled chain to the ruleset, with its sets and deny chains."""
+def _jump_to(structure: _ChainsAndSets, compiled: CompiledChain, comment: str = "") -> NftRule:
+    """Add a compiled chain to the ruleset, and return the rule that jumps to it."""
+    structure.chains[compiled.name] = compiled.chain
+    return NftRule((), Jump(compiled.name), comment)
+
+
+def _add_hashed_chain(structure: _ChainsAndSets, prefix: str, scope: ChainScope, rules: Iterable[NftRule]) -> str:
+    chain = PolicyChain(scope.family, tuple(rules))
+    name = f"{prefix}-{short_hash(chain)}"
+    structure.chains[name] = chain
+    return name
+
+
+def _return_instead_of_accept(compiled: CompiledChain, on_pass: RuleAction) -> Iterator[NftRule]:
+    """Yield a chain's rules with `return` for each accept, and `on_pass` for each Pass rule of a tier."""
+    verdicts: dict[RuleAction, RuleAction] = {Accept(): Return(), Return(): on_pass}
+    return (replace(rule, verdict=verdicts.get(rule.verdict, rule.verdict)) for rule in compiled.chain.rules)
+
+
+def _add_chain(
+    structure: _ChainsAndSets, cache_key: object, policies: object, compiled: CompiledChain
+) -> CompiledChain:
+    """Cache a compiled chain, and add its sets and deny chains to the ruleset."""
     if cache_key not in structure.compiled_chain_cache:
-        structure.compiled_chain_cache[cache_key] = (origin, compiled)
+        structure.compiled_chain_cache[cache_key] = (policies, compiled)
         structure.dynamic_sets |= compiled.dynamic_sets
         structure.constant_sets |= compiled.constant_sets
         for tag, (chain, reason) in compiled.deny_chains.items():
@@ -423,7 +464,7 @@ def _default_deny_rules(
     """Return the default-deny rules at the end of a pod's policy chain.
 
     These rules are inlined in that chain, because each additional chain makes nftables updates slower (see
-    `_compile_profile`).
+    `_compile_last_origin`).
     """
     policy_names = ", ".join(f"{policy.namespace}/{policy.name}" for policy in policies)
     tag, rules, reason = build_deny_rules(direction, family, policy_names)
@@ -431,11 +472,19 @@ def _default_deny_rules(
     return rules
 
 
-def _build_resolver_sets(cluster: ClusterSnapshot) -> dict[str, PolicySet]:
+def _build_resolver_sets(
+    cluster: ClusterSnapshot, profiles: Mapping[_Identity, _PolicyProfile]
+) -> dict[str, PolicySet]:
     """Return the sets of further trusted DNS servers. They are empty on Kubernetes, where tenants write policies."""
     servers = set(cluster.host_dns.resolvers)
     if cluster.host_dns.weave_dns_addresses:
-        servers.update(list_named_dns_servers((*cluster.policies.values(), *cluster.cluster_policies.values())))
+        local_names = {policy.key for profile in profiles.values() for policy in profile.network_policies}
+        policies = [
+            policy
+            for key, policy in cluster.policies.items()
+            if policy.origin is not PolicyOrigin.LABEL or key in local_names
+        ]
+        servers.update(list_trusted_dns_servers([*policies, *cluster.cluster_policies.values()]))
     return {
         resolver_set_name(family): PolicySet(
             ADDRESS[family], frozenset(format_address(server) for server in servers if server.version == family)

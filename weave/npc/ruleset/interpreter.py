@@ -77,6 +77,12 @@ def simulate_packet(rules: PolicyRuleset, packet: NewConnectionPacket, direction
     return SimulatedVerdict(not isinstance(rule.verdict, CountAndDrop), profile, rule.comment, tags)
 
 
+def is_allowed_by_chain(rules: PolicyRuleset, chain: PolicyChain, packet: NewConnectionPacket) -> bool:
+    """Return whether a packet passes a chain, which may jump to the chains of `rules`."""
+    decided = _run_chain(rules, chain, packet, ())
+    return decided is None or not isinstance(decided[0].verdict, CountAndDrop)
+
+
 _Decided = tuple[NftRule, tuple[str, ...]]
 
 

@@ -15,8 +15,8 @@ from weave.npc.policy.joined import joined_cluster_addresses
 from weave.npc.policy.model import (
     SERVICE_ACCOUNT_LABEL,
     ClusterSnapshot,
-    Labels,
     MultiClusterPeer,
+    Namespace,
     NamespacedName,
     Node,
     Operator,
@@ -25,6 +25,7 @@ from weave.npc.policy.model import (
     Selector,
     ServicePeer,
 )
+from weave.npc.policy.namespaces import labels_of_namespace, selects_namespace_of
 from weave.npc.policy.selectors import selector_matches
 from weave.npc.policy.services import ServiceBackends, backends_of
 from weave.npc.ruleset.blocks import format_address
@@ -34,7 +35,6 @@ Pair = tuple[str, str]
 Name = TypeVar("Name")
 Entry = TypeVar("Entry")
 Value = TypeVar("Value")
-NO_LABELS: Labels = {}
 
 
 @dataclass(frozen=True, slots=True)
@@ -119,7 +119,7 @@ class SetElementTracker:
         moved = {
             name
             for name in _changed_keys(old.namespaces, cluster.namespaces)
-            if _namespace_labels(old, name) != _namespace_labels(cluster, name)
+            if labels_of_namespace(old.namespaces, name) != labels_of_namespace(cluster.namespaces, name)
         }
         touched = dict.fromkeys(_changed_keys(old.pods, cluster.pods))
         touched.update(
@@ -129,9 +129,9 @@ class SetElementTracker:
         )
         for key in touched:
             if key in old.pods:
-                self._update_pod_in_sets(old.pods[key], _namespace_labels(old, key.namespace), -1)
+                self._update_pod_in_sets(old.pods[key], old.namespaces, -1)
             if key in cluster.pods:
-                self._update_pod_in_sets(cluster.pods[key], _namespace_labels(cluster, key.namespace), +1)
+                self._update_pod_in_sets(cluster.pods[key], cluster.namespaces, +1)
         if node != self._local_node_name:
             self._local_node_name = node
             self._address_sets = {
@@ -227,43 +227,46 @@ class SetElementTracker:
         for hint in _selector_index_keys(spec.pods):
             self._sets_by_namespace_and_label.setdefault((spec.namespace, hint), {})[group] = None
         for key in self._candidate_pods(spec):
-            _update_pod_refcounts(
-                group, spec, self._cluster.pods[key], _namespace_labels(self._cluster, key.namespace), +1
-            )
+            _update_pod_refcounts(group, spec, self._cluster.pods[key], self._cluster.namespaces, +1)
         return group
 
-    def _candidate_pods(self, spec: PodAddressesSpec) -> Iterator[NamespacedName]:
-        """Yield each pod that may match the selectors in `spec`, once."""
+    def _candidate_pods(self, spec: PodAddressesSpec) -> Iterable[NamespacedName]:
+        """Return each pod that may match the selectors in `spec`, once."""
         hints = _selector_index_keys(spec.pods)
+        namespaces = self._cluster.namespaces
+        candidates: dict[NamespacedName, None] = {}
         for name in self._pods_by_namespace_and_label if spec.namespace is None else (spec.namespace,):
-            if spec.namespaces is None or selector_matches(spec.namespaces, _namespace_labels(self._cluster, name)):
+            if spec.namespaces is None or selector_matches(spec.namespaces, labels_of_namespace(namespaces, name)):
                 for hint in hints:
-                    yield from self._pods_by_namespace_and_label.get(name, {}).get(hint, ())
+                    candidates.update(self._pods_by_namespace_and_label.get(name, {}).get(hint, {}))
+        return candidates
 
-    def _update_pod_in_sets(self, pod: Pod, namespace: Labels, delta: int) -> None:
-        self._index_pod(pod, delta)
+    def _update_pod_in_sets(self, pod: Pod, namespaces: Mapping[str, Namespace], delta: int) -> None:
+        homes = pod.namespaces
+        for name in homes:
+            self._index_pod(pod, name, delta)
         groups: dict[_RefCountedSet, None] = {}
-        for home in (pod.namespace, None):
+        for home in (*homes, None):
             for pair in (None, *pod.labels.items()):
                 groups.update(self._sets_by_namespace_and_label.get((home, pair), {}))
         for group in groups:
             assert isinstance(group.spec, PodAddressesSpec)
-            _update_pod_refcounts(group, group.spec, pod, namespace, delta)
+            _update_pod_refcounts(group, group.spec, pod, namespaces, delta)
         for name in {port.name for port in pod.ports}:
             for group in self._named_port_sets.get(name, {}).values():
                 assert isinstance(group.spec, NamedPortAddressesSpec)
                 _update_named_port_refcounts(group, group.spec, pod, delta)
 
-    def _index_pod(self, pod: Pod, delta: int) -> None:
+    def _index_pod(self, pod: Pod, namespace: str, delta: int) -> None:
         key = NamespacedName(pod.namespace, pod.name)
-        index = self._pods_by_namespace_and_label.setdefault(pod.namespace, {})
+        index = self._pods_by_namespace_and_label.setdefault(namespace, {})
         for place in (None, *pod.labels.items()):
             if delta > 0:
                 index.setdefault(place, {})[key] = None
                 continue
             _remove_from_index(index, place, key)
         if not index:
-            del self._pods_by_namespace_and_label[pod.namespace]
+            del self._pods_by_namespace_and_label[namespace]
 
     def _update_nodes(self, old: Mapping[str, Node], new: Mapping[str, Node]) -> None:
         for group in self._address_sets.values():
@@ -307,17 +310,13 @@ def _selector_index_keys(selector: Selector) -> tuple[Pair | None, ...]:
     return (None,)
 
 
-def _namespace_labels(cluster: ClusterSnapshot, namespace: str) -> Labels:
-    namespace_object = cluster.namespaces.get(namespace)
-    return NO_LABELS if namespace_object is None else namespace_object.labels
-
-
 def _update_pod_refcounts(
-    group: _RefCountedSet, spec: PodAddressesSpec, pod: Pod, namespace: Labels, delta: int
+    group: _RefCountedSet, spec: PodAddressesSpec, pod: Pod, namespaces: Mapping[str, Namespace], delta: int
 ) -> None:
-    if pod.host_network or spec.namespace not in (None, pod.namespace) or not selector_matches(spec.pods, pod.labels):
+    """Count the addresses of a pod that is in `spec.namespace`, if the pod matches the selectors."""
+    if pod.host_network or not selector_matches(spec.pods, pod.labels):
         return
-    if spec.namespaces is not None and not selector_matches(spec.namespaces, namespace):
+    if spec.namespaces is not None and not selects_namespace_of(spec.namespaces, pod, namespaces):
         return
     for address in pod.addresses:
         group.adjust_refcount(address.version, format_address(address), delta)

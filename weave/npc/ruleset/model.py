@@ -6,6 +6,9 @@ for a client whose address a proxy has replaced, and the map `snat_client4/6` do
 
     map ──► profile ──► tier Admin ──► policies ──► deny, or tier Baseline
 
+If policies of several origins select a pod, its profile first jumps to a chain for each origin but the last. Such a
+chain never accepts: it denies, or returns to the profile.
+
 A profile is the ordered set of policies for a pod in one direction. Pods with the same policies share it. The name of
 each chain or set that the maps refer to, directly or indirectly, contains a hash of its contents. So equal names mean
 equal contents, and a changed chain is added under a new name before the old one is removed. Set elements are strings in

@@ -33,6 +33,7 @@ from weave.npc.policy.model import (
     PolicyRule,
     ServerNamePattern,
 )
+from weave.npc.policy.requests import flatten_pattern
 from weave.npc.ruleset.blocks import format_address, format_nft_range
 from weave.npc.ruleset.compiler import LocalPods
 from weave.npc.ruleset.model import FAMILIES
@@ -132,7 +133,7 @@ def _compile_http_rules(
         governing = [] if pod is None or pod.host_network else everything.selecting_policies(pod, direction)
         if pod is None or not any(has_http_rules(policy, direction) for policy in governing):
             continue
-        relevant |= {NamespacedName(policy.namespace, policy.name): policy for policy in governing}
+        relevant |= {policy.key: policy for policy in governing}
         pod_ports += [
             (address, port, pod)
             for address in local.addresses_by_pod[key]
@@ -261,7 +262,7 @@ class _HttpRuleCompiler:
             for policy in self._matrix.policies.selecting_policies(pod, self._direction)
             if has_http_rules(policy, self._direction)
         )
-        names = ", ".join(f"{policy.namespace}/{policy.name}" for policy in governing)
+        names = ", ".join(dict.fromkeys(policy.display_name for policy in governing))
         allowed = {**dict.fromkeys(free), **{group: tuple(patterns) for group, patterns in opened.items()}}
         # The proxy cannot distinguish another host from the clients that it SNATs. If the kernel admits those clients
         # to this port, the host gets only their requests.
@@ -271,7 +272,9 @@ class _HttpRuleCompiler:
                 allowed[group] = allowed[model]
             if model in free:
                 free.add(group)
-        allows_tls = any(isinstance(pattern, ServerNamePattern) for _, pattern, _ in requests)
+        allows_tls = any(
+            isinstance(part, ServerNamePattern) for _, pattern, _ in requests for part in flatten_pattern(pattern)
+        )
         if self._direction is Direction.INGRESS:
             return PortHttpRules(
                 names,

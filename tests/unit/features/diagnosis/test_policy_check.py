@@ -115,3 +115,19 @@ async def test_check_reports_a_policy_that_matches_only_a_sidecar(
     async with serve_policy(tmp_path) as client:
         checker = PolicyCoverageChecker(client, components, lambda: ATTACHMENTS, lambda: FOREIGN)
         assert [finding.code for finding in await checker.check(parse_status(report()))] == expected
+
+
+async def test_check_reports_a_policy_label_without_effect_although_no_controller_runs(tmp_path: Path) -> None:
+    labels = {"weave.allow": "web"}
+
+    async def list_labelled() -> list[RuntimeContainer]:
+        return [
+            RuntimeContainer("db", "db", {}, PUBLISHING),
+            RuntimeContainer("native", "native", labels, ContainerNetworking(uses_host_network=True)),
+            RuntimeContainer("sidecar", "sidecar", labels, ContainerNetworking(netns_owner="db")),
+        ]
+
+    components = ComponentRegistry([Component(name="runtime", list_runtime_containers=list_labelled)])
+    checker = PolicyCoverageChecker(NpcClient(tmp_path / "npc.sock"), components, lambda: ATTACHMENTS, tuple)
+    findings = await checker.check(parse_status(report()))
+    assert [finding.code for finding in findings] == ["policy-label-not-enforced"] * 2

@@ -17,6 +17,7 @@ from weave.features.docker.daemon import DockerDaemon
 from weave.features.docker.driver.creation import NetworkProvisioner
 from weave.features.docker.driver.ipam import UNUSED_S, DockerIpamDriver
 from weave.features.docker.driver.network import DockerDriver
+from weave.features.docker.driver.policy_labels import PolicyLabelRecord
 from weave.features.docker.driver.protocol import build_plugin_app
 from weave.features.docker.engine import JoiningContainer
 from weave.features.docker.hairpin import HairpinRule
@@ -115,6 +116,7 @@ def made(
         addresses=addresses,
         provisioner=NetworkProvisioner(daemon, networks),
         hairpin=HairpinRule(is_enabled=False),
+        policy_labels=PolicyLabelRecord(home.store),
         gateways=lambda: [home.address_manager.bridge_ip] if is_gateway and home.address_manager.bridge_ip else [],
     )
 

@@ -4,9 +4,11 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
 from weave.api import codes
+from weave.api.control import ContainerAttachment
 from weave.api.findings import Finding
 from weave.api.text.formatting import abbreviate_list
 from weave.netlink.replies import NetworkDevice
+from weave.policy_labels import ALLOW_LABEL, read_policy_labels
 from weave.runtime_containers import RuntimeContainer
 
 MAX_LISTED = 3
@@ -84,6 +86,26 @@ def sidecar_finding(host: str, sidecar: RuntimeContainer, owner: RuntimeContaine
     )
 
 
+def ineffective_label_findings(
+    host: str, containers: Sequence[RuntimeContainer], attachments: Sequence[ContainerAttachment]
+) -> Iterator[Finding]:
+    """Yield a finding for each policy label that the container's weave interface does not have."""
+    in_force = {attachment.container: read_policy_labels(attachment.labels) for attachment in attachments}
+    for container, networks in list_containers_outside_weave(containers, in_force):
+        yield from _label_findings(host, container, {}, f"the container uses {networks}, and no weave network")
+    for sidecar, owner in list_sidecars(containers, in_force):
+        reason = f"the container shares the network namespace of {owner.name}"
+        yield from _label_findings(host, sidecar, in_force[owner.container_id], reason)
+
+
+def _label_findings(
+    host: str, container: RuntimeContainer, in_force: Mapping[str, str], reason: str
+) -> Iterator[Finding]:
+    for label, text in read_policy_labels(container.labels).items():
+        if in_force.get(label) != text:
+            yield codes.POLICY_LABEL_NOT_ENFORCED.finding(host, label=label, container=container.name, reason=reason)
+
+
 def closed_port_finding(host: str, container: RuntimeContainer, closed: Mapping[str, Any]) -> Finding:
     """Return the note for an entry of weave-npc's response to `GET /policy/closed`."""
     mappings = {
@@ -92,6 +114,8 @@ def closed_port_finding(host: str, container: RuntimeContainer, closed: Mapping[
         if f"{port.protocol}/{port.container_port}" in closed["ports"]
     }
     finding_type = codes.PUBLISHED_PORT_CLOSED if closed["rule"] else codes.PUBLISHED_PORT_DENIED
+    if closed["kind"] == ALLOW_LABEL:
+        finding_type = codes.PUBLISHED_PORT_CLOSED_BY_LABEL
     return finding_type.finding(
         host,
         container=container.name,

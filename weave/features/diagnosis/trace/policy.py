@@ -185,6 +185,9 @@ def npc_status_findings(status: Mapping[str, object]) -> Iterator[Finding]:
     """Yield a warning for each reason why the rules in force differ from the policies as they are written."""
     if isinstance(http := status.get("http"), dict) and http.get("trouble"):
         yield codes.HTTP_PROXY_DOWN.finding(error=http["trouble"])
+    invalid_labels = status.get("invalid_labels")
+    for row in invalid_labels[:MAX_LISTED] if isinstance(invalid_labels, list) else ():
+        yield codes.POLICY_LABEL_INVALID.finding(container=row["container"], error=row["problem"].removesuffix("."))
     source = status.get("source")
     if not isinstance(source, dict):
         return

@@ -34,13 +34,14 @@ from weave.features.docker.driver.aliases import DRIVER
 from weave.features.docker.driver.creation import NetworkProvisioner
 from weave.features.docker.driver.interface_names import NAME_OPTION, choose_interface_name
 from weave.features.docker.driver.ipam import UNUSED_S, DockerIpamDriver
+from weave.features.docker.driver.policy_labels import PolicyLabelRecord
 from weave.features.docker.driver.protocol import Handler, Request
 from weave.features.docker.driver.sandboxes import SandboxTracker
 from weave.features.docker.engine import JoiningContainer
 from weave.features.docker.events import ContainerEvent
 from weave.features.docker.hairpin import HairpinRule
 from weave.features.docker.names import DockerDnsController
-from weave.labels import LABELS_UNKNOWN, MAX_LABELS
+from weave.labels import MAX_LABELS, Labels
 from weave.logs import fields
 from weave.names import PeerName
 from weave.net import Datapath
@@ -92,6 +93,7 @@ class DockerDriver:
         addresses: DockerIpamDriver,
         provisioner: NetworkProvisioner,
         hairpin: HairpinRule,
+        policy_labels: PolicyLabelRecord,
         gateways: Callable[[], Sequence[IPInterface]],
     ) -> None:
         """`gateways` returns this host's `weave expose` addresses whose subnets are masqueraded."""
@@ -104,6 +106,7 @@ class DockerDriver:
         self._ipam_driver = addresses
         self._provisioner = provisioner
         self._hairpin_rule = hairpin
+        self._policy_label_record = policy_labels
         self._get_gateway_addresses = gateways
         self._endpoints: dict[str, DockerEndpoint] = {}
         """The created endpoints by id, until Docker deletes them."""
@@ -181,6 +184,10 @@ class DockerDriver:
         containers = await self._daemon.list_containers()
         if networks is None or containers is None:
             return
+        names = {network.name for network in networks}
+        await self._policy_label_record.replace(
+            container.labels for container in containers if container.network_names & names
+        )
         for removed in settled - {STATIC_IPS, *(network.network_id for network in networks)}:
             await self._network_controller.registry.remove(removed)
         for network in networks:
@@ -319,7 +326,7 @@ class DockerDriver:
             mac=created.mac,
             address_requests=tuple(map(StaticIpRequest, created.addresses)),
             fqdns=() if joining is None else self._network_controller.dns_interceptor.names_to_fqdns([joining.name]),
-            labels={LABELS_UNKNOWN: "true"} if joining is None else labels_for_policy_selectors(joining.labels),
+            labels=await self._choose_labels(joining),
             network=DOCKER_PREFIX + endpoint,
             network_name=self._network_controller.registry.docker_network_name(_read_string(request, "NetworkID")),
             multicast_route=False,
@@ -345,6 +352,12 @@ class DockerDriver:
             "StaticRoutes": [] if present else [MULTICAST_ROUTE],  # a container has one such route
             **(self._build_gateway_fields(created.addresses) if needs_gateway and created.has_subnet_route else {}),
         }
+
+    async def _choose_labels(self, joining: JoiningContainer | None) -> Labels:
+        if joining is None:
+            return await self._policy_label_record.read_provisional_labels()
+        await self._policy_label_record.add(joining.labels)
+        return labels_for_policy_selectors(joining.labels)
 
     def _rebuild_endpoint_from_docker(self, joining: JoiningContainer | None) -> DockerEndpoint:
         """Return addresses and MAC from Docker, for an endpoint that was created before the router restarted."""

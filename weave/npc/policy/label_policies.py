@@ -1,0 +1,170 @@
+"""Translate the labels `weave.allow` and `weave.egress` to a NetworkPolicy for one container. No I/O.
+
+    label  = entry, entry, ...
+    entry  = PEER[:PORT[-PORT][/PROTOCOL]]
+    PEER   = SERVICE | PROJECT/SERVICE | IP | CIDR | [IPv6 address or CIDR] | domain name (egress only)
+
+A label isolates its container in one direction, and allows only its entries. Egress also allows DNS queries to the
+container's host and to that host's resolvers. A label with any invalid entry allows none of its entries, because a
+misplaced comma can turn the rest into a wider rule.
+"""
+
+import re
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, field, replace
+
+from weave.addresses import ip_network, is_address
+from weave.defaults import MAX_PORT
+from weave.labels import COMPOSE_PROJECT, COMPOSE_SERVICE, is_label_value
+from weave.npc.policy.domains import parse_domain
+from weave.npc.policy.fields import ManifestError, quote
+from weave.npc.policy.model import (
+    DNS_PORT,
+    CidrPeer,
+    ClusterSnapshot,
+    DomainPeer,
+    HostPeer,
+    Labels,
+    NamespacedName,
+    NetworkPolicy,
+    Peer,
+    Pod,
+    PodPeer,
+    PolicyOrigin,
+    PolicyRule,
+    PortRange,
+    Protocol,
+)
+from weave.npc.policy.parts import parse_cidr_block
+from weave.npc.policy.selectors import EVERYTHING, select_by_labels
+from weave.policy_labels import ALLOW_LABEL, EGRESS_LABEL, MAX_TEXT_BYTES, read_policy_labels
+
+SUBJECT_LABEL = "weave.local/policy-subject"
+"""Has a unique value on each pod with policy labels. `weave-npc` sets this label; a container cannot."""
+NAME_PREFIX = "label:"
+_DNS_RULE = PolicyRule(
+    (HostPeer(is_local=True),),
+    (PortRange(Protocol.UDP, DNS_PORT, DNS_PORT), PortRange(Protocol.TCP, DNS_PORT, DNS_PORT)),
+    field_path=f"{EGRESS_LABEL} (DNS)",
+)
+_ENTRY = re.compile(
+    r"(?:\[(?P<bracketed>[^]]*:[^]]*)]|(?P<ipv6_cidr>[^/]*:[^/]*:[^/]*/[0-9]+)|(?P<plain>[^:]+))(?::(?P<ports>[^:]*))?"
+)
+_PORTS = re.compile(r"(?P<first>[0-9]{1,5})(?:-(?P<last>[0-9]{1,5}))?(?:/(?P<protocol>tcp|udp|sctp))?", re.IGNORECASE)
+
+
+@dataclass(slots=True)
+class LabelPolicyBuilder:
+    """Adds the label policies to a cluster. The result is cached, because the compiler compares by identity."""
+
+    _policies_by_pod: dict[NamespacedName, tuple[Labels, NetworkPolicy]] = field(default_factory=dict)
+    _other_policies: Mapping[NamespacedName, NetworkPolicy] | None = None
+    _all_policies: Mapping[NamespacedName, NetworkPolicy] = field(default_factory=dict)
+
+    def add_policies(self, cluster: ClusterSnapshot) -> ClusterSnapshot:
+        """Return the cluster with a policy for each container that has policy labels."""
+        previous = self._policies_by_pod
+        self._policies_by_pod = {
+            key: previous[key]
+            if key in previous and previous[key][0] == pod.labels
+            else (pod.labels, parse_label_policy(pod))
+            for key, pod in cluster.pods.items()
+            if SUBJECT_LABEL in pod.labels
+        }
+        if not self._policies_by_pod:
+            return cluster
+        if cluster.policies is not self._other_policies or self._policies_by_pod != previous:
+            self._other_policies = cluster.policies
+            added = {policy.key: policy for _, policy in self._policies_by_pod.values()}
+            self._all_policies = {**cluster.policies, **added}
+        return replace(cluster, policies=self._all_policies)
+
+
+def list_label_policies(cluster: ClusterSnapshot) -> Iterator[tuple[NetworkPolicy, Pod, Mapping[str, str]]]:
+    """Yield each label policy of a cluster, with its container and the text of each label."""
+    for policy in cluster.policies.values():
+        if policy.origin is PolicyOrigin.LABEL:
+            pod = cluster.pods[NamespacedName(policy.namespace, policy.name.removeprefix(NAME_PREFIX))]
+            yield policy, pod, read_policy_labels(pod.labels)
+
+
+def parse_label_policy(pod: Pod) -> NetworkPolicy:
+    """Return the policy of a pod that has `SUBJECT_LABEL`. Errors are listed in the policy's `problems`."""
+    rules: dict[str, tuple[PolicyRule, ...]] = {}
+    problems = []
+    for label, text in read_policy_labels(pod.labels).items():
+        try:
+            rules[label] = _parse_label(label, text, pod.labels.get(COMPOSE_PROJECT, ""))
+        except ManifestError as exc:
+            rules[label] = ()
+            problems.append(f"{exc}; the label allows none of its entries.")
+    return NetworkPolicy(
+        pod.namespace,
+        f"{NAME_PREFIX}{pod.name}",
+        select_by_labels({SUBJECT_LABEL: pod.labels[SUBJECT_LABEL]}),
+        rules.get(ALLOW_LABEL),
+        (*rules[EGRESS_LABEL], _DNS_RULE) if EGRESS_LABEL in rules else None,
+        tuple(problems),
+        PolicyOrigin.LABEL,
+    )
+
+
+def _parse_label(label: str, text: str, project: str) -> tuple[PolicyRule, ...]:
+    if len(text.encode()) > MAX_TEXT_BYTES:
+        raise ManifestError(f"{label} is longer than {MAX_TEXT_BYTES} bytes, which is the limit")
+    entries = filter(None, map(str.strip, text.split(",")))
+    return tuple(_parse_entry(label, entry, project) for entry in entries)
+
+
+def _parse_entry(label: str, entry: str, project: str) -> PolicyRule:
+    place = f"the entry {quote(entry)} of {label}"
+    if not entry.isascii() or not entry.isprintable() or " " in entry or "%" in entry:
+        raise ManifestError(f"{place} has a space or an invalid character; separate entries with commas")
+    peer_text, ports_text = _split_entry(entry, place)
+    peer = _parse_peer(peer_text, project, place, allows_domains=label == EGRESS_LABEL)
+    ports = None if ports_text is None else (_parse_ports(ports_text, place),)
+    return PolicyRule((peer,), ports, field_path=f"{label}={entry}")
+
+
+def _split_entry(entry: str, place: str) -> tuple[str, str | None]:
+    if is_address(entry):
+        return entry, None
+    match = _ENTRY.fullmatch(entry)
+    if match is None:
+        raise ManifestError(f"{place} should be like web, web:80, 10.0.0.0/8:53/udp or [fd00::1]:80")
+    return match["bracketed"] or match["ipv6_cidr"] or match["plain"], match["ports"]
+
+
+def _parse_peer(text: str, own_project: str, place: str, *, allows_domains: bool) -> Peer:
+    head, slash, tail = text.partition("/")
+    if is_address(text):
+        return CidrPeer(parse_cidr_block(str(ip_network(text)), place))
+    if ":" in text or (slash and "." in head):  # the name of a project has no dot
+        return CidrPeer(parse_cidr_block(text, place))
+    if slash:
+        return _select_service(head, tail, place)
+    if "." in text:
+        if not allows_domains:
+            raise ManifestError(f"{place} is not an IP address, and only {EGRESS_LABEL} accepts domain names")
+        return DomainPeer((parse_domain(text, place),))
+    if text.isdecimal():
+        raise ManifestError(f"{place} has no peer; write a peer before each port, like web:80, web:443")
+    if not own_project:
+        raise ManifestError(f"{place} names no project, and the container is in none; write PROJECT/SERVICE")
+    return _select_service(own_project, text, place)
+
+
+def _select_service(project: str, service: str, place: str) -> PodPeer:
+    """Return the containers of a Compose service, in whichever namespace they are."""
+    if not all(name and is_label_value(name) for name in (project, service)):
+        raise ManifestError(f"{place} should name a service, like web or shop/web")
+    return PodPeer(EVERYTHING, select_by_labels({COMPOSE_PROJECT: project, COMPOSE_SERVICE: service}))
+
+
+def _parse_ports(text: str, place: str) -> PortRange:
+    match = _PORTS.fullmatch(text)
+    if match is not None:
+        first, last = int(match["first"]), int(match["last"] or match["first"])
+        if 0 < first <= last <= MAX_PORT:
+            return PortRange(Protocol((match["protocol"] or "tcp").upper()), first, last)
+    raise ManifestError(f"{place} should have a port like 80, 8000-8010 or 53/udp")

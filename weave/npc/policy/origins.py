@@ -1,0 +1,134 @@
+"""Merge the network's policy set into the snapshot of a host's files. No I/O.
+
+Each policy keeps its name and records its origin. A connection must pass every origin that selects the pod, so the set
+can only narrow what the host's files allow.
+
+The set must not widen the host's policies through other objects either. Its pods, nodes and services are ignored. If
+the set defines a namespace label that the host's files define or select by, the set's policies get a private copy of
+that label, under the key `network:KEY`.
+"""
+
+from collections.abc import Collection, Mapping, Set
+from dataclasses import dataclass, field, replace
+from functools import partial
+from operator import is_
+from typing import TypeVar
+
+from weave.npc.policy.fail_closed import rewrite_peers
+from weave.npc.policy.groups import collect_references
+from weave.npc.policy.model import (
+    NETWORK_LABEL_PREFIX,
+    ClusterPolicy,
+    ClusterSnapshot,
+    MultiClusterPeer,
+    Namespace,
+    NetworkPolicy,
+    Peer,
+    PodPeer,
+    PolicyOrigin,
+    Selector,
+)
+from weave.npc.policy.namespaces import labels_of_namespace
+from weave.npc.policy.objects import NAME_LABEL
+from weave.npc.policy.selectors import make_selector
+
+Policy = TypeVar("Policy", NetworkPolicy, ClusterPolicy)
+
+
+@dataclass(slots=True)
+class OriginMerger:
+    """Merges two snapshots. The result is cached, because the compiler compares policies by identity."""
+
+    _inputs: tuple[ClusterSnapshot, ...] = ()
+    _merged: ClusterSnapshot = field(default_factory=ClusterSnapshot)
+
+    def merge(self, host: ClusterSnapshot, network: ClusterSnapshot) -> ClusterSnapshot:
+        """Return the host's snapshot with the policies and namespaces of the network's set."""
+        if not (network.policies or network.cluster_policies or network.namespaces):
+            return host
+        if not self._inputs or not all(map(is_, self._inputs, (host, network))):
+            self._inputs = (host, network)
+            merged = add_network_policies(replace(host, namespaces=merge_namespaces(host, network)), network)
+            self._merged = replace(
+                merged,
+                policies={key: _reuse(self._merged.policies.get(key), new) for key, new in merged.policies.items()},
+                cluster_policies={
+                    key: _reuse(self._merged.cluster_policies.get(key), new)
+                    for key, new in merged.cluster_policies.items()
+                },
+            )
+        return self._merged
+
+
+def _reuse(previous: Policy | None, policy: Policy) -> Policy:
+    return previous if previous is not None and previous == policy else policy
+
+
+def merge_namespaces(host: ClusterSnapshot, network: ClusterSnapshot) -> Mapping[str, Namespace]:
+    """Return the namespaces of both snapshots, without changing a label that the host's policies can see."""
+    if not network.namespaces:
+        return host.namespaces
+    host_keys = collect_references([host]).namespace_label_keys
+    host_keys.update(key for namespace in host.namespaces.values() for key in namespace.labels)
+    merged = dict(host.namespaces)
+    for name, namespace in network.namespaces.items():
+        added = {_scope_key(key, host_keys): value for key, value in namespace.labels.items() if key != NAME_LABEL}
+        merged[name] = Namespace(name, {NAME_LABEL: name, **added, **labels_of_namespace(host.namespaces, name)})
+    return merged
+
+
+def add_network_policies(cluster: ClusterSnapshot, network: ClusterSnapshot) -> ClusterSnapshot:
+    """Return `cluster`, whose namespaces are merged already, with the policies of `network` as the network's set."""
+    private_keys = {
+        key.removeprefix(NETWORK_LABEL_PREFIX)
+        for namespace in cluster.namespaces.values()
+        for key in namespace.labels
+        if key.startswith(NETWORK_LABEL_PREFIX)
+    }
+    if private_keys:
+        network = rewrite_peers(network, partial(_scope_peer, private_keys))
+    policies = [replace(policy, origin=PolicyOrigin.NETWORK) for policy in network.policies.values()]
+    cluster_policies = [
+        replace(
+            policy,
+            origin=PolicyOrigin.NETWORK,
+            namespace_selector=_scope_selector(policy.namespace_selector, private_keys),
+        )
+        for policy in network.cluster_policies.values()
+    ]
+    return replace(
+        cluster,
+        policies={**cluster.policies, **{policy.key: policy for policy in policies}},
+        cluster_policies={**cluster.cluster_policies, **{policy.key: policy for policy in cluster_policies}},
+    )
+
+
+def select_origins(cluster: ClusterSnapshot, origins: Collection[PolicyOrigin]) -> ClusterSnapshot:
+    """Return the cluster with only the policies of these origins."""
+    return replace(
+        cluster,
+        policies={key: policy for key, policy in cluster.policies.items() if policy.origin in origins},
+        cluster_policies={key: policy for key, policy in cluster.cluster_policies.items() if policy.origin in origins},
+    )
+
+
+def _scope_peer(private_keys: Set[str], peer: Peer, _allows: bool) -> tuple[Peer]:
+    if isinstance(peer, MultiClusterPeer):
+        return (replace(peer, pod_peer=_scope_pod_peer(peer.pod_peer, private_keys)),)
+    return (_scope_pod_peer(peer, private_keys) if isinstance(peer, PodPeer) else peer,)
+
+
+def _scope_pod_peer(peer: PodPeer, private_keys: Set[str]) -> PodPeer:
+    if peer.namespace_selector is None:
+        return peer
+    return replace(peer, namespace_selector=_scope_selector(peer.namespace_selector, private_keys))
+
+
+def _scope_selector(selector: Selector, private_keys: Set[str]) -> Selector:
+    return make_selector(
+        [replace(requirement, key=_scope_key(requirement.key, private_keys)) for requirement in selector.requirements]
+    )
+
+
+def _scope_key(key: str, private_keys: Set[str]) -> str:
+    return f"{NETWORK_LABEL_PREFIX}{key}" if key in private_keys else key
