@@ -3,7 +3,6 @@
 from contextlib import suppress
 from ipaddress import ip_address
 
-from weave.features.vip.arp_ndp import decode_packet, encode_query, encode_reply
 from weave.features.vip.election import VipClaim
 from weave.features.vip.gossip import (
     HostGossipEntry,
@@ -14,6 +13,7 @@ from weave.features.vip.gossip import (
     encode_host_entry,
 )
 from weave.features.vip.reasons import IneligibilityCode, IneligibilityReason
+from weave.net.arp_ndp import decode_packet, encode_query, encode_reply
 from weave.wire import WireError
 
 KEY = ip_address("192.168.1.50").packed

@@ -16,13 +16,13 @@ import trio
 from weave.addresses import IPAddress
 from weave.errors import EnvironmentFailure
 from weave.features.vip import lan
-from weave.features.vip.arp_ndp import NeighbourPacket
 from weave.features.vip.eligibility import LanSnapshot, Nic
 from weave.features.vip.lan import LEASE_ADDRESS, LEASE_S
 from weave.features.vip.packet_sockets import ArpNdpProber, ArpNdpResponder, FrameFilter
 from weave.features.vip.reasons import IneligibilityCode, IneligibilityReason
 from weave.hooks import Hook
 from weave.logs import fields
+from weave.net.arp_ndp import NeighbourPacket
 from weave.net.host.sysctl import answers_arp_for_other_interfaces
 from weave.netlink.connection import Netlink
 

@@ -14,10 +14,10 @@ import trio
 
 from weave.addresses import IPAddress, mac_bytes
 from weave.errors import EnvironmentFailure
-from weave.features.vip import arp_ndp
-from weave.features.vip.arp_ndp import NeighbourPacket
 from weave.features.vip.eligibility import Nic
 from weave.logs import fields
+from weave.net import arp_ndp
+from weave.net.arp_ndp import NeighbourPacket
 from weave.net.containers.frames import ETHERTYPE_ARP, ETHERTYPE_IPV6, ICMPV6, gratuitous_arp_ndp_frame
 from weave.system.sockets import JUMP_IF_EQUAL, LOAD_BYTE, LOAD_HALF, LOAD_WORD, RETURN, Instruction, attach_filter
 

@@ -4,8 +4,8 @@ from ipaddress import ip_address
 
 import pytest
 
-from weave.features.vip.arp_ndp import NeighbourPacket, decode_packet, encode_query, encode_reply
 from weave.features.vip.failover import is_failure_confirmed
+from weave.net.arp_ndp import NeighbourPacket, decode_packet, encode_query, encode_reply
 
 CLIENT_MAC, OWNER_MAC = "02:00:00:00:00:01", "02:00:00:00:00:02"
 FAMILIES = pytest.mark.parametrize(
