@@ -145,7 +145,7 @@ class InterClusterApp:
                     if (cluster := cluster_from_features(peer.features)) is not None
                 }
             )
-            self._importer.set_joined_cluster_peers(self.state.joined_peers(), self.node.core.reachable_peers())
+            self._importer.set_joined_cluster_peers(self.state.joined_peers())
 
     def delivered(self, source: PeerName, kind: str, payload: bytes) -> None:
         raise InvariantBroken(f"{self.node.ip} got a message of kind {kind} through the inter-cluster mesh")

@@ -90,6 +90,11 @@ class PeerReport(TypedDict):
     UID: int
     Version: int
     Reachable: bool
+    """Whether the mesh reaches the peer's router."""
+    State: NotRequired[str]
+    """The host's `HostState`."""
+    CarriesTraffic: NotRequired[bool]
+    """Whether the host's router is connected, or its containers answer through the tunnel."""
     Connections: list[TopologyConnectionReport]
 
 
@@ -130,6 +135,8 @@ class RouterReport(TypedDict):
     ClusterConnections: NotRequired[list[ConnectionReport]]
     """The connections to other clusters, and the `--cluster-peer` addresses that are not connected."""
     Peers: list[PeerReport]
+    Isolated: NotRequired[bool]
+    """Whether this host reaches neither a peer nor its LAN."""
     SecondsUnreachable: NotRequired[Mapping[str, int]]
     """The time since this router lost each peer, by peer name. Omits the peers that were down at its start."""
     UnicastRoutes: list[UnicastRouteReport]

@@ -13,6 +13,7 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
 from weave.api.flows import FlowEndpointReport, FlowReport, FlowsReport
+from weave.api.presence import hosts_carrying_traffic
 from weave.api.report import EndpointReport, Report
 from weave.api.text.hosts import EXPOSE
 from weave.labels import (
@@ -128,7 +129,7 @@ def find_endpoints_by_name(report: Report, name: str) -> list[EndpointReport]:
         for row, member in members
         if name in (member.container_name, row["ContainerID"], row["ContainerID"][:SHORT_ID])
     ] or [row for row, member in members if name == member.workload_name]
-    reachable = {peer["Name"] for peer in report["Router"]["Peers"] if peer["Reachable"]}
+    reachable = hosts_carrying_traffic(report)
     return sorted(endpoints, key=lambda row: row["Peer"] not in reachable)
 
 

@@ -56,6 +56,9 @@ from weave.controllers.networks.dns_standby import StandbyDnsProcess
 from weave.controllers.networks.isolation import NetworkIsolation
 from weave.controllers.networks.registry import NetworkRegistry
 from weave.controllers.peer_state import LocalPeerState, StateFileOrigin, incarnation_store_write
+from weave.controllers.presence.controller import PresenceController
+from weave.controllers.presence.observations import ANNOUNCEMENTS, BOOT_FEATURE, Boot
+from weave.controllers.presence.prober import PresenceProber
 from weave.controllers.report_rows import EndpointRowCache
 from weave.controllers.rpc import CAPTURE
 from weave.controllers.synced import InitialGossipSync
@@ -84,6 +87,7 @@ from weave.names import PeerName
 from weave.net import (
     Datapath,
     DatapathConfig,
+    Endpoint,
     Keys,
     SleeveClient,
     SleeveConfig,
@@ -93,6 +97,7 @@ from weave.net import (
     sleeve_psk,
 )
 from weave.nft.admission import has_policy_table
+from weave.system.boot_id import read_boot_id
 from weave.system.reconciler import Reconciler
 
 if TYPE_CHECKING:
@@ -213,6 +218,7 @@ class RouterCore:
         self._build_mesh(state, psks, admission_policy)
         self._build_ipam(state)
         self._build_link_controllers(state, psks)
+        self._build_presence(state)
         self._network_registry = NetworkRegistry(self.mirrored_store, self.mesh, self.local_peer)
         self._build_dns(state)
         self._build_container_controllers(state)
@@ -290,6 +296,22 @@ class RouterCore:
     def _schedule_link_reconcile(self) -> None:
         self.link_manager.schedule_reconcile()
 
+    def _build_presence(self, state: LocalPeerState) -> None:
+        boot = {BOOT_FEATURE: Boot(read_boot_id(), state.incarnation).encode()}
+        self.mesh.hello_features_hook.subscribe(lambda: boot)
+        for mesh in filter(None, (self.mesh, self.inter_cluster)):
+            mesh.core.add_features(boot)
+        prober = PresenceProber(self.datapath, self._local_endpoints, self._endpoints_of_all_clusters)
+        self.presence = PresenceController(
+            self.local_peer, self.mesh, self.linked, self.synced, prober, expects_peers=self.expects_peers
+        )
+
+    def _local_endpoints(self) -> list[Endpoint]:
+        return self.endpoint_publisher.local_endpoints()
+
+    def _endpoints_of_all_clusters(self) -> list[Endpoint]:
+        return [*self.link_manager.endpoints(), *self.link_manager.joined_cluster_endpoints.endpoints()]
+
     def _build_dns(self, state: LocalPeerState) -> None:
         settings = self.settings
         ranges = settings.ipalloc_range
@@ -333,6 +355,7 @@ class RouterCore:
                 self.local_peer,
                 self.link_manager.reachable_endpoints,
                 self.synced,
+                self.presence,
             )
         )
         if self.record_store is not None:
@@ -575,18 +598,25 @@ class RouterCore:
             )
             self.ipam.peers_changed(reachable, self.mesh.core.nicknames())
 
+    def retained_endpoints(self) -> list[Endpoint]:
+        """Return the endpoints of this host, and of the cluster's other hosts that keep their connections."""
+        retained = self.presence.current.retained
+        remote = (endpoint for endpoint in self.link_manager.endpoints() if endpoint.peer in retained)
+        return [*self.endpoint_publisher.local_endpoints(), *remote]
+
     def joined_cluster_container_ips(self) -> list[IPAddress]:
-        """Return the IPs of the reachable containers of joined clusters."""
-        reachable = self.linked.reachable_or_tunnel_only_peers()
+        """Return the IPs of the containers in joined clusters whose hosts keep their connections."""
+        retained = self.presence.all_clusters.retained
         return [
             address.ip
             for endpoint in self.link_manager.joined_cluster_endpoints.endpoints()
-            if endpoint.peer in reachable
+            if endpoint.peer in retained
             for address in endpoint.addresses
         ]
 
     def notify_peers_changed(self) -> None:
         """Notify all components of the reachable peers."""
+        self.presence.refresh()
         self.component_registry.on_peers_changed(self.mesh.core.reachable_peers())
         self.endpoint_watch.increment()
 
@@ -613,8 +643,8 @@ class RouterCore:
         self.linked.send(peer, KEYS_KIND, payload)
 
     def _deliver_inter_cluster_message(self, kind: str, source: PeerName, payload: bytes) -> None:
-        """Deliver another cluster's message only if it exchanges keys, requests a standby relay or counts probes."""
-        if kind in (KEYS_KIND, STANDBY_KIND, CAPTURE) and source in self.linked.joined_cluster_peers:
+        """Deliver another cluster's message only if it is for the data plane, presence or `weave check`."""
+        if kind in (KEYS_KIND, STANDBY_KIND, CAPTURE, *ANNOUNCEMENTS) and source in self.linked.joined_cluster_peers:
             self.component_registry.dispatch_message(kind, source, payload)
 
     def _send_ipam_message(self, peer: PeerName, payload: bytes) -> None:

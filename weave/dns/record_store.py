@@ -4,8 +4,8 @@ The catalogue gets the entries of the gossip channel `dns`, including the local 
 It looks up names and reverse names; it does not handle DNS messages. Invalid entries are ignored and counted.
 
 Answers omit the addresses that unreachable peers registered, but the names still exist. Exception: a name with no other
-address resolves to those of recently reachable peers. Most likely such a peer's router is restarting, and its
-containers are still running.
+address resolves to those of recently reachable peers. The router takes both sets from presence, so a peer whose router
+is down counts as reachable while its containers answer.
 
     weave.local.            the apex: SOA, NS
       prod.weave.local.     exists only because a name below it does: an empty non-terminal, NODATA
@@ -168,6 +168,13 @@ class RecordStore:
             for (owner, _), entry in self._entries.items() if returned else ():
                 if owner in returned:
                     self.on_named(entry.address)
+
+    def set_joined_cluster_hosts(self, serving: frozenset[PeerName], last_resort: frozenset[PeerName]) -> None:
+        """Set the hosts of joined clusters whose names are answered, and those that are a last resort."""
+        if (serving, last_resort) != (self.joined.reachable_peers, self.joined.recently_reachable_peers):
+            self.joined.set_reachable_peers(serving)
+            self.joined.set_recently_reachable_peers(last_resort)
+            self.generation += 1
 
     def set_nameserver_ips(self, addresses: Sequence[IPAddress]) -> None:
         """Set the IP addresses to which the name of the local DNS server resolves."""

@@ -10,7 +10,7 @@ from weave.mesh.connections import Connections
 from weave.mesh.dialing.attempts import DialTargetView
 from weave.mesh.dialing.planner import DialPlanner
 from weave.mesh.gossip.channel import live_keys
-from weave.mesh.gossip.entries import ChannelChange
+from weave.mesh.gossip.entries import INCARNATION_SHIFT, ChannelChange
 from weave.mesh.gossip.replication import Gossip
 from weave.mesh.gossip.sender import GossipSender
 from weave.mesh.peers import LocalPeer
@@ -78,6 +78,20 @@ class MeshStatus:
     def peers(self) -> list[PeerView]:
         """Return all known peers, reachable or not, sorted by name."""
         return self._topology_view.peers()
+
+    def withdrawn_peers(self) -> set[PeerName]:
+        """Return the other peers that have withdrawn their description, as `weave reset` does."""
+        return self._gossip.peers_with_withdrawn_record() - {self._local_peer.name}
+
+    def has_entries_before(self, owner: PeerName, incarnation: int) -> bool:
+        """Return whether a channel that is not persisted has an entry that a peer wrote before an incarnation."""
+        replicas = (channel.entries_of(owner) for _, channel in self._gossip.channels() if not channel.is_durable)
+        return any(
+            replica.entries[key].version >> INCARNATION_SHIFT < incarnation
+            for replica in replicas
+            if replica is not None
+            for key in live_keys(replica)
+        )
 
     def underlay_addresses(self) -> tuple[str, ...]:
         """Return the underlay addresses that this peer publishes."""

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from weave.addresses import IPAddress, IPInterface, IPNetwork
+from weave.addresses import IPAddress, IPInterface, IPNetwork, ip_address, mac_bytes
 from weave.errors import EnvironmentFailure
 from weave.logs import fields
 from weave.net import limits, naming
@@ -34,9 +34,12 @@ from weave.net.firewall.port_guard_table import AntiSpoofingTable
 from weave.net.firewall.tables import WeaveFirewallTables, nftables_for_netns
 from weave.net.host import inspection, sysctl
 from weave.net.host.namespace import run_in_netns
+from weave.net.host.uplink import LanNeighbour
 from weave.net.host_firewall.service import HostFirewall
 from weave.net.model import (
     DIRECT_DEVICE,
+    SLEEVE,
+    SLEEVE_VERSION,
     AssignedAddresses,
     Attachment,
     AttachRequest,
@@ -45,6 +48,7 @@ from weave.net.model import (
     DatapathConfig,
     Endpoint,
     ForeignRoute,
+    Mac,
     NextHop,
     Remote,
 )
@@ -80,6 +84,8 @@ class Datapath:
     ) -> None:
         self.carries = carries
         """The largest overlay MTU that this host supports: configured, or derived from the underlay MTU."""
+        self.is_bridge_new = devices.find_device(netlink, config.bridge) is None
+        """Whether no bridge of an earlier router exists at the start, as after a boot."""
         self._config = config
         self._netlink = netlink
         self._nftables = netfilter
@@ -313,6 +319,10 @@ class Datapath:
         """Return the host's addresses with their device names, except the addresses on weave's devices."""
         return inspection.host_addresses(self._netlink, self._config.devices)
 
+    def lan_neighbours(self) -> list[LanNeighbour] | None:
+        """Return the gateways and neighbours of the uplinks; None if an uplink has no ARP."""
+        return inspection.lan_neighbours(self._netlink, self._config.devices)
+
     def addresses_by_stability(self) -> Mapping[IPAddress, str]:
         """Return the `host_addresses` that have passed duplicate address detection, the most stable address first."""
         return inspection.addresses_most_stable_first(self._netlink, self._config.devices)
@@ -533,6 +543,13 @@ class Datapath:
             actual.vtep_by_mac,
             actual.neighbours,
         )
+
+    def tunnel_device_of(self, mac: str) -> str | None:
+        """Return the name of the tunnel device to which a remote MAC is forwarded; None if the MAC has no FDB entry."""
+        vtep = self._overlay.forwarding_table.cached_entries.vtep_by_mac.get(Mac(mac_bytes(mac)))
+        if vtep is None:
+            return None
+        return self._config.tunnel_device_names[SLEEVE_VERSION if vtep == SLEEVE else ip_address(vtep).version]
 
     def bridge_state(self) -> BridgeState:
         """Read the state of the bridge from the kernel."""

@@ -95,6 +95,8 @@ class NatEntry(NamedTuple):
     tcp_state: int = 0
     timeout_s: int = 0
     """The time until the entry expires."""
+    has_unacknowledged_data: bool = False
+    """Whether the TCP client waits for an acknowledgement from the server."""
 
     @property
     def original_tuple(self) -> FiveTuple:
@@ -158,6 +160,8 @@ def read_entry(body: bytes) -> NatEntry | None:
     if client is None or address is None or server is None or source is None:
         return None
     status = int.from_bytes(attributes.get(CTA_STATUS, b""))
+    tcp_info = _read_tcp_info(attributes)
+    client_flags = int.from_bytes(tcp_info.get(CTA_PROTOINFO_TCP_FLAGS_ORIGINAL, b"")[:1])
     identifiers = [attribute(kind, attributes[kind]) for kind in (CTA_ZONE, CTA_ID) if kind in attributes]
     return NatEntry(
         protocol,
@@ -173,8 +177,9 @@ def read_entry(body: bytes) -> NatEntry | None:
         zone=int.from_bytes(attributes.get(CTA_ZONE) or original.get(CTA_TUPLE_ZONE, b"")),
         packed_identity_attributes=nested(CTA_TUPLE_ORIG, packed_original) + b"".join(identifiers),
         is_assured=bool(status & IPS_ASSURED),
-        tcp_state=_read_tcp_state(attributes),
+        tcp_state=int.from_bytes(tcp_info.get(CTA_PROTOINFO_TCP_STATE, b"")),
         timeout_s=int.from_bytes(attributes.get(CTA_TIMEOUT, b"")),
+        has_unacknowledged_data=bool(client_flags & TCP_DATA_UNACKNOWLEDGED),
     )
 
 
@@ -233,12 +238,12 @@ def get_entry(connection: FiveTuple) -> Message:
 
 def is_tcp_established(body: bytes) -> bool:
     """Return whether a reply to `get_entry` describes an established TCP connection."""
-    return _read_tcp_state(read_attributes(body, GENERIC.size)) == TCP_CONNTRACK_ESTABLISHED
+    tcp_info = _read_tcp_info(read_attributes(body, GENERIC.size))
+    return int.from_bytes(tcp_info.get(CTA_PROTOINFO_TCP_STATE, b"")) == TCP_CONNTRACK_ESTABLISHED
 
 
-def _read_tcp_state(attributes: Mapping[int, bytes]) -> int:
-    info = read_attributes(attributes.get(CTA_PROTOINFO, b""))
-    return int.from_bytes(read_attributes(info.get(CTA_PROTOINFO_TCP, b"")).get(CTA_PROTOINFO_TCP_STATE, b""))
+def _read_tcp_info(attributes: Mapping[int, bytes]) -> Mapping[int, bytes]:
+    return read_attributes(read_attributes(attributes.get(CTA_PROTOINFO, b"")).get(CTA_PROTOINFO_TCP, b""))
 
 
 def set_tcp_liberal(connection: FiveTuple, zone: int = 0) -> Message:

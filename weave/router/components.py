@@ -74,8 +74,8 @@ class RouterComponents:
             policy_guard.build(core),
             vips := vip.build(core),
             dnat := external_ips.build(core, vips.controller),
-            kubernetes := load_balancers.build(core, vips.controller, dnat.controller),
-            balancer := services.build(core, vips.controller, dnat.controller, kubernetes.controller),
+            load_balancers.build(core, vips.controller, dnat.controller),
+            balancer := services.build(core, vips.controller, dnat.controller),
             egress.build(core, vips.controller),
             bgp.build(core, vips.controller, balancer.controller),
             directory := hosts.build(core, vips.controller.protect_addresses),
@@ -137,20 +137,24 @@ class RouterComponents:
         await start_component_tasks(nursery, base)
         core.dial_configured_peers()
         await restore_component_states(others)
+        if core.datapath.is_bridge_new:  # after a boot, the entries of the previous process describe nothing
+            core.mesh.schedule_stale_entry_sweep(trio.current_time())
         core.notify_peers_changed()
         await start_component_tasks(nursery, others)
         nursery.start_soon(_schedule_stale_gossip_sweep, core, started_at)
 
     def prepare_stop(self, *, is_restart: bool) -> None:
-        """Choose the DNS names, VIPs and BGP routes that stay with this host while no router runs.
+        """Announce the stop, and choose the VIPs and BGP routes that stay with this host while no router runs.
 
         Keep no VIP or route if a link uses a sleeve (the userspace tunnel) that stops with the router's pod, because
         the backends on that peer would be unreachable.
         """
         core = self.core
-        if is_restart and core.name_servers is not None and core.networks.dns_interceptor.enable_standby_handover():
-            core.name_servers.announce_graceful_restart()
-        loses_sleeve = "KUBERNETES_SERVICE_HOST" in os.environ and not core.settings.standalone_sleeve
+        is_in_pod = "KUBERNETES_SERVICE_HOST" in os.environ
+        core.presence.announce_stop(is_restart=is_restart or is_in_pod)  # Kubernetes starts the router again
+        if is_restart and core.name_servers is not None:
+            core.networks.dns_interceptor.enable_standby_handover()
+        loses_sleeve = is_in_pod and not core.settings.standalone_sleeve
         if not (loses_sleeve and any(link.mode == MODE_SLEEVE for link in core.link_manager.links)):
             core.component_registry.prepare_stop(is_restart=is_restart)
 
@@ -229,6 +233,7 @@ def _core_components(core: RouterCore) -> Sequence[Component]:
         Component(name="control plane", stage=Stage.MESH, parts=[*filter(None, mesh)]),
         replace(core.foreign_interfaces.component, stage=Stage.BEFORE_CONTAINERS),  # before the policy guard
         replace(core.synced.component, stage=Stage.BEFORE_CONTAINERS),
+        replace(core.presence.component, stage=Stage.BEFORE_CONTAINERS),
         Component(name="local containers", stage=Stage.CONTAINERS, parts=containers),
         Component(name="tunnels", stage=Stage.LINKS, parts=links),
     )

@@ -35,6 +35,7 @@ from weave.config.settings import Settings
 from weave.connection_failures import ConnectionFailure
 from weave.controllers.links.link_manager import LinkManager
 from weave.controllers.links.underlay import LinkDecision
+from weave.controllers.presence.view import Presence
 from weave.dns import DnsServer, RecordStore
 from weave.ipam.views import IpamView
 from weave.mesh.dialing.attempts import DialTargetView
@@ -56,6 +57,7 @@ def router_report(
     settings: Settings,
     mesh: MeshService,
     link_manager: LinkManager,
+    presence: Presence,
     *,
     name: PeerName,
     uid: int,
@@ -86,7 +88,8 @@ def router_report(
         "ClusterConnections": inter_cluster_connection_rows(
             settings, mesh, link_manager.links_with_direct_routing_state(), mtu, now
         ),
-        "Peers": _peer_rows(mesh),
+        "Peers": _peer_rows(mesh, presence),
+        "Isolated": presence.is_isolated,
         "SecondsUnreachable": {
             peer: round(now - unreachable_since) for peer, unreachable_since in core.unreachable_since().items()
         },
@@ -193,7 +196,7 @@ def _failure_to_json(failure: ConnectionFailure) -> ConnectionFailureReport:
     return {"Code": str(failure.code), "Cause": failure.cause_with_detail, "Remedy": failure.remedy}
 
 
-def _peer_rows(mesh: MeshService) -> list[PeerReport]:
+def _peer_rows(mesh: MeshService, presence: Presence) -> list[PeerReport]:
     return [
         {
             "Name": peer.name,
@@ -201,6 +204,8 @@ def _peer_rows(mesh: MeshService) -> list[PeerReport]:
             "UID": peer.uid,
             "Version": peer.protocol_max,
             "Reachable": peer.reachable,
+            "State": presence.state_of(peer.name).value,
+            "CarriesTraffic": peer.name in presence.carrying,
             "Connections": [
                 TopologyConnectionReport(
                     Name=link.peer,

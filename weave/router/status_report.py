@@ -23,6 +23,7 @@ def status_report(core: RouterCore, name_rows: DnsRecordRowCache, *, is_ready: b
             core.settings,
             core.mesh,
             core.link_manager,
+            core.presence.current,
             name=core.local_peer,
             uid=core.mesh_instance_id,
             mtu=mtu,

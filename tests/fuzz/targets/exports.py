@@ -5,6 +5,7 @@ from ipaddress import ip_address
 
 from weave.controllers.lww import VersionedValue
 from weave.dns.cluster.zone import ClusterZone
+from weave.features.balancing.hosts import UsableBackendHosts
 from weave.features.clusters.gossip import decode_cluster
 from weave.features.exports import state
 from weave.features.exports.gossip import CLUSTERSET_IPS, EXPORTS, Export, ExportedBackend, ExportedPort
@@ -12,7 +13,7 @@ from weave.names import PeerName
 from weave.wire import WireError
 
 PEER, KEY, ADDRESS = PeerName("e1"), "shop/web", ip_address("10.40.0.1")
-HOSTS = state.ClusterSet(PEER, {PEER: decode_cluster("east 10.40.0.0/13")}, frozenset({PEER}))
+HOSTS = state.ClusterSet({PEER: decode_cluster("east 10.40.0.0/13")}, UsableBackendHosts(PEER, frozenset({PEER})))
 
 
 def target(data: bytes) -> None:

@@ -6,7 +6,7 @@ from contextlib import contextmanager
 import pytest
 
 from tests.lab.conftest import UPSTREAM
-from tests.lab.world import LAB, World, names_of, world
+from tests.lab.world import LAB, World, names_of, peer, world
 from weave.lab import kernel, probes
 from weave.lab.names import SWITCH, UNDERLAY, namespace
 
@@ -106,15 +106,12 @@ def test_a_container_resolves_short_names(net: World) -> None:
     assert net.python("n1", probes.RESOLVE, "n2").split() == ["n2", address]
 
 
-def test_names_of_a_killed_router_are_withdrawn_and_restored(net: World) -> None:
+def test_names_of_a_killed_router_resolve_while_its_containers_answer(net: World) -> None:
     [address] = dig(net, "n1", "n3.weave.local.")
     net.lab.kill("h3")
     try:
-        net.until(
-            lambda: status(net, "n1", "n3.weave.local."),
-            lambda seen: seen == "NOERROR 0",
-            "the name of a dead router's container is still answered",
-        )
+        net.wait("h1", lambda seen: not peer(seen, "h3")["Reachable"], "still reaches the router of h3")
+        assert dig(net, "n1", "n3.weave.local.") == [address]
         assert net.reaches("n1", address), "its container lives all the same"
     finally:
         net.lab.start("h3")

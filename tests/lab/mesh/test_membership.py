@@ -163,7 +163,7 @@ def bridged_by_the_third(net: World, here: str, there: str) -> None:
 
 
 def shown_as_unreachable(net: World, here: str, there: str) -> None:
-    seen = net.wait(here, lambda seen: not peer(seen, there)["Reachable"], f"still thinks that {there} is there")
+    seen = net.wait(here, lambda seen: peer(seen, there)["State"] == "unreachable", f"still reaches {there}")
     assert f"c{there[1]}" not in names_of(seen)
     assert [row for row in seen["Endpoints"] if row["NickName"] == there], "its containers are still reached"
     assert f"{there}) - unreachable!" in net.weave(here, "status", "peers")

@@ -1,6 +1,6 @@
 """The codes for peers, links and the underlay network."""
 
-from weave.api.findings import BROKEN, WARNING, FindingType
+from weave.api.findings import BROKEN, NOTE, WARNING, FindingType
 
 ROUTER_STARTING = FindingType(
     "router-starting",
@@ -30,6 +30,24 @@ PEER_UNREACHABLE = FindingType(
     BROKEN,
     "the router of {peer} cannot be reached",
     remedy="check that the host is up and reachable, and start its router",
+)
+PEER_RESTARTING = FindingType(
+    "peer-restarting",
+    "mesh",
+    NOTE,
+    "the router of {peer} has announced a restart",
+    remedy="if the router is not back within a minute, read `weave logs` on {peer}",
+)
+PEER_STOPPED = FindingType("peer-stopped", "mesh", NOTE, "the router of {peer} was stopped")
+PEER_TUNNEL_ONLY = FindingType(
+    "peer-tunnel-only", "mesh", NOTE, "the containers of {peer} answer through the tunnel, and keep getting traffic"
+)
+LAN_UNREACHABLE = FindingType(
+    "lan-unreachable",
+    "mesh",
+    NOTE,
+    "this host is isolated: no gateway or neighbour on its LAN answers",
+    remedy="check the NIC and the switch port of this host",
 )
 RANGE_OWNER_UNREACHABLE = FindingType(
     "range-owner-unreachable",

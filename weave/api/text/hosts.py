@@ -4,11 +4,12 @@ from collections import Counter
 from typing import Literal, TypedDict
 
 from weave.addresses import parse_host_ip
+from weave.api.presence import state_of
 from weave.api.report import MODE_NONE, PLAIN, LinkReport, PeerReport, Report
 
 EXPOSE = "weave:expose"
 """The container id that owns a host's own addresses on the network."""
-HostState = Literal["this host", "connected", "no path", "unreachable"]
+ConnectionState = Literal["this host", "connected", "no path", "unreachable"]
 
 
 class HostRow(TypedDict):
@@ -17,7 +18,9 @@ class HostRow(TypedDict):
     Name: str
     """Its nickname."""
     Address: str
-    State: HostState
+    State: ConnectionState
+    Presence: str
+    """The `HostState` that presence gives the host."""
     Path: str
     """The mode of the link; empty for this host, and without a path."""
     RTTms: float | None
@@ -60,6 +63,7 @@ def _build_host_row(report: Report, peer: PeerReport, link: LinkReport | None, c
         "Name": peer["NickName"] or peer["Name"],
         "Address": _peer_underlay_address(report, peer),
         "State": "this host",
+        "Presence": state_of(peer).value,
         "Path": "",
         "RTTms": None,
         "LossPercent": None,

@@ -4,6 +4,7 @@ from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any, TypedDict
 
 from weave.addresses import ip_interface
+from weave.api.presence import hosts_carrying_traffic
 from weave.api.text.ids import short_id
 from weave.api.workloads import endpoints_with_workloads, find_endpoints_by_name
 from weave.cli.tables import CUT, Cell, Terminal
@@ -35,7 +36,7 @@ def build_container_rows(report: "Report", arguments: Sequence[str]) -> list[Con
         if not (endpoints := find_endpoints_by_name(report, argument)):
             raise LocalError(f"no host has a container {argument}; `weave ps --all` lists the containers")
         selected |= {(endpoint["Peer"], endpoint["ContainerID"]) for endpoint in endpoints}
-    reachable = {peer["Name"] for peer in report["Router"]["Peers"] if peer["Reachable"]}
+    reachable = hosts_carrying_traffic(report)
     rows: dict[tuple[str, str], ContainerRow] = {}
     for endpoint, member in endpoints_with_workloads(report):
         key = endpoint["Peer"], endpoint["ContainerID"]

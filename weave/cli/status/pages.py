@@ -10,6 +10,7 @@ from weave.api.check import LABELS
 from weave.api.clusters import summarise_clusters
 from weave.api.codes import advised_router_option
 from weave.api.findings import Finding
+from weave.api.presence import HostState
 from weave.api.report import MODE_NONE, ConnectionReport, LinkReport, Report
 from weave.api.text.formatting import format_rtt
 from weave.api.text.hosts import EXPOSE, HostRow, host_rows, is_link_encrypted, link_rtt_and_loss
@@ -24,6 +25,7 @@ from weave.features.diagnosis.status import parse_status
 
 _STATES = {"established": "ok", "pending": "warning", "connecting": "warning", "waiting": "faint"}
 _HOST_STATES = {"connected": "ok", "no path": "bad", "unreachable": "bad"}
+_TUNNEL_ONLY = "tunnel only"
 _SEVERITY_COLOURS = {"broken": "bad", "doubt": "warning", "repaired": "ok", "note": "ok"}
 
 
@@ -92,9 +94,19 @@ def finding_lines(finding: Finding, screen: Terminal) -> list[str]:
 
 def _host_table_row(row: HostRow) -> Sequence[Value]:
     rtt, loss = _format_rtt_and_loss(row["RTTms"], row["LossPercent"])
-    state = Cell(row["State"], _HOST_STATES[row["State"]]) if row["State"] in _HOST_STATES else row["State"]
+    state = _host_state_cell(row)
     containers = "-" if row["State"] == "unreachable" else str(row["Containers"])
     return row["Name"], row["Address"] or "-", state, row["Path"] or "-", rtt or "-", loss or "-", containers
+
+
+def _host_state_cell(row: HostRow) -> Value:
+    """Return the presence of a host, or the state of its link if the host is up and its router is connected."""
+    if row["State"] == "this host":
+        return row["State"]
+    state: str = row["Presence"]
+    if state == HostState.UP:
+        state = _TUNNEL_ONLY if row["State"] == "unreachable" else row["State"]
+    return Cell(state, _HOST_STATES.get(state, "warning"))
 
 
 def _format_rtt_and_loss(rtt_ms: float | None, loss_percent: float | None) -> tuple[str, str]:

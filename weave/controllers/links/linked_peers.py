@@ -1,6 +1,6 @@
 """The peers with which this host exchanges container traffic: those of its own cluster and of joined clusters.
 
-This combined view is used only to set up the data plane, and to count the probes of `weave check`. All other
+This combined view is used only by the data plane, by presence, and to count the probes of `weave check`. All other
 components see only the local cluster's mesh.
 """
 
@@ -21,17 +21,11 @@ class MultiClusterMeshView:
         """The rendezvous relays of the joined clusters (`weave.features.clusters.rendezvous`)."""
         self.on_demand_link_peers: frozenset[PeerName] = frozenset()
         """The peers to which the sleeve link may become idle."""
-        self.tunnel_only_peers: frozenset[PeerName] = frozenset()
-        """The hosts of unreachable clusters whose tunnel still answers, for example while the relay is down."""
         self._mesh = mesh
 
     def set_joined_cluster_peers(self, peers: frozenset[PeerName]) -> None:
         """Set the known peers of the joined clusters."""
         self.joined_cluster_peers = peers
-
-    def set_tunnel_only_peers(self, peers: frozenset[PeerName]) -> None:
-        """Set the hosts of unreachable clusters whose tunnel still answers."""
-        self.tunnel_only_peers = peers
 
     def set_relays_and_on_demand_peers(self, relays: frozenset[PeerName], on_demand: frozenset[PeerName]) -> None:
         """Set the rendezvous relays, and the peers to which the sleeve link may therefore become idle."""
@@ -60,10 +54,6 @@ class MultiClusterMeshView:
         inter = self._inter_cluster_mesh()
         return own if inter is None else own | (inter.core.reachable_peers() & self.joined_cluster_peers)
 
-    def reachable_or_tunnel_only_peers(self) -> frozenset[PeerName]:
-        """Return the peers whose names and backends are valid: the reachable peers and `tunnel_only_peers`."""
-        return self.reachable_peers() | self.tunnel_only_peers
-
     def connections(self) -> list[ConnectionView]:
         """Return the control connections of this peer."""
         own = self._mesh.core.connections()
@@ -81,6 +71,16 @@ class MultiClusterMeshView:
     def identity_of(self, peer: PeerName) -> bytes | None:
         """Return the encoded public keys that are pinned to a peer name, or None."""
         return self._mesh_of(peer).core.identity_of(peer)
+
+    def has_entries_before(self, peer: PeerName, incarnation: int) -> bool:
+        """Return whether this host has ephemeral gossip entries that a peer wrote before an incarnation."""
+        return self._mesh_of(peer).core.has_entries_before(peer, incarnation)
+
+    def set_peers_exempt_from_expiry(self, peers: frozenset[PeerName]) -> None:
+        """Set the unreachable peers whose gossip entries must not expire in either mesh."""
+        self._mesh.core.set_peers_exempt_from_expiry(peers)
+        if self._mesh.inter_cluster_mesh is not None:
+            self._mesh.inter_cluster_mesh.core.set_peers_exempt_from_expiry(peers)
 
     def send(self, peer: PeerName, kind: str, payload: bytes) -> None:
         """Send a best-effort unicast message."""

@@ -6,9 +6,9 @@ same on all hosts (`--dns-address FIRST,SECOND`). A router's restart does not af
 * The kernel forwards queries for the second shared address to the router of another host. While the local router is
   down, the kernel also forwards queries for the first shared address. A restarted router serves the first address
   only after it has connected to other peers, because until then it knows only the local names.
-* Other hosts keep resolving the names of this host's containers during the restart.
+* A name that has only silent hosts keeps resolving while presence has those hosts on standby.
 
-Without shared addresses, other hosts keep resolving those names only if the router has announced its restart.
+Presence decides which hosts' names are answered (`select_last_resort_hosts`).
 """
 
 import logging
@@ -18,10 +18,13 @@ import trio
 
 from weave.addresses import IPAddress, IPInterface, ip_network
 from weave.api import codes
+from weave.api.presence import HostState
 from weave.config.settings import Settings
 from weave.controllers.component import Component
 from weave.controllers.containers.addresses import EXPOSE_OWNER_ID
 from weave.controllers.containers.endpoints import CHANNEL
+from weave.controllers.presence.controller import PresenceController
+from weave.controllers.presence.view import Hosts, Presence
 from weave.controllers.synced import InitialGossipSync
 from weave.dns import DnsConfig, DnsServer, RecordStore
 from weave.errors import EnvironmentFailure
@@ -36,48 +39,12 @@ log = logging.getLogger("weave.router")
 
 ANSWERS_NAMES = "names"
 """The feature of a peer that runs a DNS server. Peers without this feature are assumed to run one."""
-RESTART_MESSAGE = "dns-restart"
-"""The kind of the message by which a stopping router announces its restart to its peers."""
 MAX_SERVERS = 8
 """Number of hosts to which queries are forwarded in turn. One of them may be down too."""
 DEBOUNCE_S = 0.5
 """The debounce interval for changes of the DNS servers on other hosts."""
 RESYNC_S = 30.0
 """The interval at which the shared addresses are added to the bridge again."""
-RESTART_S = 60.0
-"""A router whose pod is replaced returns within this time. After it, the peer counts as gone."""
-RETURNED_S = 2.0
-"""A restarted router has the names of all peers this long after it is reachable again."""
-
-
-class RecentlyReachablePeers:
-    """Tracks which peers were reachable until recently."""
-
-    def __init__(self) -> None:
-        self.currently_reachable: frozenset[PeerName] = frozenset()
-        self._unreachable_since: dict[PeerName, float] = {}
-        self._reconnected_at: dict[PeerName, float] = {}
-
-    def update(self, reachable: frozenset[PeerName], now: float) -> frozenset[PeerName]:
-        """Set the reachable peers; return the peers that became unreachable within the last `RESTART_S`."""
-        self._unreachable_since.update(dict.fromkeys(self.currently_reachable - reachable, now))
-        self._reconnected_at.update(dict.fromkeys(reachable & self._unreachable_since.keys(), now))
-        self._unreachable_since = {
-            peer: since
-            for peer, since in self._unreachable_since.items()
-            if peer not in reachable and now < since + RESTART_S
-        }
-        self.currently_reachable = reachable
-        return frozenset(self._unreachable_since)
-
-    def recently_reconnected_peers(self, now: float) -> frozenset[PeerName]:
-        """Return the peers that have just reconnected and may not have synced all DNS records yet."""
-        self._reconnected_at = {peer: since for peer, since in self._reconnected_at.items() if now < since + RETURNED_S}
-        return frozenset(self._reconnected_at)
-
-    def next_expiry_time(self, now: float) -> float:
-        """Return the time at which the next unreachable peer stops counting as recently reachable."""
-        return min((since + RESTART_S for since in self._unreachable_since.values()), default=now + RESTART_S)
 
 
 class DnsServerController:
@@ -91,6 +58,7 @@ class DnsServerController:
         local_peer: PeerName,
         endpoints: Callable[[], Iterable[Endpoint]],
         synced: InitialGossipSync,
+        presence: PresenceController,
     ) -> None:
         """`endpoints` returns the endpoints of all reachable hosts."""
         self.server = DnsServer(
@@ -109,12 +77,12 @@ class DnsServerController:
         self._mesh = mesh
         self._local_peer = local_peer
         self._list_endpoints = endpoints
-        self._recently_reachable = RecentlyReachablePeers()
-        self._restarting_peers: set[PeerName] = set()
+        self._presence = presence
         self._bridge_addresses: tuple[IPAddress, ...] = ()
         """Addresses of the bridge, without the shared ones."""
         self._initial_sync = synced
         self._listen_addresses_changed = trio.Event()
+        presence.on_changed.subscribe(self._apply_presence)
 
     @property
     def component(self) -> Component:
@@ -122,9 +90,8 @@ class DnsServerController:
         return Component(
             name="name servers",
             tasks=(self.run,),
-            on_peers_changed=self.set_reachable_peers,
+            on_peers_changed=lambda _reachable: self.schedule_fallback_update(),
             gossip_handlers={CHANNEL: lambda _: self.schedule_fallback_update()},
-            message_handlers={RESTART_MESSAGE: lambda peer, _payload: self._restarting_peers.add(peer)},
             warnings=codes.DNS_NOT_LISTENING.make_warnings_callback(lambda: self.server.problems),
         )
 
@@ -137,26 +104,22 @@ class DnsServerController:
         """Schedule a new selection of the remote DNS servers to which queries for `--dns-address` are forwarded."""
         self._listen_addresses_changed.set()
 
-    def set_reachable_peers(self, peers: frozenset[PeerName]) -> None:
-        """Set the reachable peers."""
-        self._restarting_peers -= peers - self._recently_reachable.currently_reachable  # these peers are back
-        recent = self._recently_reachable.update(peers, trio.current_time())
+    def _apply_presence(self) -> None:
+        local = self._presence.current
+        has_shared_addresses = bool(self._dns_addresses.addresses)
         self._record_store.reachable(
-            peers, recent if self._dns_addresses.addresses else recent & self._restarting_peers
+            local.serving, select_last_resort_hosts(local, has_shared_addresses=has_shared_addresses)
         )
-        self._listen_addresses_changed.set()
-
-    def announce_graceful_restart(self) -> None:
-        """Make other hosts resolve the names of this host for `RESTART_S` after its router has stopped."""
-        for peer in sorted(self._recently_reachable.currently_reachable - {self._local_peer}):
-            self._mesh.send(peer, RESTART_MESSAGE, b"")
+        self._record_store.set_joined_cluster_hosts(
+            self._presence.all_clusters.serving, self._presence.all_clusters.standby
+        )
+        self.schedule_fallback_update()
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Run the DNS server until cancelled."""
         async with trio.open_nursery() as nursery:
             await nursery.start(self._dns_port_redirect.run)
             await nursery.start(self.server.run)
-            nursery.start_soon(self._expire_unreachable_peers)
             if self._dns_addresses.addresses:
                 nursery.start_soon(self._dns_addresses.failover_table.run)
                 nursery.start_soon(self._reconcile_failover_dns_ips)
@@ -172,9 +135,7 @@ class DnsServerController:
                 self._update_listen_addresses()
             except EnvironmentFailure as exc:
                 log.warning("cannot serve DNS at the --dns-address IPs; trying again", extra=fields(reason=exc))
-            with trio.move_on_after(
-                RETURNED_S if self._recently_reachable.recently_reconnected_peers(trio.current_time()) else RESYNC_S
-            ):
+            with trio.move_on_after(RESYNC_S):
                 await self._listen_addresses_changed.wait()
             await trio.sleep(DEBOUNCE_S)
 
@@ -183,15 +144,10 @@ class DnsServerController:
         self._dns_port_redirect.set_addresses((*self._bridge_addresses, *shared))
         self.server.listen(self._bridge_addresses, shared=shared)
 
-    async def _expire_unreachable_peers(self) -> None:
-        while True:
-            await trio.sleep_until(self._recently_reachable.next_expiry_time(trio.current_time()))
-            self.set_reachable_peers(self._recently_reachable.currently_reachable)
-
     def _remote_dns_servers(self) -> list[IPAddress]:
         """Return the addresses of DNS servers on other hosts."""
         silent = {peer.name for peer in self._mesh.core.peers() if peer.features.get(ANSWERS_NAMES) is False}
-        silent |= self._recently_reachable.recently_reconnected_peers(trio.current_time())
+        silent |= self._presence.current.reconnected
         version = self._dns_addresses.addresses[-1].version
         servers: dict[PeerName, IPAddress] = {}
         for endpoint in self._list_endpoints():
@@ -199,6 +155,15 @@ class DnsServerController:
             if fitting and endpoint.container == EXPOSE_OWNER_ID and endpoint.peer not in (None, *silent):
                 servers[PeerName(str(endpoint.peer))] = fitting[0]
         return select_fallback_dns_servers(servers, self._local_peer)
+
+
+def select_last_resort_hosts(presence: Presence, *, has_shared_addresses: bool) -> Hosts:
+    """Return the hosts whose containers are in the answer if no serving host has the name.
+
+    The names of a stopped or unreachable host are withheld, so that clients fail at once. The DNS of a Kubernetes
+    cluster (`has_shared_addresses`) keeps them, because the sleeve may stop with the pod of a crashed router.
+    """
+    return presence.standby if has_shared_addresses else presence.standby & presence.in_state(HostState.RESTARTING)
 
 
 def select_fallback_dns_servers(servers: Mapping[PeerName, IPAddress], local_peer: PeerName) -> list[IPAddress]:

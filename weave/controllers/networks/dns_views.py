@@ -83,10 +83,9 @@ class DnsInterceptor:
             task_status.started()
             await trio.sleep_forever()
 
-    def enable_standby_handover(self) -> bool:
-        """Make `hand_over_to_standby` start the standby. Return whether any container's queries are intercepted."""
+    def enable_standby_handover(self) -> None:
+        """Make `hand_over_to_standby` start the standby."""
         self._is_standby_handover_enabled = True
-        return bool(self._intercepted_namespaces)
 
     async def hand_over_to_standby(self) -> None:
         """Before a restart, pass the queries of all containers to the standby. A failure is logged."""

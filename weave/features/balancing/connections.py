@@ -4,11 +4,14 @@
     ready                      stays             stays      stays
     standby                    moves             stays      stays
     draining, down, unlisted   moves             moves      stays
+    host silent                moves             moves      stays
+    host failed                moves             moves      is reset once it waits for an acknowledgement
     container removed          moves             moves      is reset
     none: flow without DNAT    moves             moves      stays
 
 An unanswered flow has seen no reply from its backend yet. An unlisted backend is no longer in the pool.
 A failed health check alone resets no connection, because the backend may be busy serving that connection.
+A failed host's flows move only if the pool has another backend.
 """
 
 from collections.abc import Callable, Collection, Iterable, Mapping
@@ -64,6 +67,11 @@ class BackendPoolSnapshot:
             and target not in pool.all_backends
         )
 
+    def is_tcp_to_replaceable_backend(self, entry: NatEntry) -> bool:
+        """Return whether this is an established TCP connection to a failed backend whose pool has another backend."""
+        pool, target = self._find_pool_and_backend(entry)
+        return pool is not None and entry.is_tcp_with_reply and target in pool.replaceable_backends
+
     def _find_pool_and_backend(self, entry: NatEntry) -> tuple[Pool | None, BackendAddress]:
         """Return the pool and backend of a conntrack entry. The pool is None if another program did the DNAT."""
         protocol = PROTOCOLS.get(entry.protocol, "")
@@ -105,6 +113,7 @@ class BackendTracker:
         self._deleted_container_ips: set[IPAddress] = set()
         self._removed_backend_ips: set[IPAddress] = set()
         self._removed_vips: set[IPAddress] = set()
+        self._frontends_with_failed_backends: set[Frontend] = set()
         self.needs_conntrack_scan = True
 
     @property
@@ -124,11 +133,14 @@ class BackendTracker:
             self._deleted_container_ips.update(
                 target.address for target in old.all_backends - (new or NO_POOL).all_backends
             )
+            self._frontends_with_failed_backends.discard(frontend)
             if new is None:
                 self._removed_vips.add(frontend.address)
                 self.needs_conntrack_scan = True
                 continue
             self._pools[frontend] = new
+            if new.replaceable_backends:
+                self._frontends_with_failed_backends.add(frontend)
             if former := (former | old.all_backends) - new.all_backends:
                 self._former_backends[frontend] = former
             self.needs_conntrack_scan |= not (
@@ -152,6 +164,11 @@ class BackendTracker:
             for frontend, targets in self._former_backends.items()
         }
         self._former_backends = {frontend: targets for frontend, targets in remaining.items() if targets}
+
+    def snapshot_failed_backends(self) -> BackendPoolSnapshot | None:
+        """Return a snapshot of the pools that have replaceable backends; None if there is no such pool."""
+        pools = {frontend: self._pools[frontend] for frontend in self._frontends_with_failed_backends}
+        return BackendPoolSnapshot(pools, [frontend for frontend in pools if frontend.last_port], ()) if pools else None
 
     def take_snapshot(
         self, containers: Callable[[], Collection[IPAddress]], *, is_complete: bool

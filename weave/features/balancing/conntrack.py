@@ -5,8 +5,11 @@ from collections.abc import Collection
 from weave.features.balancing.connections import BackendPoolSnapshot, build_missing_dnat_predicate
 from weave.features.balancing.pools import Frontend
 from weave.netlink.connection import Netlink
-from weave.netlink.conntrack import NETLINK_SOCK_DIAG, destroy_client_socket
+from weave.netlink.conntrack import NETLINK_SOCK_DIAG, NatEntry, destroy_client_socket
 from weave.nft.conntrack import StaleEntryFilter, delete_entries, read_entries
+
+IDLE_RECHECK_S = 3.0
+"""How often the idle TCP connections to failed backends are checked for unacknowledged data."""
 
 
 def missing_dnat_filter(frontends: Collection[Frontend]) -> StaleEntryFilter:
@@ -26,7 +29,21 @@ def end_stale_connections(netlink: Netlink, snapshot: BackendPoolSnapshot) -> No
         for entry in read_entries(netlink, has_dnat=True)
         if snapshot.needs_tcp_reset(entry) or snapshot.needs_rebalancing(entry)
     ]
-    if reset := [entry for entry in entries if snapshot.needs_tcp_reset(entry)]:
-        with Netlink(NETLINK_SOCK_DIAG) as sockets:
-            sockets.run_collecting_errors([destroy_client_socket(entry) for entry in reset])
+    _destroy_client_sockets([entry for entry in entries if snapshot.needs_tcp_reset(entry)])
     delete_entries(netlink, entries)
+
+
+def reset_unacknowledged_connections(netlink: Netlink, snapshot: BackendPoolSnapshot) -> bool:
+    """Reset the TCP connections that wait for a failed backend's acknowledgement; return whether idle ones remain."""
+    failed = {target.address for pool in snapshot.pools.values() for target in pool.failed_backends}
+    entries = [*filter(snapshot.is_tcp_to_replaceable_backend, read_entries(netlink, addresses=failed, has_dnat=True))]
+    waiting = [entry for entry in entries if entry.has_unacknowledged_data]
+    _destroy_client_sockets(waiting)
+    delete_entries(netlink, waiting)
+    return len(waiting) < len(entries)
+
+
+def _destroy_client_sockets(entries: Collection[NatEntry]) -> None:
+    if entries:
+        with Netlink(NETLINK_SOCK_DIAG) as sockets:
+            sockets.run_collecting_errors([destroy_client_socket(entry) for entry in entries])

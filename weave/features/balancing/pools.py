@@ -46,9 +46,9 @@ class Pool:
     is_sticky: bool = False
     """Each client stays on the same backend while that backend is ready."""
     standby_backends: frozenset[BackendAddress] = frozenset()
-    """Healthy backends that are not preferred, or whose host has just become unreachable. They keep all their flows."""
+    """Healthy backends that are not preferred. They keep all their flows."""
     draining_backends: frozenset[BackendAddress] = frozenset()
-    """Backends that are draining or down. They keep their established TCP connections, and their UDP flows move."""
+    """Backends that are draining, down or on a silent host. They keep their TCP connections; their UDP flows move."""
     masqueraded_backends: frozenset[IPAddress] = frozenset()
     """The backends whose replies would bypass weave. The ingress host masquerades connections to them."""
     source_ranges: tuple[IPNetwork, ...] | None = None
@@ -57,6 +57,13 @@ class Pool:
     """The standby backends of a sticky pool that keep their clients, although they get no new clients."""
     service: str = ""
     """The service of a sticky pool, which `PoolRegistry` sets. The ports of one service share their affinity."""
+    failed_backends: frozenset[BackendAddress] = frozenset()
+    """The backends on failed hosts. Each is also a draining backend or, as a last resort, an active backend."""
+
+    @property
+    def replaceable_backends(self) -> frozenset[BackendAddress]:
+        """Return the failed backends if a client that reconnects gets a working backend; otherwise none."""
+        return frozenset() if self.failed_backends.issuperset(self.active_backends) else self.failed_backends
 
     @property
     def all_backends(self) -> frozenset[BackendAddress]:

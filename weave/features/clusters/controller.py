@@ -96,8 +96,6 @@ class ClusterDependencies:
     """Returns the host's routes that overlap a range and do not point to the bridge."""
     peers_with_link_down: Callable[[], Collection[PeerName]] = tuple
     """Returns the peers to which container traffic does not pass."""
-    peers_with_live_tunnel: Callable[[], Collection[PeerName]] = tuple
-    """Returns the peers that answer the probes of a tunnel. Call `refresh_tunnel_only_peers` after a change."""
     subnets_reaching_other_clusters: Sequence[IPNetwork] = ()
     """The only local subnets that reach other clusters; empty if this host routes between subnets."""
     find_pod_labels: Callable[[Labels], PodLabels] = lambda _endpoint_labels: UNKNOWN_LABELS
@@ -310,11 +308,6 @@ class ClusterController:
             raise Conflict(f"cannot readmit the cluster {cluster.name}: {refusal[1]}")
         await self._cluster_registry.put(cluster, self.state.build_join_registration(cluster))
 
-    def refresh_tunnel_only_peers(self) -> None:
-        """Reconcile, if a tunnel to a host of an unreachable cluster has started or stopped answering."""
-        if self._tunnel_only_peers() != self._dependencies.multi_cluster_view.tunnel_only_peers:
-            self._update_membership()
-
     # --- handshakes ----------------------------------------------------------------------------------------------
 
     def _free_ip_range_offer(self) -> dict[str, str] | None:
@@ -386,14 +379,7 @@ class ClusterController:
         own = self._dependencies.mesh.core.nicknames()
         peers = {peer: cluster for peer, cluster in state.joined_peers().items() if peer not in own}
         self._dependencies.multi_cluster_view.set_joined_cluster_peers(frozenset(peers))
-        self._dependencies.multi_cluster_view.set_tunnel_only_peers(self._tunnel_only_peers())
-        self._inter_cluster_mesh.core.set_peers_exempt_from_expiry(
-            self._dependencies.multi_cluster_view.tunnel_only_peers
-        )
-        self._importer.set_joined_cluster_peers(
-            peers,
-            self._inter_cluster_mesh.core.reachable_peers() | self._dependencies.multi_cluster_view.tunnel_only_peers,
-        )
+        self._importer.set_joined_cluster_peers(peers)
         self._update_known_hosts(peers)
         self.on_cluster_membership_changed()
         self._reconciler.trigger()
@@ -405,20 +391,6 @@ class ClusterController:
         return set(self.state.joined_clusters) - {
             cluster for peer, cluster in self.state.clusters_by_peer.items() if peer in reachable
         }
-
-    def _tunnel_only_peers(self) -> frozenset[PeerName]:
-        """Return the hosts of unreachable clusters whose tunnel answers.
-
-        If another host of a cluster is reachable, the control connections work, and so the host's router is down.
-        """
-        unreachable = self._unreachable_clusters()
-        if not unreachable:
-            return frozenset()
-        return frozenset(
-            peer
-            for peer in self._dependencies.peers_with_live_tunnel()
-            if self.state.clusters_by_peer.get(peer) in unreachable
-        )
 
     def _update_known_hosts(self, peers: Mapping[PeerName, Cluster]) -> None:
         core = self._inter_cluster_mesh.core

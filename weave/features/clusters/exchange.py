@@ -109,8 +109,8 @@ class JoinedClusterImporter:
         """Return the pod labels and the Kubernetes namespace labels of an endpoint in a joined cluster."""
         return self._pod_labels.get((peer, mac), UNKNOWN_LABELS)
 
-    def set_joined_cluster_peers(self, peers: Mapping[PeerName, Cluster], alive: frozenset[PeerName]) -> None:
-        """Set the peers of the joined clusters, and the peers whose names are valid."""
+    def set_joined_cluster_peers(self, peers: Mapping[PeerName, Cluster]) -> None:
+        """Set the peers of the joined clusters."""
         before = self._clusters_by_peer
         self._clusters_by_peer = peers
         core = self._inter_cluster_mesh.core
@@ -124,9 +124,6 @@ class JoinedClusterImporter:
                     for entry in core.gossip_entries_of(channel, peer)
                 ],
             )
-        if self._import_sinks.record_store is not None:
-            self._import_sinks.record_store.joined.set_reachable_peers(alive)
-            self._import_sinks.record_store.joined_clusters_changed()
         self._import_sinks.on_links_changed()
 
     def import_gossip(self, channel: str, changes: Sequence[ChannelChange]) -> None:

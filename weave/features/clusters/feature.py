@@ -135,11 +135,6 @@ def _build_cluster_routes(core: RouterCore) -> "InterClusterRouteReconciler":
     return InterClusterRouteReconciler(interfaces, core.settings.ipalloc_default_subnet)
 
 
-def _peers_with_live_sleeve(core: RouterCore) -> set[PeerName]:
-    """Return the peers that answer the probes of the sleeve."""
-    return {PeerName(name) for name, status in core.sleeve.statuses.items() if status.established and not status.idle}
-
-
 def _peers_without_working_link(core: RouterCore) -> set[PeerName]:
     """Return the peers that have no link, or whose sleeve tunnel is not established after its start-up period."""
     answering = {name for name, status in core.sleeve.statuses.items() if status.established}
@@ -194,12 +189,11 @@ def _build_clusters_controller(
             ),
             find_overlapping_routes=core.datapath.overlapping_routes,
             peers_with_link_down=lambda: _peers_without_working_link(core),
-            peers_with_live_tunnel=lambda: _peers_with_live_sleeve(core),
             subnets_reaching_other_clusters=() if settings.route_subnets else settings.ipalloc_default_subnet,
             find_pod_labels=pods.labels_of,
         ),
     )
-    core.sleeve.on_change.subscribe(controller.refresh_tunnel_only_peers)
+    controller.on_cluster_membership_changed.subscribe(core.presence.refresh)
     networks.on_changed.subscribe(lambda: controller.exporter.schedule_channel_export(names.CHANNEL))
     core.exposure.on_bridge_addresses_published.subscribe(lambda _addresses: routes.reconciler.trigger())
     pods.watch_labels(partial(controller.exporter.schedule_channel_export, endpoints.CHANNEL))

@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 from weave.addresses import IPAddress, IPInterface, IPNetwork, ip_address, ip_interface, ip_network, parse_host_ip
 from weave.api import legacy_text
 from weave.api.findings import Finding
+from weave.api.presence import HostState, state_of
 from weave.api.report import (
     MODE_NONE,
     MODE_SLEEVE,
@@ -35,6 +36,7 @@ class Peer:
     is_reachable: bool
     local_ip_seen_by_peer: IPAddress | None
     """This host's IP in its mesh connection with the peer, as the peer sees it."""
+    state: HostState = HostState.UP
 
     @property
     def display_name(self) -> str:
@@ -232,6 +234,8 @@ class RouterStatus:
     bridge: Bridge
     control_port: int
     is_ready: bool = False
+    is_isolated: bool = False
+    """Whether the host reaches neither a peer nor its LAN."""
     drained_hosts: Collection[str] = ()
     """The nicknames of the drained hosts, whether they are reachable or not."""
     warnings: Sequence[Finding] = ()
@@ -269,6 +273,7 @@ def parse_status(report: Report) -> RouterStatus:
         bridge=Bridge(bridge["Name"], bridge["MTU"], [*map(ip_interface, bridge["Addresses"])]),
         control_port=router["Port"],
         is_ready=report["Ready"],
+        is_isolated=router.get("Isolated", False),
         drained_hosts=report.get("Drained", ()),
         warnings=legacy_text.router_warnings(report),
         peers=[_parse_peer(row, router["Name"]) for row in router["Peers"]],
@@ -333,7 +338,7 @@ def _parse_peer(row: PeerReport, local_name: str) -> Peer:
     local_ips = (
         parse_host_ip(connection["Address"]) for connection in row["Connections"] if connection["Name"] == local_name
     )
-    return Peer(row["Name"], row["NickName"], row["Reachable"], next(local_ips, None))
+    return Peer(row["Name"], row["NickName"], row["Reachable"], next(local_ips, None), state_of(row))
 
 
 def _parse_connection(row: ConnectionReport) -> MeshConnection:

@@ -4,7 +4,7 @@
                                                                      +->  imports  ->  DNS, load balancer
                            `ClusterSetIpAllocator`  ->  channel `imports`  --+
 
-Only `weave-kube agent` needs an API server. The backends of a host are used only while the mesh reaches that host.
+Only `weave-kube agent` needs an API server. Presence decides which hosts' backends are used.
 """
 
 from collections import Counter
@@ -23,10 +23,11 @@ from weave.api.virtual_servers import VirtualServer
 from weave.clusters import Cluster
 from weave.controllers.component import Component
 from weave.controllers.lww import PerPeerMap
-from weave.controllers.names.name_servers import RecentlyReachablePeers
+from weave.controllers.presence.view import Presence
 from weave.controllers.replicated import COMPACT_INTERVAL_S, GossipTable
 from weave.controllers.synced import InitialGossipSync
 from weave.dns import RecordStore
+from weave.features.balancing.hosts import UsableBackendHosts
 from weave.features.balancing.pools import Pools
 from weave.features.exports import findings, state
 from weave.features.exports.addresses import ALLOCATES, ClusterSetIpAllocator
@@ -54,7 +55,7 @@ class ExportDependencies:
     clusters_by_peer: Callable[[], Mapping[PeerName, Cluster]]
     """Returns the cluster of each known host of the local cluster and of the joined clusters."""
     joined_clusters: Callable[[], Collection[Cluster]]
-    reachable_peers: Callable[[], frozenset[PeerName]]
+    presence: Callable[[], Presence]
     container_addresses: Callable[[], Collection[IPAddress]]
     """Returns the IPs of this host's containers."""
     local_services: LocalServices
@@ -81,8 +82,7 @@ class ServiceExportController:
             host.container_addresses,
         )
         self._imports: dict[str, ImportedService] = {}
-        self._cluster_set = ClusterSet(host.local_peer, {}, frozenset())
-        self._peer_reachability = RecentlyReachablePeers()
+        self._cluster_set = ClusterSet({}, UsableBackendHosts(host.local_peer, frozenset()))
         self._changed_services: set[str] = set()
         self._services_over_limit: set[str] = set()
         self._initial_sync = InitialGossipSync(host.local_peer, expects_peers=True)
@@ -164,9 +164,6 @@ class ServiceExportController:
         if hosts != self._cluster_set:
             self._cluster_set = hosts
             keys.update(self._exports_by_peer.all_keys())
-            if (record_store := self._dependencies.dns_record_store) is not None:
-                record_store.joined.set_recently_reachable_peers(hosts.reachable_peers | hosts.peers_in_grace_period)
-                record_store.joined_clusters_changed()
         if hosts.reaches_all_clusters:
             self._initial_sync.mark_peer_connected()
         self._services_over_limit = set()
@@ -177,19 +174,9 @@ class ServiceExportController:
 
     def _build_cluster_set(self) -> ClusterSet:
         members = self._dependencies.clusters_by_peer()
-        reachable = self._dependencies.reachable_peers()
-        now = trio.current_time()
-        recent = self._peer_reachability.update(reachable, now)
-        if recent:
-            self._reconciler.trigger_at(self._peer_reachability.next_expiry_time(now))
-        connected = {cluster for peer, cluster in members.items() if peer in reachable}
-        return ClusterSet(
-            self._dependencies.local_peer,
-            members,
-            reachable,
-            recent,
-            frozenset(self._dependencies.joined_clusters()) - connected,
-        )
+        hosts = UsableBackendHosts.from_presence(self._dependencies.presence())
+        reached = {cluster for peer, cluster in members.items() if hosts.is_carrying(peer)}
+        return ClusterSet(members, hosts, frozenset(self._dependencies.joined_clusters()) - reached)
 
     def _update_import(self, key: str) -> None:
         service = state.merge_exports(key, self._exports_by_peer.entries_by_peer(key), self._cluster_set)

@@ -52,7 +52,7 @@ def _build_service_exports(
             dns_record_store=core.record_store,
             clusters_by_peer=clusters.clusters_by_peer,
             joined_clusters=lambda: clusters.state.joined_clusters,
-            reachable_peers=core.linked.reachable_or_tunnel_only_peers,
+            presence=lambda: core.presence.all_clusters,
             container_addresses=lambda: [
                 address.ip for endpoint in core.endpoint_publisher.local_endpoints() for address in endpoint.addresses
             ],
@@ -62,6 +62,7 @@ def _build_service_exports(
         _build_clusterset_ips(core),
     )
     clusters.on_cluster_membership_changed.subscribe(exports.handle_topology_change)
+    core.presence.on_changed.subscribe(exports.handle_topology_change)
     services.on_changed.subscribe(exports.publisher.reconciler.trigger)
     services.wait_for_imported_services.subscribe(exports.wait_until_synced)
     return exports

@@ -16,6 +16,7 @@ from weave.api.exports import ServiceImportReport
 from weave.clusters import Cluster
 from weave.dns.cluster.services import ClusterService, NamedPort, ServiceEndpoint
 from weave.dns.limits import MAX_SERVICE_RECORDS
+from weave.features.balancing.hosts import UsableBackendHosts
 from weave.features.balancing.pools import PROTOCOL_NUMBERS, BackendAddress, Frontend, Pool
 from weave.features.balancing.slots import SIZES
 from weave.features.exports.gossip import Export, ExportedPort, is_kubernetes_service
@@ -29,24 +30,21 @@ MAX_IMPORTED_BACKENDS = SIZES[-1]
 class ClusterSet:
     """The hosts of the local cluster and of the joined clusters, and which of them are reachable."""
 
-    local_peer: PeerName
     clusters_by_peer: Mapping[PeerName, Cluster]
     """The cluster of each host of the local cluster and of the joined clusters."""
-    reachable_peers: frozenset[PeerName]
-    peers_in_grace_period: frozenset[PeerName] = frozenset()
-    """The hosts that became unreachable a moment ago. Their backends are used only if there are no other backends:
-    the router on such a host is probably restarting, and its containers still run."""
+    backend_hosts: UsableBackendHosts
     unreachable_clusters: frozenset[Cluster] = frozenset()
     """The joined clusters of which no host is reachable."""
 
     @property
+    def local_peer(self) -> PeerName:
+        """Return the name of this host."""
+        return self.backend_hosts.local_peer
+
+    @property
     def reaches_all_clusters(self) -> bool:
         """Return whether this host reaches another host, and at least one host of every joined cluster."""
-        return bool(self.reachable_peers - {self.local_peer}) and not self.unreachable_clusters
-
-    def is_reachable_or_in_grace(self, peer: PeerName) -> bool:
-        """Return whether a host is reachable, or was reachable a moment ago."""
-        return peer in self.reachable_peers or peer in self.peers_in_grace_period
+        return bool(self.backend_hosts.serving - {self.local_peer}) and not self.unreachable_clusters
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,7 +80,7 @@ def merge_exports(key: str, entries: Mapping[PeerName, Export], hosts: ClusterSe
     """
     peers = sorted(
         (peer for peer in entries if _is_export_allowed(key, peer, hosts)),
-        key=lambda peer: (peer not in hosts.reachable_peers, peer),
+        key=lambda peer: (peer not in hosts.backend_hosts.serving, peer),
     )
     by_cluster = {hosts.clusters_by_peer[peer].name: entries[peer] for peer in reversed(peers)}
     if not by_cluster:
@@ -98,7 +96,7 @@ def merge_exports(key: str, entries: Mapping[PeerName, Export], hosts: ClusterSe
     backends = (
         backend
         for peer in peers
-        if hosts.is_reachable_or_in_grace(peer)
+        if hosts.backend_hosts.is_retained(peer)
         for backend in _import_backends(peer, hosts.clusters_by_peer[peer], entries[peer])
     )
     return ImportedService(
@@ -108,7 +106,7 @@ def merge_exports(key: str, entries: Mapping[PeerName, Export], hosts: ClusterSe
 
 def _is_export_allowed(key: str, peer: PeerName, hosts: ClusterSet) -> bool:
     cluster = hosts.clusters_by_peer.get(peer)
-    if cluster is None or not (hosts.is_reachable_or_in_grace(peer) or cluster in hosts.unreachable_clusters):
+    if cluster is None or not (hosts.backend_hosts.is_retained(peer) or cluster in hosts.unreachable_clusters):
         return False
     return is_kubernetes_service(key) or (
         key.endswith(f".{cluster.name}") and cluster != hosts.clusters_by_peer.get(hosts.local_peer)
@@ -169,13 +167,17 @@ def _backends_for_new_connections(
     distribution = service.merged_export.service_spec_fields.get(api.TRAFFIC_DISTRIBUTION)
     if distribution == "PreferSameNode" and on_host:
         return on_host
-    reachable = [backend for backend in backends if backend.peer in hosts.reachable_peers]
+    usable = _select_usable_backends(backends, hosts)
     local = [
         backend
-        for backend in reachable
+        for backend in usable
         if distribution and hosts.clusters_by_peer[backend.peer] == hosts.clusters_by_peer.get(hosts.local_peer)
     ]
-    return local or reachable or list(backends)
+    return local or usable
+
+
+def _select_usable_backends(backends: Sequence[ImportedBackend], hosts: ClusterSet) -> list[ImportedBackend]:
+    return hosts.backend_hosts.select_for_new_connections(backends, lambda backend: backend.peer)
 
 
 def build_import_pools(
@@ -196,10 +198,9 @@ def build_import_pools(
                 BackendAddress(backend.address, backend.target_ports[key])
                 for backend in _backends_for_new_connections(service, serving, hosts)
             }
-            by_frontend[Frontend(address, *key, port.last_port)] = Pool(
-                tuple(sorted(ready)),
-                is_sticky,
-                frozenset(BackendAddress(backend.address, backend.target_ports[key]) for backend in serving) - ready,
+            peers = {BackendAddress(backend.address, backend.target_ports[key]): backend.peer for backend in serving}
+            by_frontend[Frontend(address, *key, port.last_port)] = hosts.backend_hosts.add_inactive_backends(
+                Pool(tuple(sorted(ready)), is_sticky), peers
             )
     return by_frontend
 
@@ -221,7 +222,7 @@ def build_clusterset_dns_data(
             if addresses
             else None
         )
-    backends = [backend for backend in service.backends if backend.peer in hosts.reachable_peers] or service.backends
+    backends = _select_usable_backends(service.backends, hosts)
     return ClusterService(
         namespace,
         name,
@@ -247,7 +248,7 @@ def build_import_report(
     settings = service.merged_export
     counts = dict.fromkeys(service.exporting_clusters, 0)
     for backend in service.backends:
-        counts[backend.cluster] += backend.peer in hosts.reachable_peers
+        counts[backend.cluster] += backend.peer in hosts.backend_hosts.serving
     return {
         "Name": key,
         "Headless": settings.is_headless,

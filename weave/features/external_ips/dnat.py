@@ -18,7 +18,7 @@ from weave.controllers.containers.addresses import EXPOSE_OWNER_ID
 from weave.controllers.containers.endpoints import CHANNEL as ENDPOINTS
 from weave.errors import WeaveError
 from weave.features.balancing.connections import BackendPoolSnapshot, BackendTracker
-from weave.features.balancing.conntrack import end_stale_connections
+from weave.features.balancing.conntrack import IDLE_RECHECK_S, end_stale_connections, reset_unacknowledged_connections
 from weave.features.balancing.host_table import LoadBalancerTable
 from weave.features.balancing.pools import PoolChanges, PoolRegistry, Pools
 from weave.features.balancing.slots import assign_hash_slots_for_changes
@@ -72,7 +72,7 @@ class DnatController:
         *,
         on_vips_changed: Callable[[frozenset[IPAddress]], None],
     ) -> None:
-        """`ranges` are the container ranges. `endpoints` returns the endpoints of all hosts.
+        """`ranges` are the container ranges. `endpoints` returns the endpoints of all retained hosts.
 
         `on_vips_changed` is called with all external IPs when a frontend is added or removed.
         """
@@ -116,6 +116,11 @@ class DnatController:
             self._clean_up_stale_conntrack,
             impact="connections to removed backends of external IPs may hang",
         )
+        self._failed_backend_reconciler = Reconciler(
+            "vip-failed-backends",
+            self._reset_hung_connections,
+            impact="connections through external IPs to failed hosts may hang",
+        )
         self._former_backend_reconciler = Reconciler(
             "vip-former-backends",
             self._expire_idle_former_backends,
@@ -150,6 +155,7 @@ class DnatController:
                 self._ingress_relay_table.run,
                 self.reconciler.run,
                 self._conntrack_reconciler.run,
+                self._failed_backend_reconciler.run,
                 self._former_backend_reconciler.run,
                 self._conntrack_repair_reconciler.run,
             ),
@@ -228,6 +234,7 @@ class DnatController:
         await self._apply_return_path()
         await self._dnat_table.wait_until_kernel_in_sync()
         self._conntrack_reconciler.trigger()
+        self._failed_backend_reconciler.trigger()
 
     def _compute_return_path(self, changes: PoolChanges) -> ReturnPathConfig:
         """Return the content of the nftables return path tables after applying these changes to the backend pools."""
@@ -308,6 +315,11 @@ class DnatController:
             ]
             await trio.to_thread.run_sync(_end_stale_connections, replace(snapshot, deleted_container_ips=containers))
 
+    async def _reset_hung_connections(self) -> None:
+        snapshot = self._backend_tracker.snapshot_failed_backends()
+        if snapshot is not None and await trio.to_thread.run_sync(_reset_unacknowledged_connections, snapshot):
+            self._failed_backend_reconciler.trigger_at(trio.current_time() + IDLE_RECHECK_S)
+
     def _on_return_path_tables_damaged(self, _table: TableName) -> None:
         self._needs_conntrack_repair = True
 
@@ -384,3 +396,8 @@ class DnatController:
 def _end_stale_connections(snapshot: BackendPoolSnapshot) -> None:
     with Netlink(NETLINK_NETFILTER) as netlink:
         end_stale_connections(netlink, snapshot)
+
+
+def _reset_unacknowledged_connections(snapshot: BackendPoolSnapshot) -> bool:
+    with Netlink(NETLINK_NETFILTER) as netlink:
+        return reset_unacknowledged_connections(netlink, snapshot)

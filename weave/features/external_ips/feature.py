@@ -18,12 +18,13 @@ def build(core: RouterCore, vips: VipFeature) -> Feature[DnatController]:
         core.mesh,
         core.local_peer,
         vips.controller,
-        lambda: [*core.endpoint_publisher.local_endpoints(), *core.link_manager.endpoints()],
+        core.retained_endpoints,
         core.containers.attachments,
         on_vips_changed=reply_routes.set_vips,
     )
     # Otherwise the replies of backends are masqueraded.
     core.datapath.restore_table_before_snat(dnat.return_path_nft_tables)
+    core.presence.on_changed.subscribe(dnat.containers_changed)
     for source in ("services", "kubernetes"):
         vips.controller.require_nft_tables_for_vips(source, dnat.reconciler)
     vips.find_vips_with_backend.subscribe(dnat.vips_with_backend)

@@ -12,10 +12,13 @@ from store.changes import Change, Delete, Put
 from weave.addresses import IPAddress
 from weave.cni.reading import JsonFields, decode_cni_config
 from weave.controllers.component import Component
+from weave.controllers.presence.controller import PresenceController
 from weave.errors import LocalError
+from weave.features.balancing.hosts import UsableBackendHosts
 from weave.features.external_ips.dnat import DnatController
 from weave.features.load_balancers.spec import (
     LoadBalancerService,
+    NodeStates,
     build_backend_pools,
     parse_service,
     vip_requests,
@@ -42,6 +45,7 @@ class LoadBalancerServiceTracker:
         store: Store,
         vips: VipController,
         dnat: DnatController,
+        presence: PresenceController,
         node: str,
         nodes: Callable[[], Mapping[PeerName, str]],
     ) -> None:
@@ -51,20 +55,16 @@ class LoadBalancerServiceTracker:
         self._dnat = dnat
         self._node = node
         self._node_names_by_peer = nodes
-        self._reachable_peers: frozenset[PeerName] = frozenset()
-        self._last_live_peers: frozenset[PeerName] = frozenset()
-        """The peers that were alive when the pools were last computed."""
-        self._last_node_states: tuple[set[str], set[str]] = (set(), set())
-        """The live nodes and the restarting nodes when the pools were last computed."""
-        self._restarting_peers: frozenset[PeerName] = frozenset()
-        self._is_starting = True
-        self._nodes_seen_since_start: set[str] = set()
+        self._presence = presence
+        self._last_node_states: NodeStates | None = None
+        """The states of the nodes when the pools were last computed."""
         self._services: dict[str, LoadBalancerService] = {}
         self._is_agent_sync_complete = False
         """Whether the agent has sent a full sync since this router started."""
         self._services_seen_in_full_sync: set[str] = set()
         """The services that the current full sync has listed so far."""
         vips.subscribe(self._update_pools_and_vips)
+        presence.on_changed.subscribe(self._update_pools_and_vips)
 
     @property
     def component(self) -> Component:
@@ -72,7 +72,7 @@ class LoadBalancerServiceTracker:
         return Component(
             name="Kubernetes load balancers",
             restore_state=self.load_stored_services,
-            on_peers_changed=self._peers_changed,
+            on_peers_changed=lambda _reachable: self._update_pools_and_vips(),
             virtual_servers=lambda: virtual_servers(self._services.values()),
         )
 
@@ -90,24 +90,6 @@ class LoadBalancerServiceTracker:
             if self._node in service.nodes_with_ready_pods
             for address in service.addresses
         )
-
-    @property
-    def has_local_sticky_pod(self) -> bool:
-        """Return whether a service with session affinity has a ready pod on this node."""
-        return any(
-            service.has_session_affinity and self._node in service.nodes_with_ready_pods
-            for service in self._services.values()
-        )
-
-    def set_restarting_peers(self, peers: frozenset[PeerName], *, is_starting: bool) -> None:
-        """Set the unreachable peers whose pods keep their sticky clients, because only the router is down.
-
-        While this router `is_starting`, the nodes that it has not reached yet count as restarting too.
-        """
-        if (peers, is_starting) != (self._restarting_peers, self._is_starting):
-            self._restarting_peers = peers
-            self._is_starting = is_starting
-            self._update_pools_and_vips()
 
     async def load_stored_services(self) -> None:
         """Load the services that the previous router process stored."""
@@ -147,7 +129,7 @@ class LoadBalancerServiceTracker:
         self._services |= {name: service for name, (service, _) in changed.items()}
         for name in gone:
             del self._services[name]
-        if changed or gone or self._last_live_peers != self._live_peers:  # a failed host may have recovered
+        if changed or gone or self._last_node_states != self._node_states():  # a failed host may have recovered
             self._update_pools_and_vips({*changed, *gone})
         return {
             "complete": self._is_agent_sync_complete,
@@ -164,33 +146,19 @@ class LoadBalancerServiceTracker:
         if rows:
             await self._store.commit(rows)
 
-    def _peers_changed(self, reachable: frozenset[PeerName]) -> None:
-        self._reachable_peers = reachable
-        self._update_pools_and_vips()
-
-    @property
-    def _live_peers(self) -> frozenset[PeerName]:
-        return self._reachable_peers - self._vips.recently_failed_owners()
+    def _node_states(self) -> NodeStates:
+        presence = self._presence.current
+        hosts = UsableBackendHosts.from_presence(presence).with_standby(self._vips.recently_failed_owners())
+        # A node whose state was deleted has joined as a new peer, so the peer that carries traffic counts.
+        nodes = sorted(self._node_names_by_peer().items(), key=lambda node: (hosts.is_carrying(node[0]), node[0]))
+        peers = {name: peer for peer, name in nodes if peer in presence.states}
+        return NodeStates(self._node, peers, hosts, presence.is_starting)
 
     def _update_pools_and_vips(self, changed: Collection[str] = ()) -> None:
-        services = [service for _, service in sorted(self._services.items())]
-        nodes = self._node_names_by_peer()
-        self._last_live_peers = self._live_peers
-        reachable = {self._node, *(name for peer, name in nodes.items() if peer in self._last_live_peers)}
-        self._nodes_seen_since_start |= reachable if self._is_starting else set()
-        restarting = self._find_restarting_nodes(nodes)
-        for name in {*changed, *(self._services if (reachable, restarting) != self._last_node_states else ())}:
+        states = self._node_states()
+        for name in {*changed, *(self._services if states != self._last_node_states else ())}:
             service = self._services.get(name)
-            self._dnat.set_pools(
-                name, {} if service is None else build_backend_pools(service, self._node, reachable, restarting)
-            )
-        self._last_node_states = reachable, restarting
-        self._vips.request_vips(SOURCE, vip_requests(services, nodes))
-
-    def _find_restarting_nodes(self, nodes: Mapping[PeerName, str]) -> set[str]:
-        peers = self._restarting_peers - self._vips.recently_failed_owners()
-        restarting = {name for peer, name in nodes.items() if peer in peers}
-        if not self._is_starting:
-            return restarting
-        with_pods = {node for service in self._services.values() for node in service.nodes_with_ready_pods}
-        return restarting | (with_pods - self._nodes_seen_since_start)
+            self._dnat.set_pools(name, {} if service is None else build_backend_pools(service, states))
+        self._last_node_states = states
+        services = [service for _, service in sorted(self._services.items())]
+        self._vips.request_vips(SOURCE, vip_requests(services, self._node_names_by_peer()))

@@ -15,6 +15,7 @@ def build(core: RouterCore, vips: VipFeature, dnat: DnatController) -> Feature[L
         core.state_store,
         vips.controller,
         dnat,
+        core.presence,
         nickname,
         lambda: {**core.mesh.core.nicknames(), core.local_peer: nickname},
     )

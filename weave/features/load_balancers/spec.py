@@ -4,8 +4,8 @@
 """
 
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Mapping, Set
-from dataclasses import dataclass
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
 from ipaddress import collapse_addresses
 from itertools import product
 
@@ -15,6 +15,7 @@ from weave.api.virtual_servers import VirtualServer
 from weave.cni.reading import JsonFields, invalid_config_error
 from weave.defaults import MAX_PORT
 from weave.errors import LocalError
+from weave.features.balancing.hosts import UsableBackendHosts
 from weave.features.balancing.pools import PROTOCOL_NUMBERS, BackendAddress, Frontend, Pool
 from weave.features.vip.election import VipRequest
 from weave.names import PeerName
@@ -51,6 +52,17 @@ class LoadBalancerService:
     """The `loadBalancerSourceRanges`; None if all clients may connect."""
     excluded_nodes: frozenset[str] = frozenset()
     """The nodes that must not own or advertise the VIPs, in lower case."""
+
+
+@dataclass(frozen=True, slots=True)
+class NodeStates:
+    """The presence of the cluster's nodes."""
+
+    local_node: str
+    peer_by_node: Mapping[str, PeerName]
+    hosts: UsableBackendHosts
+    is_starting: bool
+    """Whether this router has just started, so that the nodes that it does not know may be running."""
 
 
 def parse_service(document: JsonFields) -> LoadBalancerService:
@@ -140,14 +152,8 @@ def virtual_servers(services: Iterable[LoadBalancerService]) -> Iterator[Virtual
                 )
 
 
-def build_backend_pools(
-    service: LoadBalancerService, node: str, reachable: Set[str], restarting: Set[str]
-) -> dict[Frontend, Pool]:
-    """Return this node's backend pool for each frontend of a service.
-
-    Pods on nodes that the mesh cannot reach get no new connections, unless no other pod exists. The mesh detects a
-    failed node much sooner than the API server does. Pods on `restarting` nodes keep their sticky clients.
-    """
+def build_backend_pools(service: LoadBalancerService, nodes: NodeStates) -> dict[Frontend, Pool]:
+    """Return this node's backend pool for each frontend of a service."""
     by_frontend = {}
     for address in service.addresses:
         allowed = (
@@ -161,18 +167,31 @@ def build_backend_pools(
         )
         for (protocol, number), pods in service.pods_by_port.items():
             same_family = [pod for pod in pods if pod.address.version == address.version]
-            usable = [pod for pod in same_family if pod.node in reachable] or same_family
-            local = [pod for pod in usable if pod.node == node] if service.has_local_traffic_policy else []
-            ready = tuple(BackendAddress(pod.address, pod.port) for pod in local or usable)
-            sticky = same_family if service.has_session_affinity and not local else []
-            by_frontend[Frontend(address, protocol, number)] = Pool(
-                ready,
-                service.has_session_affinity,
-                frozenset(BackendAddress(pod.address, pod.port) for pod in same_family) - {*ready},
-                masqueraded_backends=frozenset(pod.address for pod in same_family if pod.is_host_network),
-                source_ranges=allowed,
-                sticky_standby_backends=frozenset(
-                    BackendAddress(pod.address, pod.port) for pod in sticky if pod.node in restarting
-                ).difference(ready),
-            )
+            pool = _build_pool(service, same_family, nodes)
+            by_frontend[Frontend(address, protocol, number)] = replace(pool, source_ranges=allowed)
     return by_frontend
+
+
+def _build_pool(service: LoadBalancerService, pods: Sequence[PodBackend], nodes: NodeStates) -> Pool:
+    """Return the pool of one port.
+
+    Pods on nodes that are not serving get no new connections, unless no other pod exists. Presence detects a failed
+    node much sooner than the API server does. Pods on unknown nodes keep all their flows, and keep their sticky clients
+    while this router is starting.
+    """
+    peers = nodes.peer_by_node
+    usable = nodes.hosts.select_for_new_connections(pods, lambda pod: peers.get(pod.node)) or pods
+    local = [pod for pod in usable if pod.node == nodes.local_node] if service.has_local_traffic_policy else []
+    ready = tuple(BackendAddress(pod.address, pod.port) for pod in local or usable)
+    unknown = frozenset(BackendAddress(pod.address, pod.port) for pod in pods if pod.node not in peers) - {*ready}
+    pool = nodes.hosts.add_inactive_backends(
+        Pool(ready, service.has_session_affinity),
+        {BackendAddress(pod.address, pod.port): peers[pod.node] for pod in pods if pod.node in peers},
+    )
+    keeps_sticky_clients = service.has_session_affinity and nodes.is_starting and not local
+    return replace(
+        pool,
+        standby_backends=pool.standby_backends | unknown,
+        masqueraded_backends=frozenset(pod.address for pod in pods if pod.is_host_network),
+        sticky_standby_backends=unknown if keeps_sticky_clients else frozenset(),
+    )

@@ -8,7 +8,7 @@ A reconcile recomputes only the services that have changed, unless the reachable
 """
 
 import logging
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 
@@ -18,24 +18,20 @@ from weave.addresses import IPAddress, IPNetwork
 from weave.api.text.ids import short_id
 from weave.errors import WeaveError
 from weave.features.balancing.connections import BackendTracker
-from weave.features.balancing.conntrack import end_stale_connections
+from weave.features.balancing.conntrack import IDLE_RECHECK_S, end_stale_connections, reset_unacknowledged_connections
 from weave.features.balancing.frontend_table import EMPTY, Changes
 from weave.features.balancing.host_table import LoadBalancerTable
+from weave.features.balancing.hosts import UsableBackendHosts
 from weave.features.balancing.pools import Frontend, Pool, PoolChanges, PoolRegistry
 from weave.features.balancing.ruleset import Assignments
 from weave.features.balancing.slots import HashSlotAssignment, assign_hash_slots, assign_pre_restart_backends
-from weave.features.services.balancing import (
-    UsableBackendHosts,
-    external_ip_pools,
-    pools_for_client,
-    pools_in_subnets,
-    service_ip_pools,
-)
+from weave.features.services.balancing import external_ip_pools, pools_for_client, pools_in_subnets, service_ip_pools
 from weave.features.services.namespaces import ServiceClient, run_in_client_namespaces
 from weave.features.services.state import ServiceState
 from weave.features.services.tables import ContainerServiceTables
 from weave.logs import fields
 from weave.nft.hooks import INBOUND, SERVICES
+from weave.system.reconciler import Reconciler
 
 log = logging.getLogger("weave.services")
 
@@ -77,6 +73,11 @@ class ClientSideLoadBalancer:
             "services-inbound", INBOUND, impact="routed clients cannot reach services through this host"
         )
         self.backend_tracker = BackendTracker()
+        self.failed_backend_reconciler = Reconciler(
+            "services-failed-backends", self._reset_hung_connections, impact="connections to failed hosts may hang"
+        )
+        self._clients_without_failed_backends: set[ServiceClient] = set()
+        """The clients that had no connection to a failed backend at the last scan since the pools changed."""
         self._pool_inputs: BackendPoolInputs | None = None
         self._all_pools = PoolRegistry()
         self._host_client_pools = PoolRegistry()
@@ -139,6 +140,9 @@ class ClientSideLoadBalancer:
             self.backend_tracker.prune_backends_without_container(self._container_addresses())
         if self.backend_tracker.needs_conntrack_scan:
             await self._end_stale_connections()
+        self._clients_without_failed_backends = set()
+        if self.backend_tracker.snapshot_failed_backends() is not None:
+            self.failed_backend_reconciler.trigger()
         await (
             self.container_tables.remove_empty_tables()
         )  # only now, because the scan covers only the containers with a table
@@ -177,7 +181,7 @@ class ClientSideLoadBalancer:
             self._backends_seen_since_start.update(
                 backend.address.packed
                 for peer, host_backends in backends.items()
-                if peer in hosts.reachable or peer in hosts.recently_reachable
+                if hosts.is_retained(peer)
                 for backend in host_backends
             )
         self._all_pools.set_pools(
@@ -255,9 +259,29 @@ class ClientSideLoadBalancer:
             [self._pool_inputs.host_as_client, *self.container_tables.clients],
             lambda _client, netlink: end_stale_connections(netlink, destinations),
         )
-        for client, result in results.items():
-            if isinstance(result, WeaveError):
-                log.info(
-                    "cannot close a client's connections to removed backends",
-                    extra=fields(client=short_id(client.container) or "this host", reason=result),
-                )
+        _log_scan_errors(results)
+
+    async def _reset_hung_connections(self) -> None:
+        """Reset the connections that wait for a failed backend, and repeat the scan while idle connections remain."""
+        snapshot = self.backend_tracker.snapshot_failed_backends()
+        if snapshot is None or self._pool_inputs is None:
+            return
+        finished = self._clients_without_failed_backends
+        clients = (self._pool_inputs.host_as_client, *self.container_tables.clients)
+        results = await run_in_client_namespaces(
+            [client for client in clients if client not in finished],
+            lambda _client, netlink: reset_unacknowledged_connections(netlink, snapshot),
+        )
+        _log_scan_errors(results)
+        finished.update(client for client, has_idle in results.items() if has_idle is not True)
+        if not finished.issuperset(results):
+            self.failed_backend_reconciler.trigger_at(trio.current_time() + IDLE_RECHECK_S)
+
+
+def _log_scan_errors(results: Mapping[ServiceClient, object]) -> None:
+    for client, result in results.items():
+        if isinstance(result, WeaveError):
+            log.info(
+                "cannot close a client's connections to removed backends",
+                extra=fields(client=short_id(client.container) or "this host", reason=result),
+            )

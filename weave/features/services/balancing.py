@@ -1,9 +1,9 @@
-"""Derive the backend pools of a service from the health of its backends and the reachability of their hosts. No I/O."""
+"""Derive the backend pools of a service from the health of its backends and the presence of their hosts. No I/O."""
 
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass
 
 from weave.addresses import IPAddress, IPNetwork
+from weave.features.balancing.hosts import UsableBackendHosts
 from weave.features.balancing.pools import BackendAddress, Frontend, Pool, Pools
 from weave.features.services.gossip import Backend, BackendState, Service
 from weave.names import PeerName
@@ -11,36 +11,19 @@ from weave.names import PeerName
 Backends = Mapping[PeerName, Sequence[Backend]]
 
 
-@dataclass(frozen=True, slots=True)
-class UsableBackendHosts:
-    """The hosts whose backends this host may use: the reachable hosts, and those that just became unreachable."""
-
-    local_peer: PeerName
-    reachable: frozenset[PeerName]
-    """The reachable hosts, including this host."""
-    recently_reachable: frozenset[PeerName] = frozenset()
-    """The hosts that became unreachable a moment ago. Their backends are used only if there are no other backends:
-    the router on such a host is probably restarting, and its containers still run."""
-    restarting: frozenset[PeerName] = frozenset()
-    """The recently reachable hosts that have announced a router restart. Their backends keep their sticky clients."""
-
-
 def eligible_backends(
     backends: Backends, network: IPNetwork, hosts: UsableBackendHosts, *, prefer_local: bool
 ) -> list[IPAddress]:
     """Return the sorted backends in a subnet that are eligible for new connections from this host."""
-    up = {
-        peer: [
-            backend.address
-            for backend in host_backends
-            if backend.state == BackendState.UP and backend.address in network
-        ]
+    up = [
+        (peer, backend.address)
         for peer, host_backends in backends.items()
-    }
-    for peers in ([hosts.local_peer] if prefer_local else [], hosts.reachable, hosts.recently_reachable):
-        if addresses := [address for peer in up if peer in peers for address in up[peer]]:
-            return sorted(addresses, key=int)
-    return []
+        for backend in host_backends
+        if backend.state == BackendState.UP and backend.address in network
+    ]
+    local = [backend for backend in up if backend[0] == hosts.local_peer] if prefer_local else []
+    selected = local or hosts.select_for_new_connections(up, lambda backend: backend[0])
+    return sorted((address for _, address in selected), key=int)
 
 
 def build_pools(
@@ -60,34 +43,33 @@ def build_pools(
         for address in eligible_backends(backends, network, hosts, prefer_local=prefer_local)
     ]
     known = [
-        backend
+        (peer, backend)
         for peer, host_backends in backends.items()
-        if peer in hosts.reachable or peer in hosts.recently_reachable
+        if hosts.is_retained(peer)
         for backend in host_backends
         if any(backend.address in network for network in networks)
     ]
-    standby = {backend.address for backend in known if backend.state == BackendState.UP}.difference(ready)
-    sticky_standby = standby.intersection(
-        backend.address
-        for peer, host_backends in backends.items()
-        if spec.is_sticky and (peer in hosts.reachable or peer in hosts.restarting)
-        for backend in host_backends
-    )
-    draining = [backend.address for backend in known if backend.state != BackendState.UP]
-    masqueraded = frozenset(backend.address for backend in known if backend.needs_masquerade)
+    # If two hosts report one address, the host that carries traffic counts.
+    peers = {backend.address: peer for peer, backend in sorted(known, key=lambda pair: hosts.is_carrying(pair[0]))}
+    up = {backend.address for peer, backend in known if backend.state == BackendState.UP}
+    sticky_standby = {address for address in up.difference(ready) if spec.is_sticky and peers[address] in hosts.serving}
+    masqueraded = frozenset(backend.address for _, backend in known if backend.needs_masquerade)
 
-    def targets(addresses: Iterable[IPAddress], port: int) -> Iterable[BackendAddress]:
-        return (BackendAddress(address, port) for address in addresses)
+    def build_pool(port: int) -> Pool:
+        pool = Pool(
+            tuple(BackendAddress(address, port) for address in ready),
+            spec.is_sticky,
+            masqueraded_backends=masqueraded,
+            sticky_standby_backends=frozenset(BackendAddress(address, port) for address in sticky_standby),
+        )
+        return hosts.add_inactive_backends(
+            pool,
+            {BackendAddress(address, port): peer for address, peer in peers.items()},
+            {BackendAddress(address, port) for address in peers.keys() - up},
+        )
 
     return {
-        Frontend(vip, port.protocol, port.port, port.last_port if port.is_range else 0): Pool(
-            tuple(targets(ready, port.target_port)),
-            spec.is_sticky,
-            frozenset(targets(standby, port.target_port)),
-            frozenset(targets(draining, port.target_port)),
-            masqueraded,
-            sticky_standby_backends=frozenset(targets(sticky_standby, port.target_port)),
-        )
+        Frontend(vip, port.protocol, port.port, port.last_port if port.is_range else 0): build_pool(port.target_port)
         for port in spec.ports
     }
 

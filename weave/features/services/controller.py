@@ -31,16 +31,15 @@ from weave.controllers.containers.endpoints import CHANNEL as ENDPOINTS
 from weave.controllers.containers.exposure import HostExposure
 from weave.controllers.containers.lifecycle import AttachmentManager
 from weave.controllers.containers.names import NameRegistrar
-from weave.controllers.names.name_servers import RESTART_S, RecentlyReachablePeers
+from weave.controllers.presence.controller import PresenceController
 from weave.controllers.replicated import COMPACT_INTERVAL_S, GossipTable, ReplicatedMap
 from weave.controllers.synced import InitialGossipSync
 from weave.errors import EnvironmentFailure, WeaveError
+from weave.features.balancing.hosts import UsableBackendHosts
 from weave.features.balancing.pools import Pools
 from weave.features.external_ips.dnat import DnatController
-from weave.features.load_balancers.controller import LoadBalancerServiceTracker
 from weave.features.services import findings
 from weave.features.services.balancer import BackendPoolInputs, ClientSideLoadBalancer
-from weave.features.services.balancing import UsableBackendHosts
 from weave.features.services.changes import describe_changes
 from weave.features.services.compatibility import HAS_SERVICES, HAS_SERVICES_V2, version_warnings
 from weave.features.services.drains import BackendDrainTable
@@ -69,8 +68,6 @@ RESYNC_S = 30.0
 MIN_REPAIR_INTERVAL_S = 2.0
 REPAIR_INTERVAL_PER_CONTAINER_S = 0.2
 """The tables of many containers are checked less often, up to `RESYNC_S`, which bounds the CPU time of an idle host."""
-RESTART_MESSAGE = "services-restart"
-"""The kind of the message by which a stopping router announces that its backends keep running."""
 FIRST_REPORT_S = 5.0
 """The time that a newly reachable peer needs to health-check and publish its backends."""
 ATTACH_TIMEOUT_S = 5.0
@@ -102,11 +99,11 @@ class ServiceController:
         handover: ConnectionHandover,
         host_drain: HostDrainController,
         dnat: DnatController,
-        load_balancers: LoadBalancerServiceTracker,
+        presence: PresenceController,
         find_secondary_ips: Callable[[Iterable[Collection[IPInterface]]], Collection[IPAddress]],
         joined_addresses: Callable[[], Iterable[IPAddress]] = tuple,
     ) -> None:
-        """`endpoints` lists the containers of all reachable hosts, and `joined_addresses` those of joined clusters."""
+        """`endpoints` lists the containers of all retained hosts, and `joined_addresses` those of joined clusters."""
         self._mesh = mesh
         self._local_peer = me
         self._initial_sync = synced
@@ -118,7 +115,7 @@ class ServiceController:
         self._endpoints = endpoints
         self._vips = vips
         self._dnat = dnat
-        self._load_balancers = load_balancers
+        self._presence = presence
         self._find_secondary_ips = find_secondary_ips
         self._state = ServiceState()
         self.on_changed = Hook[[]]()
@@ -144,8 +141,7 @@ class ServiceController:
         self._published_backends: dict[str, tuple[Backend, ...]] = {}
         self._is_first_health_round_done = False
         """Whether the first round of health checks is over. No backend is published before."""
-        self._peer_reachability = RecentlyReachablePeers()
-        self._restarting_peers: set[PeerName] = set()
+        self._connected_hosts: frozenset[PeerName] = frozenset()
         self._service_down_since: dict[str, float] = {}
         self._last_peer_joined_at = -inf
         self._initial_sync_done_at = inf
@@ -194,6 +190,7 @@ class ServiceController:
         handover.on_inbound_handover.subscribe(self._balancer.routed_client_table.briefly_drop_untracked_tcp)
         handover.on_udp_flows_imported.subscribe(self._schedule_conntrack_rebalance)
         exposure.on_bridge_addresses_published.subscribe(lambda _addresses: self.containers_changed())
+        self._presence.on_changed.subscribe(self._presence_changed)
         self._name_registrar.on_local_names_changed.subscribe(self._reselect_all_backends)
 
     @property
@@ -208,9 +205,7 @@ class ServiceController:
                 DRAINS.channel: self._drains.replicated_drains.receive,
                 ENDPOINTS: self.endpoints_changed,
             },
-            message_handlers={RESTART_MESSAGE: lambda peer, _payload: self._restarting_peers.add(peer)},
             capabilities={HAS_SERVICES: True, HAS_SERVICES_V2: True},
-            on_peers_changed=self._peers_changed,
             on_containers_changed=self.containers_changed,
             prepare_container=self.wait_until_services_reachable,
             metrics=self._metrics,
@@ -322,7 +317,7 @@ class ServiceController:
         return service_reports(
             self._state,
             services,
-            self._mesh.core.reachable_peers(),
+            self._presence.current.carrying,
             self._mesh.core.nicknames(),
             containers,
             {report["Address"]: report for report in vips},
@@ -429,26 +424,12 @@ class ServiceController:
         self._balancer.backend_tracker.request_conntrack_scan()
         self._sync.trigger_at(trio.current_time() + REBALANCE_DELAY_S)
 
-    def announce_graceful_restart(self) -> None:
-        """Make other hosts keep the sticky clients of this host's backends for `RESTART_S` after the router stops."""
-        services = self._state.services_by_name(self._published_backends).values()
-        if self._load_balancers.has_local_sticky_pod or any(service.spec.is_sticky for service in services):
-            for peer in sorted(self._peer_reachability.currently_reachable - {self._local_peer}):
-                self._mesh.send(peer, RESTART_MESSAGE, b"")
-
-    def _peers_changed(self, reachable: frozenset[PeerName]) -> None:
-        if joined := reachable - self._peer_reachability.currently_reachable:
-            self._restarting_peers -= joined
+    def _presence_changed(self) -> None:
+        connected = self._presence.current.connected
+        if connected - self._connected_hosts:
             self._last_peer_joined_at = trio.current_time()
-        self._peer_reachability.update(reachable, trio.current_time())
-        self._report_restarting_peers()  # before the DNAT rules drop the pods of an unreachable node
+        self._connected_hosts = connected
         self._sync.trigger()
-
-    def _report_restarting_peers(self) -> None:
-        self._load_balancers.set_restarting_peers(
-            self._usable_backend_hosts().restarting,
-            is_starting=trio.current_time() < self._initial_sync_done_at + RESTART_S,
-        )
 
     # --- reconciliation ------------------------------------------------------------------------------------------
 
@@ -459,6 +440,7 @@ class ServiceController:
                 table.adopt_existing_table()
                 nursery.start_soon(table.run)
             nursery.start_soon(self._balancer.container_tables.conntrack_reconciler.run)
+            nursery.start_soon(self._balancer.failed_backend_reconciler.run)
             await nursery.start(self._selection.run)
             task_status.started()
             await nursery.start(self._checks.run)
@@ -531,12 +513,9 @@ class ServiceController:
 
     async def _update_tables(self) -> None:
         self._schedule_periodic_passes()
-        self._report_restarting_peers()
-        hosts = self._usable_backend_hosts()
+        hosts = UsableBackendHosts.from_presence(self._presence.current)
         failed = self._vips.recently_failed_owners()
         now = trio.current_time()
-        if hosts.restarting:
-            self._sync.trigger_at(self._peer_reachability.next_expiry_time(now))
         routed = (
             hosts
             if self._host_exposure.is_masquerading
@@ -555,7 +534,7 @@ class ServiceController:
             names.update(self._state.definitions.all_keys(), self._state.imported_backend_pools)
         for name in names:
             since = self._service_down_since.pop(name, now)
-            if self._state.definitions.get(name) and hosts.reachable.isdisjoint(
+            if self._state.definitions.get(name) and (hosts.serving | hosts.standby).isdisjoint(
                 self._state.hosts_with_ready_backend(name)
             ):
                 self._service_down_since[name] = since
@@ -582,26 +561,19 @@ class ServiceController:
         await self._drains.collect_garbage()
 
     async def _resync_all(self) -> None:
-        """Run a full resync, to catch expired peers and missed conntrack entries."""
+        """Run a full resync, to catch missed conntrack entries."""
         self._balancer.backend_tracker.request_conntrack_scan()
         self._reselect_all_backends()
         self._sync.trigger()
 
-    def _usable_backend_hosts(self) -> UsableBackendHosts:
-        reachable = self._peer_reachability.currently_reachable
-        recent = self._peer_reachability.update(reachable, trio.current_time())
-        return UsableBackendHosts(
-            self._local_peer, reachable | {self._local_peer}, recent, recent & self._restarting_peers
-        )
-
     def _have_all_hosts_reported_backends(self) -> bool:
         """Return whether all hosts that own IP ranges have reported their backends, or the wait has timed out."""
-        if trio.current_time() >= self._initial_sync_done_at + RESTART_S:
+        if not self._presence.current.is_starting:
             return True
         owners = {owner.peer for ring in (self._ipam.views() if self._ipam else ()) for owner in ring.owners}
         return (
             trio.current_time() >= self._last_peer_joined_at + FIRST_REPORT_S
-            and owners <= self._usable_backend_hosts().reachable
+            and owners <= self._presence.current.carrying
         )
 
     def _local_clients(self) -> list[ServiceClient]:

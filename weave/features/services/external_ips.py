@@ -7,8 +7,9 @@ from weave.addresses import IPAddress, IPNetwork, parse_address
 from weave.api.errors import Conflict
 from weave.api.services import ANY, ServiceSpec
 from weave.errors import LocalError
+from weave.features.balancing.hosts import UsableBackendHosts
 from weave.features.external_ips.dnat import DnatController
-from weave.features.services.balancing import UsableBackendHosts, external_ip_pools
+from weave.features.services.balancing import external_ip_pools
 from weave.features.services.gossip import Service
 from weave.features.services.port_conflicts import PortConflict, find_port_conflicts, lost_port_conflicts
 from weave.features.services.state import ServiceState
@@ -82,12 +83,7 @@ class ExternalIpController:
         self, names: Collection[str], hosts: UsableBackendHosts, failed: frozenset[PeerName]
     ) -> None:
         """Update the backend pools and VIP requests of these services, excluding backends on `failed` hosts."""
-        hosts = UsableBackendHosts(
-            hosts.local_peer,
-            hosts.reachable - failed,
-            hosts.recently_reachable | (hosts.reachable & failed),
-            hosts.restarting - failed,
-        )
+        hosts = hosts.with_standby(failed)
         services = {
             name: service for name, service in self._state.services_by_name(names).items() if service.external_ips
         }

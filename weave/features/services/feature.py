@@ -3,15 +3,12 @@
 from weave.controllers.component import Feature
 from weave.controllers.router_core import RouterCore
 from weave.features.external_ips.dnat import DnatController
-from weave.features.load_balancers.controller import LoadBalancerServiceTracker
 from weave.features.services import routes
 from weave.features.services.controller import ServiceController
 from weave.features.vip.feature import VipFeature
 
 
-def build(
-    core: RouterCore, vips: VipFeature, dnat: DnatController, load_balancers: LoadBalancerServiceTracker
-) -> Feature[ServiceController]:
+def build(core: RouterCore, vips: VipFeature, dnat: DnatController) -> Feature[ServiceController]:
     """Build the service controller, which requests its external IPs from `vips`."""
     services = ServiceController(
         core.settings,
@@ -30,8 +27,8 @@ def build(
         handover=vips.controller.handover,
         host_drain=vips.drain,
         dnat=dnat,
-        load_balancers=load_balancers,
-        endpoints=lambda: [*core.endpoint_publisher.local_endpoints(), *core.link_manager.reachable_endpoints()],
+        presence=core.presence,
+        endpoints=core.retained_endpoints,
         find_secondary_ips=core.networks.previous_addresses.find_secondary_ips,
         joined_addresses=core.joined_cluster_container_ips,
     )
@@ -40,10 +37,6 @@ def build(
         await services.wait_until_ready()
         await vips.controller.wait_until_claims_published()  # the claims for the external IPs of these services
 
-    def prepare_stop(is_restart: bool) -> None:
-        if is_restart or load_balancers.has_local_sticky_pod:  # Kubernetes starts the router again
-            services.announce_graceful_restart()
-
     return Feature(
         name="services",
         controller=services,
@@ -51,5 +44,4 @@ def build(
         api_operations=routes.api_operations(services),
         report_rows=lambda: {"Services": services.reports()},
         wait_until_published=wait_until_published,
-        prepare_stop=prepare_stop,
     )

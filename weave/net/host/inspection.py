@@ -30,6 +30,7 @@ from weave.netlink.replies import (
     read_address,
     read_link,
     read_namespace_id,
+    read_neighbour,
     read_route,
 )
 
@@ -133,6 +134,18 @@ def default_gateways(netlink: Netlink) -> frozenset[IPAddress]:
         for body in netlink.dump(vips.dump_routes(version, protocol), "list the default routes")
     )
     return frozenset(route.gateway for route in routes if route and route.gateway and not route.destination.prefixlen)
+
+
+def lan_neighbours(netlink: Netlink, own_devices: Collection[str]) -> list[uplink.LanNeighbour] | None:
+    """Return the gateways and neighbours of the uplinks; None if an uplink has no ARP."""
+    neighbours = [
+        read_neighbour(body)
+        for version in enabled_ip_versions()
+        for body in netlink.dump(messages.dump_neighbours(version), "list neighbours")
+    ]
+    return uplink.lan_neighbours(
+        list_links(netlink), list_addresses(netlink), _read_routes(netlink), filter(None, neighbours), own_devices
+    )
 
 
 def foreign_container_bridges(netlink: Netlink, config: DatapathConfig) -> frozenset[str]:

@@ -1,17 +1,59 @@
 """Select the uplinks among the host's devices, and derive the underlay addresses and the MTU. No I/O."""
 
 from collections.abc import Collection, Iterable, Sequence
+from dataclasses import dataclass
 
 from weave.addresses import IPAddress
 from weave.net import limits
-from weave.netlink.constants import RT_SCOPE_UNIVERSE
-from weave.netlink.replies import Address, KernelRoute, NetworkDevice
+from weave.netlink.constants import NUD_FAILED, NUD_INCOMPLETE, NUD_NOARP, RT_SCOPE_UNIVERSE
+from weave.netlink.replies import Address, KernelRoute, Neighbour, NetworkDevice
 
 INTERNAL_KINDS = frozenset({"bridge", "dummy", "vxlan", "geneve", "tun", "ipvlan"})
 """The kinds of device that other container networks create. Such a device is an uplink only if a default route uses
 it."""
 NIC_KINDS = frozenset({"", "bond", "team", "vlan"})
 """The kinds of device that are physical NICs, or that bond or split NICs."""
+MAX_LAN_NEIGHBOURS = 16
+"""The number of neighbours that one probe of the LAN asks. It limits the broadcast traffic."""
+
+
+@dataclass(frozen=True, slots=True)
+class LanNeighbour:
+    """A machine on an uplink's LAN, and the local addresses from which to probe it."""
+
+    address: IPAddress
+    device: str
+    device_mac: str
+    source: IPAddress
+
+
+def lan_neighbours(
+    links: Sequence[NetworkDevice],
+    addresses: Sequence[Address],
+    routes: Sequence[KernelRoute],
+    neighbours: Iterable[Neighbour],
+    own_devices: Collection[str],
+) -> list[LanNeighbour] | None:
+    """Return the default gateways, then the resolved and the unresolved neighbours of the uplinks.
+
+    Return None if an uplink is not Ethernet, such as PPP, because ARP cannot test that uplink.
+    """
+    uplinks = {link.index: link for link in _primary_uplinks(links, addresses, routes, own_devices)}
+    if any(not link.mac for link in uplinks.values()):
+        return None
+    entries = [entry for entry in neighbours if not entry.state & NUD_NOARP]
+    entries.sort(key=lambda entry: (bool(entry.state & (NUD_INCOMPLETE | NUD_FAILED)), entry.address.packed))
+    targets = [(route.ifindex, route.gateway) for route in routes if route.gateway and _is_default_route(route)]
+    targets += [(entry.ifindex, entry.address) for entry in entries]
+    selected = []
+    for ifindex, target in dict.fromkeys(targets):
+        own = [local.cidr for local in addresses if local.ifindex == ifindex and local.cidr.version == target.version]
+        if ifindex in uplinks and own:
+            source = next((cidr for cidr in own if target in cidr.network), own[0])
+            selected.append(LanNeighbour(target, uplinks[ifindex].name, uplinks[ifindex].mac, source.ip))
+        if len(selected) == MAX_LAN_NEIGHBOURS:
+            break
+    return selected
 
 
 def underlay_addresses(

@@ -13,6 +13,7 @@ import trio
 from store import MemoryStore
 from tests.unit.api.fake import report
 from tests.unit.component_warnings import warning_texts
+from tests.unit.controllers.presence.fakes import FakeProber
 from tests.unit.mesh.loopback import address_of, connected_to, make_service, running, until
 from weave.addresses import IPNetwork
 from weave.api.errors import Conflict, NotFound
@@ -23,6 +24,9 @@ from weave.controllers.containers.endpoint_table import EndpointTable
 from weave.controllers.containers.endpoints import encode_endpoint
 from weave.controllers.disk import BackgroundStoreWriter
 from weave.controllers.links.linked_peers import MultiClusterMeshView
+from weave.controllers.presence import limits as presence_limits
+from weave.controllers.presence.controller import PresenceController
+from weave.controllers.synced import InitialGossipSync
 from weave.dns import RecordStore
 from weave.errors import LocalError
 from weave.features.clusters import controller
@@ -87,7 +91,11 @@ class Host:
         self.linked, self.endpoints = MultiClusterMeshView(mesh), EndpointTable()
         self.record_store = RecordStore(me=self.me, cluster_name=decode_cluster(cluster).name)
         self.routes, self.host_routes = Routes(list, ()), list[ForeignRoute]()
-        self.tunnels: set[str] = set()
+        self.prober = FakeProber()
+        synced = InitialGossipSync(self.me, expects_peers=False)
+        self.presence = PresenceController(self.me, mesh, self.linked, synced, self.prober, expects_peers=False)
+        self.presence.on_changed.subscribe(self._apply_presence)
+        mesh.on_peers_changed.subscribe(self.presence.refresh)
         self.clusters = ClusterController(
             decode_cluster(cluster),
             [ip_network("10.32.0.0/11")],
@@ -103,9 +111,14 @@ class Host:
                 self.routes,
                 lambda address: "back" if address in ISOLATED else "",
                 lambda _: self.host_routes,
-                peers_with_live_tunnel=lambda: self.tunnels,
                 find_pod_labels=pod_labels,
             ),
+        )
+        self.clusters.on_cluster_membership_changed.subscribe(self.presence.refresh)
+
+    def _apply_presence(self) -> None:
+        self.record_store.set_joined_cluster_hosts(
+            self.presence.all_clusters.serving, self.presence.all_clusters.standby
         )
 
     def run_container(self, name: str, address: str) -> None:
@@ -398,21 +411,28 @@ async def test_the_hosts_of_an_unreachable_cluster_are_known_after_the_mesh_has_
         assert w1.clusters.joined_cluster_hosts == {}
 
 
-async def test_the_names_of_an_unreachable_cluster_resolve_while_its_tunnel_answers() -> None:
+async def test_the_names_of_an_unreachable_cluster_resolve_while_its_tunnel_answers(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(presence_limits, "HOLD_S", 0.0)
+    monkeypatch.setattr(presence_limits, "PROBE_SLOT_S", 0.01)
+    monkeypatch.setattr(presence_limits, "TUNNEL_PROBE_INTERVAL_S", 0.02)
     w1 = Host("w1", WEST)
     e1 = Host("e1", EAST, w1)
-    w1.tunnels.add(e1.me)
-    async with started(w1):
+    w1.prober.live_tunnels.add(e1.me)
+    async with started(w1), trio.open_nursery() as nursery:
+        await nursery.start(w1.presence.run)
         async with started(e1):
             e1.run_container("db", "10.40.0.1")
             await until(lambda: w1.record_store.addresses("db.east"))
-        await until(lambda: w1.states()["east"] == "unreachable" and e1.me in w1.linked.tunnel_only_peers)
+        await until(lambda: w1.states()["east"] == "unreachable" and not w1.presence.all_clusters.unverified)
         w1.inter.core._membership.forget_unreachable(trio.current_time() + 2 * FORGET_AFTER_S)
         assert e1.me in w1.inter.core.nicknames()
         assert w1.record_store.addresses("db.east") == [ip_address("10.40.0.1")]
-        w1.tunnels.clear()
-        w1.clusters.refresh_tunnel_only_peers()
-        assert (w1.record_store.addresses("db.east"), w1.linked.reachable_or_tunnel_only_peers()) == ([], {w1.me})
+        assert w1.presence.current.states.keys() == {w1.me}
+        w1.prober.live_tunnels.clear()
+        await until(lambda: not w1.record_store.addresses("db.east"))
+        nursery.cancel_scope.cancel()
 
 
 async def test_a_renamed_cluster_keeps_its_id_when_it_joins_a_rebuilt_relay() -> None:

@@ -68,7 +68,7 @@ class Router(Host):
                 self.record_store,
                 self.clusters.clusters_by_peer,
                 lambda: self.clusters.state.joined_clusters,
-                self.linked.reachable_peers,
+                lambda: self.presence.all_clusters,
                 lambda: self.attached,
                 lambda: self.services,
                 self.pools.__setitem__,
@@ -76,6 +76,7 @@ class Router(Host):
             self.addresses,
         )
         self.clusters.on_cluster_membership_changed.subscribe(self.exports.handle_topology_change)
+        self.presence.on_changed.subscribe(self.exports.handle_topology_change)
         self.components = ComponentRegistry([self.clusters.component, self.exports.component])
         self.mesh.core.add_features(self.components.capabilities())
         self.mesh.on_channel_changed.subscribe(self.components.dispatch_gossip_changes)
@@ -88,6 +89,7 @@ class Router(Host):
                 await self.exports.publisher.load_stored_exports()
                 for task in (
                     self.ipam.run,
+                    self.presence.run,
                     *self.clusters.inter_cluster_mesh_component.tasks,
                     self.mesh.run,
                     *(task for component in self.components.components for task in component.tasks),

@@ -147,10 +147,10 @@ async def test_the_names_of_a_cluster_outlive_a_short_outage(monkeypatch):
         east.run_container("db", str(BACKEND))
         await until(lambda: west.resolve("db.east.weave.local"))
         east.scope.cancel()
-        await until(lambda: east.me in west.exports._cluster_set.peers_in_grace_period)
+        await until(lambda: east.me in west.exports._cluster_set.backend_hosts.last_resort)
         assert west.resolve("db.east.weave.local") == {str(BACKEND)}
-        monkeypatch.setattr("weave.controllers.names.name_servers.RESTART_S", 0.0)
-        west.exports.handle_topology_change()
+        monkeypatch.setattr("weave.controllers.presence.limits.HOLD_S", 0.0)
+        west.presence.refresh()
         await until(lambda: not west.resolve("db.east.weave.local"))
 
 

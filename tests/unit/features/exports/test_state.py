@@ -5,6 +5,7 @@ from ipaddress import ip_address
 
 import pytest
 
+from weave.features.balancing.hosts import UsableBackendHosts
 from weave.features.clusters.gossip import decode_cluster
 from weave.features.exports import state
 from weave.features.exports.gossip import EXPORTS, Export, ExportedBackend, ExportedPort, parse_export
@@ -13,8 +14,11 @@ from weave.wire import WireError, unpack
 
 WEST, EAST = decode_cluster("west 10.32.0.0/13"), decode_cluster("east 10.40.0.0/13")
 ADDRESSES = {"w1": "10.32.0.1", "w2": "10.32.0.2", "e1": "10.40.0.1", "e2": "10.40.0.2"}
-HOSTS = ClusterSet("w1", {"w1": WEST, "w2": WEST, "e1": EAST, "e2": EAST}, frozenset(ADDRESSES))
-CUT_OFF = replace(HOSTS, reachable_peers=frozenset({"w1", "w2"}), unreachable_clusters=frozenset({EAST}))
+CLUSTERS = {"w1": WEST, "w2": WEST, "e1": EAST, "e2": EAST}
+HOSTS = ClusterSet(CLUSTERS, UsableBackendHosts("w1", frozenset(ADDRESSES)))
+CUT_OFF = ClusterSet(CLUSTERS, UsableBackendHosts("w1", frozenset({"w1", "w2"})), frozenset({EAST}))
+E1 = frozenset({"e1"})
+JUST_CUT_OFF = replace(CUT_OFF, backend_hosts=replace(CUT_OFF.backend_hosts, last_resort=E1, silent=E1))
 HTTP, VIP = ExportedPort("http", "tcp", 80), ip_address("10.32.9.9")
 
 
@@ -66,14 +70,14 @@ def test_traffic_settings_select_the_backends(properties, hosts, expected):
 
 
 def test_backends_of_a_host_that_has_just_become_unreachable_are_used_only_without_other_backends():
-    hosts = replace(CUT_OFF, peers_in_grace_period=frozenset({"e1"}))
+    hosts = JUST_CUT_OFF
     assert serving({"w2": export("w2"), "e1": export("e1")}, hosts) == {80: "w2"}
     assert serving({"e1": export("e1")}, hosts) == {80: "e1"}
     assert serving({"e1": export("e1")}, CUT_OFF) == {80: ""}
 
 
 def test_a_headless_name_omits_the_pods_of_an_unreachable_cluster_whose_export_still_decides_the_type():
-    hosts = replace(CUT_OFF, peers_in_grace_period=frozenset({"e1"}))
+    hosts = JUST_CUT_OFF
     service = merge_exports("shop/web", {"w1": export("w1", created_at=2), "e1": export("e1", is_headless=True)}, hosts)
     assert [each.hostname for each in build_clusterset_dns_data("shop/web", service, [], hosts).endpoints] == [
         "10-32-0-1.west"
@@ -82,7 +86,10 @@ def test_a_headless_name_omits_the_pods_of_an_unreachable_cluster_whose_export_s
 
 def test_the_export_of_a_dead_host_does_not_outlive_an_unexport():
     assert (
-        merge_exports("shop/web", {"e2": export("e2")}, replace(HOSTS, reachable_peers=frozenset({"w1", "e1"}))) is None
+        merge_exports(
+            "shop/web", {"e2": export("e2")}, ClusterSet(CLUSTERS, UsableBackendHosts("w1", frozenset({"w1", "e1"})))
+        )
+        is None
     )
 
 

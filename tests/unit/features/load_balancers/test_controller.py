@@ -5,10 +5,14 @@ from collections.abc import Callable, Mapping
 from ipaddress import ip_address
 
 import pytest
+import trio
+from trio.testing import MockClock
 
 from store import MemoryStore
+from tests.unit.controllers.presence.fakes import ScriptedPresence
 from weave.addresses import IPAddress
 from weave.api.vip import VipReport
+from weave.controllers.presence.limits import FAIL_AFTER_S, HOLD_S
 from weave.errors import LocalError
 from weave.features.balancing.pools import Frontend, Pool, PoolRegistry
 from weave.features.load_balancers.controller import LoadBalancerServiceTracker
@@ -82,10 +86,14 @@ class FakeVips:
 class Host:
     def __init__(self, store: MemoryStore | None = None, peers: tuple[PeerName, ...] = (H1, H2)) -> None:
         self.store, self.vips, self.nodes = store or MemoryStore(), FakeVips(), {H1: "n1", H2: "n2"}
-        self.balancers = LoadBalancerServiceTracker(self.store, self.vips, self.vips, "n1", lambda: self.nodes)  # type: ignore[arg-type]
+        self.presence = ScriptedPresence(H1)
+        self.balancers = LoadBalancerServiceTracker(
+            self.store, self.vips, self.vips, self.presence, "n1", lambda: self.nodes
+        )
         self.reach(*peers)
 
     def reach(self, *peers: PeerName) -> None:
+        self.presence.reach(*peers)
         handle = self.balancers.component.on_peers_changed
         assert handle is not None
         handle(frozenset(peers))
@@ -137,12 +145,17 @@ async def test_local_traffic_goes_to_pods_of_the_own_node_and_others_only_withou
     assert host.vips.requests[VIP].preferred_owners == frozenset()
 
 
-async def test_pods_of_a_host_that_cannot_be_reached_get_connections_only_without_others() -> None:
+async def test_pods_of_a_host_that_cannot_be_reached_get_connections_only_without_others(
+    nursery: trio.Nursery, autojump_clock: MockClock
+) -> None:
     host = Host()
+    await nursery.start(host.presence.run)
     there = {**WEB["ports"][0], "port": 81, "backends": WEB["ports"][0]["backends"][1:]}  # type: ignore[index,dict-item]
     await host.send({**WEB, "ports": [*WEB["ports"], there]})  # type: ignore[misc]
     host.reach(H1)
+    await trio.sleep(FAIL_AFTER_S)
     assert host.backends() == {80: ["10.32.0.5:8080", "10.32.0.6:8080"], 81: ["10.40.0.1:8081"]}
+    assert {front.port: len(pool.replaceable_backends) for front, pool in host.vips.pools.items()} == {80: 1, 81: 0}
     host.reach(H1, H2)
     assert len(host.backends()[80]) == 3
     host.vips.replaced = frozenset({H2})
@@ -150,26 +163,28 @@ async def test_pods_of_a_host_that_cannot_be_reached_get_connections_only_withou
     assert len(host.backends()[80]) == 2
 
 
-async def test_pods_keep_their_sticky_clients_only_while_their_router_restarts() -> None:
+async def test_a_router_restart_changes_no_pool(nursery: trio.Nursery, autojump_clock: MockClock) -> None:
     host = Host()
+    await nursery.start(host.presence.run)
     await host.send({**WEB, "sticky": True})
-    assert host.balancers.has_local_sticky_pod
+    before = dict(host.vips.pools)
+    host.presence.prober.live_tunnels.add(H2)
+    host.presence.receive("services-restart", H2)
     host.reach(H1)
-    assert not host.sticky_standby_backends()
-    host.balancers.set_restarting_peers(frozenset({H2}), is_starting=False)
-    assert (len(host.backends()[80]), host.sticky_standby_backends()) == (2, ["10.40.0.1"])
-    host.vips.replaced = frozenset({H2})
-    host.vips.notify()
-    assert not host.sticky_standby_backends()
+    await trio.sleep(HOLD_S)
+    assert host.vips.pools == before
 
 
-async def test_a_restarted_router_keeps_the_sticky_clients_of_nodes_that_it_has_not_reached_yet() -> None:
+async def test_a_restarted_router_keeps_the_sticky_clients_of_nodes_that_it_has_not_reached_yet(
+    nursery: trio.Nursery, autojump_clock: MockClock
+) -> None:
     before = Host()
     await before.send({**WEB, "sticky": True})
     after = Host(before.store, peers=(H1,))
     await after.balancers.load_stored_services()
     assert after.sticky_standby_backends() == ["10.40.0.1"]
-    after.balancers.set_restarting_peers(frozenset(), is_starting=False)
+    await nursery.start(after.presence.run)
+    await trio.sleep(HOLD_S + 1)
     assert not after.sticky_standby_backends()
 
 

@@ -11,6 +11,7 @@ import trio
 
 from store.memory import MemoryStore
 from tests.unit.controllers.host import FakeMesh
+from tests.unit.controllers.presence.fakes import ScriptedPresence
 from tests.unit.nft.test_managed import FakeKernel
 from weave.address_ranges import AddressRanges
 from weave.addresses import IPAddress, IPInterface, ip_network, parse_ip_interface
@@ -24,7 +25,6 @@ from weave.errors import EnvironmentFailure, WeaveError
 from weave.features.balancing.pools import Frontend
 from weave.features.balancing.ruleset import Assignments
 from weave.features.external_ips import feature as external_ips
-from weave.features.load_balancers import feature as load_balancers
 from weave.features.services import balancer, local_backends, tables
 from weave.features.services.controller import ServiceController
 from weave.features.services.gossip import BACKENDS, Backend
@@ -79,6 +79,9 @@ class Host:
         self.scanned: list[str] = []
         """The containers whose untranslated conntrack entries were deleted."""
         self.snapshots: list[Any] = []
+        self.hung_connection_scans: list[str] = []
+        """The clients that were scanned for connections to failed backends; the host is the empty string."""
+        self.clients_with_idle_connections: set[str] = set()
         self.kernel = FakeKernel()
         self._patch(monkeypatch)
         core = SimpleNamespace(
@@ -106,7 +109,10 @@ class Host:
         self.previous_addresses = PreviousAddressStore(
             store, SimpleNamespace(has_ipam_range=False), SimpleNamespace(on_changed=Hook()), SimpleNamespace()
         )
+        self.presence = ScriptedPresence(ME)
         router: Any = SimpleNamespace(
+            presence=self.presence,
+            retained_endpoints=self._endpoints,
             settings=settings,
             mesh=mesh,
             local_peer=ME,
@@ -140,16 +146,17 @@ class Host:
             handover=vips.controller.handover,
             host_drain=vips.drain,
             dnat=dnat,
-            load_balancers=load_balancers.build(router, vips, dnat).controller,
+            presence=self.presence,
         )
 
     async def start(self, nursery: trio.Nursery) -> None:
+        await nursery.start(self.presence.run)
         await nursery.start(self.services.run)
         self.reach(PEER)
         await trio.sleep(10)
 
     def reach(self, *peers: PeerName) -> None:
-        self.services.component.on_peers_changed(frozenset({ME, *peers}))
+        self.presence.reach(*peers)
 
     def attach(self, name: str, address: str, **labels: str) -> ContainerAttachment:
         mac = f"02:00:00:00:01:{len(self.attachments):02x}"
@@ -186,6 +193,7 @@ class Host:
         monkeypatch.setattr(
             balancer, "end_stale_connections", lambda _netlink, snapshot: self.snapshots.append(snapshot)
         )
+        monkeypatch.setattr(balancer, "reset_unacknowledged_connections", self._reset_hung_connections)
         monkeypatch.setattr(tables, "run_in_client_namespaces", self._in_each)
         monkeypatch.setattr(tables, "namespace", nullcontext)
         monkeypatch.setattr(tables, "load_services_table", self._load_table)
@@ -193,6 +201,10 @@ class Host:
         monkeypatch.setattr(tables, "_adopt_table", lambda *_: tables._ContainerTable())
         monkeypatch.setattr(tables, "_is_intact", lambda _table, netlink: netlink.container not in self.flushed)
         monkeypatch.setattr(tables, "delete_stale", lambda netlink, _test: self.scanned.append(netlink.container))
+
+    def _reset_hung_connections(self, netlink: Any, _snapshot: object) -> bool:
+        self.hung_connection_scans.append(netlink.container)
+        return netlink.container in self.clients_with_idle_connections
 
     async def _check(self, attachment: ContainerAttachment, *_: object) -> str:
         return "connection refused" if attachment.container in self.unhealthy else ""

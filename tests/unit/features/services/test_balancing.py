@@ -6,14 +6,9 @@ import pytest
 
 from weave.addresses import IPAddress, parse_address, parse_ip_interface, parse_network
 from weave.api.services import CHECK_INTERVAL_S, HealthCheck, ServicePort, ServiceSpec
+from weave.features.balancing.hosts import UsableBackendHosts
 from weave.features.balancing.pools import BackendAddress, Frontend, Pool
-from weave.features.services.balancing import (
-    UsableBackendHosts,
-    eligible_backends,
-    external_ip_pools,
-    pools_for_client,
-    service_ip_pools,
-)
+from weave.features.services.balancing import eligible_backends, external_ip_pools, pools_for_client, service_ip_pools
 from weave.features.services.gossip import Backend, BackendState, Service
 from weave.features.services.health import RECHECK_S, BackendHealth
 from weave.names import PeerName
@@ -54,7 +49,7 @@ SHOP = Service(
 def test_clients_use_the_backends_that_are_up_on_reachable_hosts(
     me: PeerName, reachable: set[PeerName], recent: set[PeerName], prefer_local: bool, expected: list[IPAddress]
 ) -> None:
-    hosts = UsableBackendHosts(me, frozenset(reachable), frozenset(recent))
+    hosts = UsableBackendHosts(me, frozenset(reachable), last_resort=frozenset(recent))
     assert eligible_backends(BACKENDS, V4, hosts, prefer_local=prefer_local) == expected
     assert eligible_backends(BACKENDS, V6, hosts, prefer_local=prefer_local) == []
 
@@ -66,6 +61,21 @@ def test_routed_clients_prefer_local_backends_and_the_other_backends_keep_their_
         standby_backends=frozenset({BackendAddress(WEB2, 8080)}),
         draining_backends=frozenset({BackendAddress(SICK, 8080), BackendAddress(NEW, 8080)}),
     )
+
+
+@pytest.mark.parametrize(("serving", "is_replaceable"), [({H1, H3}, True), ({H3}, False)])
+def test_the_flows_of_a_failed_host_move_only_if_another_backend_is_ready(
+    serving: set[PeerName], is_replaceable: bool
+) -> None:
+    failed, target = frozenset({H2}), BackendAddress(WEB2, 8080)
+    hosts = UsableBackendHosts(H3, frozenset(serving), last_resort=failed, silent=failed, failed=failed)
+    pool = service_ip_pools(SHOP, BACKENDS, hosts)[Frontend(SHOP.addresses[0].ip, "tcp", 80)]
+    assert (target in pool.draining_backends, target in pool.replaceable_backends) == (is_replaceable, is_replaceable)
+
+
+def test_a_stopped_host_is_preferred_to_a_silent_host() -> None:
+    hosts = UsableBackendHosts(H3, frozenset({H3}), standby=frozenset({H2}), last_resort=frozenset({H1}))
+    assert eligible_backends(BACKENDS, V4, hosts, prefer_local=False) == [WEB2]
 
 
 def test_an_external_ip_has_the_backends_of_all_subnets_but_a_container_only_those_of_its_own() -> None:

@@ -12,13 +12,12 @@ from weave.addresses import parse_address, parse_ip_interface
 from weave.api.address_request import StaticIpRequest
 from weave.api.errors import Conflict, NotFound
 from weave.api.services import HealthCheck, ServicePort, ServiceSpec
-from weave.controllers.names.name_servers import RESTART_S
+from weave.controllers.presence.limits import FAIL_AFTER_S, HOLD_S, RETAIN_S
 from weave.errors import EnvironmentFailure, LocalError
 from weave.features.balancing.frontend_table import EMPTY
 from weave.features.balancing.pools import Frontend
-from weave.features.load_balancers.controller import LoadBalancerServiceTracker
 from weave.features.services import balancer, local_backends, registry
-from weave.features.services.controller import RESTART_MESSAGE, RESYNC_S
+from weave.features.services.controller import RESYNC_S
 from weave.features.services.gossip import Backend, BackendState
 from weave.nft.hooks import SERVICES
 from weave.nft.table import TableSchema, table_deletion_script
@@ -90,34 +89,50 @@ async def test_a_drained_host_keeps_its_route_but_gets_no_new_connections(
     assert host.services.draining_addresses() == {SERVICE_IP}
 
 
-async def test_the_backends_of_an_unreachable_host_are_a_last_resort_while_its_router_may_restart(
+async def test_the_backends_of_an_unreachable_host_are_a_last_resort_for_a_minute(
     host: Host, autojump_clock: MockClock
 ) -> None:
     host.reach()
     assert await host.backends_in("client") == {HTTP: {LOCAL}}
     host.unhealthy.add("web")
     assert await host.backends_in("client") == {HTTP: {REMOTE}}
-    await trio.sleep(RESTART_S + RESYNC_S)
+    await trio.sleep(HOLD_S)
     assert await host.backends_in("client") == {HTTP: set()}
 
 
-@pytest.mark.parametrize("is_announced", [False, True])
-async def test_sticky_backends_keep_their_clients_only_during_an_announced_restart(
-    host: Host, autojump_clock: MockClock, is_announced: bool
+@pytest.mark.parametrize(
+    ("announcement", "backends"),
+    [("", {LOCAL, REMOTE}), ("services-restart", {LOCAL, REMOTE}), ("router-stop", {LOCAL})],
+)
+async def test_a_host_without_a_router_keeps_its_flows_while_its_tunnel_answers(
+    host: Host, autojump_clock: MockClock, announcement: str, backends: set[str]
 ) -> None:
-    async def count_sticky_backends() -> int:
-        assert await host.backends_in("client") == {HTTP: {LOCAL}}
-        tables = host.services._balancer.container_tables
-        return len(tables.frontend_table(tables.clients[0]).frontends[HTTP].sticky_backends)
-
-    await host.services.add(replace(SHOP, is_sticky=True))
-    await trio.sleep(RESTART_S)
-    if is_announced:
-        host.services.component.message_handlers[RESTART_MESSAGE](PEER, b"")
+    host.presence.prober.live_tunnels.add(PEER)
+    if announcement:
+        host.presence.receive(announcement, PEER)
     host.reach()
-    assert await count_sticky_backends() == (2 if is_announced else 1)
-    await trio.sleep(RESTART_S - 5)
-    assert await count_sticky_backends() == 1
+    await trio.sleep(RETAIN_S)
+    assert await host.backends_in("client") == {HTTP: backends}
+    pool = host.snapshots[-1].pools[HTTP]
+    assert (len(pool.all_backends), pool.draining_backends, host.hung_connection_scans) == (2, frozenset(), [])
+
+
+async def test_only_the_clients_with_idle_connections_to_a_failed_host_are_scanned_again(
+    host: Host, autojump_clock: MockClock
+) -> None:
+    await trio.sleep(HOLD_S + RESYNC_S - trio.current_time() % RESYNC_S + 1)
+    host.clients_with_idle_connections.add("client")
+    host.reach()
+    await trio.sleep(FAIL_AFTER_S)
+    assert sorted(host.hung_connection_scans) == ["", "client", "client", "client", "web"]
+
+
+async def test_an_isolated_host_serves_locally_and_resets_nothing(host: Host, autojump_clock: MockClock) -> None:
+    host.presence.prober.is_lan_up = False
+    host.reach()
+    await trio.sleep(RETAIN_S)
+    assert await host.backends_in("client") == {HTTP: {LOCAL}}
+    assert (len(host.snapshots[-1].pools[HTTP].all_backends), host.hung_connection_scans) == (2, [])
 
 
 async def test_a_new_container_has_its_table_before_it_is_used(host: Host, autojump_clock: MockClock) -> None:
@@ -225,24 +240,6 @@ async def test_a_refused_service_allocates_nothing(
     with pytest.raises(LocalError, match="limit of 1 services"):
         await host.services.add(other)
     assert len(host.addresses.allocated) == 1
-
-
-async def test_load_balancers_learn_of_a_restarting_peer_at_once_and_for_a_limited_time(
-    monkeypatch: pytest.MonkeyPatch, nursery: trio.Nursery, autojump_clock: MockClock
-) -> None:
-    reports = []
-    monkeypatch.setattr(
-        LoadBalancerServiceTracker,
-        "set_restarting_peers",
-        lambda _self, peers, is_starting: reports.append((peers, is_starting)),
-    )
-    host = Host(monkeypatch)
-    await host.start(nursery)
-    host.services.component.message_handlers[RESTART_MESSAGE](PEER, b"")
-    host.reach()
-    assert reports[-1] == ({PEER}, True)
-    await trio.sleep(RESTART_S + 1)
-    assert reports[-1] == (set(), False)
 
 
 async def test_the_loops_sleep_until_there_is_a_service(

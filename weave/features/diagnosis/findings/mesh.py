@@ -6,6 +6,7 @@ from dataclasses import replace
 
 from weave.api import codes
 from weave.api.findings import BROKEN, WARNING, Finding
+from weave.api.presence import HostState
 from weave.api.report import MODE_NONE, MODE_SLEEVE, LinkCondition
 from weave.connection_failures import ConnectionFailure, FailureCode
 from weave.features.diagnosis.findings.ipam import ipam_findings
@@ -19,6 +20,12 @@ TAKEN_OVER = 100
 """The minimum version of an IPAM ring entry that `weave rmpeer` took over (`TAKEOVER_BUMP` of the allocator)."""
 NO_ROUTER = (FailureCode.UNRESOLVED, FailureCode.REFUSED, FailureCode.NO_ROUTE, FailureCode.TIMEOUT)
 """The connection failures that an address gives before its host is installed."""
+FINDING_TYPE_BY_STATE = {
+    HostState.UP: codes.PEER_TUNNEL_ONLY,
+    HostState.RESTARTING: codes.PEER_RESTARTING,
+    HostState.STOPPED: codes.PEER_STOPPED,
+}
+"""What presence adds to the finding that a peer's router cannot be reached."""
 
 
 def mesh_findings(status: RouterStatus, answering_hosts: Collection[str] = ()) -> Iterator[Finding]:
@@ -29,6 +36,7 @@ def mesh_findings(status: RouterStatus, answering_hosts: Collection[str] = ()) -
     findings = [
         *_router_status_findings(status),
         *_peer_findings(status),
+        *_presence_findings(status),
         *_duplicate_nickname_findings(status),
         *(finding for link in status.links for finding in _link_findings(status, link, answering_hosts)),
     ]
@@ -106,9 +114,9 @@ def hosts_possibly_off_on_purpose(status: RouterStatus) -> set[str]:
     """
     in_use = {endpoint.peer for endpoint in status.endpoints if not endpoint.is_host}
     needed = {peer.display_name for peer in status.peers if peer.name in in_use and not peer.is_reachable}
-    is_isolated = not any(peer.is_reachable and peer.name != status.peer_name for peer in status.peers)
+    reaches_no_peer = not any(peer.is_reachable and peer.name != status.peer_name for peer in status.peers)
     needed |= {
-        owner.display_name for owner in _range_owners_not_in_topology(status) if is_isolated or owner.peer in in_use
+        owner.display_name for owner in _range_owners_not_in_topology(status) if reaches_no_peer or owner.peer in in_use
     }
     return set(unreachable_hosts(status)) - needed.difference(status.drained_hosts)
 
@@ -158,6 +166,15 @@ def _peer_findings(status: RouterStatus) -> Iterator[Finding]:
             )
     for connection, failure in failing:
         yield _connection_finding(connection, failure, status.control_port)
+
+
+def _presence_findings(status: RouterStatus) -> Iterator[Finding]:
+    """Yield what presence knows about the routers that cannot be reached."""
+    if status.is_isolated:
+        yield codes.LAN_UNREACHABLE.finding()
+    for peer in peers_excluding_removed(status):
+        if not peer.is_reachable and peer.state in FINDING_TYPE_BY_STATE:
+            yield FINDING_TYPE_BY_STATE[peer.state].finding(peer=peer.display_name)
 
 
 def _duplicate_nickname_findings(status: RouterStatus) -> Iterator[Finding]:

@@ -1,0 +1,42 @@
+"""The states that presence gives a host, as the router's report names them."""
+
+from contextlib import suppress
+from enum import StrEnum
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from weave.api.report import PeerReport, Report
+
+
+class HostState(StrEnum):
+    """The state of a host, as seen from this host (docs/reference/hosts.md, "Host states")."""
+
+    UP = "up"
+    """The host's router is connected, or the host's containers answer through the tunnel."""
+    RESTARTING = "restarting"
+    """The host's router has announced a restart, and is not back yet."""
+    STOPPED = "stopped"
+    """The host's router has announced that it stops for good."""
+    REBOOTED = "rebooted"
+    """The host has a new boot ID, and this host still has gossip entries from the previous boot."""
+    UNREACHABLE = "unreachable"
+    """Neither the host's router nor its containers answer."""
+    REMOVED = "removed"
+    """The host has left the network, by `weave reset` or `weave rmpeer`."""
+
+
+def state_of(peer: "PeerReport") -> HostState:
+    """Return the state of a host in the report of a router of any version."""
+    with suppress(ValueError):
+        return HostState(peer.get("State", ""))
+    return HostState.UP if peer["Reachable"] else HostState.UNREACHABLE
+
+
+def is_carrying_traffic(peer: "PeerReport") -> bool:
+    """Return whether a host's containers are reachable. An older router reports only the control connection."""
+    return peer.get("CarriesTraffic", peer["Reachable"])
+
+
+def hosts_carrying_traffic(report: "Report") -> set[str]:
+    """Return the peer names of the hosts whose containers are reachable."""
+    return {peer["Name"] for peer in report["Router"]["Peers"] if is_carrying_traffic(peer)}

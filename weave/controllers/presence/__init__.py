@@ -1,0 +1,1 @@
+"""Presence: the state of each host, and whether this host is isolated."""

@@ -1,0 +1,75 @@
+"""What presence gossips, and what it reads from a mesh. No I/O.
+
+A router publishes its boot in the feature `boot` of its peer record and of its hello. A stopping router sends
+unicast messages without a payload. Routers that predate presence publish no boot, and announce only some restarts.
+"""
+
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass
+
+from weave.api.presence import HostState
+from weave.mesh.status import MeshStatus
+from weave.names import PeerName
+from weave.wire import Plain
+
+BOOT_FEATURE = "boot"
+ANNOUNCEMENTS = {
+    "dns-restart": HostState.RESTARTING,
+    "services-restart": HostState.RESTARTING,
+    "router-stop": HostState.STOPPED,
+}
+"""The state that each kind of message announces. Older routers need both restart messages."""
+
+
+@dataclass(frozen=True, slots=True)
+class Boot:
+    """The boot of a host, as one router process reports it."""
+
+    boot_id: bytes
+    incarnation: int
+    """The incarnation of the process. The entries of an earlier boot have a lower incarnation."""
+
+    def encode(self) -> Plain:
+        """Return the value of the feature `boot`."""
+        return [self.boot_id, self.incarnation]
+
+
+@dataclass(frozen=True, slots=True)
+class MeshObservation:
+    """What the mesh knows about one host."""
+
+    is_connected: bool
+    uid: int = 0
+    """The id of the router process."""
+    boot: Boot | None = None
+    has_left: bool = False
+    """Whether the host has withdrawn its peer record, as `weave reset` does."""
+
+
+def announcement_kinds(*, is_restart: bool) -> list[str]:
+    """Return the kinds of the messages that a stopping router sends to each peer."""
+    announced = HostState.RESTARTING if is_restart else HostState.STOPPED
+    return [kind for kind, state in ANNOUNCEMENTS.items() if state is announced]
+
+
+def observe_mesh(mesh: MeshStatus, only: Collection[PeerName] | None = None) -> dict[PeerName, MeshObservation]:
+    """Return the observations of the other hosts in a mesh, or of the hosts in `only`.
+
+    A connected peer's hello takes precedence, because the peer becomes reachable before its new record arrives.
+    """
+    hellos = {view.peer: view.features for view in mesh.connections()}
+    observations = {
+        peer.name: MeshObservation(peer.reachable, peer.uid, _decode_boot(hellos.get(peer.name, peer.features)))
+        for peer in mesh.peers()
+        if not peer.is_self
+    }
+    for peer in sorted(mesh.withdrawn_peers()):
+        observations[peer] = MeshObservation(mesh.is_reachable(peer), has_left=True)
+    return observations if only is None else {peer: seen for peer, seen in observations.items() if peer in only}
+
+
+def _decode_boot(features: Mapping[str, object]) -> Boot | None:
+    match features.get(BOOT_FEATURE):
+        case [bytes() as boot_id, int() as incarnation, *_]:
+            return Boot(boot_id, incarnation)
+    return None
