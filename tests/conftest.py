@@ -1,5 +1,6 @@
 """Rules for every test: only declared programs, no implicit time limits, and no state left over from a failure."""
 
+import gc
 import os
 from collections.abc import Generator
 from pathlib import Path
@@ -13,6 +14,8 @@ from tests import programs, schedule
 HAS_FAILED = pytest.StashKey[bool]()
 FORBID_SKIPS = "TESTS_FORBID_SKIPS"
 """If this environment variable is set, as in CI, a test that cannot run fails."""
+GC_THRESHOLD = 50_000
+"""Allocations between two garbage collections. The default of 700 makes the simulations collect all the time."""
 
 # By default Hypothesis fails an example that takes 200 ms, which any example can on a busy machine.
 settings.register_profile("untimed", settings.default, deadline=None, suppress_health_check=[HealthCheck.too_slow])
@@ -29,6 +32,18 @@ def pytest_configure(config: pytest.Config) -> None:
     config.add_cleanup(environment.undo)
     environment.setenv("PATH", directory.name)
     environment.setenv("REALGCC", "cc")  # otherwise musl-gcc runs gcc by a name that depends on the architecture
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_collection() -> Generator[None, object, object]:
+    """Exclude the modules and the collected tests from garbage collection, which would traverse them again and again."""
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.freeze()
+        gc.set_threshold(GC_THRESHOLD)
+        gc.enable()
 
 
 @pytest.hookimpl(trylast=True)
