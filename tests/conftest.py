@@ -14,7 +14,7 @@ from tests import programs, schedule
 HAS_FAILED = pytest.StashKey[bool]()
 FORBID_SKIPS = "TESTS_FORBID_SKIPS"
 """If this environment variable is set, as in CI, a test that cannot run fails."""
-GC_THRESHOLD = 50_000
+GC_THRESHOLD = 20_000
 """Allocations between two garbage collections. The default of 700 makes the simulations collect all the time."""
 
 # By default Hypothesis fails an example that takes 200 ms, which any example can on a busy machine.

@@ -3,10 +3,11 @@
 import pytest
 
 from tests.fuzz.runner import load, run_all, target_names
+from tests.schedule import sample
 
 pytestmark = pytest.mark.slow
 
 
-@pytest.mark.parametrize("name", target_names())
+@pytest.mark.parametrize("name", sample(target_names(), every=5))
 def test_target_survives_hostile_input(name: str) -> None:
     run_all(load(name))

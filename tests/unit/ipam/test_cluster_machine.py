@@ -77,7 +77,7 @@ class ClusterMachine(RuleBasedStateMachine):
             self.chaos.reconcile()
 
 
-TestCluster = pytest.mark.slow(ClusterMachine.TestCase)
+TestCluster = pytest.mark.exhaustive(pytest.mark.slow(ClusterMachine.TestCase))
 TestCluster.settings = settings(
     max_examples=25, stateful_step_count=20, deadline=None, suppress_health_check=list(HealthCheck)
 )

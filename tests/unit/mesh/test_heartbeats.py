@@ -23,7 +23,7 @@ def star(leaves: int) -> tuple[Wiring, Peer, list[Peer]]:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("leaves", [3, 30, 100])
+@pytest.mark.parametrize("leaves", [3, 30, pytest.param(100, marks=pytest.mark.exhaustive)])
 def test_every_neighbour_gets_a_heartbeat(leaves: int) -> None:
     wiring, hub, others = star(leaves)
     wiring.run(FULL_TURN_S)

@@ -125,6 +125,7 @@ def test_large_mesh_is_connected_and_thins_out(seed: int) -> None:
     assert world.dials == settled
 
 
+@pytest.mark.exhaustive
 @pytest.mark.slow
 def test_mesh_is_one_again_after_peers_died_and_came_back() -> None:
     world = World(60, seed=3)
@@ -148,6 +149,7 @@ def test_peers_behind_nat_join_without_inbound_connections() -> None:
     assert min(world.degrees().values()) >= 3
 
 
+@pytest.mark.exhaustive
 @pytest.mark.slow
 def test_dead_seed_leaves_the_mesh_connected_and_is_retried_forever() -> None:
     world = World(40, seed=5)
