@@ -23,6 +23,7 @@ from collections import Counter
 from collections.abc import Mapping, Sequence, Set
 from dataclasses import dataclass, field, replace
 from enum import Enum
+from functools import reduce
 from hashlib import sha256
 
 from weave.addresses import IPAddress
@@ -35,7 +36,7 @@ from weave.npc.policy.label_policies import SUBJECT_LABEL, LabelPolicyBuilder
 from weave.npc.policy.manifests import NAME_LABEL
 from weave.npc.policy.model import SERVICE_ACCOUNT_LABEL, ClusterSnapshot, HostDns, Namespace, NamespacedName, Node, Pod
 from weave.npc.ruleset.compiler import LocalPods
-from weave.policy_labels import has_policy_labels
+from weave.policy_labels import has_policy_labels, override_labels
 
 NAMELESS = "nameless"
 RUNTIME_ID_CHARACTERS = 64
@@ -250,7 +251,7 @@ def workload_key_of(labels: Labels, container: str) -> NamespacedName:
 
 
 def _merge_labels(group: Sequence[NetworkEndpoint]) -> dict[str, str]:
-    return {name: value for endpoint in group for name, value in endpoint.labels.items()}
+    return reduce(override_labels, (endpoint.labels for endpoint in group[1:]), dict(group[0].labels))
 
 
 def _assign_unique_names(

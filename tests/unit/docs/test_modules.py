@@ -7,7 +7,17 @@ import pytest
 
 ROOT = Path(__file__).resolve().parents[3]
 DOTTED = re.compile(r"`((?:weave|store|bench|tests)(?:\.\w+)+)")
-NOT_MODULES = ("weave.local", "weave.db", "weave.sock", "weave.network", "weave.service", "weave.yaml", "weave.version")
+NOT_MODULES = (
+    "weave.allow",
+    "weave.egress",
+    "weave.local",
+    "weave.db",
+    "weave.sock",
+    "weave.network",
+    "weave.service",
+    "weave.yaml",
+    "weave.version",
+)
 PAGES = [*ROOT.glob("*.md"), *(ROOT / "docs").rglob("*.md")]
 SOURCES = [path for part in ("weave", "store", "bench", "tests") for path in (ROOT / part).rglob("*.py")]
 

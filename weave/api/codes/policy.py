@@ -92,6 +92,13 @@ POLICY_LABEL_NOT_ENFORCED = FindingType(
     "the label {label} of {container} has no effect: {reason}",
     remedy="run the container in a weave network, with its own network namespace",
 )
+POLICY_LABEL_NOT_ATTACHED = FindingType(
+    "policy-label-not-attached",
+    "policy",
+    BROKEN,
+    "the label {label} of {container} has no effect, because the container was attached without that label",
+    remedy="`weave attach` does not read a runtime's labels; repeat the command with --label {label}=...",
+)
 POLICY_BYPASSED_BY_INTERFACE = FindingType(
     "policy-bypassed-by-interface",
     "policy",

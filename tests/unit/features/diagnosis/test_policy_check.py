@@ -122,7 +122,7 @@ async def test_check_reports_a_policy_label_without_effect_although_no_controlle
 
     async def list_labelled() -> list[RuntimeContainer]:
         return [
-            RuntimeContainer("db", "db", {}, PUBLISHING),
+            RuntimeContainer("db", "db", labels, PUBLISHING),
             RuntimeContainer("native", "native", labels, ContainerNetworking(uses_host_network=True)),
             RuntimeContainer("sidecar", "sidecar", labels, ContainerNetworking(netns_owner="db")),
         ]
@@ -130,4 +130,4 @@ async def test_check_reports_a_policy_label_without_effect_although_no_controlle
     components = ComponentRegistry([Component(name="runtime", list_runtime_containers=list_labelled)])
     checker = PolicyCoverageChecker(NpcClient(tmp_path / "npc.sock"), components, lambda: ATTACHMENTS, tuple)
     findings = await checker.check(parse_status(report()))
-    assert [finding.code for finding in findings] == ["policy-label-not-enforced"] * 2
+    assert [finding.code for finding in findings] == ["policy-label-not-attached", *["policy-label-not-enforced"] * 2]

@@ -90,7 +90,14 @@ def ineffective_label_findings(
     host: str, containers: Sequence[RuntimeContainer], attachments: Sequence[ContainerAttachment]
 ) -> Iterator[Finding]:
     """Yield a finding for each policy label that the container's weave interface does not have."""
-    in_force = {attachment.container: read_policy_labels(attachment.labels) for attachment in attachments}
+    in_force: dict[str, dict[str, str]] = {}
+    for attachment in attachments:
+        in_force.setdefault(attachment.container, {}).update(read_policy_labels(attachment.labels))
+    for container in containers:
+        if container.container_id in in_force:  # an attachment may override the text on purpose
+            enforced = in_force[container.container_id]
+            for label in sorted(read_policy_labels(container.labels).keys() - enforced.keys()):
+                yield codes.POLICY_LABEL_NOT_ATTACHED.finding(host, label=label, container=container.name)
     for container, networks in list_containers_outside_weave(containers, in_force):
         yield from _label_findings(host, container, {}, f"the container uses {networks}, and no weave network")
     for sidecar, owner in list_sidecars(containers, in_force):
