@@ -8,10 +8,12 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from tests.unit.npc.containers import BRIDGE, RESOLVER, compose, endpoint, host, network_policy
+from tests.unit.npc.flows import end_at, flow, owners_of
 from weave.labels import LABELS_UNKNOWN, NAMESPACE
 from weave.nft.hooks import DNS_DENIED_SETS
 from weave.npc.explain.closed_ports import find_closed_ports
 from weave.npc.explain.connection import connection_verdict_text
+from weave.npc.explain.suggestion import suggest_policies
 from weave.npc.placement import CompilerInputBuilder, PodSource
 from weave.npc.policy.label_policies import SUBJECT_LABEL, list_label_policies
 from weave.npc.policy.matching import PolicyIndex
@@ -172,3 +174,10 @@ def test_the_advice_for_a_closed_published_port_opens_it() -> None:
 
     (report,) = closed("web")
     assert closed(f"web, {report['rule']}") == []
+
+
+def test_a_suggestion_reports_the_flows_that_only_a_label_can_allow() -> None:
+    machine = host(db("web"))
+    server, *clients = (end_at(machine.cluster, machine.address(f"shop/{name}")) for name in ("db", "web", "backup"))
+    flows = [flow(client, server, verdict="denied") for client in clients]
+    assert suggest_policies(machine.cluster, flows, owners_of(machine.cluster)).flows_denied_by_labels == flows[1:]

@@ -14,6 +14,7 @@ from weave.cli.policy.options import origin_option, since_option, with_cluster_s
 from weave.errors import LocalError
 
 if TYPE_CHECKING:
+    from weave.api.flows import FlowReport
     from weave.npc.policy.model import ClusterSnapshot
 
 
@@ -118,7 +119,6 @@ def suggest(
     stays denied, unless you name it with --allow.
     """
     from weave.api.flows import matches_client_or_server
-    from weave.api.text.formatting import format_port
     from weave.cli.policy.flow_history import read_flow_history
     from weave.npc.explain.suggestion import select_flows_to_allow
     from weave.npc.explain.suggestion import suggest_policies as suggested
@@ -138,14 +138,13 @@ def suggest(
             f"{len(suggestion.unresolved_flows)} recorded flows are skipped, "
             "because their client or server no longer exists"
         )
-    for source, destination, port in dict.fromkeys(
-        (flow["From"]["Name"], flow["To"]["Name"], format_port(flow["Protocol"], flow["Port"]))
-        for flow in suggestion.flows_that_would_widen_access
-    ):
+    for name in _name_flows(suggestion.flows_that_would_widen_access):
         warn(
-            f"no rule is suggested for {source} → {destination} {port}: the current policies already restrict this "
-            "traffic, and suggestions never lift a restriction"
+            f"no rule is suggested for {name}: the current policies already restrict this traffic, and suggestions "
+            "never lift a restriction"
         )
+    for name in _name_flows(suggestion.flows_denied_by_labels):
+        warn(f"{name} stays denied, because no policy can widen a label; add the peer to weave.allow or weave.egress")
     if not suggestion.policies:
         whose = f" of {word}" if word else ""
         raise LocalError(f"no connections{whose} were recorded in the last {since}, so nothing can be suggested")
@@ -153,3 +152,12 @@ def suggest(
         print_json(suggestion_json(suggestion))
     else:
         click.echo(suggestion_yaml(suggestion, since))
+
+
+def _name_flows(flows: "Sequence[FlowReport]") -> list[str]:
+    from weave.api.text.formatting import format_port
+
+    names = (
+        f"{flow['From']['Name']} → {flow['To']['Name']} {format_port(flow['Protocol'], flow['Port'])}" for flow in flows
+    )
+    return list(dict.fromkeys(names))

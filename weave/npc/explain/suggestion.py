@@ -21,6 +21,7 @@ from weave.labels import parse_labels
 from weave.npc.explain.current_access import CurrentPolicyChecker
 from weave.npc.explain.identity import Workload, WorkloadIndex
 from weave.npc.explain.recorded import Owners, RecordedConnection, resolve_flows
+from weave.npc.policy.evaluator import evaluate
 from weave.npc.policy.matching import PolicyIndex
 from weave.npc.policy.model import (
     DNS_PORT,
@@ -75,6 +76,8 @@ class PolicySuggestions:
     unresolved_flows: Sequence[FlowReport]
     flows_that_would_widen_access: Sequence[FlowReport] = ()
     """The flows that got no rule, because the rule would allow more than the current policies do."""
+    flows_denied_by_labels: Sequence[FlowReport] = ()
+    """The flows that a policy label denies, so that no suggested rule can allow them."""
 
 
 @dataclass(slots=True)
@@ -173,7 +176,20 @@ def suggest_policies(
         suggested.append(
             SuggestedPolicy(_choose_policy_name(workload, taken), workload, rules[0], rules[1], has_dns_rule)
         )
-    return PolicySuggestions(suggested, recorded.unresolved, restricted)
+    return PolicySuggestions(
+        suggested, recorded.unresolved, restricted, _list_flows_denied_by_labels(cluster, recorded.connections)
+    )
+
+
+def _list_flows_denied_by_labels(
+    cluster: ClusterSnapshot, connections: Sequence[RecordedConnection]
+) -> list[FlowReport]:
+    labels = PolicyIndex(select_origins(cluster, [PolicyOrigin.LABEL]))
+    return [
+        recorded.flow
+        for recorded in connections
+        if recorded.flow["Verdict"] != "allowed" and not evaluate(labels, recorded.connection).is_allowed
+    ]
 
 
 def _add_peer_traffic(traffic: _Traffic, recorded: RecordedConnection, workloads: WorkloadIndex) -> None:
