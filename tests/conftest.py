@@ -36,7 +36,7 @@ def pytest_configure(config: pytest.Config) -> None:
 
 @pytest.hookimpl(wrapper=True)
 def pytest_collection() -> Generator[None, object, object]:
-    """Exclude the modules and the collected tests from garbage collection, which would traverse them again and again."""
+    """Exclude the modules and the collected tests from garbage collection, which would traverse them repeatedly."""
     gc.disable()
     try:
         return (yield)
