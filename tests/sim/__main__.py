@@ -13,14 +13,15 @@ from tests.sim.addresses import ADDRESS_SCENARIOS
 from tests.sim.departures import departures
 from tests.sim.joined import joined_clusters
 from tests.sim.large import large
+from tests.sim.members import MEMBER_SCENARIOS
 from tests.sim.scenarios import SCENARIOS
 from tests.sim.world import World
 
 SCENARIOS["large"] = large
 SCENARIOS["clusters"] = joined_clusters
 SCENARIOS["departures"] = departures
-SCENARIOS.update(ADDRESS_SCENARIOS)
-GROUPS = {"all": list(SCENARIOS), "addresses": list(ADDRESS_SCENARIOS)}
+SCENARIOS.update(ADDRESS_SCENARIOS | MEMBER_SCENARIOS)
+GROUPS = {"all": list(SCENARIOS), "addresses": list(ADDRESS_SCENARIOS), "members": list(MEMBER_SCENARIOS)}
 
 
 def main() -> int:

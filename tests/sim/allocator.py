@@ -15,12 +15,18 @@ from typing import TYPE_CHECKING
 
 from tests.sim.world import InvariantBroken
 from weave.errors import LocalError
-from weave.ipam.bootstrap.modes import ConsensusMode, ObserverMode
+from weave.ipam.bootstrap.modes import ConsensusMode, InitMode, ObserverMode
 from weave.ipam.core import IpamCore
 from weave.ipam.effects import Effect, Outcome, Persist, Publish, RequestCompleted, SendTo
 from weave.ipam.encoding.rows import table_names
 from weave.ipam.intervals import IntervalSet
-from weave.mesh.effects import CloneStateChanged, IncarnationBumped, ResumedFromSuspend, UnknownSelfOriginatedEntries
+from weave.mesh.effects import (
+    CloneStateChanged,
+    IncarnationBumped,
+    NetworkJoined,
+    ResumedFromSuspend,
+    UnknownSelfOriginatedEntries,
+)
 
 if TYPE_CHECKING:
     from tests.sim.node import Node
@@ -53,6 +59,10 @@ class Ledger:
         self.granted = 0
         self.released = 0
         self._owned: dict[str, tuple[object, object]] = {}
+
+    def init_mode(self, host: str) -> InitMode:
+        """Return a host's `--ipalloc-init`."""
+        return ObserverMode() if host in self.observers else ConsensusMode(self.electors)
 
     def promise(self, host: str, ident: str, address: int) -> None:
         """Record an acknowledged address, which no other container may have."""
@@ -139,7 +149,7 @@ class Allocator:
             me=node.name,
             range_=ledger.range,
             default_subnet=None,
-            init=ObserverMode() if node.ip in ledger.observers else ConsensusMode(ledger.electors),
+            init=ledger.init_mode(node.ip),
             rng=node.world.rng(f"allocator {node.ip} {node.life}"),
             stored={table: node.disk.read(table) for table in table_names(ledger.range.version)},
             is_copied=node.is_copied,
@@ -191,6 +201,11 @@ class Allocator:
                 self._feed(self.core.resync(self.node.world.now))
             case CloneStateChanged(is_alive):
                 self._feed(self.core.clone_seen(is_alive, self.node.world.now))
+            case NetworkJoined(rings):
+                self._feed(self.core.switch_ring(min(rings).ring_id, self.node.world.now))
+
+    def assume_standalone(self) -> None:
+        self._feed(self.core.assume_standalone(self.node.world.now))
 
     def _in_use(self, channel: str, changes: tuple[ChannelChange, ...]) -> list[int]:
         """Return the addresses that another process announced under our key."""

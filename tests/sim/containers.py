@@ -19,7 +19,7 @@ from weave.net import Endpoint
 
 if TYPE_CHECKING:
     from tests.sim.node import Node
-    from weave.ipam.effects import Outcome
+    from weave.ipam.effects import Effect, Outcome
     from weave.mesh.effects import LocalEvent, PeersChanged
     from weave.mesh.gossip.entries import ChannelChange
     from weave.names import PeerName
@@ -54,6 +54,18 @@ class HostAllocator(Allocator):
         """Release a container of this host, and withdraw its endpoint."""
         self._announce(address, None)
         super().release(address, ident)
+
+    def attach_with_address(self, ident: str, address: int) -> None:
+        """Start a container with a static IP; it fails if the IP is in use."""
+        interface = ip_interface((address, self.ledger.range.prefixlen))
+        self._feed(self.core.claim(self._new_request(ident), ident, interface, self.node.world.now))
+
+    def _feed(self, effects: list[Effect]) -> None:
+        """Also take away an IP of the solo ring whose owner reports another user, as the router does."""
+        super()._feed(effects)
+        for address, (ident, remote_user) in self.core.unconfirmed_addresses().items():
+            if remote_user and self.core.space.allocation(int(address.ip)) is not None:
+                self.release(int(address.ip), ident)
 
     def _in_use(self, channel: str, changes: tuple[ChannelChange, ...]) -> list[int]:
         return list(map(int, announced_addresses(changes))) if channel == ENDPOINTS else []

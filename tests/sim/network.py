@@ -154,9 +154,10 @@ class Network:
         here.peer, there.peer = there, here
         node.ends[here.conn], other.ends[there.conn] = here, there
         self.world.note("connected", node.ip, other.ip)
-        node.on_connected(here, other.hello(), target)
+        hello = node.hello(target)
+        node.on_connected(here, other.hello(None), target)
         if there.is_open and here.is_open:
-            other.on_connected(there, node.hello(), None)
+            other.on_connected(there, hello, None)
 
     def send(self, end: End, message: Message) -> None:
         size = size_of(message) + FRAME_OVERHEAD_BYTES

@@ -25,6 +25,7 @@ from weave.mesh.effects import (
     Effect,
     IncarnationBumped,
     LocalEvent,
+    NetworkJoined,
     PeersChanged,
     ResumedFromSuspend,
     SendOnConnection,
@@ -40,6 +41,7 @@ if TYPE_CHECKING:
     from tests.sim.network import End, Network
     from tests.sim.world import World
     from weave.mesh.gossip.entries import ChannelChange
+    from weave.mesh.members.network_identity import AddressSpace
     from weave.mesh.messages import Message
     from weave.mesh.routing.network import RouteCache
     from weave.names import PeerName
@@ -101,6 +103,9 @@ class Node:
         self.config = config
         self.features: dict[str, bool] = {COLLECTS_DEPARTED: True}
         """The capabilities for the next start; an older router has none."""
+        self.core_type = MeshCore
+        self.address_space: AddressSpace | None = None
+        """What identifies the network at the next start."""
         self.is_up = False
         self.is_copied = False
         """Whether the disk was copied into place since the last start."""
@@ -147,7 +152,7 @@ class Node:
             protocol_max=self._protocol[1],
             features=self.features,
         )
-        self.core = MeshCore(
+        self.core = self.core_type(
             local_peer=self.me,
             signer=FakeSigner(self._identity),
             verifier=FakeVerifier(),
@@ -156,6 +161,7 @@ class Node:
             now=self.world.now,
             route_cache=self._memo,
             restored={table: self.disk.read(table) for table in TABLES},
+            address_space=self.address_space,
         )
         self.world.note("start", self.ip, incarnation)
         self._wakes_at = float("inf")
@@ -216,8 +222,10 @@ class Node:
             end.is_open = False
         self.ends = {}
 
-    def hello(self) -> RemotePeer:
-        return RemotePeer(self.name, self._identity, self.ip, self.me.uid, CONTROL_PORT)
+    def hello(self, target: str | None) -> RemotePeer:
+        return RemotePeer(
+            self.name, self._identity, self.ip, self.me.uid, CONTROL_PORT, self.core.hello_features(target)
+        )
 
     # --- what the application does
 
@@ -226,6 +234,9 @@ class Node:
 
     def send(self, destination: PeerName, kind: str, payload: bytes) -> None:
         self._run(self.core.send(destination, kind, payload, self.world.now))
+
+    def remove_peer(self, peer: PeerName) -> None:
+        self._run(self.core.remove_peer(peer, self.world.now))
 
     def retire(self) -> None:
         self._run(self.core.withdraw_gossip_entries(self.world.now))
@@ -301,7 +312,13 @@ class Node:
                 self.app.peers_changed(effect)
             case CommitToStore():
                 self.commit(effect.changes)
-            case UnknownSelfOriginatedEntries() | IncarnationBumped() | CloneStateChanged() | ResumedFromSuspend():
+            case (
+                UnknownSelfOriginatedEntries()
+                | IncarnationBumped()
+                | CloneStateChanged()
+                | ResumedFromSuspend()
+                | NetworkJoined()
+            ):
                 if isinstance(effect, IncarnationBumped):
                     self._store_incarnation(effect.incarnation)
                 self.app.on_local_event(effect)

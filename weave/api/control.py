@@ -222,10 +222,7 @@ class CniServerApi(Protocol):
 
 
 class NameRegistrarApi(Protocol):
-    """Registers and resolves the DNS names of containers."""
-
-    async def add(self, container: str, fqdn: str, address: IPAddress) -> None:
-        """Register a DNS name for one IP address of a container."""
+    """Resolves the DNS names of containers."""
 
     def resolve(self, name: str) -> Sequence[IPAddress]:
         """Return the addresses of a name in the weave domain. The domain suffix is optional."""
@@ -419,6 +416,9 @@ class Control(Protocol):
 
     async def ensure_dns_server_address(self) -> IPAddress:
         """Return the address of this host's DNS server. Assign a bridge address first if necessary."""
+
+    async def add_dns_name(self, container: str, fqdn: str, address: IPAddress) -> None:
+        """Register a DNS name for one address of a container, or for an external address."""
 
     async def remove_dns_name(self, container: str | None, fqdn: str | None, address: IPAddress | None) -> None:
         """Remove the DNS names that match all given filters. Succeed even if no name matches."""

@@ -54,7 +54,7 @@ GROUPS = {
         "drain": ("host.drain", "drain", "Move service traffic off this host before maintenance."),
         "connect": ("host.peers", "connect", "Add peers to connect to."),
         "forget": ("host.peers", "forget", "Stop connecting to peers."),
-        "rmpeer": ("host.peers", "rmpeer", "Take over the address space of permanently dead peers."),
+        "rmpeer": ("host.peers", "rmpeer", "Remove permanently dead hosts, and take over their address space."),
         "revoke": ("host.revoke", "revoke", "Shut hosts out of the network, and replace the password."),
         "invitations": ("host.revoke", "invitations", "List or revoke the open invitations of this host."),
         "password": ("host.revoke", "password", "Print the password that this router uses."),

@@ -93,7 +93,12 @@ def argparse_actions_by_option() -> Mapping[str, argparse.Action]:
 def _add_mesh_options(group: argparse._ArgumentGroup) -> None:
     add = group.add_argument
     add("--password", metavar="SECRET", help="password of the mesh (prefer --password-file or WEAVE_PASSWORD)")
-    add("--password-file", metavar="FILE", help="file whose first line is the password")
+    add(
+        "--password-file",
+        metavar="FILE",
+        help="file whose first line is the password (default after `weave install`: /etc/weave/password)",
+    )
+    add("--no-password", action="store_true", help="run an open, unencrypted mesh, also after `weave install`")
     add(
         "--accept-password-file",
         metavar="FILE",
@@ -151,6 +156,11 @@ def _add_ipam_options(group: argparse._ArgumentGroup) -> None:
         help="subnet of a range to allocate from by default (default: all of it)",
     )
     add("--ipalloc-init", metavar="MODE", help="consensus[=N] (default), seed=PEERNAME,... or observer")
+    add(
+        "--rejoin",
+        action="store_true",
+        help="this host replaces a member: create no network, and wait until a host of the network connects",
+    )
 
 
 def _add_cluster_options(group: argparse._ArgumentGroup) -> None:

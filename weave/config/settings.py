@@ -28,7 +28,7 @@ from weave.defaults import DEFAULT_SOCKET, LOG_LEVELS, MAX_PORT
 from weave.dns.labels import is_valid_fqdn
 from weave.dns.limits import MAX_RESOLV_CONF_BYTES
 from weave.errors import LocalError
-from weave.ipam.bootstrap.modes import ConsensusMode, InitMode, ObserverMode, SeedMode
+from weave.ipam.bootstrap.modes import ConsensusMode, InitMode, ObserverMode, RejoinMode, SeedMode
 from weave.mesh.limits import MAX_ADDRESSES, MAX_OWNERS
 from weave.names import PeerName, parse_peer_name
 from weave.net.crypt.limits import PROBE_PORT_OFFSET
@@ -188,6 +188,7 @@ def parse_settings(argv: Sequence[str], environ: Mapping[str, str]) -> Settings:
     ranges = _parse_ranges(DEFAULT_RANGE if args.ipalloc_range is None else args.ipalloc_range)
     network = () if args.network_range is None else parse_network_range(args.network_range)
     cluster = parse_cluster(args.cluster_name, ranges, network)
+    init_mode = _parse_ipalloc_init(args.ipalloc_init, len(set(args.peers)))
     return Settings(
         peers=tuple(dict.fromkeys(args.peers)),
         nickname=_parse_nickname(args.nickname or socket.gethostname()),
@@ -205,8 +206,8 @@ def parse_settings(argv: Sequence[str], environ: Mapping[str, str]) -> Settings:
         ),
         no_discovery=args.no_discovery,
         conn_limit=_check_minimum(args.conn_limit, 2, "--conn-limit"),
-        ipalloc_init=_parse_ipalloc_init(args.ipalloc_init, len(set(args.peers))),
-        is_default_ipalloc_init=(args.ipalloc_init or "consensus") == "consensus",
+        ipalloc_init=RejoinMode() if args.rejoin else init_mode,
+        is_default_ipalloc_init=not args.rejoin and (args.ipalloc_init or "consensus") == "consensus",
         ipalloc_range=ranges,
         is_explicit_ipalloc_range=args.ipalloc_range is not None,
         ipalloc_default_subnet=_parse_default_subnets(args.ipalloc_default_subnet or "", ranges),
@@ -339,6 +340,8 @@ def _read_passwords(args: argparse.Namespace, environ: Mapping[str, str]) -> tup
     if args.password is not None and args.password_file is not None:
         raise LocalError(_TWO_PASSWORDS)
     first = _read_primary_password(args, environ)
+    if args.no_password and first is not None:
+        raise LocalError("--no-password cannot be combined with --password, --password-file or WEAVE_PASSWORD")
     others = [_read_password_file(path) for path in args.accept_password_file]
     if others and first is None:
         raise LocalError("--accept-password-file needs a primary password: add --password-file")

@@ -2,7 +2,7 @@
 
 import random
 import secrets
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING
@@ -10,11 +10,13 @@ from typing import TYPE_CHECKING
 import trio
 
 from store import Store
+from store.changes import Delete
 from weave import __version__
-from weave.addresses import IPAddress, IPInterface
+from weave.addresses import IPAddress, IPInterface, parse_host_ip
 from weave.api.report import EndpointReport
 from weave.cni.plan import RouterCniSettings
 from weave.config.settings import Settings
+from weave.controllers.address_space import IpamAddressSpace
 from weave.controllers.change_counter import GenerationCounter
 from weave.controllers.cni import spool
 from weave.controllers.cni.ipam import IpamPlugin
@@ -24,6 +26,7 @@ from weave.controllers.cni.server import CniPlugin
 from weave.controllers.cni.spool import CniDelSpool
 from weave.controllers.component import Component, ComponentRegistry
 from weave.controllers.containers import endpoints
+from weave.controllers.containers.address_claims import AddressClaimController
 from weave.controllers.containers.addresses import AddressManager
 from weave.controllers.containers.admission import PolicyReadinessGate
 from weave.controllers.containers.endpoint_publisher import EndpointPublisher
@@ -49,13 +52,14 @@ from weave.controllers.links.multicast import PUBLISHES_GROUPS, MulticastControl
 from weave.controllers.links.relays import KIND as STANDBY_KIND
 from weave.controllers.links.underlay import LocalLinkCapabilities
 from weave.controllers.mirrored_store import MirroredStore
+from weave.controllers.names import external_names
 from weave.controllers.names.name_servers import ANSWERS_NAMES, DnsServerController
 from weave.controllers.names.service_names import KubernetesDnsController
 from weave.controllers.networks.controller import NetworkController
 from weave.controllers.networks.dns_standby import StandbyDnsProcess
 from weave.controllers.networks.isolation import NetworkIsolation
 from weave.controllers.networks.registry import NetworkRegistry
-from weave.controllers.peer_state import LocalPeerState, StateFileOrigin, incarnation_store_write
+from weave.controllers.peer_state import TARGETS_TABLE, LocalPeerState, StateFileOrigin, incarnation_store_write
 from weave.controllers.presence.controller import PresenceController
 from weave.controllers.presence.observations import ANNOUNCEMENTS, BOOT_FEATURE, Boot
 from weave.controllers.presence.prober import PresenceProber
@@ -66,12 +70,15 @@ from weave.dns import RecordStore
 from weave.dns.cluster.zone import ClusterZone
 from weave.ipam import Allocators
 from weave.ipam.bootstrap.modes import RejoinMode
+from weave.ipam.core import IpamCore
 from weave.mesh.core import MeshCore
+from weave.mesh.dialing.dial_address import normalize_address
 from weave.mesh.dialing.neighbours import INTER_CLUSTER_FULL_MESH_PEERS
 from weave.mesh.effects import (
     CloneStateChanged,
     IncarnationBumped,
     LocalEvent,
+    NetworkJoined,
     ResumedFromSuspend,
     UnknownSelfOriginatedEntries,
 )
@@ -81,6 +88,7 @@ from weave.mesh.gossip.entries import ChannelChange
 from weave.mesh.identity import KeyVerifier
 from weave.mesh.inter_cluster import EXPORTS_CHANNEL, REGISTRY_CHANNEL, SHARED_CHANNELS, InterClusterService
 from weave.mesh.limits import MAX_ADDRESSES
+from weave.mesh.members.network_identity import AddressSpace
 from weave.mesh.peers import LocalPeer, MeshConfig
 from weave.mesh.service import MeshService, MeshServiceConfig
 from weave.names import PeerName
@@ -139,11 +147,13 @@ def build_mesh_core(
     datapath: Datapath,
     secure: "SecureLinks | None",
     *,
+    address_space: AddressSpace | None = None,
     is_inter_cluster: bool = False,
 ) -> MeshCore:
     """Create the mesh state machine for the local cluster or, with `is_inter_cluster`, for the inter-cluster mesh."""
     public = state.identity.public
     config = MeshConfig(
+        negotiated_channels=frozenset({external_names.CHANNEL}),
         retention_by_channel=RETENTION,
         decoders_by_channel=gossip_decoders_by_channel(public.name),
         discovery=not settings.no_discovery,
@@ -154,6 +164,7 @@ def build_mesh_core(
         config = replace(
             config,
             channels=(REGISTRY_CHANNEL, EXPORTS_CHANNEL, *SHARED_CHANNELS),
+            negotiated_channels=frozenset(),
             durable_channels=frozenset({REGISTRY_CHANNEL}),
             max_full_mesh_peers=INTER_CLUSTER_FULL_MESH_PEERS,
         )
@@ -185,6 +196,7 @@ def build_mesh_core(
         rng=random.SystemRandom(),
         now=trio.current_time(),
         restored=state.inter_cluster_mesh_tables if is_inter_cluster else state.mesh_tables,
+        address_space=address_space,
     )
 
 
@@ -232,7 +244,7 @@ class RouterCore:
         build_core = partial(build_mesh_core, settings, state, self.mesh_instance_id, self.datapath, self.secure_links)
         self.mesh = MeshService(
             state.identity,
-            build_core(),
+            build_core(address_space=IpamAddressSpace(self._allocators, settings.ipalloc_init)),
             MeshServiceConfig(
                 listen=settings.host,
                 port=settings.port,
@@ -274,6 +286,9 @@ class RouterCore:
                 before_request=self.mesh.detect_resume_from_suspend,
             )
         )
+
+    def _allocators(self) -> list[IpamCore]:
+        return [] if self.ipam is None else self.ipam.cores()
 
     def _build_link_controllers(self, state: LocalPeerState, psks: tuple[bytes, ...]) -> None:
         settings = self.settings
@@ -336,13 +351,25 @@ class RouterCore:
                 may_answer_wrongly=lambda: needs_sync and not self.synced.is_finished(),
             )
         )
+        removed_names = DnsNameTombstones(settings.socket)
         self.name_registrar = NameRegistrar(
             store=self.state_store,
             mesh=self.mesh,
             record_store=self.record_store,
             local_peer=self.local_peer,
-            removed=DnsNameTombstones(settings.socket),
+            removed=removed_names,
             is_outdated=state.origin.is_outdated,
+        )
+        self.external_names = (
+            None
+            if self.record_store is None
+            else external_names.ExternalNameController(
+                store=self.state_store,
+                mesh=self.mesh,
+                record_store=self.record_store,
+                local_peer=self.local_peer,
+                removed=removed_names,
+            )
         )
         self.kube_service_dns = KubernetesDnsController(self.state_store, self.record_store, cluster_zone)
         self.name_servers = (
@@ -392,6 +419,14 @@ class RouterCore:
             is_outdated=state.origin.is_outdated,
             before_attach=self.component_registry.before_attach,
             after_attach=self.component_registry.prepare_container,
+        )
+        self.address_claims = AddressClaimController(
+            store=self.state_store,
+            allocators=self._allocators,
+            address_manager=self.address_manager,
+            containers=self.containers,
+            exposure=self.exposure,
+            remote_endpoints=remote_endpoints,
         )
         self.foreign_interfaces = ForeignInterfaceTracker(
             self.settings.bridge, self.containers.attachments, self.endpoint_watch.increment
@@ -495,6 +530,22 @@ class RouterCore:
         if self.ipam is not None and not self.expects_peers:
             self.ipam.assume_standalone()
 
+    def stop_dialling_removed_host(self, peer: PeerName, addresses: Collection[IPAddress]) -> None:
+        """Delete the targets of `weave connect` that belong to a removed host.
+
+        The peers in the router's options stay, because a rebuilt host waits at such an address until it is dialled.
+        """
+        normalize = partial(normalize_address, default_port=self.settings.port)
+        options = set(map(normalize, self.settings.peers))
+        targets = [
+            target.address
+            for target in self.mesh.core.dial_targets()
+            if target.is_user_configured and target.state != "connected" and normalize(target.address) not in options
+            if target.peer == peer or (target.peer is None and parse_host_ip(target.address) in addresses)
+        ]
+        self.mesh.remove_dial_targets(targets)
+        self.store_writer.enqueue([Delete(TARGETS_TABLE, target.encode()) for target in targets])
+
     @property
     def ipam_component(self) -> Component:
         """Return the task and the gossip handlers of IPAM; a component without either if IPAM is disabled."""
@@ -556,6 +607,9 @@ class RouterCore:
         self.mesh.on_channel_changed.subscribe(self.component_registry.dispatch_gossip_changes)
         self.mesh.on_unicast.subscribe(self.component_registry.dispatch_message)
         self.mesh.on_peers_changed.subscribe(self.notify_peers_changed)
+        self.mesh.on_channel_changed.subscribe(lambda _channel, _changes: self.address_claims.review_claims())
+        self.mesh.on_unicast.subscribe(lambda _kind, _source, _payload: self.address_claims.review_claims())
+        self.mesh.hello_features_hook.subscribe(lambda: {external_names.CHANNEL: True})
         self.mesh.on_commit_to_store.subscribe(self.store_writer.enqueue)
         self.mesh.on_local_event.subscribe(self._on_local_mesh_event)
         if self.inter_cluster is not None:
@@ -616,12 +670,13 @@ class RouterCore:
 
     def notify_peers_changed(self) -> None:
         """Notify all components of the reachable peers."""
+        self.presence.set_removed_hosts(self.mesh.core.removed_peers())
         self.presence.refresh()
         self.component_registry.on_peers_changed(self.mesh.core.reachable_peers())
         self.endpoint_watch.increment()
 
     def _on_local_mesh_event(self, event: LocalEvent) -> None:
-        """Suspend IP allocation when a clone of this peer is detected, or when the local IPAM ring may be stale."""
+        """Notify IPAM that this peer has a clone or has joined a network, or that the local ring may be stale."""
         if isinstance(event, IncarnationBumped):
             self.store_writer.enqueue([incarnation_store_write(event.incarnation)])
         if self.ipam is None:
@@ -633,6 +688,8 @@ class RouterCore:
                 self.ipam.resync()
             case CloneStateChanged(is_alive):
                 self.ipam.set_clone_running(is_alive)
+            case NetworkJoined(rings):
+                self.ipam.switch_rings({ring.family: ring.ring_id for ring in rings})
 
     def on_remote_addresses_changed(self, announced: Announced) -> None:
         """Notify the allocator of the addresses that other hosts use."""

@@ -10,6 +10,7 @@ from ipaddress import IPv4Address, IPv6Address
 
 from weave.addresses import IPAddress
 from weave.api.text.ids import short_id
+from weave.defaults import EXTERN_OWNER_ID
 from weave.dns.labels import is_valid_fqdn
 from weave.dns.limits import MAX_CONTAINER_ID
 from weave.errors import LocalError
@@ -18,6 +19,7 @@ from weave.wire import WireError, expect_bytes, expect_list, expect_str, pack, u
 SERVICE = "weave:service"
 """The placeholder container id in the DNS entries of services."""
 _KEY_PREFIX = b"n"
+_EXTERNAL_SUFFIX = pack(EXTERN_OWNER_ID)
 _KEY_DIGEST_BYTES = 16
 _MAX_VALUE_BYTES = 1024
 
@@ -59,6 +61,11 @@ def decode_name_entry(key: bytes, value: bytes) -> NameEntry:
     if (key, value) != encode_name_entry(entry):
         raise WireError(f"invalid DNS record for {fqdn}: the encoding is not canonical")
     return entry
+
+
+def is_external_entry(value: bytes) -> bool:
+    """Return whether the value of an entry names an external address, without decoding the value."""
+    return value.endswith(_EXTERNAL_SUFFIX)
 
 
 def validate_dns_record(container: str, address: IPAddress) -> None:

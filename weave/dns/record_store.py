@@ -25,13 +25,14 @@ containers named `web` on all hosts, and never a service IP.
 """
 
 from collections import Counter
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from struct import Struct
 
 from weave.addresses import IPAddress, IPNetwork, ip_address
 from weave.api.exports import CLUSTERSET_DOMAIN
+from weave.defaults import EXTERN_OWNER_ID
 from weave.dns import rtypes
 from weave.dns.cluster.zone import ClusterZone
 from weave.dns.entry import SERVICE, NameEntry, decode_name_entry, encode_name_entry, validate_dns_record
@@ -143,6 +144,7 @@ class RecordStore:
         """The number of entries in the subdomains of each name."""
         self._entries_by_service: dict[str, dict[IPAddress, tuple[bytes, bytes]]] = {}
         """The entries of services. Each host derives them locally, so that they do not depend on another host."""
+        self._origin_by_key: Mapping[bytes, PeerName] = {}
         self._service_ip_refcounts: Counter[IPAddress] = Counter()
         self.on_named = Hook[[IPAddress]]()
         """Called with each address whose names may have changed, but not when its host becomes unreachable."""
@@ -214,6 +216,12 @@ class RecordStore:
                 ]
             )
 
+    def set_origins(self, origin_by_key: Mapping[bytes, PeerName]) -> None:
+        """Set the peers that have added the external names, which this host serves as local entries."""
+        if origin_by_key != self._origin_by_key:
+            self._origin_by_key = origin_by_key
+            self.generation += 1
+
     def _add_entry(self, entry_key: _EntryKey, value: bytes) -> None:
         try:
             entry = decode_name_entry(entry_key[1], value)
@@ -267,7 +275,7 @@ class RecordStore:
         containers = self._local_entries.keys() if container is None else self._local_entries.keys() & {container}
         return sorted(
             key
-            for owner_id in containers - {SERVICE}
+            for owner_id in containers - {SERVICE, EXTERN_OWNER_ID}
             for key, entry in self._local_entries[owner_id].items()
             if name in (None, entry.fqdn) and address in (None, entry.address)
         )
@@ -398,8 +406,14 @@ class RecordStore:
     def entries(self) -> list[NameRecord]:
         """Return the DNS registrations except default hostnames, sorted by name, address, owner and container."""
         rows = [
-            NameRecord(entry.fqdn, entry.address, entry.container, owner, owner in self._reachable_peers)
-            for (owner, _), entry in self._entries.items()
+            NameRecord(
+                entry.fqdn,
+                entry.address,
+                entry.container,
+                self._origin_by_key.get(key, owner),
+                owner in self._reachable_peers,
+            )
+            for (owner, key), entry in self._entries.items()
             if not entry.is_default_hostname
         ]
         return sorted(rows, key=lambda r: (r.fqdn, r.address.version, r.address, r.origin, r.container))

@@ -20,10 +20,13 @@ if TYPE_CHECKING:
 PEERS = "WEAVE_PEERS"
 OPTIONS = "WEAVE_OPTIONS"
 PASSWORD_OPTION = f"--password-file={PASSWORD}"
+NO_PASSWORD_OPTION = "--no-password"  # noqa: S105 - the name of an option
+REJOIN_OPTION = "--rejoin"
 PREVIOUS_PASSWORD_OPTION = f"--accept-password-file={PREVIOUS_PASSWORD}"
 RESET_OPTIONS = ("--bridge", "--vxlan-port", "--state-dir")
 """The options that `weave reset --force` needs if no router runs."""
 LIST_OPTIONS = ("--ipalloc-range", "--ipalloc-default-subnet", "--network-range", "--cluster-peer")
+_PASSWORD_CHOICE = frozenset({"--password-file", NO_PASSWORD_OPTION})
 _SPECIAL = re.compile(r"""['"\\]""")
 _ASSIGNMENT = re.compile(r"\s*(?P<export>export\s+)?(?P<setting>WEAVE_\w+\s*=.*?)(?P<comment>(?<=[\s=])#.*)?")
 
@@ -104,7 +107,7 @@ def _split_arguments(line: str, index: int, name: str) -> list[str]:
 
 def apply_join_settings(text: str, network: "JoinSettings") -> str:
     """Return the options file's text, with the password and network-wide options of the network being joined."""
-    kept = list(without_options(read_variable(text, OPTIONS), {*SHARED_OPTIONS, "--password", "--password-file"}))
+    kept = list(without_options(read_variable(text, OPTIONS), {*SHARED_OPTIONS, "--password", *_PASSWORD_CHOICE}))
     password = [PASSWORD_OPTION] if network.password else []
     arguments = [*password, *kept, *(f"{name}={value}" for name, value in network.shared_options.items())]
     return text if arguments == read_variable(text, OPTIONS) else set_variable(text, OPTIONS, arguments)
@@ -124,14 +127,18 @@ def replace_options(text: str, options: Sequence[str]) -> str:
     return set_variable(text, OPTIONS, [*without_options(read_variable(text, OPTIONS), replaced), *options])
 
 
-def unset_options(text: str, names: Iterable[str]) -> str:
-    """Return the options file without these options."""
+def unset_options(text: str, names: Sequence[str]) -> str:
+    """Return the options file without these options. Unsetting a password option selects the opposite option."""
     removed = {spelling for name in names for spelling in option_aliases(name)}
-    return set_variable(text, OPTIONS, list(without_options(read_variable(text, OPTIONS), removed)))
+    opposite = {"--password-file": NO_PASSWORD_OPTION, NO_PASSWORD_OPTION: PASSWORD_OPTION}
+    added = [opposite[name] for name in names if name in opposite][:1]
+    return set_variable(text, OPTIONS, [*added, *without_options(read_variable(text, OPTIONS), removed)])
 
 
 def option_aliases(name: str) -> set[str]:
     """Return all options that change the same setting as `name`, such as `--flow-cache` and `--no-flow-cache`."""
+    if name in _PASSWORD_CHOICE:
+        return set(_PASSWORD_CHOICE)
     actions = argparse_actions_by_option()
     return {name} | {other for other in actions if name in actions and actions[other].dest == actions[name].dest}
 
@@ -220,7 +227,9 @@ def _parse_peers_and_options(text: str) -> tuple[list[str], list[str]]:
     try:
         options = [
             argument
-            for argument in without_options(read_variable(text, OPTIONS), {*SHARED_OPTIONS, "--password-file"})
+            for argument in without_options(
+                read_variable(text, OPTIONS), {*SHARED_OPTIONS, *_PASSWORD_CHOICE, REJOIN_OPTION}
+            )
             if argument != PREVIOUS_PASSWORD_OPTION
         ]
     except LocalError:

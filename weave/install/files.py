@@ -67,7 +67,7 @@ def install(
 ) -> Iterator[str]:
     """Install the files of weave's systemd service under the directory `root`; yield a status line for each file.
 
-    `network` has the settings of the network that the host joins. If `peers` are given without `network`, no password
+    `network` has the settings of the network that the host joins. With `peers` or `--rejoin`, no password
     is generated, because it would not match the peers' password. If `keep_peers` is false, `peers` replace the
     configured peers instead of being added to them. `router_options` replace the options of the same names.
     """
@@ -83,7 +83,10 @@ def install(
             options = environment.add_option(options, environment.PREVIOUS_PASSWORD_OPTION)
             yield f"wrote {PREVIOUS_PASSWORD}, which this host accepts from hosts that have not switched yet"
         yield _write_options_file(_path_under_root(root, ENVIRONMENT), options)
-        yield from _write_password(_path_under_root(root, PASSWORD), network, may_create=not peers)
+        is_first_host = not peers and environment.REJOIN_OPTION not in environment.read_variable(
+            options, environment.OPTIONS
+        )
+        yield from _write_password(_path_under_root(root, PASSWORD), network, may_create=is_first_host)
         for file in _list_files_to_install(package):
             yield _write_file(file, _path_under_root(root, file.path))
     _reload_systemd(root)
@@ -255,7 +258,11 @@ def _updated_options_text(
     if peers:
         text = environment.add_peers(text, peers)
     text = environment.replace_options(text, options)
-    return text if network is None else environment.apply_join_settings(text, network)
+    if network is None:
+        return text
+    text = environment.apply_join_settings(text, network)
+    has_unused_password = not network.password and _path_under_root(root, PASSWORD).exists()
+    return environment.add_option(text, environment.NO_PASSWORD_OPTION) if has_unused_password else text
 
 
 def _list_files_to_install(package: PackageLayout) -> list[FileToInstall]:

@@ -34,7 +34,10 @@ def _parse_service_arguments(root: Path, arguments: Sequence[str]) -> Settings:
     if root != Path("/"):
         arguments = list(environment.without_options(arguments, _FILE_OPTIONS))
     unwritten = (environment.PASSWORD_OPTION, environment.PREVIOUS_PASSWORD_OPTION)
-    return parse_settings([argument for argument in arguments if argument not in unwritten], _PLACEHOLDER_PASSWORD)
+    is_open = environment.NO_PASSWORD_OPTION in arguments and environment.PASSWORD_OPTION not in arguments
+    return parse_settings(
+        [argument for argument in arguments if argument not in unwritten], {} if is_open else _PLACEHOLDER_PASSWORD
+    )
 
 
 def check_systemd_service_options(

@@ -14,6 +14,7 @@ from store import Store
 from weave.addresses import IPAddress, IPInterface, IPNetwork
 from weave.errors import LocalError
 from weave.ipam.bootstrap.modes import InitMode
+from weave.ipam.core import IpamCore
 from weave.ipam.service import IpamService, Reservation
 from weave.ipam.views import IpamView
 from weave.names import PeerName
@@ -135,14 +136,13 @@ class Allocators:
                 by_owner.setdefault(owner_id, []).extend(addresses)
         return by_owner
 
+    def cores(self) -> list[IpamCore]:
+        """Return the state machines that have started, for read-only use."""
+        return [service.core for service in self._ipam_by_ip_version.values() if service.core is not None]
+
     def owned_blocks(self) -> list[IPNetwork]:
         """Return the CIDR blocks that this peer owns, in all address families."""
-        return [
-            block
-            for service in self._ipam_by_ip_version.values()
-            if service.core is not None
-            for block in service.core.owned_blocks()
-        ]
+        return [block for core in self.cores() for block in core.owned_blocks()]
 
     def views(self) -> list[IpamView]:
         """Return a snapshot of each allocator for status reports."""
@@ -204,6 +204,12 @@ class Allocators:
         """Mark the state file as stale. `in_use` lists the IPs that other peers report as in use on this host."""
         for family, service in self._ipam_by_ip_version.items():
             service.mark_state_file_stale([int(address) for address in in_use if address.version == family])
+
+    def switch_rings(self, ring_id_by_family: Mapping[int, bytes]) -> None:
+        """Give up this host's solo rings, and join these rings."""
+        for family, service in self._ipam_by_ip_version.items():
+            if family in ring_id_by_family:
+                service.switch_ring(ring_id_by_family[family])
 
     def set_clone_running(self, has_clone: bool) -> None:
         """Set whether a clone (another machine with this peer's key) is running; a clone suspends allocation."""

@@ -32,6 +32,7 @@ from weave.ipam.encoding.rows import IpamRowCodec
 from weave.ipam.limits import (
     CLONE_DETECTION_S,
     CLONE_SUSPECT_HOLD_S,
+    JOIN_SETTLE_S,
     STALE_SYNC_TIMEOUT_S,
     START_SETTLE_S,
     SUSPENDED_S,
@@ -87,10 +88,14 @@ class IpamCore(IpamStatus):
         self._init_mode = init
         self._key_codec = GossipKeyCodec(address_range)
         self._ranges_received_before_ring: dict[tuple[PeerName, AddressBlock], RangeEntry] = {}
-        """Ranges that peers published before this peer had a ring."""
+        """Ranges that peers published before this peer had a ring, or while it was solo."""
         self._was_any_peer_reachable = False
         """Whether any other peer was reachable since the start."""
         self._ring_member: RingMember | None = None
+        self._awaited_ring_id: bytes | None = None
+        """The ring that replaces this host's solo ring, until its initial allocation arrives."""
+        self._has_had_peer = state.is_shared
+        self.is_claiming = state.is_claiming
         if state.initial_allocation is not None:
             self._join_ring(state.initial_allocation).ownership.restore(state.ranges)
         if is_copied:
@@ -132,6 +137,32 @@ class IpamCore(IpamStatus):
             self._was_any_peer_reachable or self._ring_member.ownership.has_other_owners()
         ):
             self.startup_sync.start(now, STALE_SYNC_TIMEOUT_S, settle_s)
+        return self._collect_effects(now)
+
+    @property
+    def is_solo(self) -> bool:
+        """Return whether this peer has created its ring alone, and has never had a peer."""
+        return (
+            self.ownership is not None
+            and not self._has_had_peer
+            and self.ownership.initial_allocation.peers == (self.me,)
+            and not isinstance(self._init_mode, SeedMode)
+        )
+
+    def switch_ring(self, ring_id: bytes, now: float) -> list[Effect]:
+        """Give up the solo ring, join the ring `ring_id`, and claim the allocated addresses from their owners.
+
+        The state file keeps the solo ring until the other ring is known. So after a crash, the host is solo again.
+        A host without a ring only waits for the gossip of that ring, instead of creating its own.
+        """
+        if self._ring_member is None:
+            self.startup_sync.start(now)
+        elif self.is_solo:
+            self._awaited_ring_id = ring_id
+            self._ring_member = self.ownership = None
+            self.space.set_owned_segments(())
+            self._outbox.publish(self._key_codec.initial, None)
+            self._outbox.publish(self._key_codec.hint, None)
         return self._collect_effects(now)
 
     def clone_seen(self, has_clone: bool, now: float) -> list[Effect]:
@@ -177,7 +208,8 @@ class IpamCore(IpamStatus):
         """Return the time at which `tick` must next be called."""
         startup_sync = self.startup_sync.deadline(may_request=self._ring_member is not None and bool(self.reachable))
         if self._ring_member is None:
-            return min(startup_sync, self.bootstrap.deadline(self.startup_sync.is_done))
+            may_vote = self._awaited_ring_id is None
+            return min(startup_sync, self.bootstrap.deadline(self.startup_sync.is_done)) if may_vote else startup_sync
         return min(startup_sync, self._ring_member.deadline())
 
     def is_active(self) -> bool:
@@ -365,9 +397,8 @@ class IpamCore(IpamStatus):
     def _ranges_changed(self, entries: Sequence[tuple[PeerName, RangeEntry]], now: float) -> None:
         if self._ring_member is not None:
             self._ring_member.ranges_changed(entries, now)
-            return
-        for owner, entry in entries:
-            self._ranges_received_before_ring[owner, entry.block] = entry
+        if self._ring_member is None or self.is_solo:
+            self._ranges_received_before_ring.update(((owner, entry.block), entry) for owner, entry in entries)
 
     # --- getting a ring ----------------------------------------------------------------------------------------------
 
@@ -389,6 +420,21 @@ class IpamCore(IpamStatus):
             self.startup_sync.is_done = True
         elif not is_new or not self.startup_sync.is_done:
             self.startup_sync.start(now)  # a previous process of this peer may have owned a part of the ring
+        self._merge_early_ranges(member, now)
+
+    def _join_awaited_ring(self, ring_id: bytes, now: float) -> None:
+        initial = self.bootstrap.find_ring(ring_id)
+        if initial is None:
+            return
+        self._awaited_ring_id = None
+        self.is_claiming = True
+        self._outbox.persist([*self._row_codec.put_initial_allocation(initial), self._row_codec.set_claiming(True)])
+        member = self._join_ring(initial)
+        member.join(now)
+        self.startup_sync.start(now, settle_s=JOIN_SETTLE_S)
+        self._merge_early_ranges(member, now)
+
+    def _merge_early_ranges(self, member: RingMember, now: float) -> None:
         early = self._ranges_received_before_ring
         self._ranges_received_before_ring = {}
         member.ranges_changed([(owner, early[owner, block]) for owner, block in sorted(early)], now)
@@ -400,11 +446,29 @@ class IpamCore(IpamStatus):
         """Process pending requests and expired timers, and return all effects of the event."""
         if self.startup_sync.has_timed_out(now):
             self._finish_startup_sync()
-        if self._ring_member is None:
+        if self._awaited_ring_id is not None:
+            self._join_awaited_ring(self._awaited_ring_id, now)
+        elif self._ring_member is None:
             self._join_or_create_ring(now)
         if self._ring_member is not None:
             self._ring_member.process_requests_and_timers(now)
+            self._record_membership_progress(self._ring_member)
         return self._outbox.drain()
+
+    def _record_membership_progress(self, member: RingMember) -> None:
+        """Store that a solo host has got a peer, or that a former solo host owns all of its addresses."""
+        ring = member.ownership.ring
+        if self.is_solo and (
+            self.reachable
+            or ring.reassigned_block_count
+            or self.bootstrap.has_other_member(ring.initial_allocation.ring_id)
+        ):
+            self._has_had_peer = True
+            self._ranges_received_before_ring.clear()
+            self._outbox.persist([self._row_codec.put_shared()])
+        if self.is_claiming and not self.unconfirmed_addresses():
+            self.is_claiming = False
+            self._outbox.persist([self._row_codec.set_claiming(False)])
 
     def _finish_startup_sync(self) -> None:
         self.startup_sync.is_done = True

@@ -15,6 +15,10 @@ CLONE_SUSPECT_HOLD_S = 1800.0
 """How long addresses that a clone may use stay blocked: as long as an unreachable peer's endpoints are retained."""
 RETURN_HOLD_S = 60.0
 """A peer that returns after a takeover has this long to reclaim the addresses of its containers."""
+SERVICE_IP_OFFSET = 128
+"""Service IPs skip this many addresses of a subnet, but at most a quarter. A service outlives the first host, and a
+rebuilt first host assigns the first addresses again before it is dialled.
+"""
 MIN_SUBNET_ADDRESSES = 4
 """The smallest subnet for allocations: network address, broadcast address and two hosts."""
 
@@ -25,6 +29,8 @@ s.
 """
 START_SETTLE_S = 0.3
 """After its first sync request, a starting peer delays allocation this long, so that gossip can converge."""
+JOIN_SETTLE_S = 2.0
+"""A solo host that joins a network waits this long for its endpoints and services, before it claims addresses."""
 CLONE_DETECTION_S = 2.0
 """A clone (another machine with this peer's key) is detected within this time after its entries arrive."""
 SUSPENDED_S = 4.0

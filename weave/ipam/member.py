@@ -1,7 +1,7 @@
 """A member of the IPAM ring: allocates addresses from its own ranges, and exchanges ranges with other peers.
 
-A `RingMember` is created when the peer learns the initial allocation of its ring, and exists until the router exits.
-`may_allocate` returns whether it may currently allocate.
+A `RingMember` is created when the peer learns the initial allocation of its ring, and exists until the router exits
+or a solo host switches rings. `may_allocate` returns whether it may currently allocate.
 """
 
 from collections.abc import Collection, Sequence
@@ -267,12 +267,13 @@ class RingMember:
             (address, address + 1)
             for address in self._ipam_state.address_range.addresses_in_range(space.allocated_outside_owned_space)
         )
-        parts = [
-            (at, min(at + limits.MAX_RECLAIM, end))
-            for start, end in runs
-            for at in range(start, end, limits.MAX_RECLAIM)
-        ]
-        return sorted(parts, key=lambda part: (part[0] in contested, part))[: limits.MAX_CONCURRENT_RECLAIMS]
+        step = 1 if self._ipam_state.is_claiming else limits.MAX_RECLAIM  # a denial names the user of one address only
+        parts = [(at, min(at + step, end)) for start, end in runs for at in range(start, end, step)]
+
+        def is_blocked(address: int) -> bool:
+            return address in contested or self.ownership.ring.range_at(address).owner not in self._ipam_state.reachable
+
+        return sorted(parts, key=lambda part: (is_blocked(part[0]), part))[: limits.MAX_CONCURRENT_RECLAIMS]
 
     def _donor_weights(self, bounds: tuple[int, int]) -> Weights:
         """Return the reachable peers that own addresses within `bounds`, weighted by their estimated free addresses."""

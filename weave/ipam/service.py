@@ -239,6 +239,10 @@ class IpamService:
         """
         self._dispatch(lambda core, now: core.mark_state_file_stale(in_use, now))
 
+    def switch_ring(self, ring_id: bytes) -> None:
+        """Give up this host's solo ring, and join the ring `ring_id`."""
+        self._dispatch(lambda core, now: core.switch_ring(ring_id, now))
+
     def set_clone_running(self, has_clone: bool) -> None:
         """Set whether a clone (another machine with this peer's key) is running."""
         self._dispatch(lambda core, now: core.clone_seen(has_clone, now))

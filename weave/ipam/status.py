@@ -63,6 +63,8 @@ class IpamStatus:
         """Whether a reachable peer runs a competing ring that takes precedence over the local ring."""
         self.has_clone = False
         """Whether a clone (another machine with this peer's key) is running."""
+        self.is_claiming = False
+        """Whether this host has left its solo ring, and does not own all of its containers' addresses yet."""
         self.contested: dict[int, str] = {}
         """Addresses that are in use both here and on another host, each with a description of the remote container."""
 
@@ -82,6 +84,22 @@ class IpamStatus:
             for segment in segments
             for block in blocks_between(segment.start, segment.end)
         ]
+
+    def unconfirmed_addresses(self) -> dict[IPInterface, tuple[str, str]]:
+        """Return the addresses from this host's solo ring that their owners have not granted yet.
+
+        Each address has its local user, and the remote user that the owner has reported, if any.
+        """
+        if not self.is_claiming:
+            return {}
+        return {
+            self.address_range.to_interface(address, allocation.prefix_length): (
+                allocation.owner_id,
+                self.contested.get(address, ""),
+            )
+            for address in self.address_range.addresses_in_range(self.space.allocated_outside_owned_space)
+            if (allocation := self.space.allocation(address)) is not None
+        }
 
     def format_peer(self, peer: PeerName) -> str:
         """Format a peer for messages: `nickname (name)`, or only the name if the nickname is unknown."""
@@ -136,7 +154,13 @@ class IpamStatus:
         raise NotImplementedError
 
     def _status_without_ring(self) -> tuple[str, str]:
-        if isinstance(mode := self.bootstrap.mode, RejoinMode):
+        mode = self.bootstrap.mode
+        if mode == RejoinMode():
+            return "awaiting-network", (
+                "waiting for peers: this host rejoins a network (--rejoin); start the other hosts, or run "
+                "`weave connect HOST`; to create a new network instead, restart its router without --rejoin"
+            )
+        if isinstance(mode, RejoinMode):
             return "awaiting-network", (
                 f"waiting for peers: the state file is new, but {mode.leftover_state_description} shows that this host "
                 "was in a network before; start the other hosts, or run `weave connect HOST`; if this host is really "
@@ -257,7 +281,5 @@ class IpamStatus:
                 f"{what} is also in use by {self.contested[address]}; detach one of the two and attach it again to "
                 "get another address"
             )
-        return (
-            f"{what} lies in a range that belongs to {self.format_peer(owner)} now; this host reclaims it"
-            f"{'' if owner in self.reachable else ' once that peer is reachable'}"
-        )
+        when = "" if owner in self.reachable else f" once that peer is reachable, or after `weave rmpeer {owner}`"
+        return f"{what} lies in a range that belongs to {self.format_peer(owner)} now; this host reclaims it{when}"

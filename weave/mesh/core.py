@@ -27,6 +27,8 @@ from weave.mesh.effects import (
     Dial,
     Effect,
     IncarnationBumped,
+    NetworkJoined,
+    PeersChanged,
     ResumedFromSuspend,
     UnknownSelfOriginatedEntries,
 )
@@ -34,7 +36,11 @@ from weave.mesh.gossip import rows
 from weave.mesh.gossip.entries import ChannelChange, SignatureVerifier, Signer
 from weave.mesh.gossip.replication import Gossip, GossipReceiveResult
 from weave.mesh.gossip.sender import GossipSender
+from weave.mesh.handshake.reasons import RefusalReason
 from weave.mesh.heartbeats import HeartbeatScheduler
+from weave.mesh.members import removal
+from weave.mesh.members.admission import NetworkAdmission, RingProbe
+from weave.mesh.members.network_identity import AddressSpace, RingRef, Verdict
 from weave.mesh.membership import MeshMembership
 from weave.mesh.messages import (
     Digest,
@@ -70,6 +76,9 @@ PREVIOUS_KIND = "earlier"
 TOO_MANY = "too many connections to one peer"
 SURPLUS = "no longer needed"
 SILENT = f"no message received for {limits.DEAD_AFTER_S:g} s"
+PROBE_UNANSWERED = "the other end has not named its network"
+
+_REFUSALS = {Verdict.DROP_ADDRESS: RefusalReason.ADDRESS_REUSED, Verdict.REFUSE: RefusalReason.OTHER_NETWORK}
 
 
 class MeshCore(MeshStatus):
@@ -86,7 +95,13 @@ class MeshCore(MeshStatus):
         now: float,
         route_cache: RouteCache | None = None,
         restored: rows.Tables | None = None,
+        address_space: AddressSpace | None = None,
     ) -> None:
+        """`address_space` identifies the network of a mesh that has IPAM."""
+        self._address_owners = frozenset[PeerName] if address_space is None else address_space.owners
+        self._removal_list = removal.RemovalList((restored or {}).get(removal.TABLE, {}))
+        self._removed_peers: frozenset[PeerName] = frozenset()
+        local_peer = replace(local_peer, features={**local_peer.features, **self._removal_list.features()})
         effects: list[Effect] = []
         gossip = Gossip(local_peer, signer, verifier, config, restored or {})
         network = MeshTopologyView(local_peer.name, route_cache or RouteCache())
@@ -104,8 +119,10 @@ class MeshCore(MeshStatus):
             network,
             connections,
             sender,
-            DialPlanner(local_peer=local_peer.name, rng=rng, config=chosen),
+            DialPlanner(local_peer=local_peer.name, rng=rng, config=chosen, address_owners=self._address_owners),
         )
+        self._admission = NetworkAdmission(local_peer.name, address_space, gossip, self._dial_planner)
+        self._ring_probes: dict[int, RingProbe] = {}
         self._last_event_at = now
         self._effects = effects
         self._pending_store_changes: list[Change] = []
@@ -207,6 +224,7 @@ class MeshCore(MeshStatus):
             self._membership.forget_unreachable(now)
         if now >= self._membership.next_departed_peer_gc_at:
             self._membership.purge_departed_peers(now)
+            self._review_removed_peers()
         if now >= self._membership.next_discovery_refresh_at:
             self._dial_planner.set_known_peers(self._membership.dialable_addresses(now), now)
             self._is_dial_plan_due = True
@@ -234,19 +252,70 @@ class MeshCore(MeshStatus):
         """Record that a host has opened a connection to this peer."""
         self._dial_planner.on_inbound_dial(host, now)
 
+    def hello_features(self, target: str | None) -> dict[str, Plain]:
+        """Return the hello fields that name this peer's network; `target` is the dialled address, if any."""
+        return self._admission.hello_features(target)
+
+    def refusal_reason(self, remote: RemotePeer, target: str | None) -> RefusalReason | None:
+        """Return why `on_connection_up` would refuse a peer, so that the handshake can report it to both ends."""
+        return _REFUSALS.get(self._admission.verdict(remote, target))
+
     def on_connection_up(
         self, connection_id: int, remote: RemotePeer, *, address: str, outbound: bool, target: str | None, now: float
     ) -> list[Effect]:
-        """Add a connection after its handshake; `address` is the remote address, `target` the dialled address."""
+        """Admit or refuse a connection; `address` is the remote address, `target` the dialled address."""
         self._last_event_at = now
-        self._dial_planner.on_connect(connection_id, remote.name, address, outbound, target, now)
         connection = MeshConnection(connection_id, remote, address, outbound, opened_at=now, last_received_at=now)
+        verdict = self._admission.verdict(remote, target)
+        if verdict is Verdict.PROBE:
+            probe = self._ring_probes[connection_id] = RingProbe(connection, target)
+            self._next_timeout_at = min(self._next_timeout_at, probe.deadline)
+            self._sender.send(connection, self._admission.build_probe_request(remote.name))
+        else:
+            self._apply_verdict(verdict, connection, target)
+        return self._collect_effects()
+
+    def _apply_verdict(
+        self, verdict: Verdict, connection: MeshConnection, target: str | None, probed_rings: Collection[RingRef] = ()
+    ) -> None:
+        if (reason := _REFUSALS.get(verdict)) is not None:
+            self._refuse(connection, target, reason.to_failure(), retry=reason.is_retryable)
+            return
+        if rings := self._admission.admit(connection.remote, verdict, probed_rings):
+            self._effects.append(NetworkJoined(rings))
+        self._add_connection(connection, target)
+
+    def _refuse(
+        self, connection: MeshConnection, target: str | None, failure: ConnectionFailure, *, retry: bool
+    ) -> None:
+        """Close a connection that was not admitted."""
+        self._ring_probes.pop(connection.connection_id, None)
+        self._sender.send(connection, Disconnect(str(failure)[: limits.MAX_REASON_CHARS]))
+        self._effects.append(CloseConnection(connection.connection_id, str(failure)))
+        if target is not None:
+            self._dial_planner.on_dial_failure(target, failure, retry, self._last_event_at)
+            self._is_dial_plan_due = True
+
+    def _advance_probe(self, probe: RingProbe, message: Message) -> None:
+        verdict = self._admission.advance_probe(probe, message)
+        if verdict is Verdict.PROBE:
+            return
+        del self._ring_probes[probe.connection.connection_id]
+        self._apply_verdict(verdict, probe.connection, probe.target, probe.rings)
+        for held in probe.held_messages:
+            self._receive(probe.connection.connection_id, held)
+
+    def _add_connection(self, connection: MeshConnection, target: str | None) -> None:
+        now = self._last_event_at
+        self._dial_planner.on_connect(
+            connection.connection_id, connection.peer, connection.address, connection.outbound, target, now
+        )
         self._connections.add(connection)
         rejection = self._rejection_reason(connection)
         if rejection:
             self.count_rejection(rejection)
             self._close(connection, rejection)
-            return self._collect_effects()
+            return
         for stale in self._connections.pre_restart_connections(connection):
             self._connections.mark_remote_restarted(stale)
             if host_of(stale.address) != host_of(connection.address):
@@ -259,10 +328,12 @@ class MeshCore(MeshStatus):
         timeout_s = limits.ABANDONED_AFTER_S if duplicates else limits.DEAD_AFTER_S
         self._next_timeout_at = min(self._next_timeout_at, now + timeout_s)
         self._on_links_changed()
-        return self._collect_effects()
 
     def on_connection_down(self, connection_id: int, reason: ConnectionFailure, now: float) -> list[Effect]:
         """Remove a closed connection; do nothing if this peer initiated the close."""
+        probe = self._ring_probes.pop(connection_id, None)
+        if probe is not None and probe.target is not None:
+            return self.on_dial_failure(probe.target, reason, True, now)
         connection = self._connections.get(connection_id)
         if connection is None:
             return []
@@ -329,10 +400,45 @@ class MeshCore(MeshStatus):
             connection = self._connections.get(view.connection_id)
             if connection is not None and view.peer in evicted:
                 self._close(connection, reason)
+        for probe in list(self._ring_probes.values()):
+            self._refuse(probe.connection, probe.target, ConnectionFailure(reason), retry=True)
         self._membership.forget_peers(sorted(evicted), now)
         self._stop_dialling(evicted)
         self._refresh_topology_graph()
         return self._collect_effects()
+
+    def remove_peer(self, peer: PeerName, now: float) -> list[Effect]:
+        """Make all hosts forget an unreachable peer, once it owns no address space."""
+        self._last_event_at = now
+        self._publish_removal_list(self._removal_list.add(peer))
+        self._review_removed_peers()
+        return self._collect_effects()
+
+    def removed_peers(self) -> frozenset[PeerName]:
+        """Return the peers that have recently left the network by `weave rmpeer` or `weave reset`."""
+        return self._removed_peers
+
+    def _publish_removal_list(self, changes: Sequence[Change]) -> None:
+        self._pending_store_changes += changes
+        features = {name: value for name, value in self._local_peer.features.items() if name != removal.FEATURE}
+        self._local_peer = replace(self._local_peer, features=features | self._removal_list.features())
+        self._membership.publish_peer_record(self._local_peer, self._last_event_at)
+
+    def _review_removed_peers(self) -> None:
+        """Forget the peers that any host has removed, and cancel the removal of peers that have returned."""
+        if returned := self._removal_list.discard(self.reachable_peers()):
+            self._publish_removal_list(returned)
+        listed = removal.listed_peers(self._topology_view.advertised_features())
+        removed = frozenset(listed | self._gossip.peers_with_withdrawn_record()) - self.reachable_peers()
+        if removed:
+            removed = removed.difference(self._address_owners(), (connection.peer for connection in self._connections))
+        # A peer that ran `weave reset` expires a little later, because its tombstones must spread.
+        if stale := removed.intersection(listed, self._gossip.peers_with_expirable_state() if listed else ()):
+            self._membership.forget_peers(sorted(stale), self._last_event_at)
+        if removed != self._removed_peers:
+            self._stop_dialling(removed)
+            self._removed_peers = removed
+            self._effects.append(PeersChanged())
 
     def _stop_dialling(self, peers: Collection[PeerName]) -> None:
         self._dial_planner.remove_peers(peers, self._last_event_at)
@@ -370,7 +476,10 @@ class MeshCore(MeshStatus):
     def _close_timed_out_connections(self) -> None:
         for connection in self._connections.expired_connections(self._last_event_at):
             self._close(connection, SILENT, notify=False)
-        self._next_timeout_at = self._connections.next_timeout_at()
+        for probe in [probe for probe in self._ring_probes.values() if probe.deadline <= self._last_event_at]:
+            self._refuse(probe.connection, probe.target, ConnectionFailure(PROBE_UNANSWERED), retry=True)
+        probe_deadlines = (probe.deadline for probe in self._ring_probes.values())
+        self._next_timeout_at = min([self._connections.next_timeout_at(), *probe_deadlines])
 
     def _on_links_changed(self) -> None:
         self._membership.on_local_links_changed(self._last_event_at)
@@ -414,18 +523,24 @@ class MeshCore(MeshStatus):
 
     def handle_message(self, connection_id: int, message: Message, now: float) -> list[Effect]:
         """Process a message that arrived on a connection."""
+        self._last_event_at = now
+        if (probe := self._ring_probes.get(connection_id)) is not None:
+            self._advance_probe(probe, message)
+        else:
+            self._receive(connection_id, message)
+        return self._collect_effects()
+
+    def _receive(self, connection_id: int, message: Message) -> None:
         connection = self._connections.get(connection_id)
         if connection is None:
-            return []
-        self._last_event_at = now
-        connection.last_received_at = now
+            return
+        connection.last_received_at = self._last_event_at
         if not connection.is_established:
             self._connections.mark_established(connection)
             self._on_links_changed()
         self._dispatch_message(connection, message)
         for surplus in self._connections.duplicates_to_close(connection.peer):
             self._close(surplus, DUPLICATE_CONNECTION)
-        return self._collect_effects()
 
     def _dispatch_message(self, connection: MeshConnection, message: Message) -> None:
         match message:
@@ -545,6 +660,8 @@ class MeshCore(MeshStatus):
             self._heartbeats.schedule_round_within(limits.REWIRED_HEARTBEAT_DELAY_S, self._last_event_at)
         if reach.now_reachable or reach.now_unreachable:
             self._heartbeats.schedule_round_within(limits.REACH_HEARTBEAT_DELAY_S, self._last_event_at)
+        if reach.now_reachable or reach.now_unreachable or reach.has_new_peer_records:
+            self._review_removed_peers()
 
     def _run_dial_plan(self) -> None:
         step = self._dial_planner.plan(self._last_event_at)

@@ -5,6 +5,7 @@ from typing import TypeAlias
 
 from store.changes import Change
 from weave.mesh.gossip.entries import ChannelChange
+from weave.mesh.members.network_identity import RingRef
 from weave.mesh.messages import Message
 from weave.names import PeerName
 
@@ -95,7 +96,16 @@ class ResumedFromSuspend:
     """Report that this process was suspended for so long that other peers may have declared it dead."""
 
 
-LocalEvent: TypeAlias = UnknownSelfOriginatedEntries | IncarnationBumped | CloneStateChanged | ResumedFromSuspend
+@dataclass(frozen=True, slots=True)
+class NetworkJoined:
+    """Report that a solo host, or a host without a ring, has admitted a peer. IPAM must join these rings."""
+
+    rings: frozenset[RingRef]
+
+
+LocalEvent: TypeAlias = (
+    UnknownSelfOriginatedEntries | IncarnationBumped | CloneStateChanged | ResumedFromSuspend | NetworkJoined
+)
 """An effect that reports a change in the local peer's state."""
 Effect: TypeAlias = (
     SendOnConnection

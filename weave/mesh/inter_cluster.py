@@ -52,7 +52,9 @@ class InterClusterService(MeshService):
         """Return no keys, because other clusters never shared this cluster's previous password."""
         return ()
 
-    def _new_outbound_handshake(self, stream: trio.SocketStream, _previous_psk: bytes | None, /) -> Handshake:
+    def _new_outbound_handshake(
+        self, stream: trio.SocketStream, _target: str, _previous_psk: bytes | None, /
+    ) -> Handshake:
         return self._local_mesh._new_handshake(stream, initiator=True, dials_inter_cluster=True)
 
 

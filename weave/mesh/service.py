@@ -35,6 +35,7 @@ from weave.mesh.effects import (
     Effect,
     IncarnationBumped,
     LocalEvent,
+    NetworkJoined,
     PeersChanged,
     ResumedFromSuspend,
     SendOnConnection,
@@ -75,6 +76,8 @@ OBSERVED_ADDRESS = "sees"
 """A feature of a connected peer: this host's source address as the peer sees it. A non-local address means NAT."""
 INTER_CLUSTER = "inter_cluster"
 """The key in an initiator's hello that assigns the connection to the inter-cluster mesh."""
+_NO_FAULT = (RefusalReason.JOIN_CANCELLED, RefusalReason.ADDRESS_REUSED)
+"""Refusals of inbound connections that need no action on this host."""
 _NOT_OWN_MESH = (RefusalReason.CLUSTER_CONFLICT, RefusalReason.CLUSTER_LEFT, RefusalReason.SELF_CONNECTION)
 """Refusals of inter-cluster connections. They are logged and counted, but are no fault of the cluster's own mesh."""
 
@@ -109,6 +112,17 @@ class AuthenticatedPeer:
     """The pre-shared key that the peer has proved."""
     is_inter_cluster_dial: bool
     """Whether the inter-cluster mesh has dialled the peer."""
+
+
+def _remote_peer(hello: Hello) -> RemotePeer:
+    return RemotePeer(
+        identity=hello.identity.encode(),
+        name=hello.identity.name,
+        nickname=hello.nickname,
+        uid=hello.uid,
+        control_port=hello.control_port,
+        features={**hello.features, TRUSTS_LOCAL: hello.trusts_remote},
+    )
 
 
 class MeshService:
@@ -231,6 +245,12 @@ class MeshService:
         """Disconnect and forget every peer for which `is_kept(name, encoded_identity)` returns False."""
         self._apply_effects(self.core.evict_non_members(remains_member, reason, trio.current_time()))
 
+    def remove_peer(self, peer: PeerName) -> None:
+        """Make all hosts, also those of joined clusters, forget an unreachable peer that owns no address space."""
+        self._apply_effects(self.core.remove_peer(peer, trio.current_time()))
+        if self.inter_cluster_mesh is not None:
+            self.inter_cluster_mesh.remove_peer(peer)
+
     def connection_transport(self, connection_id: int) -> ConnectionTransport | None:
         """Return the transport of a control connection, so that the caller can read the traffic counters."""
         return self._transports_by_connection_id.get(connection_id)
@@ -271,7 +291,13 @@ class MeshService:
                 self.on_peers_changed()
             case CommitToStore(changes):
                 self.on_commit_to_store(changes)
-            case UnknownSelfOriginatedEntries() | IncarnationBumped() | CloneStateChanged() | ResumedFromSuspend():
+            case (
+                UnknownSelfOriginatedEntries()
+                | IncarnationBumped()
+                | CloneStateChanged()
+                | ResumedFromSuspend()
+                | NetworkJoined()
+            ):
                 self.on_local_event(effect)
 
     async def _run_timers(self) -> None:
@@ -367,7 +393,7 @@ class MeshService:
                 and self.invitations.record_failed_attempt(trio.current_time())
             ):
                 log.warning("too many wrong tokens or passwords; all invitations are revoked")
-            harmless = (RefusalReason.JOIN_CANCELLED, *(() if self.inter_cluster_mesh is None else _NOT_OWN_MESH))
+            harmless = (*_NO_FAULT, *(() if self.inter_cluster_mesh is None else _NOT_OWN_MESH))
             if not (isinstance(exc, HandshakeRefused) and exc.reason in harmless):
                 self.inbound_refusals.append(InboundRefusal(address, exc.failure, trio.current_time()))
 
@@ -408,7 +434,9 @@ class MeshService:
         for attempt, previous_psk in enumerate(psks, 1):
             try:
                 async with await connect(target) as stream:
-                    established = await run_handshake(stream, self._new_outbound_handshake(stream, previous_psk))
+                    established = await run_handshake(
+                        stream, self._new_outbound_handshake(stream, target, previous_psk)
+                    )
                     await self._run_connection(stream, established, address=remote_address(stream), target=target)
             except HandshakeRefused as exc:
                 if exc.reason is not RefusalReason.WRONG_PASSWORD or attempt == len(psks):
@@ -428,14 +456,7 @@ class MeshService:
         self._configure_keepalive(link, outbound=target is not None)
         self.admission_policy.register_connection(link, established)
         self._transports_by_connection_id[connection_id] = link
-        remote = RemotePeer(
-            identity=hello.identity.encode(),
-            name=hello.identity.name,
-            nickname=hello.nickname,
-            uid=hello.uid,
-            control_port=hello.control_port,
-            features={**hello.features, TRUSTS_LOCAL: hello.trusts_remote},
-        )
+        remote = _remote_peer(hello)
         log.info(
             "connection up",
             extra=fields(peer=remote.name, nickname=hello.nickname, address=address, outbound=target is not None),
@@ -490,8 +511,10 @@ class MeshService:
     def _previous_psks(self) -> tuple[bytes, ...]:
         return self.admission_policy.previous_psks()
 
-    def _new_outbound_handshake(self, stream: trio.SocketStream, previous_psk: bytes | None, /) -> Handshake:
-        return self._new_handshake(stream, initiator=True, previous_psk=previous_psk)
+    def _new_outbound_handshake(
+        self, stream: trio.SocketStream, target: str, previous_psk: bytes | None, /
+    ) -> Handshake:
+        return self._new_handshake(stream, initiator=True, target=target, previous_psk=previous_psk)
 
     def _select_psk(self, previous_psk: bytes | None, responder: Hello) -> bytes:
         """Return the key of an outbound handshake. `previous_psk` may have been revoked since the dial began."""
@@ -504,11 +527,12 @@ class MeshService:
         stream: trio.SocketStream,
         *,
         initiator: bool,
+        target: str | None = None,
         tokens: Sequence[bytes] = (),
         dials_inter_cluster: bool = False,
         previous_psk: bytes | None = None,
     ) -> Handshake:
-        """Create a connection's handshake state machine."""
+        """Create a connection's handshake state machine. `target` is the address that this mesh has dialled."""
         remote = remote_host(stream)
         hello = Hello(
             identity=self._identity.public,
@@ -526,6 +550,7 @@ class MeshService:
                     for name, value in features.items()
                 },
                 **self.admission_policy.hello_features(),
+                **self.core.hello_features(target),
                 **({INTER_CLUSTER: True} if dials_inter_cluster else {}),
             },
         )
@@ -536,23 +561,23 @@ class MeshService:
             select_psk=lambda responder: self._select_psk(previous_psk, responder),
             initiator=initiator,
             ephemeral=secrets.token_bytes(32),
-            authorize=lambda hello, psk: self._authorize(AuthenticatedPeer(hello, psk, dials_inter_cluster)),
+            authorize=lambda hello, psk: self._authorize(AuthenticatedPeer(hello, psk, dials_inter_cluster), target),
         )
 
     def is_trusted_address(self, address: IPAddress) -> bool:
         """Return whether container traffic may travel unencrypted to this underlay address."""
         return any(address in subnet for subnet in self._config.trusted_subnets)
 
-    def _authorize(self, peer: AuthenticatedPeer) -> RefusalReason | Refusal | None:
+    def _authorize(self, peer: AuthenticatedPeer, target: str | None) -> RefusalReason | Refusal | None:
         """Return the reason to refuse an authenticated peer, or None to admit the peer."""
         if (reason := self._refusal_reason(peer)) is not None:
             return reason
         identity = peer.hello.identity
         if self.core.identity_of(identity.name) not in (None, identity.encode()):
             return RefusalReason.DUPLICATE_NAME
-        if INTER_CLUSTER in peer.hello.features and self.inter_cluster_mesh is None:
-            return RefusalReason.NO_CLUSTER, ""
-        return None
+        if INTER_CLUSTER in peer.hello.features:
+            return None if self.inter_cluster_mesh is not None else (RefusalReason.NO_CLUSTER, "")
+        return None if peer.is_inter_cluster_dial else self.core.refusal_reason(_remote_peer(peer.hello), target)
 
     def _log_rejected_entries(self, connection_id: int) -> None:
         """Log the gossip entries that were rejected since the last call. Rejected entries do not close a connection."""

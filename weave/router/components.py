@@ -199,12 +199,14 @@ def _core_components(core: RouterCore) -> Sequence[Component]:
     )
     containers = (
         core.name_registrar.component,
+        *(() if core.external_names is None else (core.external_names.component,)),
         core.kube_service_dns.component,
         core.networks.registry.component,
         core.networks.component,
         core.host_exposure_component,
         Component(name="kernel", tasks=(core.datapath.run,), metrics=partial(datapath_metrics, core.datapath)),
         core.containers_component,
+        core.address_claims.component,
         core.networks.isolation.component,
         Component(
             name="weave-ipam leases",

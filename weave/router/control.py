@@ -16,11 +16,16 @@ from weave.api.control import AttachSpec, ContainerAttachment, DetachSpec, HostA
 from weave.api.errors import Conflict, NotFound, RouterNotReady
 from weave.api.report import EndpointReport, Report
 from weave.api.samples import Metric
+from weave.controllers.gossip_rules import IPAM_CHANNEL
 from weave.controllers.peer_state import persist_dial_targets
+from weave.defaults import EXTERN_OWNER_ID
 from weave.dns.upstream import read_host_resolvers
 from weave.foreign_interfaces import ForeignInterface
+from weave.ipam.encoding.entries import decode_ring_membership
+from weave.ipam.requests.takeovers import peer_alive_error
 from weave.mesh.dialing.dial_address import normalize_address
 from weave.mesh.invitations import TOKEN_BYTES, make_token
+from weave.names import PeerName
 from weave.router.components import RouterComponents
 from weave.router.invitation import build_invitation
 
@@ -90,38 +95,48 @@ class RouterControl:
         return build_invitation(self._core.settings, mesh.core.peers(), token)
 
     async def take_over_ranges(self, peer: str) -> int:
-        """Take over the address space of a dead peer, given by name or nickname; return the number of addresses."""
-        ipam = self._core.address_manager.ipam
-        view = [owner for ring in ipam.views() for owner in ring.owners]
-        owners = {owner.peer: owner.nickname for owner in view}
-        known = {name: nick for name, nick in self.components.hosts.nicknames().items() if name in owners}
-        known |= self._core.mesh.core.nicknames() | {name: nick for name, nick in owners.items() if nick}
+        """Remove a dead peer, given by name or nickname; return the number of addresses that were taken over."""
+        ipam, mesh = self._core.ipam, self._core.mesh
+        name = self._find_peer_to_remove(peer)
+        if ipam is not None and any(view.owners for view in ipam.views()):
+            count = await ipam.take_over_ranges(name)
+        elif mesh.core.is_reachable(name):
+            raise peer_alive_error(peer)
+        elif any(
+            decode_ring_membership(entry.key, entry.value or b"")
+            for entry in mesh.core.gossip_entries_of(IPAM_CHANNEL, name)
+        ):
+            raise Conflict(f"this host allocates no addresses; run `weave rmpeer {peer}` on a host that does")
+        else:
+            count = 0
+        mesh.remove_peer(name)
+        await self._core.store_writer.reconciler.reconcile_now()
+        return count
+
+    def _find_peer_to_remove(self, selector: str) -> PeerName:
+        ipam, mesh = self._core.ipam, self._core.mesh.core
+        owners = {owner.peer for view in ([] if ipam is None else ipam.views()) for owner in view.owners}
+        known = dict.fromkeys(owners | mesh.removed_peers(), "") | self.components.hosts.nicknames()
+        known |= {name: nickname or known.get(name, "") for name, nickname in mesh.nicknames().items()}
+        wanted = selector.removesuffix(".")
         matches = sorted(
-            {
-                *(
-                    name
-                    for name, nickname in known.items()
-                    if peer.removesuffix(".") in (name, nickname.removesuffix("."))
-                ),
-                *(name for name in owners if name == peer),
-            }
+            name for name, nickname in known.items() if wanted in (name, nickname.removesuffix(".") or name)
         )
         if not matches:
-            raise NotFound(f"there is no peer {peer}; `weave status peers` and `weave status ipam` list them")
-        dead = [name for name in matches if name in {owner.peer for owner in view if not owner.reachable}]
-        if len(dead) == 1:
-            matches = dead  # a host that was reinstalled has its old nickname and a new peer name
-        unnamed = sorted({owner.peer for owner in view if not owner.reachable and not known.get(owner.peer)})
+            raise NotFound(f"there is no peer {selector}; `weave status peers` and `weave status ipam` list them")
+        # A host that was rebuilt has its old nickname and a new peer name.
+        matches = [name for name in matches if not mesh.is_reachable(name)] or matches
+        unnamed = sorted(name for name in owners if not mesh.is_reachable(name) and not known[name])
         if unnamed and matches == [self._core.local_peer]:
             raise Conflict(
-                f"{peer} is this host; if it has lost its state file, specify its old peer name. "
+                f"{selector} is this host; if it has lost its state file, specify its old peer name. "
                 f"Unreachable peers without a known nickname: {', '.join(unnamed)}"
             )
         if len(matches) > 1:
             raise Conflict(
-                f"{len(matches)} peers are called {peer}: {', '.join(matches)}; specify one of these peer names"
+                f"{len(matches)} peers are called {selector}: {', '.join(matches)}; specify one of these peer names"
             )
-        return await ipam.take_over_ranges(matches[0])
+        return matches[0]
 
     async def hand_over_ranges(self) -> None:
         """Hand this peer's IPAM ranges over to another peer. Refuse while another machine runs with this peer's key."""
@@ -223,7 +238,16 @@ class RouterControl:
             )
         return address
 
+    async def add_dns_name(self, container: str, fqdn: str, address: IPAddress) -> None:
+        """Register a DNS name for one address of a container, or for an external address."""
+        if container == EXTERN_OWNER_ID and self._core.external_names is not None:
+            await self._core.external_names.add(fqdn, address)
+        else:
+            await self._core.name_registrar.add(container, fqdn, address)
+
     async def remove_dns_name(self, container: str | None, fqdn: str | None, address: IPAddress | None) -> None:
         """Remove all DNS records that match every given argument."""
         await self._core.containers.remove_stored_dns_names(container, fqdn, address)
         await self._core.name_registrar.remove(container, fqdn, address)
+        if container in (None, EXTERN_OWNER_ID) and self._core.external_names is not None:
+            await self._core.external_names.remove(fqdn, address)

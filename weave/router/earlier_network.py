@@ -6,12 +6,11 @@ removes all evidence.
 """
 
 import logging
-from pathlib import Path
 
 from weave.config.settings import Settings
 from weave.controllers.peer_state import read_start_marker
-from weave.install import environment
-from weave.install.layout import ENVIRONMENT, STARTED, STATE
+from weave.install.installed_host import is_service_state_dir
+from weave.install.layout import STARTED
 from weave.logs import fields
 from weave.net.bridge import devices
 from weave.netlink.connection import Netlink
@@ -31,12 +30,12 @@ def find_previous_router_evidence(settings: Settings) -> str:
             return f"the bridge {settings.bridge}"
     if read_start_marker(settings.database_path):
         return f"the start marker in {settings.state_dir}"
-    return str(STARTED) if _is_systemd_service_state_dir(settings.state_dir) and STARTED.exists() else ""
+    return str(STARTED) if is_service_state_dir(settings.state_dir) and STARTED.exists() else ""
 
 
 def write_router_started_marker(settings: Settings) -> None:
     """Leave evidence outside the state directory, if `weave install` has set up this router. A failure is not fatal."""
-    if not _is_systemd_service_state_dir(settings.state_dir) or STARTED.exists():
+    if not is_service_state_dir(settings.state_dir) or STARTED.exists():
         return
     try:
         STARTED.write_text(STARTED_TEXT, encoding="utf-8")
@@ -46,14 +45,5 @@ def write_router_started_marker(settings: Settings) -> None:
 
 def remove_router_started_marker(settings: Settings) -> None:
     """Remove the file that `write_router_started_marker` wrote."""
-    if _is_systemd_service_state_dir(settings.state_dir) and STARTED.exists():
+    if is_service_state_dir(settings.state_dir) and STARTED.exists():
         STARTED.unlink()
-
-
-def _is_systemd_service_state_dir(state_dir: Path) -> bool:
-    """Return whether this state directory belongs to the service of `weave install`, rather than to a lab."""
-    try:
-        options = ENVIRONMENT.read_text(encoding="utf-8", errors="replace")
-    except OSError:
-        return False
-    return state_dir == Path(environment.options_for_reset(options).get("--state-dir", STATE))

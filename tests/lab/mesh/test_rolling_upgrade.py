@@ -14,9 +14,9 @@ from tests.lab.world import LAB, SECRET, TRUSTED, World, fresh, names_of, own_na
 
 pytestmark = [*LAB, pytest.mark.compat, pytest.mark.timeout(600)]
 HOSTS = ("h1", "h2", "h3")
-LAST_RELEASE = "8397dc9"
-RELEASES = ("eff6820", "c5849d0", "447b88c", LAST_RELEASE)
-RELEASES_WITH_SERVICES = ("447b88c", LAST_RELEASE)
+LAST_RELEASE = "66ec85b"
+RELEASES = ("eff6820", "c5849d0", "447b88c", "8397dc9", LAST_RELEASE)
+RELEASES_WITH_SERVICES = ("447b88c", "8397dc9", LAST_RELEASE)
 RELEASES_WITH_OTHER_DEPENDENCIES = ("eff6820", "c5849d0")
 TRANSPORTS = {"vxlan": TRUSTED, "sleeve": SECRET}
 CASES = [
@@ -48,7 +48,7 @@ def test_rolling_upgrade_and_rollback_under_traffic(commit: str, transport: str,
                         containers[name] = net.container(host, name)
                         if commit in RELEASES_WITH_SERVICES:
                             assert "shop" in net.weave(host, "service", "ls")
-                    assert ("Code" in net.report(host)["IPAM"]) == (source == checkout)
+                    assert ("State" in net.report(host)["Router"]["Peers"][0]) == (source == checkout)
                     wait_for_containers(net, containers)
         assert len(set(containers.values())) == len(containers)
         assert [own_name(net.report(host)) for host in HOSTS] == peer_names

@@ -627,7 +627,7 @@ class FakeControl:
     async def ensure_dns_server_address(self) -> IPAddress:
         return ip_address("10.32.0.1")
 
-    async def add(self, container: str, fqdn: str, address: IPAddress) -> None:
+    async def add_dns_name(self, container: str, fqdn: str, address: IPAddress) -> None:
         self.names.append((container, fqdn, address))
 
     async def remove_dns_name(self, container: str | None, fqdn: str | None, address: IPAddress | None) -> None:

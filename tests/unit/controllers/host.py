@@ -227,6 +227,7 @@ class FakeHost:
     copies: RuntimeTable[ContainerAttachment]
     network_registry: NetworkRegistry
     """The registry that the record store reads. `build_networks` replaces it, as a restart does."""
+    external_names: None = None
 
     async def state(self) -> object:
         """Return everything that there is of containers, addresses and names, to be compared."""

@@ -12,6 +12,8 @@ from pathlib import Path
 import pytest
 
 from tests.unit.docs.test_docs import REFERENCE, ROOT
+from weave.controllers.presence.observations import BOOT_FEATURE
+from weave.mesh.members import removal
 from weave.net import TunnelSupport, features_of
 from weave.router.metrics import KERNEL
 
@@ -54,7 +56,11 @@ def test_the_reference_documents_every_metric() -> None:
 
 @pytest.mark.slow
 def test_the_wire_formats_list_exactly_the_advertised_capabilities() -> None:
-    advertised = set(features_of(TunnelSupport(wireguard_key=bytes(32), esp=frozenset({4}))))
+    advertised = {
+        BOOT_FEATURE,
+        removal.FEATURE,
+        *features_of(TunnelSupport(wireguard_key=bytes(32), esp=frozenset({4}))),
+    }
     for path in modules("weave/router", "weave/controllers", "weave/features"):
         advertised.update(capabilities_in(path))
     table = (ROOT / "docs/wire-formats.md").read_text().partition("| capability |")[2].partition("\n\n")[0]

@@ -11,6 +11,7 @@ import trio
 
 from weave.mesh.core import MeshCore
 from weave.mesh.gate import AdmissionPolicy
+from weave.mesh.gossip.rows import Tables
 from weave.mesh.handshake.password import OPEN_PSK
 from weave.mesh.identity import Identity, KeyVerifier
 from weave.mesh.peers import LocalPeer, MeshConfig
@@ -37,6 +38,8 @@ def make_service(
     seed: bytes | None = None,
     port: int | None = None,
     gate: AdmissionPolicy | None = None,
+    config: MeshConfig | None = None,
+    restored: Tables | None = None,
     **dependencies,
 ) -> MeshService:
     identity, uid = Identity.from_seed(seed or secrets.token_bytes(32)), secrets.randbits(63)
@@ -53,7 +56,8 @@ def make_service(
         ),
         signer=identity,
         verifier=KeyVerifier(),
-        config=MeshConfig(default_port=port),
+        config=config or MeshConfig(default_port=port),
+        restored=restored,
         rng=random.SystemRandom(),
         now=trio.current_time(),
     )

@@ -8,6 +8,8 @@ import pytest
 
 from store import MemoryStore
 from weave.api.errors import Conflict, RouterNotReady
+from weave.errors import LocalError
+from weave.ipam.encoding.entries import encode_free_space
 from weave.router.control import RouterControl
 
 
@@ -17,6 +19,8 @@ def components() -> Any:
     components = Mock(state_store=MemoryStore(), settings=SimpleNamespace(port=6783))
     components.core = components
     components.hosts.nicknames = components.mesh.core.nicknames = dict
+    components.mesh.core.removed_peers = frozenset
+    components.mesh.core.is_reachable = lambda _peer: False
     components.mesh.core.is_local_peer_cloned.return_value = False
     components.store_writer.reconciler.reconcile_now = AsyncMock()
     return components
@@ -29,23 +33,40 @@ async def test_a_forgotten_target_is_not_dialled_as_a_peer_of_another_cluster(co
 
 
 async def test_a_duplicate_nickname_selects_a_peer_only_if_exactly_one_is_dead(components: Any) -> None:
-    owners = [SimpleNamespace(peer=peer, nickname="h1", reachable=False) for peer in ("new", "old")]
-    ipam = components.address_manager.ipam
+    components.hosts.nicknames = lambda: {"new": "h1", "old": "h1"}
+    owners = [SimpleNamespace(peer=peer) for peer in ("new", "old")]
+    ipam = components.ipam
     ipam.views.return_value = [SimpleNamespace(owners=owners)]
     ipam.take_over_ranges = AsyncMock()
     control = RouterControl(components, Mock())
     with pytest.raises(Conflict, match="2 peers are called h1: new, old"):
         await control.take_over_ranges("h1")
-    owners[0].reachable = True
+    components.mesh.core.is_reachable = lambda peer: peer == "new"
     await control.take_over_ranges("h1")
     ipam.take_over_ranges.assert_awaited_once_with("old")
+    components.mesh.remove_peer.assert_called_once_with("old")
+
+
+async def test_rmpeer_without_ipam_removes_only_an_unreachable_host_without_a_ring(components: Any) -> None:
+    components.ipam = None
+    components.hosts.nicknames = lambda: {"up": "h1", "in-ring": "h2", "plain": "h3"}
+    components.mesh.core.is_reachable = lambda peer: peer == "up"
+    hint = SimpleNamespace(key=b"free4", value=encode_free_space(bytes(8), 3))
+    components.mesh.core.gossip_entries_of = lambda _channel, peer: [hint] if peer == "in-ring" else []
+    control = RouterControl(components, Mock())
+    for nickname, error in (("h1", "is reachable"), ("h2", "on a host that does")):
+        with pytest.raises(LocalError, match=error):
+            await control.take_over_ranges(nickname)
+    assert await control.take_over_ranges("h3") == 0
+    components.mesh.remove_peer.assert_called_once_with("plain")
 
 
 async def test_rmpeer_of_the_local_nickname_lists_the_dead_peers_without_a_nickname(components: Any) -> None:
     components.local_peer = "new"
     components.mesh.core.nicknames = Mock(return_value={"new": "h1"})
-    owners = [SimpleNamespace(peer="old", nickname="", reachable=False)]
-    components.address_manager.ipam.views.return_value = [SimpleNamespace(owners=owners)]
+    components.mesh.core.is_reachable = lambda peer: peer == "new"
+    owners = [SimpleNamespace(peer="old")]
+    components.ipam.views.return_value = [SimpleNamespace(owners=owners)]
     with pytest.raises(Conflict, match="without a known nickname: old"):
         await RouterControl(components, Mock()).take_over_ranges("h1")
 

@@ -5,12 +5,13 @@ from pathlib import Path
 import pytest
 
 from weave.config.settings import Settings, parse_settings
+from weave.install import installed_host
 from weave.router import earlier_network
 
 
 @pytest.fixture
 def installed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Settings:
-    monkeypatch.setattr(earlier_network, "ENVIRONMENT", tmp_path / "weave.env")
+    monkeypatch.setattr(installed_host, "ENVIRONMENT", tmp_path / "weave.env")
     monkeypatch.setattr(earlier_network, "STARTED", tmp_path / "started")
     (tmp_path / "weave.env").write_text(f"WEAVE_OPTIONS=--state-dir={tmp_path}/state\n")
     return parse_settings([f"--state-dir={tmp_path}/state", "--bridge=absent0"], {})

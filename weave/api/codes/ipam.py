@@ -3,6 +3,14 @@
 from weave.api.findings import BROKEN, WARNING, FindingType
 
 IPAM_CONFLICT = FindingType("ipam-conflict", "addresses", BROKEN, "{conflict}")
+ADDRESS_LOST = FindingType(
+    "address-lost",
+    "addresses",
+    BROKEN,
+    "the container {container} has lost {address}: this host assigned the IP before it joined the network, where "
+    "{user} has it",
+    remedy="restart the container, or attach it again",
+)
 IPAM_OWNERS_UNREACHABLE = FindingType(
     "ipam-owners-unreachable",
     "addresses",
@@ -29,9 +37,9 @@ IPAM_AWAITING_NETWORK = FindingType(
     "ipam-awaiting-network",
     "addresses",
     BROKEN,
-    "this host has lost its state file, and waits for its peers before it allocates from {range}",
+    "this host was rebuilt or has lost its state file, and waits for its peers before it allocates from {range}",
     remedy="start the other hosts, or run `weave connect HOST`; if this host is really alone, restart its router with "
-    "`--ipalloc-init consensus=1`",
+    "`--ipalloc-init consensus=1` and without `--rejoin`",
     router_option="--ipalloc-init",
 )
 IPAM_ONLY_OBSERVERS = FindingType(

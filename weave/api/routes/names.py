@@ -51,7 +51,7 @@ async def _resolve_name(call: ApiCall) -> ApiReply:
 async def _add_dns_name(call: ApiCall) -> ApiReply:
     fqdn = call.text_argument("fqdn")
     assert fqdn is not None
-    await call.components.name_registrar.add(call.path_parameters["container"], fqdn, call.address_from_url_path())
+    await call.control.add_dns_name(call.path_parameters["container"], fqdn, call.address_from_url_path())
     return DONE
 
 

@@ -40,7 +40,10 @@ def list_names(as_json: bool) -> None:
 )
 @click.option("-h", "--fqdn", metavar="NAME", help="DNS name to register (the container's name).")
 def dns_add(words: Sequence[str], fqdn: str | None) -> None:
-    """Register a DNS name for a container, or for arbitrary addresses."""
+    """Register a DNS name for a container, or for arbitrary addresses.
+
+    A name without a container belongs to the network: it outlasts this host, and any host can remove it.
+    """
     router = router_client()
     owner_id, addresses, name = _parse_record_arguments(words, fqdn)
     if name is None:
@@ -79,7 +82,7 @@ def dns_remove(words: Sequence[str], fqdn: str | None) -> None:
 
 
 def _warn_of_remote_names(router: Client, owner_id: str, addresses: Sequence[str], fqdn: str | None) -> None:
-    """Warn of each matching DNS record that remains, because a router removes only its own records."""
+    """Warn of each matching DNS record that remains, because it belongs to another host's container or older router."""
     records = router.request_json("GET", "name")
     assert isinstance(records, list)
     for record in records:

@@ -74,10 +74,13 @@ def set_options(arguments: Sequence[str], root: Path) -> None:
 @click.argument("names", nargs=-1, required=True, metavar="OPTION...")
 @root_option
 def unset_options(names: Sequence[str], root: Path) -> None:
-    """Return options to their defaults, and restart the service if it is running."""
+    """Return options to their defaults, and restart the service if it is running.
+
+    Unsetting `password-file` sets `no-password`, which turns authentication and encryption off.
+    """
     text, messages = _read_options_file(root)
     values = _values_by_option(text)
-    options = [option for name in names for option in _option_spellings_in_file(name, values)]
+    options = [option for name in names for option in _options_to_unset(name, values)]
     _apply_options(root, text, environment.unset_options(text, options), messages)
 
 
@@ -133,6 +136,16 @@ def _option_spellings_in_file(name: str, values: dict[str, list[str]]) -> list[s
     return [option for option in values if option in spellings]
 
 
+def _options_to_unset(name: str, values: dict[str, list[str]]) -> list[str]:
+    """Return the options that `weave config unset NAME` removes. `--password-file` applies even if it is omitted."""
+    option = f"--{name.removeprefix('--')}"
+    if option == "--password-file":
+        return [option]
+    if option == environment.NO_PASSWORD_OPTION:
+        return [option] if option in values else []
+    return _option_spellings_in_file(name, values)
+
+
 def _values_by_option(text: str) -> dict[str, list[str]]:
     """Return the values of each option in the options file. The value of a flag is an empty string."""
     values: dict[str, list[str]] = {}
@@ -162,7 +175,7 @@ def _apply_options(root: Path, before: str, after: str, syntax_errors: Sequence[
     for option in (*SHARED_OPTIONS, "--password-file"):
         if option != "--cluster-peer" and old_values.get(option) != new_values.get(option):
             click.echo(f"weave: all hosts must agree on {option}; make the same change on the other hosts", err=True)
-    if "--password-file" in old_values and "--password-file" not in new_values:
+    if environment.NO_PASSWORD_OPTION in new_values.keys() - old_values.keys():
         click.echo("weave: without a password, any machine that can connect to this host can join", err=True)
     if root == HOST_ROOT:
         _restart_or_roll_back(before)

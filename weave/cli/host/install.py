@@ -48,8 +48,9 @@ root_option = click.option(
 def install(peers: Sequence[str], host: str | None, relay: bool, undo: bool, root: Path) -> None:
     """Write the systemd units, options and password of the router. The service starts only with --relay.
 
-    PEERs are other hosts to connect to, which must have the same password. `weave router --help` lists the router
-    options. Run this command again after each upgrade of weave. Your options and password are kept.
+    PEERs are other hosts to connect to, which must have the same password. On a host that replaces a member of a
+    network, add --rejoin. `weave router --help` lists the router options.
+    Run this command again after each upgrade of weave. Your options and password are kept.
     """
     from weave.install.environment import split_router_arguments
 
@@ -126,13 +127,16 @@ def check_host(package: "PackageLayout", options: Sequence[str]) -> None:
 
 
 def _install_service(peers: Sequence[str], options: Sequence[str], root: Path, *, is_relay: bool) -> None:
-    from weave.install import files, validation
+    from weave.install import environment, files, validation
     from weave.install.layout import post_install_instructions, start_command
 
     package = files.installed_package()
     validate_peer_arguments(peers)
     if root == Path("/"):
         check_host(package, options)
+    if root == Path("/") and _would_close_open_network(options):
+        options = [*options, environment.NO_PASSWORD_OPTION]
+        click.echo("weave: this host's network has no password; adding --no-password to keep it connected", err=True)
     if options:
         validation.check_systemd_service_options(root, peers, None, options)
         _refuse_ipam_range_change(options, root)
@@ -141,6 +145,11 @@ def _install_service(peers: Sequence[str], options: Sequence[str], root: Path, *
     is_scripted = bool(script_mode)
     if root == Path("/") and not is_scripted and shutil.which("haproxy") is None:
         click.echo("policies with HTTP rules need haproxy, which is not installed (Debian: apt install haproxy)")
+    if files.is_password_file_missing(root) and not peers:
+        raise LocalError(
+            "this host has no password yet, and needs the password of its network: write the output of "
+            "`weave password` on another host to /etc/weave/password (mode 600), and run this command again"
+        )
     if files.is_password_file_missing(root):
         raise LocalError(
             f"this host has no password yet, and needs the same password as {peers[0]}: run "
@@ -164,6 +173,23 @@ def _install_service(peers: Sequence[str], options: Sequence[str], root: Path, *
     else:
         steps.insert(0, f"Start it: {command}")
     _print_next_steps(steps)
+
+
+def _would_close_open_network(options: Sequence[str]) -> bool:
+    """Return whether the router has peers without a password, but would use the installed password after a restart.
+
+    In an older release, the lack of `--password-file` has turned the password off.
+    """
+    from weave.install import files
+    from weave.install.installed_host import default_password_arguments
+
+    if not default_password_arguments([*files.router_arguments(Path("/")), *options], {}):
+        return False
+    try:
+        router = Client().report()["Router"]
+    except Unreachable:
+        return False
+    return not router["Encryption"] and sum(peer["Reachable"] for peer in router["Peers"]) > 1
 
 
 def _weave_executable(package: "PackageLayout", root: Path) -> str:
@@ -209,7 +235,7 @@ def _join_network(host: str, peers: Sequence[str], options: Sequence[str], root:
     all_peers = [host, *peers]
     validate_peer_arguments(all_peers)
     package = files.installed_package()
-    if shared := environment.parse_option_values(options, (*SHARED_OPTIONS, "--password-file")):
+    if shared := environment.parse_option_values(options, (*SHARED_OPTIONS, "--password-file", "--no-password")):
         raise click.UsageError(f"a joining host takes {min(shared)} from {host}; omit that option")
     validation.parse_settings_after_install(root, all_peers, None, options)
 

@@ -6,7 +6,7 @@ import socket
 import subprocess
 import sys
 import time
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -21,7 +21,8 @@ from weave.config.options import argparse_actions_by_option, build_parser
 from weave.config.settings import Settings, parse_settings, strip_password_argument
 from weave.defaults import LOG_LINK_NAME, RESET_ERROR_NAME
 from weave.errors import LocalError, WeaveError
-from weave.system.router_command import LAUNCH, SERVICE, start_command
+from weave.install.installed_host import default_password_arguments, is_service_state_dir
+from weave.system.router_command import LAUNCH, SERVICE, SERVICE_OPTIONS, start_command
 
 if TYPE_CHECKING:
     from click.shell_completion import CompletionItem
@@ -97,8 +98,21 @@ def _print_usage_error(message: str) -> int:
 def router(words: Sequence[str]) -> None:
     """Run the router of this host in the foreground."""
     kept, secret = strip_password_argument(words)
-    command = _router_command(kept)
-    os.execve(command[0], command, _router_environment(secret))  # noqa: S606 - weave's router
+    environment = _router_environment(secret)
+    command = _router_command(_with_installed_password(kept, environment))
+    os.execve(command[0], command, environment)  # noqa: S606 - weave's router
+
+
+def _with_installed_password(arguments: Sequence[str], environment: Mapping[str, str]) -> list[str]:
+    """Return the router's arguments with the password of `weave install`, unless they decide about the password."""
+    default = default_password_arguments(arguments, environment)
+    if default:
+        click.echo(
+            f"weave: no option names a password, so the router uses {default[0]}; "
+            f"`weave config get` shows mistakes in {SERVICE_OPTIONS}",
+            err=True,
+        )
+    return [*default, *arguments]
 
 
 @click.command(
@@ -127,6 +141,9 @@ def launch(words: Sequence[str], log_file: Path | None, as_json: bool) -> None:
         command = [sys.executable, "-P", "-m", "weave", "launch", *launch_options, *kept]
         os.execve(command[0], command, environment)  # noqa: S606 - this same command
     settings = parse_settings(kept, environment)
+    if is_service_state_dir(settings.state_dir):
+        kept = _with_installed_password(kept, environment)
+        settings = parse_settings(kept, environment)
     api = Client(settings.socket)
     if _fetch_router_http_status(api) is not None:
         raise LocalError("weave is already running; you can stop it with `weave stop`.")

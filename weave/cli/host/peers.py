@@ -99,7 +99,11 @@ def _warn_of_peers_restored_at_restart() -> None:
 )
 @with_output_options
 def rmpeer(peers: Sequence[str], as_json: bool) -> None:
-    """Take over the address space of permanently dead peers. PEER is a peer name or a nickname."""
+    """Remove permanently dead hosts, and take over their address space. PEER is a peer name or a nickname.
+
+    All hosts forget the containers, DNS names and nickname of a removed host, and stop dialling it. A router still
+    dials the peers in its options.
+    """
     errors: list[Refused] = []
     done: list[object] = []
     for peer in peers:

@@ -40,6 +40,8 @@ log = logging.getLogger("weave.exposure")
 
 TABLE = "router.exposed"
 OUTBOUND_TABLE = "router.outbound_gateways"
+REPLACE_TIMEOUT_S = 10.0
+"""How long to wait for another host to grant the IP that replaces a conflicting IP of the bridge."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -157,6 +159,25 @@ class HostExposure:
                 await self._remove_from_bridge(address)
         if self._address_manager.bridge_ip is None:
             self._address_manager.adopt_bridge_ip(self._choose_primary_address())
+
+    async def give_up_address(self, address: IPInterface) -> None:
+        """Remove an IP that another host uses from the bridge, and replace it with a new IP for the same purposes."""
+        exposed = self._exposed_addresses.get(address)
+        is_snat_gateway = address in self._snat_gateways
+        is_primary = address == self._address_manager.bridge_ip
+        await self._delete_exposed_address_record(address)
+        await self._store.commit([Delete(OUTBOUND_TABLE, str(address).encode())])
+        self._snat_gateways.discard(address)
+        await self._name_registrar.remove(EXPOSE_OWNER_ID, None, address.ip)
+        await self._remove_from_bridge(address)
+        if is_primary:
+            self._address_manager.adopt_bridge_ip(self._choose_primary_address())
+        with trio.fail_after(REPLACE_TIMEOUT_S):
+            await self._address_manager.ensure_bridge_ip()
+            if exposed is not None:
+                await self.expose((DynamicIpRequest(address.network),), None, masquerade=exposed.masquerade)
+            if is_snat_gateway:
+                await self.ensure_snat_gateway(address.network)
 
     async def _remove_from_bridge(self, address: IPInterface) -> None:
         async with self._lock:

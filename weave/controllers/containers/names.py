@@ -1,7 +1,7 @@
 """Register the DNS names of local containers: add them to the DNS record store, gossip them, and persist them.
 
-A name exists until its container is detached or a user removes it. A name without a container (`weave dns-add` for an
-external host) survives restarts. After a change of `--dns-domain`, the stored names move to the new domain.
+A name exists until its container is detached or a user removes it. After a change of `--dns-domain`, the stored names
+move to the new domain. `weave.controllers.names.external_names` serves the names of external addresses.
 """
 
 import logging
@@ -18,7 +18,7 @@ from weave.config.options import DEFAULT_DNS_DOMAIN
 from weave.controllers.component import Component
 from weave.controllers.containers.removed_names import DnsNameTombstones
 from weave.dns import RecordStore
-from weave.dns.entry import decode_name_entry, encode_name_entry
+from weave.dns.entry import decode_name_entry, encode_name_entry, is_external_entry
 from weave.dns.labels import move_to_domain, qualify_name
 from weave.errors import LocalError, WeaveError
 from weave.hooks import Hook
@@ -97,7 +97,8 @@ class NameRegistrar:
         if self._record_store is not None:
             await self._move_stored_names(self._record_store.domain)
         for key, value in sorted((await self._store.read(TABLE)).items()):
-            self._publish(key, value)
+            if not is_external_entry(value):
+                self._publish(key, value)
 
     async def _move_stored_names(self, domain: str) -> None:
         """Record the current domain in the state file, and move the names of former domains to it."""
@@ -196,7 +197,13 @@ class NameRegistrar:
     def apply_dns_gossip(self, changes: Sequence[ChannelChange]) -> None:
         """Pass changed entries of other peers to the DNS record store."""
         if self._record_store is not None:
-            self._record_store.entries_changed([(change.owner, change.key, change.value) for change in changes])
+            self._record_store.entries_changed(
+                [
+                    (change.owner, change.key, change.value)
+                    for change in changes
+                    if not is_external_entry(change.value or b"")
+                ]
+            )
 
     def resolve(self, name: str) -> list[IPAddress]:
         """Return the addresses of a name in the weave domain."""

@@ -177,9 +177,9 @@ class ContainerRecovery:
     async def _remove_addresses(
         self, attachment: ContainerAttachment, addresses: Sequence[IPInterface], reason: object
     ) -> None:
-        """Remove conflicting IP addresses from a container that has no record in the state file."""
+        """Remove IP addresses from a container, because they have another user."""
         log.warning(
-            "address conflict: removing the IP from a container that is not recorded in the state file",
+            "address conflict: removing the IP from a container",
             extra=fields(
                 container=attachment.container,
                 interface=attachment.interface,
@@ -225,17 +225,17 @@ class ContainerRecovery:
     async def _handle_failed_claim(self, orphan: ContainerAttachment, address: IPInterface, reason: WeaveError) -> None:
         """Remove the IP from the container if its IPAM claim failed with an address conflict; log any other error."""
         if isinstance(reason, Conflict):
-            await self._remove_conflicting_address(orphan, address, reason)
+            await self.remove_conflicting_address(orphan, address, reason)
             return
         log.error(
             "a container uses an address that this host cannot claim in IPAM",
             extra=fields(container=orphan.container, address=address, reason=reason),
         )
 
-    async def _remove_conflicting_address(
-        self, orphan: ContainerAttachment, address: IPInterface, reason: Conflict
+    async def remove_conflicting_address(
+        self, orphan: ContainerAttachment, address: IPInterface, reason: Conflict | str
     ) -> None:
-        """Remove a conflicting IP address from a recovered container's interface and from its record."""
+        """Remove a conflicting IP address from a container's interface and from its record."""
         async with self._container_locks.hold(orphan.container):
             held = self._attachment_records.attachments.get(attachment_key(orphan))
             if held is None or address not in held.addresses:

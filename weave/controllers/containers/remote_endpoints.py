@@ -36,6 +36,13 @@ class RemoteConflictChecker:
             if endpoint.container != container and any(address == held.ip for held in endpoint.addresses):
                 raise Conflict(f"{address} is in use by {self._describe_endpoint(endpoint)}; choose another address")
 
+    def describe_user_of(self, address: IPAddress) -> str:
+        """Name the container or the bridge of another host that has the address; empty if there is none."""
+        for endpoint in self._list_remote_endpoints():
+            if any(address == held.ip for held in endpoint.addresses):
+                return self._describe_endpoint(endpoint)
+        return ""
+
     def check_mac_unused(self, mac: str) -> None:
         """Raise `Conflict` if an interface on another host has the MAC."""
         for endpoint in self._list_remote_endpoints():

@@ -10,6 +10,7 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 import trio
 
 from store import Store
+from store.changes import Change
 from weave.addresses import IPAddress
 from weave.api import codes
 from weave.api.control import HostAddresses
@@ -59,8 +60,13 @@ class HostAddressController:
         ring_owners: Callable[[], Collection[PeerName]],
         on_changed: Callable[[], None],
         protect_addresses: Callable[[Mapping[IPAddress, str]], None],
+        stop_dialling: Callable[[PeerName, Collection[IPAddress]], None],
     ) -> None:
-        """`protect_addresses` gets the addresses of all hosts and this host's gateways, each with a description."""
+        """`protect_addresses` gets the addresses of all hosts and this host's gateways, each with a description.
+
+        `stop_dialling` gets each removed host, with the addresses that no other host has.
+        """
+        self._stop_dialling = stop_dialling
         self._mesh = mesh
         self._local_peer = local_peer
         self._bridge = bridge
@@ -114,8 +120,9 @@ class HostAddressController:
         return self._host_addresses, self._is_host_list_complete
 
     def nicknames(self) -> dict[PeerName, str]:
-        """Return the nicknames of all hosts, including hosts that have been down for a long time."""
-        return {name: host.nickname for name, host in self._host_directory.hosts.items()}
+        """Return the nicknames of all hosts that were not removed, even if they have been down for a long time."""
+        removed = self._mesh.core.removed_peers()
+        return {name: host.nickname for name, host in self._host_directory.hosts.items() if name not in removed}
 
     def _warnings(self) -> list[Finding]:
         if len(self._local_addresses) <= MAX_ADDRESSES:
@@ -144,6 +151,7 @@ class HostAddressController:
         known = {peer.name for peer in peers}
         if self._host_directory.hosts.keys() - known and trio.current_time() > self._started_at + FORGET_AFTER_S:
             rows += self._host_directory.retain_peers(known.union(self._ipam_range_owners()))
+        rows += self._forget_removed_hosts()
         was_complete = self._is_host_list_complete
         self._is_host_list_complete = self._is_host_list_complete or self._initial_sync.is_finished()
         if rows:
@@ -157,6 +165,13 @@ class HostAddressController:
             ]
             self._report_addresses()
             self._on_changed()
+
+    def _forget_removed_hosts(self) -> list[Change]:
+        hosts, removed = self._host_directory.hosts, self._mesh.core.removed_peers()
+        for name in sorted(removed & hosts.keys()):
+            in_use = (host.addresses for other, host in hosts.items() if other not in removed)
+            self._stop_dialling(name, hosts[name].addresses.difference(*in_use))
+        return self._host_directory.retain_peers(hosts.keys() - removed)
 
     def _report_addresses(self) -> None:
         self._protect_addresses(

@@ -4,7 +4,7 @@ A host lists its addresses in its peer record, under `addrs`. An older router re
 so only its advertised underlay addresses are known.
 
 The mesh forgets a host that is down, but the host may still run other servers. So the directory keeps the host, also in
-the state file, for as long as the host owns address space: until `weave rmpeer` or `weave reset`.
+the state file, for as long as the host owns address space, or until `weave rmpeer` or `weave reset`.
 """
 
 from collections.abc import Collection, Iterable, Mapping

@@ -28,5 +28,6 @@ def build(
         ring_owners=ring_owners,
         on_changed=core.endpoint_watch.increment,
         protect_addresses=protect_addresses,
+        stop_dialling=core.stop_dialling_removed_host,
     )
     return Feature(name="hosts", stage=Stage.BEFORE_CONTAINERS, controller=hosts, parts=(hosts.component,))

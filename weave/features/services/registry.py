@@ -17,6 +17,7 @@ from weave.api.errors import Conflict, NotFound
 from weave.api.services import ServiceSpec, check_service_name
 from weave.controllers.containers.addresses import AddressManager
 from weave.controllers.replicated import ReplicatedMap
+from weave.defaults import SERVICE_OWNER_PREFIX
 from weave.errors import LocalError
 from weave.features.services.changes import describe_changes
 from weave.features.services.external_ips import ExternalIpController
@@ -27,7 +28,7 @@ from weave.names import PeerName
 
 log = logging.getLogger("weave.services")
 
-OWNER_PREFIX = "weave:service/"
+OWNER_PREFIX = SERVICE_OWNER_PREFIX
 """The prefix of the IPAM owner id of a service IP. The service name follows the prefix."""
 PSEUDO_PEER = PeerName("services")
 """The pseudo peer name under which service IPs are reported as in use, so that the allocator skips them."""

@@ -4,9 +4,9 @@ Each peer gossips the id of its ring, along with its free address count. A few p
 allocation. A peer without a ring joins the ring of the reachable peers. If there is no such ring, `--ipalloc-init`
 selects how to create it.
 
-A peer never switches rings, because it would lose addresses that are in use. If two rings meet, one ring takes
-precedence (`RingBootstrap.ring_precedence`). Peers of the other ring keep their addresses, but stop allocating until an
-operator resolves the conflict.
+Only a solo host switches rings (`IpamCore.switch_ring`). The mesh keeps all other networks separate, but older routers
+do not. If two rings meet in one mesh, one ring takes precedence (`RingBootstrap.ring_precedence`). Peers of the other
+ring keep their addresses, but stop allocating until an operator resolves the conflict.
 """
 
 from collections.abc import Iterable
@@ -98,6 +98,15 @@ class RingBootstrap:
         """Update the set of reachable remote peers."""
         self._reachable_peers = reachable
         self.paxos.peers_changed(reachable)
+
+    def find_ring(self, ring_id: bytes) -> InitialAllocation | None:
+        """Return the initial allocation of this ring, if a peer has published it and it is for the local range."""
+        rings = (initial for initial in self._remote_initial_allocations() if initial.ring_id == ring_id)
+        return next(filter(self._matches_local_range, rings), None)
+
+    def has_other_member(self, ring_id: bytes) -> bool:
+        """Return whether another peer, reachable or not, is known to run this ring."""
+        return any(peer != self._local_peer and hint.ring_id == ring_id for peer, hint in self.free_space_hints.items())
 
     # --- without a ring ------------------------------------------------------------------------------------------
 

@@ -27,10 +27,10 @@ class ObserverMode:
 
 @dataclass(frozen=True, slots=True)
 class RejoinMode(ObserverMode):
-    """The mode of a first host that has lost its state file: it waits for the ring of its earlier network."""
+    """The mode of a host that was rebuilt or has lost its state file: it waits for the ring of its earlier network."""
 
-    leftover_state_description: str
-    """What the earlier router left on this host."""
+    leftover_state_description: str = ""
+    """What the earlier router left on this host; empty with `--rejoin`."""
 
 
 InitMode: TypeAlias = ConsensusMode | SeedMode | ObserverMode

@@ -13,11 +13,13 @@ The columns are the key, its meaning and its value. In a Paxos entry, `expected`
 Each address family has its own allocator, which ignores the keys of the other family.
 """
 
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import TypeAlias
 
 from weave import wire
 from weave.addresses import IPNetwork, ip_network
+from weave.errors import RemoteError
 from weave.ipam.blocks import AddressBlock, AllocationRange
 from weave.ipam.bootstrap.initial_allocation import InitialAllocation
 from weave.ipam.bootstrap.paxos import Vote
@@ -87,7 +89,8 @@ class GossipKeyCodec:
     """Builds the IPAM gossip keys of one address family, and decodes the gossip entries."""
 
     def __init__(self, address_range: AllocationRange) -> None:
-        suffix = b"%d" % address_range.family
+        self.family = address_range.family
+        suffix = b"%d" % self.family
         self.initial, self.vote, self.observer, self.hint, self.joining = (
             prefix + suffix for prefix in (b"seed", b"paxos", b"wish", b"free", b"joining")
         )
@@ -140,6 +143,15 @@ def decode_entry(key: bytes, value: bytes) -> AnyEntry | None:
     """Decode an entry of any range; return None for an unknown key; raise `RemoteError` if the entry is invalid."""
     decoded = (keys.decode(key, value) for keys in _FAMILIES)
     return next((entry for entry in decoded if entry is not None), None)
+
+
+def decode_ring_membership(key: bytes, value: bytes) -> tuple[int, bytes] | None:
+    """Return the address family and the ring id in a peer's valid `free` entry; None for any other entry."""
+    for keys in _FAMILIES:
+        with suppress(RemoteError):
+            if key == keys.hint and isinstance(entry := keys.decode(key, value), FreeSpaceEntry):
+                return keys.family, entry.ring_id
+    return None
 
 
 def encode_range(ring_id: bytes, range_: OwnedRange) -> bytes:

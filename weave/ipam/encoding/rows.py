@@ -4,6 +4,8 @@
     ipam.used    key: the address        value: [ident, prefix]    the user of each address on this host, or
                                                                    "weave:reserved <peer>"
     ipam.seed    key: "seed"             value: as in gossip       the initial allocation
+                 key: "shared"           no value                  this peer created the ring alone, and has had a peer
+                 key: "claiming"         no value                  this peer still claims addresses of its solo ring
     ipam.paxos   key: "vote"             value: as in gossip       the local vote, until the initial allocation is known
 
 An IPv6 ring has its own tables (`ipam6.`). Only this peer writes the rows. An invalid row therefore means that the file
@@ -30,6 +32,8 @@ from weave.names import PeerName, parse_peer_name
 RESERVED = "weave:reserved "
 """The ident prefix that marks an address as reserved; the name of the peer follows it."""
 SEED_KEY = b"seed"
+SHARED_KEY = b"shared"
+CLAIMING_KEY = b"claiming"
 VOTE_KEY = b"vote"
 
 
@@ -42,6 +46,8 @@ class StoredIpamState:
     allocations: tuple[tuple[int, Allocation], ...]
     reservations: tuple[tuple[int, PeerName], ...]
     vote: Vote | None
+    is_shared: bool = False
+    is_claiming: bool = False
 
 
 def table_names(family: int) -> tuple[str, str, str, str]:
@@ -88,6 +94,14 @@ class IpamRowCodec:
         """Return the database writes that store the initial allocation and delete the obsolete Paxos vote."""
         return Put(self._seed, SEED_KEY, codec.encode_initial_allocation(initial)), Delete(self._paxos, VOTE_KEY)
 
+    def put_shared(self) -> Change:
+        """Return the database write that records that this peer has had a peer."""
+        return Put(self._seed, SHARED_KEY, b"")
+
+    def set_claiming(self, is_claiming: bool) -> Change:
+        """Return the database write that records whether this peer still claims addresses of its solo ring."""
+        return Put(self._seed, CLAIMING_KEY, b"") if is_claiming else Delete(self._seed, CLAIMING_KEY)
+
     def put_vote(self, vote: Vote) -> Change:
         """Return the database write that stores this peer's Paxos vote."""
         return Put(self._paxos, VOTE_KEY, codec.encode_vote(self._address_range.network, vote))
@@ -103,7 +117,8 @@ class IpamRowCodec:
             ) from exc
 
     def _decode_tables(self, tables: Mapping[str, Mapping[bytes, bytes]]) -> StoredIpamState:
-        seed = tables.get(self._seed, {}).get(SEED_KEY)
+        seed_rows = tables.get(self._seed, {})
+        seed = seed_rows.get(SEED_KEY)
         initial = None if seed is None else codec.decode_initial_allocation(self._address_range, seed)
         if initial is not None:
             self._require_same_ipam_range(initial.network)
@@ -116,7 +131,13 @@ class IpamRowCodec:
         )
         vote = self._read_vote(tables.get(self._paxos, {}).get(VOTE_KEY))
         return StoredIpamState(
-            initial, tuple(self._read_ranges(initial, tables.get(self._ring, {}))), used, reserved, vote
+            initial,
+            tuple(self._read_ranges(initial, tables.get(self._ring, {}))),
+            used,
+            reserved,
+            vote,
+            is_shared=SHARED_KEY in seed_rows,
+            is_claiming=CLAIMING_KEY in seed_rows,
         )
 
     def _require_same_ipam_range(self, stored: IPNetwork) -> None:

@@ -6,14 +6,16 @@ when the rows are durable. Requests are idempotent.
 
 from collections.abc import Collection, Iterator
 from dataclasses import dataclass
+from functools import partial
 
 from weave.addresses import IPAddress, IPInterface, IPNetwork
+from weave.defaults import SERVICE_OWNER_PREFIX
 from weave.errors import LocalError
 from weave.ipam.blocks import AllocationRange
 from weave.ipam.effects import Outcome
 from weave.ipam.encoding.rows import IpamRowCodec
 from weave.ipam.errors import AddressNotHeld, AddressTaken, Released
-from weave.ipam.limits import FREED_HOLD_S, MAX_IDENT_CHARS, MAX_PENDING, MIN_SUBNET_ADDRESSES
+from weave.ipam.limits import FREED_HOLD_S, MAX_IDENT_CHARS, MAX_PENDING, MIN_SUBNET_ADDRESSES, SERVICE_IP_OFFSET
 from weave.ipam.outbox import PendingEffects
 from weave.ipam.space import AddressPool, Allocation, Skip
 
@@ -132,11 +134,15 @@ class AddressRequestQueue:
 
     def _choose_address(self, address_request: AddressRequest) -> int | None:
         """Return a free address for a request that claims no specific address."""
-        return self._address_pool.next_free_address(
-            *address_request.bounds,
-            self._exclusion_filter(address_request),
-            from_top=self._is_for_isolated_network(address_request),
+        low, high = address_request.bounds
+        from_top = self._is_for_isolated_network(address_request)
+        search = partial(
+            self._address_pool.next_free_address, skip=self._exclusion_filter(address_request), from_top=from_top
         )
+        if not address_request.owner_id.startswith(SERVICE_OWNER_PREFIX):
+            return search(low, high)
+        offset = min(SERVICE_IP_OFFSET, (high - low) // 4)
+        return (search(low, high - offset) if from_top else search(low + offset, high)) or search(low, high)
 
     def _is_for_isolated_network(self, address_request: AddressRequest) -> bool:
         """Return whether a request is for the subnet of an isolated network."""

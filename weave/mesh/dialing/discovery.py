@@ -2,8 +2,8 @@
 
 Each chosen neighbour has a `DiscoveredTarget` with its addresses and dial history, whether it is connected or not. The
 module `neighbours` computes the neighbours, and replacements for unreachable ones. A neighbour that left the mesh is
-dialled for 24 more hours, because after a partition that may be the only chance to rejoin both sides. After a restart,
-the stored neighbours count as lost until they are in the topology again.
+dialled for as long as it owns address space, and at least for 24 hours, because after a partition that may be the only
+chance to rejoin both sides. After a restart, the stored neighbours count as lost until they are in the topology again.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from weave.mesh.dialing.neighbours import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Mapping
+    from collections.abc import Callable, Collection, Mapping
     from random import Random
 
     from weave.names import PeerName
@@ -37,10 +37,10 @@ MAX_PEERS = 1 << 14
 MAX_ADDRESSES = 8
 """The maximum number of addresses that are dialled per peer."""
 LOST_FOR_S = 24 * 3600.0
-"""How long a lost neighbour is dialled."""
+"""How long a lost neighbour is dialled. The time starts again if the neighbour still owns address space."""
 MAX_LOST = 64
-"""The maximum number of lost neighbours to dial, and of neighbours to store: twice the neighbours of a peer. The most
-recent are kept."""
+"""The maximum number of lost neighbours to dial, and of neighbours to store: twice the neighbours of a peer. Owners of
+address space are kept first, and then the most recent neighbours."""
 RESTORED_DIAL_DELAY_S = 1.0
 """The delay before stored neighbours are dialled, so that a configured address of the same peer connects first."""
 MAX_BLOCKED = 1024
@@ -50,7 +50,14 @@ MAX_BLOCKED = 1024
 class PeerDiscovery:
     """The peers known from the topology, and the neighbours selected from them for dialling."""
 
-    def __init__(self, local_peer: PeerName, rng: Random, full_mesh_peers: int) -> None:
+    def __init__(
+        self,
+        local_peer: PeerName,
+        rng: Random,
+        full_mesh_peers: int,
+        address_owners: Callable[[], Collection[PeerName]],
+    ) -> None:
+        self._address_owners = address_owners
         self._local_peer = local_peer
         self._rng = rng
         self._max_full_mesh_size = full_mesh_peers
@@ -67,7 +74,7 @@ class PeerDiscovery:
         self.selected_neighbours: dict[PeerName, DiscoveredTarget] = {}
         """The neighbours that should be connected now."""
         self.lost_neighbours: dict[PeerName, DiscoveredTarget] = {}
-        """Neighbours that were connected and then left the mesh."""
+        """Neighbours that have left the mesh, and are still dialled."""
 
     def set_known_peers(self, peers: Mapping[PeerName, tuple[str, ...]]) -> bool:
         """Replace the known peers and their addresses; return whether anything changed."""
@@ -80,13 +87,7 @@ class PeerDiscovery:
             self._nearest_ring_peers = None
         self._addresses_by_known_peer = known
         self._rejoined_neighbours.update(self.lost_neighbours.keys() & known.keys())
-        left = {name: neighbour for name, neighbour in self.selected_neighbours.items() if neighbour.was_connected}
-        lost = [
-            (name, neighbour)
-            for name, neighbour in {**self.lost_neighbours, **left}.items()
-            if name not in known and name not in self._blocked_address_by_peer
-        ]
-        self.lost_neighbours = dict(lost[-MAX_LOST:])
+        self.lost_neighbours = self._neighbours_to_redial()
         self.selected_neighbours = {
             name: neighbour for name, neighbour in self.selected_neighbours.items() if name in known
         }
@@ -97,6 +98,27 @@ class PeerDiscovery:
             claimed = {key for name in known for key in self.addresses_of(name)}
             self._blocked_addresses = {key: None for key in self._blocked_addresses if key in claimed}
         return True
+
+    def _neighbours_to_redial(self) -> dict[PeerName, DiscoveredTarget]:
+        """Return the neighbours that are not in the topology, and that were connected or own address space."""
+        absent = [
+            neighbour
+            for name, neighbour in {**self.lost_neighbours, **self.selected_neighbours}.items()
+            if name not in self._addresses_by_known_peer and name not in self._blocked_address_by_peer
+        ]
+        owners = self._address_owners() if absent else ()
+        lost = [neighbour for neighbour in absent if neighbour.was_connected or neighbour.name in owners]
+        lost.sort(key=lambda neighbour: neighbour.name in owners)
+        return {neighbour.name: neighbour for neighbour in lost[-MAX_LOST:]}
+
+    def _expire_lost_neighbours(self, now: float) -> None:
+        for name, lost in list(self.lost_neighbours.items()):
+            if now < lost.disconnected_since + LOST_FOR_S:
+                continue
+            if name in self._address_owners():
+                lost.disconnected_since = now
+            else:
+                del self.lost_neighbours[name]
 
     def restore_stored_peers(self, peers: Mapping[PeerName, tuple[str, ...]], now: float) -> None:
         """Add the stored neighbours of the previous router process as lost neighbours."""
@@ -177,9 +199,7 @@ class PeerDiscovery:
 
         Skip the addresses in `user_keys`: the planner dials them as configured targets.
         """
-        self.lost_neighbours = {
-            name: lost for name, lost in self.lost_neighbours.items() if now < lost.disconnected_since + LOST_FOR_S
-        }
+        self._expire_lost_neighbours(now)
         own = self._desired_neighbours()
         replacing = self._replacement_neighbours(now, up)
         candidates: dict[PeerName, DiscoveredTarget] = {}

@@ -39,7 +39,7 @@ from weave.mesh.dialing.link_table import ConnectedPeers, LiveConnection, LiveCo
 from weave.mesh.dialing.neighbours import FULL_MESH_PEERS, max_full_mesh_size
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Iterator, Mapping, Sequence
+    from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
     from random import Random
 
     from weave.names import PeerName
@@ -120,12 +120,19 @@ class DialPlan:
 class DialPlanner:
     """Decides which addresses this peer dials and which connections it closes."""
 
-    def __init__(self, *, local_peer: PeerName, rng: Random, config: PlannerConfig) -> None:
+    def __init__(
+        self,
+        *,
+        local_peer: PeerName,
+        rng: Random,
+        config: PlannerConfig,
+        address_owners: Callable[[], Collection[PeerName]] = frozenset,
+    ) -> None:
         self._rng = rng
         self._config = config
         self._targets: dict[str, ConfiguredDialTarget] = {}
         self._discovery = PeerDiscovery(
-            local_peer, rng, max_full_mesh_size(config.conn_limit, config.max_full_mesh_peers)
+            local_peer, rng, max_full_mesh_size(config.conn_limit, config.max_full_mesh_peers), address_owners
         )
         self._live_connections = LiveConnectionTable(self._discovery.addresses_of)
         self._dials_in_progress: dict[str, ConfiguredDialTarget | DiscoveredTarget] = {}
@@ -170,6 +177,19 @@ class DialPlanner:
                 self._discovery.block_address(key, up, None if target is None else target.peer)
         self._schedule_replan(now)
 
+    def has_targets(self) -> bool:
+        """Return whether the user has configured an address other than this peer's own."""
+        return any(not target.has_permanent_failure for target in self._targets.values())
+
+    def is_target(self, address: str) -> bool:
+        """Return whether the user has configured this address."""
+        return self._normalize_address(address) in self._targets
+
+    def expected_peer(self, address: str) -> PeerName | None:
+        """Return the stored or discovered peer for which this address is being dialled; otherwise None."""
+        attempt = self._dials_in_progress.get(self._normalize_address(address) or "")
+        return attempt.name if isinstance(attempt, DiscoveredTarget) else None
+
     def _remove_target(self, key: str) -> None:
         """Remove a configured peer address, and ignore the result of any dial in progress to that address."""
         target = self._targets.pop(key, None)
@@ -194,7 +214,7 @@ class DialPlanner:
         return self._discovery.peers_to_store(self._live_connections.remote_ips())
 
     def remove_peers(self, peers: Collection[PeerName], now: float) -> None:
-        """Stop dialling discovered peers that have left the network or were revoked."""
+        """Stop dialling discovered peers that have left the network, or were removed or revoked."""
         self._discovery.remove(peers)
         self._schedule_replan(now)
 

@@ -16,12 +16,13 @@ from weave import wire
 from weave.errors import RemoteError
 from weave.mesh.dialing import stored_peers
 from weave.mesh.gossip.entries import GossipEntry
+from weave.mesh.members import removal
 from weave.mesh.messages import decode_entry
 from weave.names import PEER_NAME_BYTES, PeerName, peer_name_from_bytes, peer_name_to_bytes
 
 ENTRY_TABLE = "mesh_entry"
 IDENTITY_TABLE = "mesh_identity"
-TABLES = (ENTRY_TABLE, IDENTITY_TABLE, stored_peers.TABLE)
+TABLES = (ENTRY_TABLE, IDENTITY_TABLE, stored_peers.TABLE, removal.TABLE)
 
 Tables: TypeAlias = Mapping[str, Mapping[bytes, bytes]]
 

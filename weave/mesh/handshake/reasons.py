@@ -60,6 +60,13 @@ class RefusalReason(Enum):
         "run `weave password` on a remaining host, and restart the refused router with that password",
     )
     REVOKED_HERE = 16, "this host was revoked", True, 'to join it as a new host, follow "Revoke a host" in the guide'
+    OTHER_NETWORK = (
+        17,
+        "the two ends belong to different networks",
+        True,
+        'correct the peer address, or follow "Two networks" in the troubleshooting guide',
+    )
+    ADDRESS_REUSED = 18, "the dialled address no longer belongs to a member of the network", False
     OTHER_CLUSTER = 20, "the two ends are in different clusters", True, "specify such a host with --cluster-peer"
     NO_CLUSTER = 21, "the dialled router has no --cluster-name", True, "upgrade that router and name its cluster"
     CLUSTER_CONFLICT = 22, "the clusters cannot be joined", True

@@ -5,7 +5,7 @@ The view comes from the records in the channel `topology` and from the current l
 simulated peers share one result cache (`RouteCache`).
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 
 from weave.addresses import join_host_port
@@ -141,6 +141,10 @@ class MeshTopologyView:
     def peer_record(self, name: PeerName) -> PeerRecord | None:
         """Return the description that a peer has published of itself (nickname, addresses, capabilities), or None."""
         return self._topology.peers.get(name)
+
+    def advertised_features(self) -> list[Mapping[str, object]]:
+        """Return the capabilities in each known peer record."""
+        return [record.features for record in self._topology.peers.values() if record.features]
 
     def dialable_addresses(self, root: int) -> Addresses:
         """Return the addresses at which the reachable peers may be dialled, cached by `root`, the topology's hash."""

@@ -204,3 +204,21 @@ def test_restart_restarts_only_a_router_that_the_service_started(
     monkeypatch.setattr(config, "start_command", lambda _socket: SERVICE)
     monkeypatch.setattr(files, "systemd_service_state", lambda: state)
     assert (message in run("restart").output, systemctl_calls) == (True, calls)
+
+
+@pytest.mark.parametrize("off", ["unset password-file", "set no-password"])
+@pytest.mark.parametrize("on", ["unset no-password", "set password-file /etc/weave/password"])
+@pytest.mark.parametrize("options", [PASSWORD, ""])
+def test_the_password_is_turned_off_explicitly(
+    off: str, on: str, options: str, configure: Callable, options_file: Path
+) -> None:
+    options_file.write_text(f"WEAVE_OPTIONS={options}\n")
+    assert "any machine that can connect to this host can join" in configure(off).stderr
+    assert options_file.read_text() == "WEAVE_OPTIONS=--no-password\n"
+    assert configure(on).exit_code == 0
+    assert options_file.read_text() == f"WEAVE_OPTIONS={PASSWORD}\n"
+
+
+def test_a_host_that_rejoins_generates_no_password(run: Run, tmp_path: Path) -> None:
+    assert "needs the password of its network" in run("install", "--rejoin", "--root", str(tmp_path)).stderr
+    assert not (tmp_path / "etc/weave/password").exists()

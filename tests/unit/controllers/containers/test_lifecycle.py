@@ -279,7 +279,7 @@ async def test_a_container_in_no_record_keeps_its_addresses_but_for_those_of_oth
 
 async def test_the_names_of_a_container_live_as_long_as_its_last_interface(autojump_clock: MockClock) -> None:
     async with fake_host() as made:
-        await made.name_registrar.add("weave:extern", "db.weave.local", ip_address("192.0.2.9"))
+        await made.name_registrar.add("unattached", "db.weave.local", ip_address("192.0.2.9"))
         before = await made.state()
         await made.containers.attach(spec(fqdns=["web.weave.local"]))
         await made.containers.attach(spec(interface="eth0", fqdns=["www.weave.local"]))

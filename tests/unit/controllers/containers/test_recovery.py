@@ -151,11 +151,11 @@ async def test_containers_attach_if_the_copy_cannot_be_written(start):
 async def test_a_restore_revives_no_removed_name(start, is_added_again):
     address = ip_address("192.0.2.1")
     async with start(SlowStore()) as host:
-        await host.name_registrar.add("weave:extern", "printer", address)
+        await host.name_registrar.add("unattached", "printer", address)
         backup = await backup_of(host.store)
         await host.name_registrar.remove(None, "printer", None)
         if is_added_again:
-            await host.name_registrar.add("weave:extern", "printer", address)
+            await host.name_registrar.add("unattached", "printer", address)
     async with start(backup, is_outdated=True) as host:
         assert host.name_registrar.resolve("printer") == ([address] if is_added_again else [])
 
@@ -172,7 +172,7 @@ async def test_names_move_to_a_new_domain(start, domains):
     store = SlowStore()
     async with start(store, domain=domains[0]) as host:
         await host.containers.attach(spec("blue", fqdns=[f"db.prod.{domains[0]}"]))
-        await host.name_registrar.add("weave:extern", "printer", ip_address("192.0.2.1"))
+        await host.name_registrar.add("unattached", "printer", ip_address("192.0.2.1"))
     for domain in domains[1:]:
         async with start(store, domain=domain) as host:
             assert [entry.fqdn for entry in host.record_store.entries()] == [f"db.prod.{domain}", f"printer.{domain}"]
@@ -186,7 +186,7 @@ async def test_names_move_to_a_new_domain(start, domains):
 
 async def test_a_restore_after_a_change_of_the_domain_revives_no_removed_name(start):
     async with start(SlowStore()) as host:
-        await host.name_registrar.add("weave:extern", "printer", ip_address("192.0.2.1"))
+        await host.name_registrar.add("unattached", "printer", ip_address("192.0.2.1"))
         backup = await backup_of(host.store)
     async with start(host.store, domain="weave.internal.") as host:
         await host.name_registrar.remove(None, "printer", None)

@@ -1,0 +1,236 @@
+"""The DNS names of external addresses (`weave dns add ADDRESS`), which are configuration of the network.
+
+The names are in a durable channel, without the domain. Every host resolves them from its own replica, and
+any host may remove them. Older routers and joined clusters read only the channel `dns`. So the writer of a name also
+publishes the name there; while the writer is unreachable, the reachable host with the lowest peer name does.
+
+The writer also stores the name in the table of `NameRegistrar`, where an older release reads and changes it. At
+start-up, that table therefore decides which names this host has added or removed.
+"""
+
+from collections import Counter
+from collections.abc import Sequence
+from contextlib import suppress
+from math import inf
+
+import trio
+
+from store import Store
+from store.changes import Change, Delete, Put
+from weave.addresses import IPAddress, ip_address
+from weave.controllers.component import Component
+from weave.controllers.containers import names
+from weave.controllers.containers.removed_names import DnsNameTombstones
+from weave.controllers.lww import ChannelCodec, LwwMap, VersionedValue
+from weave.controllers.replicated import COMPACT_INTERVAL_S, ReplicatedMap
+from weave.defaults import EXTERN_OWNER_ID
+from weave.dns import RecordStore
+from weave.dns.entry import decode_name_entry, is_external_entry, is_invalid_container_ip
+from weave.dns.labels import is_valid_fqdn, qualify_name
+from weave.errors import LocalError
+from weave.mesh.gossip.entries import ChannelChange
+from weave.mesh.service import MeshService
+from weave.names import PeerName
+from weave.system.reconciler import Reconciler
+from weave.wire import WireError, expect_bool, expect_int, expect_map, pack, unpack
+
+CHANNEL = "external-names"
+"""Also the capability of a router that serves these names."""
+DEBOUNCE_S = 0.02
+
+ExternalName = tuple[str, IPAddress]
+"""A name without the weave domain, and one of its addresses."""
+
+
+def _decode_key(key: bytes) -> ExternalName:
+    name, _, text = key.decode().partition(" ")
+    try:
+        address = ip_address(text)
+    except ValueError as exc:
+        raise WireError("an external name has an invalid address") from exc
+    if str(address) != text or is_invalid_container_ip(address) or not is_valid_fqdn(f"{name}."):
+        raise WireError("an external name or its address is invalid")
+    return name, address
+
+
+def _decode_value(_name: ExternalName, value: bytes) -> VersionedValue[bool]:
+    fields = expect_map(unpack(value), "an external name")
+    exists = expect_bool(fields.get("e", False), "the existence of a name")
+    return VersionedValue(expect_int(fields.get("v"), "version", 1), exists or None)
+
+
+CODEC: ChannelCodec[ExternalName, VersionedValue[bool]] = ChannelCodec(
+    CHANNEL,
+    encode_key=lambda name: f"{name[0]} {name[1]}".encode(),
+    decode_key=_decode_key,
+    encode=lambda entry: pack({"v": entry.version, "e": True} if entry.value else {"v": entry.version}),
+    decode=_decode_value,
+)
+
+
+class ExternalNameController:
+    """Owns all records of `EXTERN_OWNER_ID` in the record store, the state file and the channel `dns`."""
+
+    def __init__(
+        self,
+        *,
+        store: Store,
+        mesh: MeshService,
+        record_store: RecordStore,
+        local_peer: PeerName,
+        removed: DnsNameTombstones,
+    ) -> None:
+        self._store = store
+        self._mesh = mesh
+        self._record_store = record_store
+        self._local_peer = local_peer
+        self._tombstones = removed
+        self._names = LwwMap[ExternalName, bool]()
+        self._reconciler = Reconciler(
+            "external names", self._reconcile, debounce_s=DEBOUNCE_S, impact="names of `weave dns add` are outdated"
+        )
+        self._replica = ReplicatedMap(
+            mesh, local_peer, store, CODEC, self._names, lambda _names: self._reconciler.trigger()
+        )
+        self._restored_entries = mesh.core.gossip_entries_of(CHANNEL, local_peer)
+        self._remote_records: dict[tuple[PeerName, bytes], bytes] = {}
+        """The external names that other peers publish in the channel `dns`."""
+        self._served_records: dict[tuple[PeerName, bytes], bytes] = {}
+        self._published_keys: set[bytes] = set()
+        self._stored_keys: set[bytes] = set()
+        self._compact_at = inf
+
+    @property
+    def component(self) -> Component:
+        """Return the task and the handlers of this controller. List it after `NameRegistrar`, which moves domains."""
+        return Component(
+            name="external names",
+            restore_state=self._import_stored_names,
+            tasks=(self._reconciler.run,),
+            gossip_handlers={CHANNEL: self._replica.receive, names.CHANNEL: self._apply_dns_gossip},
+            capabilities={CHANNEL: True},
+            on_peers_changed=self._on_peers_changed,
+            rejected_message_counts=lambda: Counter({"bad external name": self._replica.invalid_entry_count}),
+        )
+
+    async def add(self, fqdn: str, address: IPAddress) -> None:
+        """Register a name on all hosts. The call is idempotent."""
+        key, value = self._record_store.add(EXTERN_OWNER_ID, fqdn, address)
+        name = self._name_of(key, value)
+        if self._names.get(name) is None:
+            self._mesh.check_publishable(names.CHANNEL, key, value)
+            await self._replica.put(name, True)
+            self._tombstones.discard(key)
+        await self._reconciler.reconcile_now()
+
+    async def remove(self, fqdn: str | None, address: IPAddress | None) -> None:
+        """Remove the names that match all given arguments from all hosts. Succeed even if no name matches."""
+        relative = None if fqdn is None else self._without_domain(qualify_name(fqdn, self._record_store.domain))
+        matches = [
+            name for name in self._names.live_values() if relative in (None, name[0]) and address in (None, name[1])
+        ]
+        for name in matches:
+            await self._replica.put(name, None)
+        if matches:
+            self._tombstones.add(key for key, _ in self._records_of(matches).values())
+            await self._reconciler.reconcile_now()
+
+    async def _import_stored_names(self) -> None:
+        """Apply the changes that an older release, a restored backup or a new domain has made to the stored names."""
+        stored = set[ExternalName]()
+        for key, value in (await self._store.read(names.TABLE)).items():
+            with suppress(WireError):  # `NameRegistrar` has logged the row
+                if is_external_entry(value):
+                    stored.add(self._name_of(key, value))
+                    self._stored_keys.add(key)
+        written = {_decode_key(entry.key) for entry in self._restored_entries}
+        for name in sorted(stored - written, key=str):
+            if self._names.get(name) is None:
+                await self._replica.put(name, True)
+        for name in sorted(written - stored, key=str):
+            if self._writer_of(name) == self._local_peer:
+                await self._replica.put(name, None)
+
+    def _apply_dns_gossip(self, changes: Sequence[ChannelChange]) -> None:
+        for change in changes:
+            if change.value is not None and is_external_entry(change.value):
+                self._remote_records[change.owner, change.key] = change.value
+            elif self._remote_records.pop((change.owner, change.key), None) is None:
+                continue
+            self._reconciler.trigger()
+
+    def _on_peers_changed(self, _reachable: frozenset[PeerName]) -> None:
+        if self._names.all_keys():
+            self._reconciler.trigger()
+
+    async def _reconcile(self) -> None:
+        records = self._records_of(list(self._names.all_keys()))
+        writers = {record: writer for name, record in records.items() if (writer := self._writer_of(name)) is not None}
+        self._serve(writers, {key for key, _ in records.values()})
+        self._publish(dict(record for record, writer in writers.items() if self._is_publisher_for(writer)))
+        await self._store_own_names(dict(record for record, writer in writers.items() if writer == self._local_peer))
+        await self._compact_when_due()
+
+    def _serve(self, writers: dict[tuple[bytes, bytes], PeerName], replicated_keys: set[bytes]) -> None:
+        """Update the record store. A name that only the channel `dns` has belongs to an older router."""
+        desired = {(self._local_peer, key): value for key, value in writers}
+        desired |= {entry: value for entry, value in self._remote_records.items() if entry[1] not in replicated_keys}
+        changes: list[tuple[PeerName, bytes, bytes | None]] = [
+            (*entry, desired.get(entry)) for entry in sorted(self._served_records.keys() ^ desired.keys())
+        ]
+        self._served_records = desired
+        self._record_store.set_origins({key: writer for (key, _), writer in writers.items()})
+        if changes:
+            self._record_store.entries_changed(changes)
+
+    def _publish(self, records: dict[bytes, bytes]) -> None:
+        for key in sorted(self._published_keys ^ records.keys()):
+            self._mesh.publish(names.CHANNEL, key, records.get(key))
+            self._published_keys ^= {key}
+
+    async def _store_own_names(self, records: dict[bytes, bytes]) -> None:
+        changes: list[Change] = [
+            Put(names.TABLE, key, records[key]) if key in records else Delete(names.TABLE, key)
+            for key in sorted(self._stored_keys ^ records.keys())
+        ]
+        if changes:
+            await self._store.commit(changes)
+            self._stored_keys = set(records)
+
+    async def _compact_when_due(self) -> None:
+        if trio.current_time() >= self._compact_at:
+            self._compact_at = inf
+            await self._replica.compact()
+        if any(self._names.is_obsolete(name, self._local_peer) for name in self._names.published_by(self._local_peer)):
+            self._compact_at = min(self._compact_at, trio.current_time() + COMPACT_INTERVAL_S)
+            self._reconciler.trigger_at(self._compact_at)
+        else:
+            self._compact_at = inf
+
+    def _writer_of(self, name: ExternalName) -> PeerName | None:
+        """Return the peer that has added a name; None if the name does not exist."""
+        write = self._names.winning_write(name)
+        return None if write is None or write[1].value is None else write[0]
+
+    def _is_publisher_for(self, writer: PeerName) -> bool:
+        """Return whether this host publishes the names of `writer` in the channel `dns`."""
+        if self._mesh.core.is_reachable(writer):
+            return writer == self._local_peer
+        capable = (peer.name for peer in self._mesh.core.peers() if peer.reachable and CHANNEL in peer.features)
+        return next(capable, self._local_peer) == self._local_peer
+
+    def _records_of(self, external_names: Sequence[ExternalName]) -> dict[ExternalName, tuple[bytes, bytes]]:
+        """Return the key and the value in the channel `dns` of each name."""
+        records = {}
+        for name, address in external_names:
+            with suppress(LocalError):  # too long for the domain
+                fqdn = f"{name}.{self._record_store.domain}"
+                records[name, address] = self._record_store.add(EXTERN_OWNER_ID, fqdn, address)
+        return records
+
+    def _name_of(self, key: bytes, value: bytes) -> ExternalName:
+        entry = decode_name_entry(key, value)
+        return self._without_domain(entry.fqdn), entry.address
+
+    def _without_domain(self, fqdn: str) -> str:
+        return fqdn.removesuffix(f".{self._record_store.domain}")

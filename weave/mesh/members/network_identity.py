@@ -1,0 +1,148 @@
+"""The identity of a network, and the rule that admits or refuses a connection (docs/decisions/0041).
+
+A network is identified by its IPAM rings. All members have stored the same ring IDs since the first release, so they
+agree without a vote, also during an upgrade or a partition. A network without a ring is identified by its members.
+
+    rings of the two ends   dialled address is configured          dialled address is stored or discovered
+    the same                admit                                  admit
+    unknown at one end      admit                                  admit only a known or a rejoining peer
+    different               a solo host joins the other network;   drop the address
+                            otherwise refuse
+
+A *solo* host has created its ring alone, and has never had a peer.
+"""
+
+from collections.abc import Collection
+from dataclasses import dataclass
+from enum import Enum, auto
+from typing import NamedTuple, Protocol
+
+from weave import wire
+from weave.names import PeerName
+
+HELLO_KEY = "network"
+"""The key of the `NetworkClaim` in a hello. Older routers do not send it."""
+MAX_RINGS = 8
+"""The maximum number of rings in a claim. A network has one ring for each address family."""
+
+
+class RingRef(NamedTuple):
+    """An IPAM ring, as far as it identifies a network."""
+
+    family: int
+    ring_id: bytes
+    range: str = ""
+    """Empty if it is unknown."""
+
+
+class AddressSpace(Protocol):
+    """What the mesh needs to know about IPAM."""
+
+    @property
+    def gossip_channel(self) -> str:
+        """Return the durable gossip channel in which each peer publishes its rings."""
+
+    def decode_ring(self, key: bytes, value: bytes) -> RingRef | None:
+        """Return the ring of the peer that has published this gossip entry; None for any other entry."""
+
+    def rings(self) -> frozenset[RingRef]:
+        """Return the rings of this peer."""
+
+    def is_solo(self) -> bool:
+        """Return whether this peer has created its rings alone, and has never had a peer."""
+
+    def is_rejoining(self) -> bool:
+        """Return whether this peer creates no ring, because it replaces a member of an existing network."""
+
+    def owners(self) -> Collection[PeerName]:
+        """Return the peers that own address space."""
+
+
+@dataclass(frozen=True, slots=True)
+class NetworkClaim:
+    """What one end of a connection says about its network."""
+
+    rings: frozenset[RingRef] = frozenset()
+    is_solo: bool = False
+    is_rejoining: bool = False
+    has_configured_peers: bool = False
+    dials_configured_address: bool = False
+    """Whether the sender has opened this connection to an address that the operator configured."""
+
+    def encode(self) -> wire.Plain:
+        """Encode the claim as the value of `HELLO_KEY`."""
+        return {
+            "r": [[ring.family, ring.ring_id, ring.range] for ring in sorted(self.rings)[:MAX_RINGS]],
+            "s": self.is_solo,
+            "j": self.is_rejoining,
+            "p": self.has_configured_peers,
+            "c": self.dials_configured_address,
+        }
+
+    @classmethod
+    def decode(cls, value: object) -> "NetworkClaim":
+        """Decode the value of `HELLO_KEY`; raise `WireError` if it is invalid."""
+        fields = wire.expect_map(value, "a network claim")
+        return cls(
+            rings=frozenset(map(_decode_ring, wire.expect_list(fields.get("r"), "rings", max_len=MAX_RINGS))),
+            is_solo=wire.expect_bool(fields.get("s"), "solo"),
+            is_rejoining=wire.expect_bool(fields.get("j"), "rejoining"),
+            has_configured_peers=wire.expect_bool(fields.get("p"), "configured peers"),
+            dials_configured_address=wire.expect_bool(fields.get("c"), "configured address"),
+        )
+
+
+def _decode_ring(value: object) -> RingRef:
+    family, ring_id, range_ = wire.expect_list(value, "a ring", size=3)
+    return RingRef(
+        wire.expect_int(family, "address family", 4, 6),
+        wire.expect_bytes(ring_id, "ring ID", max_len=32),
+        wire.expect_str(range_, "range", max_len=64),
+    )
+
+
+class Verdict(Enum):
+    """What to do with an authenticated connection."""
+
+    ADMIT = auto()
+    JOIN = auto()
+    """Admit the connection, and replace the local rings with those of the remote peer."""
+    PROBE = auto()
+    """The remote peer is an older router: ask for its rings, and then decide."""
+    DROP_ADDRESS = auto()
+    """A stored or discovered address no longer belongs to a member."""
+    REFUSE = auto()
+    """A configured address belongs to another network."""
+
+
+def is_same_network(local: Collection[RingRef], remote: Collection[RingRef]) -> bool | None:
+    """Return whether two peers are in one network; None if they have no ring of the same address family."""
+    matches = [ring.ring_id == other.ring_id for ring in local for other in remote if ring.family == other.family]
+    return any(matches) if matches else None
+
+
+def decide(local: NetworkClaim, remote: NetworkClaim, *, is_known_peer: bool, has_higher_name: bool) -> Verdict:
+    """Decide about a connection. If one end gets `JOIN`, the other end gets `ADMIT`."""
+    is_same = is_same_network(local.rings, remote.rings)
+    if is_same:
+        return Verdict.ADMIT
+    if not (local.dials_configured_address or remote.dials_configured_address):
+        is_expected = is_known_peer or local.is_rejoining or remote.is_rejoining
+        return Verdict.ADMIT if is_same is None and is_expected else Verdict.DROP_ADDRESS
+    if is_same is None:
+        return Verdict.ADMIT
+    if not (local.is_solo or remote.is_solo) or _have_different_ranges(local.rings, remote.rings):
+        return Verdict.REFUSE
+    # Of two solo hosts, the host with configured peers joins. The direction of this connection must not decide,
+    # because both hosts may dial at the same time.
+    local_rank = (local.is_solo, local.has_configured_peers, has_higher_name)
+    remote_rank = (remote.is_solo, remote.has_configured_peers, not has_higher_name)
+    return Verdict.JOIN if local_rank > remote_rank else Verdict.ADMIT
+
+
+def _have_different_ranges(local: Collection[RingRef], remote: Collection[RingRef]) -> bool:
+    return any(
+        ring.family == other.family and ring.range and other.range and ring.range != other.range
+        for ring in local
+        for other in remote
+    )
