@@ -1,12 +1,13 @@
 """The API encoding of a policy change that the router monitors and may roll back. No I/O.
 
-A policy change consists of the new contents of policy files, or of Kubernetes policy objects.
+A policy change consists of the new contents of policy files, of Kubernetes policy objects, or of objects in the
+network's policy set.
 """
 
 import json
 import zlib
 from base64 import b64decode, b64encode
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Literal, TypedDict
 
@@ -36,28 +37,37 @@ class PolicyChange:
     """The change is rolled back unless it is confirmed within this time."""
     kube_api_config: Mapping[str, str] | None = field(default=None, repr=False)
     """The API server and the user's credentials, as fields of `weave.kube.config.ApiConfig`; None for files."""
+    set_objects: Mapping[str, str] = field(default_factory=dict)
+    """The new objects of the network's policy set, by name."""
+    replaced_files: Sequence[str] = ()
+    """The policy files of this host that are removed once `set_objects` are in force."""
 
 
 def encode_policy_change(change: PolicyChange) -> bytes:
     """Encode a policy change as a request body."""
     contents = {place: b64encode(content).decode() for place, content in change.manifests.items()}
-    return zlib.compress(json.dumps([contents, change.confirm_timeout_s, change.kube_api_config]).encode())
+    network = [change.set_objects, change.replaced_files] if change.set_objects else []
+    return zlib.compress(json.dumps([contents, change.confirm_timeout_s, change.kube_api_config, *network]).encode())
 
 
 def decode_policy_change(data: bytes) -> PolicyChange:
     """Decode the policy change in a request body; raise `LocalError` if it is invalid."""
     try:
-        contents, watch_s, access = json.loads(zlib.decompressobj().decompress(data, MAX_CHANGE_BYTES))
+        contents, watch_s, access, *network = json.loads(zlib.decompressobj().decompress(data, MAX_CHANGE_BYTES))
+        set_objects, replaced_files = network or ({}, [])
         change = PolicyChange(
             {str(place): b64decode(content, validate=True) for place, content in contents.items()},
             int(watch_s),
             None if access is None else {str(key): str(access[key]) for key in access},
+            {str(name): str(text) for name, text in set_objects.items()},
+            tuple(map(str, replaced_files)),
         )
     except (zlib.error, ValueError, TypeError, AttributeError, RecursionError) as exc:
         raise LocalError(
             f"the policy change cannot be read, or is larger than {MAX_CHANGE_BYTES} bytes: {exc}"
         ) from exc
-    if not change.manifests or not all(place.startswith("/") for place in change.manifests):
+    paths = (*change.manifests, *change.replaced_files)
+    if not (change.manifests or change.set_objects) or not all(path.startswith("/") for path in paths):
         raise LocalError("invalid policy change: expected file contents keyed by absolute path")
     if not 1 <= change.confirm_timeout_s <= MAX_WATCH_S:
         raise LocalError(f"the --watch period of a policy change must be 1 to {MAX_WATCH_S} seconds")

@@ -92,6 +92,8 @@ class Component:
     """The warnings that `weave status` and `weave check` show."""
     check_only_findings: Callable[[], Iterable[Finding]] = tuple
     """The findings that `weave check` shows in addition to the warnings."""
+    query_findings: Callable[[], Awaitable[Sequence[Finding]]] | None = None
+    """Asks other processes or hosts for further findings about this host, for `weave check`."""
     list_runtime_containers: Callable[[], Awaitable[Sequence[RuntimeContainer]]] | None = None
     """Asks a container runtime for its running containers, for `weave check` and `weave trace`."""
     virtual_servers: Callable[[], Iterable[VirtualServer]] = tuple
@@ -234,6 +236,11 @@ class ComponentRegistry:
     def check_only_findings(self) -> list[Finding]:
         """Return the findings of all components for `weave check`."""
         return [finding for component in self.components for finding in component.check_only_findings()]
+
+    async def query_findings(self) -> list[Finding]:
+        """Return the findings for which the components ask other processes or hosts."""
+        queries = [component.query_findings for component in self.components]
+        return [finding for query in queries if query is not None for finding in await query()]
 
     async def list_runtime_containers(self) -> list[RuntimeContainer]:
         """Return the running containers of the runtimes that the components are connected to."""

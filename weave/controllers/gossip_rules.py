@@ -15,6 +15,7 @@ from weave.mesh.peers import Decoder, RetentionRule
 from weave.names import PeerName
 
 IPAM_CHANNEL = "ipam"
+POLICY_CHANNEL = "policy"
 RETENTION: Mapping[str, RetentionRule] = {IPAM_CHANNEL: peers_to_retain}
 
 

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from weave.config.options import SHARED_OPTIONS
-from weave.defaults import NPC_FILES_NAME
+from weave.defaults import NPC_ACCEPTED_NAME, NPC_FILES_NAME
 from weave.errors import EnvironmentFailure, LocalError
 from weave.install import environment
 from weave.install.layout import (
@@ -183,8 +183,8 @@ def uninstall_files(package: PackageLayout, root: Path) -> Iterator[str]:
                     else environment.matches_options_template(text, _read_template("weave.env")),
                 )
         if not (_path_under_root(root, STATE) / "weave.db").exists():
-            (_path_under_root(root, STATE) / "router.log").unlink(missing_ok=True)
-            (_path_under_root(root, STATE) / NPC_FILES_NAME).unlink(missing_ok=True)
+            for name in ("router.log", NPC_FILES_NAME, NPC_ACCEPTED_NAME):
+                (_path_under_root(root, STATE) / name).unlink(missing_ok=True)
         _path_under_root(root, STARTED).unlink(missing_ok=True)
         for directory in (POLICY, CONFIGURATION, STATE, RUNTIME):
             with suppress(OSError):  # the directory is not empty

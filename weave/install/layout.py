@@ -12,6 +12,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
+from weave.defaults import DEFAULT_POLICY_DIR, NPC_UNIT
 from weave.system.router_command import SERVICE_OPTIONS
 
 CONFIGURATION = Path("/etc/weave")
@@ -21,14 +22,14 @@ PREVIOUS_PASSWORD = CONFIGURATION / "password.previous"
 """The password that a cluster had before it joined another cluster."""
 STARTED = CONFIGURATION / "started"
 """The router creates this file at its first start, to notice a later loss of the state directory."""
-POLICY = CONFIGURATION / "policy"
+POLICY = Path(DEFAULT_POLICY_DIR)
 STATE = Path("/var/lib/weave")
 RUNTIME = Path("/run/weave")
 UNIT_DIRECTORY = Path("/etc/systemd/system")
 LOCAL = Path("/usr/local")
 NETAVARK_PLUGIN = LOCAL / "lib" / "netavark" / "weave"
 PLUGIN_SCRIPT = Path(__file__).parents[1] / "cni" / "weave-net"
-UNITS = ("weave.service", "weave-npc.service")
+UNITS = ("weave.service", NPC_UNIT)
 BUILT_FOR = "/opt/weave/bin/"
 """The directory of the programs in the unit templates."""
 GENERATED_MARKER = "# Made by `weave install`. The first line is the password, the same on all hosts."

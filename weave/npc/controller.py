@@ -1,12 +1,13 @@
 """The controller: passes policies and endpoints to the compiler, and the rules to the kernel.
 
     source ──► PolicyStore ─┐
-                            ├─► CompilerInputBuilder ──► Compiler ──► Enforcer ──► kernel
+    router ──► network set ─┼─► CompilerInputBuilder ──► Compiler ──► Enforcer ──► kernel
     router ──► Endpoints ───┘                              (pure)
 
 One reconcile task compiles and enforces, and processes all pending changes together. Nothing is enforced until the
-policy source (API server or files) is synced and the router has reported its endpoints. Until then the rules of the
-previous controller process stay in force; if there are none, new containers are blocked.
+policy source (API server or files) is synced, and the router has reported its endpoints and, without Kubernetes, the
+network's policy set. Until then the rules of the previous controller process stay in force; if there are none, new
+containers are blocked.
 """
 
 import logging
@@ -29,6 +30,7 @@ from weave.npc.domains.learner import DomainLearner
 from weave.npc.endpoints import EndpointStore, NetworkEndpoint, subnets_of
 from weave.npc.http.denial_log import DeniedRequest
 from weave.npc.http.proxy import HttpProxy
+from weave.npc.instance import Starter
 from weave.npc.kernel import reports
 from weave.npc.kernel.enforcer import RulesetEnforcer, RulesetEnforcerOptions, enable_bridge_netfilter
 from weave.npc.kernel.netlink import PolicyNetlink
@@ -38,12 +40,14 @@ from weave.npc.placement import CompilerInput, CompilerInputBuilder, PodSource
 from weave.npc.policy.fail_closed import FailClosedRewriter
 from weave.npc.policy.groups import collect_references
 from weave.npc.policy.model import ClusterSnapshot, Protocol
+from weave.npc.policy.origins import OriginMerger
 from weave.npc.policy.unknown_labels import UnknownLabelRewriter
 from weave.npc.router_watch import RouterEndpointWatcher
 from weave.npc.ruleset.compiler import LocalPods, RulesetCompiler
 from weave.npc.ruleset.model import PolicyRuleset
 from weave.npc.ruleset.nft_text import render_nflog_probe, strip_log_rules
 from weave.npc.ruleset.requests import compile_http_rules, strip_http_rules
+from weave.npc.set_watch import NetworkSetWatcher
 from weave.npc.source.store import PolicySource, PolicyStore, SourceChange
 from weave.system.reconciler import Reconciler
 
@@ -86,6 +90,7 @@ class PolicyController:
     learned_addresses_file: Path = DOMAINS_FILE
     """The journal of the IPs that were learned for domain names."""
     domain_min_lifetime_s: float = 0.0
+    starter: Starter = Starter.OPERATOR
     policy_store: PolicyStore = field(default_factory=PolicyStore)
     endpoint_store: EndpointStore = field(default_factory=EndpointStore)
     reconcile_durations: ReconcileDurations = field(default_factory=ReconcileDurations)
@@ -101,6 +106,7 @@ class PolicyController:
     """Set when policy is in force for the first time."""
     enforcer: RulesetEnforcer = field(init=False)
     router_watcher: RouterEndpointWatcher = field(init=False)
+    set_watcher: NetworkSetWatcher = field(init=False)
     domain_learner: DomainLearner = field(init=False)
     http_proxy: HttpProxy = field(init=False)
     _can_log_denials: bool = True
@@ -108,6 +114,7 @@ class PolicyController:
     _compiler: RulesetCompiler = field(default_factory=RulesetCompiler)
     _fail_closed_rewriter: FailClosedRewriter = field(default_factory=FailClosedRewriter)
     _unknown_label_rewriter: UnknownLabelRewriter = field(default_factory=UnknownLabelRewriter)
+    _origin_merger: OriginMerger = field(default_factory=OriginMerger)
     _input_builder: CompilerInputBuilder = field(init=False)
     _port_releaser: Reconciler = field(init=False)
     _ruleset_reconciler: Reconciler = field(init=False)
@@ -140,6 +147,9 @@ class PolicyController:
             self._trigger_reconcile,
             on_disconnected=self._port_releaser.trigger,
         )
+        self.set_watcher = NetworkSetWatcher(self.router_socket, self._trigger_reconcile)
+        if self.pod_source is PodSource.KUBERNETES:
+            self.set_watcher.assume_no_set()
         addresses = LearnedAddressCache(self.domain_min_lifetime_s)
         self.domain_learner = DomainLearner(
             self.enforcer,
@@ -174,6 +184,7 @@ class PolicyController:
             nursery.start_soon(self.http_proxy.run)
             if self.pod_source is PodSource.CONTAINERS:
                 nursery.start_soon(self._port_releaser.run)
+                nursery.start_soon(self.set_watcher.run)
             if self._can_log_denials:
                 nursery.start_soon(self._log_denials)
             await self._ruleset_reconciler.run()
@@ -182,6 +193,16 @@ class PolicyController:
     def reconcilers(self) -> tuple[Reconciler, ...]:
         """Return the control loops of this process."""
         return self._ruleset_reconciler, self.enforcer.drift_reconciler
+
+    @property
+    def policies(self) -> ClusterSnapshot:
+        """Return the objects of the policy source, with those of the network's set."""
+        return self._origin_merger.merge(self.policy_store.snapshot, self.set_watcher.store.snapshot)
+
+    @property
+    def stores(self) -> tuple[PolicyStore, PolicyStore]:
+        """Return the stores of the policy source and of the network's set."""
+        return self.policy_store, self.set_watcher.store
 
     @property
     def enforcement_error(self) -> str:
@@ -209,11 +230,7 @@ class PolicyController:
         """Return a warning if policies select nodes or the Cilium entity `world`, but the host IPs are unknown."""
         hosts = self.endpoint_store.mesh_hosts
         is_known = hosts.hosts and hosts.is_complete
-        if (
-            self.compiler_input is None
-            or is_known
-            or not collect_references([self.policy_store.snapshot]).has_node_peers
-        ):
+        if self.compiler_input is None or is_known or not collect_references([self.policies]).has_node_peers:
             return ""
         if not hosts.is_complete:
             return "the router has not received the addresses of other hosts yet, so egress to external IPs is limited."
@@ -250,7 +267,7 @@ class PolicyController:
         try:
             if self._must_keep_pre_restart_rules():
                 self._enforcement_error = "the router is still receiving the endpoints of its peers"
-            elif self.endpoint_store.has_received_endpoints and self.policy_store.is_synced:
+            elif self.endpoint_store.has_received_endpoints and all(store.is_synced for store in self.stores):
                 await self._enforce(endpoints)
             elif self.endpoint_store.has_received_endpoints:
                 await self._block_until_policies_load(endpoints)
@@ -276,6 +293,7 @@ class PolicyController:
                 self._compiler.compile(placed.cluster, placed.local_pods)
             )
             self._has_restored_domain_ips = True
+        set_version = self.set_watcher.version
         placed, rules = await self._compile(endpoints)
         compiled = time.perf_counter()
         await self.enforcer.enforce(rules if self._can_log_denials else strip_log_rules(rules))
@@ -288,6 +306,7 @@ class PolicyController:
         self._next_ruleset_enforced_event = trio.Event()
         self.initial_policy_enforced.set()
         self._policy_required_flag_reconciler.trigger()
+        self.set_watcher.record_enforced(set_version)
         if first:
             log.info(
                 "policy is enforced",
@@ -318,7 +337,7 @@ class PolicyController:
         """Combine the policies with the router's endpoints and the learned IPs of domain names."""
         hosts = self.endpoint_store.mesh_hosts
         known = self._fail_closed_rewriter.apply(
-            self.policy_store.snapshot,
+            self.policies,
             knows_hosts=hosts.is_complete,
             can_list_services=self.policy_store.source_health.can_list_services,
             subnets=subnets_of(endpoints) if self.pod_source is PodSource.CONTAINERS else (),
@@ -357,7 +376,8 @@ class PolicyController:
 
     async def _block_until_policies_load(self, endpoints: Sequence[NetworkEndpoint]) -> None:
         """Block new containers until the policies are loaded. Existing containers keep their connectivity."""
-        self._enforcement_error = f"policies are not loaded yet: {self.policy_store.source_health.message}"
+        missing = next(store for store in self.stores if not store.is_synced)
+        self._enforcement_error = f"policies are not loaded yet: {missing.source_health.message}"
         if self.netlink.table_fingerprints() != (None, None) or self.enforcer.loaded_ruleset is not None:
             return
         here = frozenset(address for endpoint in endpoints if endpoint.is_local for address in endpoint.addresses)

@@ -8,35 +8,33 @@ import gc
 import logging
 import os
 import signal
-import socket
 import sys
 from collections.abc import Sequence
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
 import trio
 
 from weave import logs
-from weave.defaults import NPC_FILES_NAME
-from weave.errors import EnvironmentFailure, LocalError
+from weave.api.client import Client
+from weave.defaults import DEFAULT_POLICY_DIR, DEFAULT_SOCKET
+from weave.errors import EnvironmentFailure
 from weave.install.requirements import check_platform
-from weave.nft.hooks import OWN, STEERING, UNSTEERED
-from weave.nft.runner import remove, require_nft
+from weave.nft.runner import require_nft
 from weave.npc.controller import PolicyController
-from weave.npc.http.foreign_bridges import connect_foreign_bridges
-from weave.npc.http.host import delete_proxy_bridge_port
 from weave.npc.http.sidecar import exec_haproxy_launcher
-from weave.npc.kernel import nft
+from weave.npc.instance import AlreadyRunningError, Starter, exclusive_instance
 from weave.npc.kernel.enforcer import RulesetEnforcerOptions
 from weave.npc.kernel.netlink import PolicyNetlink
 from weave.npc.options import ControllerSettings, parse_options
 from weave.npc.placement import PodSource
-from weave.npc.router_watch import report_policy_required
-from weave.npc.ruleset.nft_text import render_table_deletion
-from weave.npc.source.required_files import RequiredFilesRecord
 from weave.npc.source.store import PolicySource
+from weave.npc.wipe import remove_unused_controller, resume, wipe
 from weave.system import process
+from weave.system.imports import is_package_replaced
 from weave.system.router_command import start_advice
+from weave.system.sockets import is_socket_listening
 from weave.system.systemd import READY, STOPPING, notify, ping_watchdog
 
 log = logging.getLogger("weave.npc")
@@ -56,7 +54,7 @@ def _start(arguments: Sequence[str]) -> None:
     settings = parse_options(arguments, os.environ)
     logs.configure(settings.log_level, settings.log_format)
     if settings.http_proxy_mode == "only":
-        exec_haproxy_launcher(http_proxy_directory(settings))
+        exec_haproxy_launcher(settings.http_proxy_directory)
     tune_gc()
     trio.run(_run, settings, strict_exception_groups=True)
 
@@ -71,22 +69,42 @@ def tune_gc() -> None:
 
 
 async def _run(settings: ControllerSettings) -> None:
-    from weave.npc.status import serve_tcp, serve_unix  # slow to import; usage errors do not need it
-
     if os.geteuid() != 0:
         raise EnvironmentFailure("weave-npc changes the kernel's packet filter: run it as root")
     require_nft("no policy can be enforced")
     if settings.wipe:
-        await wipe(settings)
+        await (remove_unused_controller(settings) if settings.is_managed else wipe(settings))
+    elif settings.resume:
+        await resume(settings)
+    else:
+        check_platform()
+        await _run_exclusively(settings)
+
+
+async def _run_exclusively(settings: ControllerSettings) -> None:
+    if settings.uses_kubernetes:
+        if is_socket_listening(settings.status_socket):
+            raise AlreadyRunningError(settings.status_socket)
+        await _enforce_until_stopped(settings)
         return
-    check_platform()
-    if is_socket_listening(settings.status_socket):
-        raise LocalError(
-            f"another weave-npc runs on this host (it listens on {settings.status_socket}). To restart it, run "
-            "`systemctl restart weave-npc`, or stop that process first"
-        )
+    try:
+        async with exclusive_instance(settings.status_socket, may_take_over=not settings.is_managed):
+            await _enforce_until_stopped(settings)
+    except AlreadyRunningError:
+        if not settings.is_managed:
+            raise
+        log.info("another weave-npc has started in the meantime")
+
+
+async def _enforce_until_stopped(settings: ControllerSettings) -> None:
+    from weave.npc.status import serve_unix  # slow to import; usage errors do not need it
+
+    starter = Starter.ROUTER if settings.is_managed else Starter.OPERATOR
     if "NOTIFY_SOCKET" in os.environ:
+        starter = Starter.SYSTEMD
         await require_router(settings.socket)
+        report = await trio.to_thread.run_sync(Client(settings.socket).report)
+        settings = replace(settings, bridge=report["Bridge"]["Name"])  # the router starts the unit without options
     source, mode = make_policy_source(settings)
     with PolicyNetlink() as kernel:
         controller = PolicyController(
@@ -96,20 +114,37 @@ async def _run(settings: ControllerSettings) -> None:
             kernel,
             RulesetEnforcerOptions(bridge=settings.bridge, allows_multicast=settings.allows_multicast),
             settings.node_name or "",
-            http_proxy_directory(settings),
+            settings.http_proxy_directory,
             settings.http_proxy_mode,
-            learned_domain_ips_path(settings),
+            settings.learned_domain_ips_path,
             settings.domain_min_lifetime_s,
+            starter,
         )
         async with trio.open_nursery() as nursery:
+            if settings.is_managed:
+                controller.router_watcher.on_connected.subscribe(partial(_stop_if_upgraded, nursery.cancel_scope))
             await nursery.start(process.handle_stop_signals, partial(_stop_on_signal, nursery.cancel_scope))
             await nursery.start(partial(serve_unix, controller, settings.status_socket))
-            if settings.metrics_address is not None:
-                await nursery.start(partial(serve_tcp, controller, *settings.metrics_address))
+            await _start_metrics_server(nursery, controller, settings)
             nursery.start_soon(ping_watchdog)
             nursery.start_soon(controller.run)
             await controller.initial_policy_enforced.wait()
             notify(READY)
+
+
+async def _start_metrics_server(
+    nursery: trio.Nursery, controller: PolicyController, settings: ControllerSettings
+) -> None:
+    """Serve the metrics. Without Kubernetes, no probe needs the port, so a port in use must not block containers."""
+    from weave.npc.status import serve_tcp
+
+    try:
+        if settings.metrics_address is not None:
+            await nursery.start(partial(serve_tcp, controller, *settings.metrics_address))
+    except EnvironmentFailure as exc:
+        if controller.starter is Starter.OPERATOR:
+            raise
+        log.error("cannot start the metrics listener", extra=logs.fields(reason=exc))  # noqa: TRY400 - not a bug
 
 
 async def require_router(api_socket: Path) -> None:
@@ -121,66 +156,41 @@ async def require_router(api_socket: Path) -> None:
     raise EnvironmentFailure(f"cannot enforce policy without a router at {api_socket}; {start_advice(str(api_socket))}")
 
 
-async def wipe(settings: ControllerSettings) -> None:
-    """Remove the controller's nftables tables, its HTTP proxy, its learned IPs and its record of policy files."""
-    if is_socket_listening(settings.status_socket):
-        raise LocalError(
-            f"cannot remove the policy rules: weave-npc is running (it listens on {settings.status_socket}) and would "
-            "restore them. Stop it first, for example with `systemctl disable --now weave-npc`"
-        )
-    if is_socket_listening(settings.socket):  # first, or the router would block containers as after a flush
-        await report_policy_required(settings.socket, is_required=False)
-    else:
-        log.warning(
-            "the router is not running. No action is needed after `weave reset`, or if this host had no policies. "
-            "Otherwise containers are blocked after the next boot: start the router, and run `weave-npc --wipe` again"
-        )
-    await nft.load(render_table_deletion())
-    await remove((STEERING, UNSTEERED, OWN))
-    await delete_proxy_bridge_port()
-    await connect_foreign_bridges(())
-    try:
-        learned_domain_ips_path(settings).unlink(missing_ok=True)
-        if required_files_path(settings).exists():  # on Kubernetes, the root filesystem is read-only
-            required_files_path(settings).unlink()
-    except OSError as exc:
-        raise EnvironmentFailure(f"cannot remove {exc.filename}: {exc.strerror}") from exc
-
-
-def learned_domain_ips_path(settings: ControllerSettings) -> Path:
-    """Return the file for the learned IPs of domain names, next to the controller's socket."""
-    return settings.status_socket.with_suffix(".domains")
-
-
-def required_files_path(settings: ControllerSettings) -> Path:
-    """Return the record of the policy files in force, which must survive a reboot."""
-    return settings.state_dir / NPC_FILES_NAME
-
-
-def http_proxy_directory(settings: ControllerSettings) -> Path:
-    """Return the directory for the HTTP proxy's files, next to the controller's socket."""
-    return settings.status_socket.with_suffix(".http")
-
-
-def is_socket_listening(path: Path) -> bool:
-    """Return whether a process is listening on this socket."""
-    with socket.socket(socket.AF_UNIX) as probe:
-        return probe.connect_ex(str(path)) == 0
-
-
 def make_policy_source(settings: ControllerSettings) -> tuple[PolicySource, PodSource]:
     """Return the policy source, and the `PodSource` that selects where pods are read from."""
-    if settings.policy_dir is not None:
-        from weave.npc.source.directory import DirectorySource  # loads the YAML parser
-
-        return DirectorySource(
-            settings.policy_dir, RequiredFilesRecord(required_files_path(settings))
-        ), PodSource.CONTAINERS
+    if not settings.uses_kubernetes:
+        return _make_file_source(settings), PodSource.CONTAINERS
     from weave.kube.config import discover_config  # slow to import, and only needed with Kubernetes
     from weave.npc.source.kubernetes import KubernetesPolicySource
 
     config = discover_config(os.environ, settings.kubeconfig)
     return KubernetesPolicySource(config, settings.node_name or os.uname().nodename), PodSource.KUBERNETES
+
+
+def _make_file_source(settings: ControllerSettings) -> PolicySource:
+    """Return the source of this host's files. The router's process continues with the files of its predecessor."""
+    from weave.npc.source.accepted_files import AcceptedFilesRecord  # loads the YAML parser
+    from weave.npc.source.directory import DirectorySource, NoDirectorySource
+    from weave.npc.source.required_files import RequiredFilesRecord
+
+    accepted = AcceptedFilesRecord(settings.accepted_files_path)
+    default = Path(DEFAULT_POLICY_DIR) if settings.socket == Path(DEFAULT_SOCKET) else None
+    directory = settings.policy_dir or (accepted.directory if accepted.files else default or accepted.directory)
+    if directory is None:
+        return NoDirectorySource()
+    return DirectorySource(
+        directory.absolute(),
+        RequiredFilesRecord(settings.required_files_path),
+        accepted,
+        may_be_missing=settings.policy_dir in (None, default),
+    )
+
+
+def _stop_if_upgraded(scope: trio.CancelScope) -> None:
+    """Exit when a restarted router has another version. That router starts its own version of this program."""
+    if is_package_replaced():
+        log.info("stopping, because weave was upgraded; the nftables policy rules stay in force")
+        scope.cancel()
 
 
 def _stop_on_signal(scope: trio.CancelScope, number: signal.Signals) -> None:

@@ -79,7 +79,7 @@ class _ControllerCollector(Collector):
         yield GaugeMetricFamily(
             "weavenpc_problems",
             "Invalid objects and unreadable files.",
-            value=sum(1 for _ in controller.policy_store.problems()),
+            value=sum(1 for store in controller.stores for _ in store.problems()),
         )
         yield GaugeMetricFamily(
             "weavenpc_compile_seconds",

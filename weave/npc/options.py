@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from weave.addresses import parse_address
-from weave.defaults import DEFAULT_NPC_SOCKET, DEFAULT_SOCKET, LOG_LEVELS, MAX_PORT
+from weave.defaults import DEFAULT_NPC_SOCKET, DEFAULT_SOCKET, LOG_LEVELS, MAX_PORT, NPC_ACCEPTED_NAME, NPC_FILES_NAME
 from weave.errors import LocalError
 from weave.install.layout import STATE
 from weave.nft.hooks import is_quotable_ifname
@@ -23,7 +23,7 @@ class ControllerSettings:
     """One controller's options."""
 
     policy_dir: Path | None
-    """None selects Kubernetes as the policy source."""
+    """None selects Kubernetes as the policy source, unless `is_managed` is set."""
     kubeconfig: Path | None
     """None selects the pod's service account."""
     node_name: str | None
@@ -40,6 +40,34 @@ class ControllerSettings:
     domain_min_lifetime_s: int
     wipe: bool
     """Remove the rules and exit; all connections are then allowed."""
+    resume: bool = False
+    is_managed: bool = False
+    """The router has started this process."""
+
+    @property
+    def uses_kubernetes(self) -> bool:
+        """Return whether the policies come from Kubernetes."""
+        return self.policy_dir is None and not self.is_managed
+
+    @property
+    def learned_domain_ips_path(self) -> Path:
+        """Return the file for the learned IPs of domain names, next to the controller's socket."""
+        return self.status_socket.with_suffix(".domains")
+
+    @property
+    def http_proxy_directory(self) -> Path:
+        """Return the directory for the HTTP proxy's files, next to the controller's socket."""
+        return self.status_socket.with_suffix(".http")
+
+    @property
+    def required_files_path(self) -> Path:
+        """Return the record of the names of the policy files in force, which must survive a reboot."""
+        return self.state_dir / NPC_FILES_NAME
+
+    @property
+    def accepted_files_path(self) -> Path:
+        """Return the record of the last accepted version of the policy files, which must survive a reboot."""
+        return self.state_dir / NPC_ACCEPTED_NAME
 
 
 def build_parser() -> argparse.ArgumentParser:
@@ -47,8 +75,8 @@ def build_parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(
         prog="weave-npc",
         allow_abbrev=False,
-        description="Enforce network policy on this host. Policy comes from Kubernetes, or from a directory of "
-        "manifests (--policy-dir), where every container is a pod with the labels it was attached with.",
+        description="Enforce network policy on this host. Policy comes from Kubernetes, or from the router and a "
+        "directory of manifests (--policy-dir). Without Kubernetes, the router starts weave-npc when it is needed.",
     )
     add = parser.add_argument
     add("--policy-dir", metavar="DIR", help="read policies from the YAML and JSON files in and below this directory")
@@ -90,7 +118,10 @@ def build_parser() -> argparse.ArgumentParser:
     )
     add("--log-level", metavar="LEVEL", help=f"one of {', '.join(LOG_LEVELS)} (default: WEAVE_LOG_LEVEL or info)")
     add("--log-format", choices=("text", "json"), default="text", help="key=value lines, or JSON")
-    add("--wipe", action="store_true", help="remove all policy rules and exit; all traffic is then allowed")
+    add("--managed", action="store_true", help=argparse.SUPPRESS)
+    action = parser.add_mutually_exclusive_group().add_argument
+    action("--wipe", action="store_true", help="remove all policy rules and exit; all traffic is then allowed")
+    action("--resume", action="store_true", help="let the router enforce policy again after --wipe, and exit")
     return parser
 
 
@@ -126,6 +157,8 @@ def parse_options(argv: Sequence[str], environ: Mapping[str, str]) -> Controller
             args.domain_min_lifetime or environ.get("WEAVE_NPC_DOMAIN_MIN_LIFETIME") or "0"
         ),
         wipe=args.wipe,
+        resume=args.resume,
+        is_managed=args.managed,
     )
 
 

@@ -10,11 +10,13 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from http import HTTPStatus
 from pathlib import Path
+from typing import Literal
 
 import trio
 
 from weave.api.http1 import HttpResponse, ResponseReader, encode_request, request_path
 from weave.errors import EnvironmentFailure, RemoteError, WeaveError
+from weave.hooks import Hook
 from weave.logs import fields
 from weave.npc.endpoints import (
     EndpointStore,
@@ -48,6 +50,8 @@ class RouterEndpointWatcher:
     """The router serves DNS, unless it was started with `--no-dns`."""
     on_disconnected: Callable[[], None] = lambda: None
     """Called after each failed request."""
+    on_connected: Hook[[]] = field(default_factory=Hook)
+    """Called at the first response of each router process."""
     _endpoints_generation: int | None = field(default=None)
     _joined_endpoints_generation: int | None = field(default=None)
     """The generation of the endpoints of other clusters; None if the router has no `--cluster-name`."""
@@ -65,7 +69,7 @@ class RouterEndpointWatcher:
     async def report_policy_required_if_changed(self, is_required: bool) -> None:
         """Report whether there are policies, unless the router is down or already has this value."""
         if not self.error and is_required != self._reported_policy_required:
-            await report_policy_required(self.router_socket, is_required=is_required)
+            await set_router_flag(self.router_socket, "required", is_set=is_required)
             self._reported_policy_required = is_required
 
     def _store_endpoints_response(self, response: object) -> None:
@@ -77,6 +81,7 @@ class RouterEndpointWatcher:
         joined_generation, joined = parse_joined_cluster_endpoints(response)
         if self.error:
             self.error = ""
+            self.on_connected()
             self.endpoint_store.record_router_restart(trio.current_time())
             log.info("connected to the router; watching its container interfaces", extra=fields(count=len(endpoints)))
         if joined_generation != self._joined_endpoints_generation or self._endpoints_generation is None:
@@ -108,47 +113,43 @@ class RouterEndpointWatcher:
         query = {} if self._endpoints_generation is None else {"after": str(self._endpoints_generation)}
         if query and self._joined_endpoints_generation is not None:  # older routers reject this parameter
             query["joined_after"] = str(self._joined_endpoints_generation)
-        with trio.move_on_after(RESPONSE_DEADLINE_S):
-            if self.error:  # it may have restarted with other options
-                response = await _request_router_api(self.router_socket, "GET", request_path("dns-address"))
-                self.router_serves_dns = response.status != HTTPStatus.NOT_FOUND
-            response = await _request_router_api(self.router_socket, "GET", request_path("endpoints", query=query))
-            if response.status != HTTPStatus.OK:
-                raise RemoteError(
-                    f"cannot list the router's endpoints (status {response.status}); run the same "
-                    "version of the router and weave-npc"
-                )
-            try:
-                return json.loads(response.body)
-            except (ValueError, RecursionError) as exc:
-                raise RemoteError("the router's response is not JSON") from exc
-        raise EnvironmentFailure(f"the router at {self.router_socket} did not respond within {RESPONSE_DEADLINE_S:g} s")
+        if self.error:  # it may have restarted with other options
+            response = await request_router_api(self.router_socket, "GET", request_path("dns-address"))
+            self.router_serves_dns = response.status != HTTPStatus.NOT_FOUND
+        response = await request_router_api(self.router_socket, "GET", request_path("endpoints", query=query))
+        if response.status != HTTPStatus.OK:
+            raise RemoteError(
+                f"cannot list the router's endpoints (status {response.status}); run the same "
+                "version of the router and weave-npc"
+            )
+        try:
+            return json.loads(response.body)
+        except (ValueError, RecursionError) as exc:
+            raise RemoteError("the router's response is not JSON") from exc
 
 
-async def report_policy_required(socket: Path, *, is_required: bool) -> None:
-    """Report to the router whether containers must wait for this controller after a boot."""
-    with trio.move_on_after(RESPONSE_DEADLINE_S):
-        response = await _request_router_api(
-            socket, "PUT" if is_required else "DELETE", request_path("policy", "required")
-        )
-        if response.status in (HTTPStatus.OK, HTTPStatus.NOT_FOUND):  # older routers lack the operation
-            return
+async def set_router_flag(socket: Path, flag: Literal["required", "wiped"], *, is_set: bool) -> None:
+    """Report to the router that containers must wait for this controller after a boot, or that it must not run."""
+    response = await request_router_api(socket, "PUT" if is_set else "DELETE", request_path("policy", flag))
+    if response.status not in (HTTPStatus.OK, HTTPStatus.NO_CONTENT, HTTPStatus.NOT_FOUND):  # older routers lack it
         raise EnvironmentFailure(f"the router cannot store the setting: {response.text.strip()}")
-    raise EnvironmentFailure(f"the router at {socket} did not respond within {RESPONSE_DEADLINE_S:g} s")
 
 
-async def _request_router_api(socket: Path, method: str, path: str) -> HttpResponse:
+async def request_router_api(socket: Path, method: str, path: str) -> HttpResponse:
     """Send a request on a unix socket; raise `EnvironmentFailure` if there is no response."""
     reader = ResponseReader()
+    request = encode_request(method, path, accept="application/json", content_type=None, body=b"")
     try:
-        async with await trio.open_unix_socket(str(socket)) as stream:
-            await stream.send_all(encode_request(method, path, accept="application/json", content_type=None, body=b""))
-            while True:
-                response = reader.feed(await stream.receive_some(CHUNK))
-                if response is not None:
-                    return response
+        with trio.move_on_after(RESPONSE_DEADLINE_S):
+            async with await trio.open_unix_socket(str(socket)) as stream:
+                await stream.send_all(request)
+                while True:
+                    response = reader.feed(await stream.receive_some(CHUNK))
+                    if response is not None:
+                        return response
     except (OSError, trio.BrokenResourceError) as exc:
         raise EnvironmentFailure(
             f"cannot connect to the router at {socket} ({exc}); start it with "
             f"`{start_command(str(socket))}`, or set --socket"
         ) from exc
+    raise EnvironmentFailure(f"the router at {socket} did not respond within {RESPONSE_DEADLINE_S:g} s")

@@ -2,7 +2,7 @@
 
     unix socket (root only)   GET /policy/status · /policy/state · /policy/kernel?src=&dst=&proto=&port= ·
                               /policy/denials?since= · /policy/unmatched?near= · /policy/selecting?address= ·
-                              /policy/matching?labels= · /policy/closed?address=&ports= ·
+                              /policy/matching?labels= · /policy/closed?address=&ports= · /policy/subjects ·
                               /metrics · POST /policy/reload?files=
     TCP, read-only            GET /metrics · /ready · /live
 
@@ -48,6 +48,7 @@ from weave.npc.policy.model import (
     NamespacedName,
     Node,
     Pod,
+    PolicyOrigin,
     Protocol,
     Tier,
 )
@@ -139,6 +140,7 @@ def _build_unix_socket_app(controller: PolicyController) -> Starlette:
             Route("/policy/selecting", _json_handler(partial(_get_selecting_policies, controller))),
             Route("/policy/matching", _json_handler(partial(_get_matching_policies, controller))),
             Route("/policy/closed", _json_handler(partial(_get_closed_ports, controller))),
+            Route("/policy/subjects", _json_handler(partial(_get_subjects, controller))),
             Route("/policy/reload", _json_handler(partial(_reload_files, controller)), methods=["POST"]),
             *_build_metrics_app(controller).routes,
         ]
@@ -202,12 +204,15 @@ def _get_status(controller: PolicyController, _: Request) -> object:
     done = controller.enforcer.update_counters
     cluster = ClusterSnapshot() if placed is None else placed.cluster
     directory = controller.policy_source.directory
+    network_health = controller.set_watcher.store.source_health
     label_policies = [policy for policy, _, _ in list_label_policies(cluster)]
     return {
         "ready": controller.is_ready,
         "trouble": controller.enforcement_error,
         "mode": controller.pod_source.value,
         "node": controller.node_name,
+        "started_by": controller.starter,
+        "network": _describe_network_set(controller),
         "source": {
             "synced": controller.policy_store.is_synced,
             "well": controller.policy_store.source_health.is_healthy,
@@ -216,6 +221,7 @@ def _get_status(controller: PolicyController, _: Request) -> object:
             "held_removals": list(map(str, controller.policy_store.source_health.held_removals)),
             "skipped_paths": list(controller.policy_store.source_health.skipped_paths),
             "overridden_policies": list(controller.policy_store.source_health.overridden_policies),
+            "conflicting_files": list(controller.policy_store.source_health.conflicting_files),
         },
         "router": {"socket": str(controller.router_socket), "trouble": controller.router_watcher.error},
         "reports": controller.denial_logging_error,
@@ -227,7 +233,8 @@ def _get_status(controller: PolicyController, _: Request) -> object:
         "problems": [
             {"object": str(identity), "problem": problem}
             for identity, problem in (
-                *controller.policy_store.problems(),
+                *(problem for store in controller.stores for problem in store.problems()),
+                ("the network's policies", "" if network_health.is_healthy else network_health.message),
                 *((policy.display_name, problem) for policy in label_policies for problem in policy.problems),
                 *unmatchable_peer_warnings(cluster),
                 ("host addresses", controller.unknown_host_ips_warning),
@@ -238,7 +245,7 @@ def _get_status(controller: PolicyController, _: Request) -> object:
             {
                 str(identity)
                 for identity, _ in (
-                    *controller.policy_store.policy_problems(),
+                    *(problem for store in controller.stores for problem in store.policy_problems()),
                     *controller.policy_store.invalid_objects.items(),
                 )
             }
@@ -281,13 +288,52 @@ def _get_status(controller: PolicyController, _: Request) -> object:
     }
 
 
+def _describe_network_set(controller: PolicyController) -> object:
+    files, network = controller.stores
+    return {
+        "version": controller.set_watcher.enforced_version,
+        "state": network.source_health.message,
+        "also_in_files": sorted(
+            str(key)
+            for key in files.raw_manifests.keys() & network.objects.keys()
+            if files.objects[key] != network.objects[key]
+        ),
+    }
+
+
+def _get_subjects(controller: PolicyController, _: Request) -> object:
+    """Return each pod IP and direction that a policy selects, with the selecting policies from this host's files."""
+    if (placed := controller.compiler_input) is None:
+        raise LocalError("nothing is enforced yet")
+    index = PolicyIndex(placed.cluster)
+    return {
+        "subjects": [
+            {
+                "container": str(key),
+                "address": str(address),
+                "local": key in placed.local_pods.addresses_by_pod,
+                "direction": direction.value,
+                "files": [
+                    policy.display_name
+                    for group in groups
+                    for policy in group.all_policies
+                    if group.origin is PolicyOrigin.HOST
+                ],
+            }
+            for key, pod in placed.cluster.pods.items()
+            for direction in Direction
+            if (groups := index.policies_by_origin(pod, direction))
+            for address in pod.addresses
+        ]
+    }
+
+
 def _get_cluster_snapshot(controller: PolicyController, _: Request) -> object:
-    cluster = (
-        controller.policy_store.snapshot if controller.compiler_input is None else controller.compiler_input.cluster
-    )
+    cluster = controller.policies if controller.compiler_input is None else controller.compiler_input.cluster
     return {
         "synced": controller.policy_store.is_synced,
         "manifests": [*_snapshot_to_manifests(cluster), *controller.policy_store.raw_manifests.values()],
+        "network_manifests": list(controller.set_watcher.store.raw_manifests.values()),
         "services": list(_service_manifests(cluster)),
         "containers": {
             str(key): {"id": pod.container_id, "also_in_default": pod.is_also_in_default}
@@ -462,7 +508,7 @@ def _get_matching_policies(controller: PolicyController, request: Request) -> ob
     labels = json.loads(request.query_params.get("labels", "{}"))
     if not isinstance(labels, dict) or not all(isinstance(value, str) for value in labels.values()):
         raise ValueError("labels must be a JSON object of strings")
-    return {"policies": list_policies_matching_labels(controller.policy_store.snapshot, labels)}
+    return {"policies": list_policies_matching_labels(controller.policies, labels)}
 
 
 def _get_closed_ports(controller: PolicyController, request: Request) -> object:

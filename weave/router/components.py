@@ -38,6 +38,7 @@ from weave.features.networks import feature as networks
 from weave.features.podman import feature as podman
 from weave.features.policy_guard import feature as policy_guard
 from weave.features.policy_rollback import feature as policy_rollback
+from weave.features.policy_set import feature as policy_set
 from weave.features.revocation import feature as revocation
 from weave.features.services import feature as services
 from weave.features.vip import feature as vip
@@ -71,7 +72,7 @@ class RouterComponents:
         self.is_ready = False
         self._dns_record_rows = DnsRecordRowCache()
         self._features = (
-            policy_guard.build(core),
+            guard := policy_guard.build(core),
             vips := vip.build(core),
             dnat := external_ips.build(core, vips.controller),
             load_balancers.build(core, vips.controller, dnat.controller),
@@ -79,6 +80,7 @@ class RouterComponents:
             egress.build(core, vips.controller),
             bgp.build(core, vips.controller, balancer.controller),
             directory := hosts.build(core, vips.controller.protect_addresses),
+            policies := policy_set.build(core, directory.controller.nicknames, guard.controller.is_npc_required),
             secondary := networks.build(core),
             netavark := podman.build(core, partial(balancer.controller.add, from_label=True), restart_after_upgrade),
             joined := clusters.build(core, balancer.controller, secondary.controller.pods, restart),
@@ -87,7 +89,7 @@ class RouterComponents:
             cache := flow_cache.build(core),
             counters := flows.build(core, balancer.controller, cache.controller),
             checks := diagnosis.build(core, self.report, counters.controller, secondary.controller.interfaces),
-            policy_rollback.build(core, restart_after_upgrade),
+            policy_rollback.build(core, policies.controller, restart_after_upgrade),
             self._container_runtimes_component(),
             engine := docker.build(core, secondary.controller.interfaces, balancer.controller),
         )

@@ -37,6 +37,7 @@ from weave.features.clusters.name_controller import read_assignment
 from weave.features.egress.source_routing import sync_source_routing_rules
 from weave.features.external_ips.reply_routes import remove_reply_routes
 from weave.features.flows.collector import flow_snapshot_path
+from weave.features.policy_set.feature import remove_started_npc
 from weave.features.revocation.feature import build_gate
 from weave.features.services.cleanup import remove_container_tables
 from weave.features.vip.lan import remove_leftover_vips
@@ -82,6 +83,7 @@ async def wipe(
         await _remove_kernel_state(settings, config, datapath, containers)
         _remove_runtime_files(settings)
         await _roll_back_policy_change(settings)
+        await remove_started_npc(settings)
     except Exception as exc:
         reason = str(exc) if isinstance(exc, WeaveError) else "internal error; see the router's log"
         _write_reset_error_file(

@@ -1,10 +1,12 @@
 """Open listening TCP sockets, set the size of socket buffers, and attach socket filters."""
 
 import ctypes
+import errno
 import socket
 import struct
 from collections.abc import Sequence
 from contextlib import suppress
+from pathlib import Path
 
 _FORCED = {socket.SO_SNDBUF: 32, socket.SO_RCVBUF: 33}
 """SO_SNDBUFFORCE and SO_RCVBUFFORCE, which Python does not define."""
@@ -18,6 +20,12 @@ JUMP_IF_SET = 0x45
 RETURN = 0x06
 """Opcodes of classic BPF: linux/bpf_common.h."""
 Instruction = tuple[int, int, int, int]
+
+
+def is_socket_listening(path: Path) -> bool:
+    """Return whether a process is listening on this unix socket. The call does not block if the backlog is full."""
+    with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK) as probe:
+        return probe.connect_ex(str(path)) in (0, errno.EAGAIN)
 
 
 def attach_filter(sock: socket.socket, program: Sequence[Instruction]) -> None:

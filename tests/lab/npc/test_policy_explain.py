@@ -212,6 +212,7 @@ def applying(running: Controllers, place: Path, change: object, watch: str = "5m
         str(file),
         "--watch",
         watch,
+        f"--policy-dir={running.directory}",
     ) as command:
         assert command.stdout is not None
         assert command.stdout.readline().startswith("applied")

@@ -1,6 +1,7 @@
 """A running lab that follows a `Configuration`, and the observation of that lab."""
 
 import json
+import shutil
 import signal
 import time
 from collections.abc import Iterator, Mapping
@@ -123,6 +124,22 @@ class Network:
         self._start_controllers()
         for slot in remaining.containers:
             self._attach(slot, None)
+
+    def move_policies_to_set(self) -> None:
+        """Apply the policy file in each cluster, which removes the file. All hosts then enforce the policies."""
+        if (
+            not manifests(self.configuration)
+            or self.hosts.client(FIRST_HOST).request("GET", "policy", "set").status > 200
+        ):
+            return  # an earlier release has no set
+        hosts = {host: replace(settings, runs_npc=True) for host, settings in self.configuration.hosts.items()}
+        self.apply(replace(self.configuration, hosts=hosts))
+        for host in hosts:
+            self.hosts.wait_for_npc(host)
+        exported = shutil.copy(self.hosts.policy_dir / "policies.yaml", self.hosts.policy_dir.with_name("set.yaml"))
+        for host in {self.configuration.is_east(host): host for host in hosts}.values():
+            command = ("weave", "policy", "apply", str(exported), "--watch=1")
+            probes.run(self.hosts, host, *command, timeout=DEADLINE_S)
 
     def start_flows(self) -> None:
         for name in (LAN_MACHINE, *map(container_name, self.configuration.containers)):

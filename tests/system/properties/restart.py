@@ -49,9 +49,12 @@ class Scenario:
     host: str
     backup_step: int | None
     """The step after which the state file is copied."""
+    uses_policy_set: bool
+    """The policies move from the hosts' files to the network's set before the disruption."""
 
     def __str__(self) -> str:
-        return f"{self.disruption} ({self.host}); h3 {self.history[-1].configuration.east}"
+        source = "the set" if self.uses_policy_set else "files"
+        return f"{self.disruption} ({self.host}); h3 {self.history[-1].configuration.east}; policies in {source}"
 
 
 def plan(seed: int) -> Scenario:
@@ -60,7 +63,7 @@ def plan(seed: int) -> Scenario:
     host = HOSTS[seed % len(HOSTS)]
     history = generate(seed, fixed_host=host if disruption.loses_state else None)
     backup_step = Random(seed).randrange(1, STEPS) if disruption is Disruption.RESTORE_STATE else None
-    return Scenario(history, disruption, host, backup_step)
+    return Scenario(history, disruption, host, backup_step, uses_policy_set=seed % 2 == 0)
 
 
 def check(scenario: Scenario) -> None:
@@ -73,6 +76,8 @@ def check(scenario: Scenario) -> None:
             if index == scenario.backup_step:
                 with running.router_down(scenario.host):
                     shutil.copy(running.hosts.state_file(scenario.host), _backup(running))
+        if scenario.uses_policy_set:
+            running.move_policies_to_set()
         before = running.settle()
         _disrupt(running, scenario, before)
         _watch(running, scenario, before)

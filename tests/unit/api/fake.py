@@ -263,6 +263,37 @@ class FakePolicyGuard:
         self.is_required = is_required
 
 
+class FakePolicySet:
+    """Stands in for the controller of the feature. By default, the host is a Kubernetes node, which has no set."""
+
+    def __init__(self, *, is_enabled: bool = False) -> None:
+        self.is_enabled = is_enabled
+        self.objects: dict[str, str] = {}
+        self.hosts = [{"Name": "h1", "Local": True, "State": "enforced", "Reason": ""}]
+
+    async def report(self, _after: int | None) -> object:
+        if not self.is_enabled:
+            raise FeatureDisabled("this host takes its policies from Kubernetes")
+        edit = {"Host": "h2", "Time": 1_700_000_000, "LostEdits": []}
+        rows = [{"Name": name, "Manifest": text, **edit} for name, text in self.objects.items()]
+        return {"Generation": 1, "Version": 3, "Complete": True, "NpcRequired": False, "Objects": rows}
+
+    def manifests(self) -> Mapping[str, str]:
+        return self.objects
+
+    async def remove(self, names: Sequence[str]) -> None:
+        self.objects = {name: text for name, text in self.objects.items() if name not in names}
+
+    async def report_enforcement(self) -> object:
+        return {"Version": 3, "Hosts": self.hosts}
+
+    def record_enforced_version(self, version: int) -> None:
+        self.enforced_version = version
+
+    async def set_wiped(self, *, is_wiped: bool) -> None:
+        self.is_wiped = is_wiped
+
+
 class FakePolicyChanges:
     """Stands in for the controller of the feature."""
 
@@ -390,6 +421,7 @@ class FakeControl:
     flows: FakeFlows = field(default_factory=FakeFlows)
     policy_guard: FakePolicyGuard = field(default_factory=FakePolicyGuard)
     policy_changes: FakePolicyChanges = field(default_factory=FakePolicyChanges)
+    policy_set: FakePolicySet = field(default_factory=FakePolicySet)
     services: FakeServices = field(default_factory=FakeServices)
     egress: FakeEgress = field(default_factory=FakeEgress)
     revocation_controller: FakeRevocations = field(default_factory=FakeRevocations)
@@ -416,6 +448,7 @@ class FakeControl:
             "load_balancers": (self.load_balancers,),
             "policy_guard": (self.policy_guard,),
             "policy_rollback": (self.policy_changes.start,),
+            "policy_set": (self.policy_set,),
             "revocation": (self.revocation_controller, self.invitations, None),
             "services": (self.services,),
             "vip": (self.drain,),

@@ -36,6 +36,7 @@ ARGUMENTS = {
     "invitations rm": "5f2c9a01",
     "policy apply": "shut.yaml",
     "policy diff": "shut.yaml",
+    "policy rm": "db",
     "policy trace": "web db tcp/80",
     "policy try": "shut.yaml",
     "revoke": "h2 --yes",

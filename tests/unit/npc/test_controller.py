@@ -87,11 +87,19 @@ async def test_previous_rules_stay_until_the_router_has_synced(kernel, nursery, 
     kernel.is_flushed = False
     controller = start(nursery, kernel, tmp_path, PodSource.CONTAINERS)
     controller.endpoint_store.has_all_remote_endpoints = False
+    controller.set_watcher.assume_no_set()
     await trio.sleep(1)
     assert (controller.is_ready, kernel.loads) == (False, 0)
     controller.router_watcher._store_endpoints_response({"generation": 1, "endpoints": [], "endpoints_complete": True})
     await controller.initial_policy_enforced.wait()
     assert kernel.loads == 1
+
+
+async def test_nothing_is_admitted_before_the_network_set_has_arrived(kernel, nursery, tmp_path, autojump_clock):
+    controller = start(nursery, kernel, tmp_path, PodSource.CONTAINERS)
+    await trio.sleep(1)
+    assert "has not received the network's policies" in controller.enforcement_error
+    assert (controller.compiler_input, kernel.loads) == (None, 1)
 
 
 async def test_failed_load_is_reported_and_retried(kernel, nursery, tmp_path, autojump_clock):

@@ -7,7 +7,6 @@ from pathlib import Path
 import pytest
 
 from weave.errors import LocalError
-from weave.npc.main import is_socket_listening
 from weave.npc.options import parse_options
 from weave.npc.policy.model import CidrPeer, Direction, Protocol
 from weave.npc.ruleset.blocks import cidr_block_to_ranges, format_address
@@ -27,6 +26,7 @@ from weave.npc.ruleset.model import (
     PortSetMatch,
 )
 from weave.npc.ruleset.nft_text import render_rule, render_ruleset, strip_log_rules
+from weave.system.sockets import is_socket_listening
 
 MATCHES: list[tuple[Match, int, str]] = [
     (AddressInSetMatch(ConnectionSide.SOURCE, "s"), 4, "ct original ip saddr @s accept"),

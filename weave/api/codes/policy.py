@@ -52,7 +52,7 @@ POLICIES_NOT_READ = FindingType(
 POLICY_OVERRIDDEN = FindingType(
     "policy-overridden",
     "policy",
-    WARNING,
+    BROKEN,
     "a policy is defined twice, and only the later definition is enforced: {overrides}",
     remedy="move backup copies out of the policy directory, or rename one policy",
 )
@@ -161,4 +161,62 @@ PUBLISHED_PORT_PROXIED = FindingType(
     "published",
     "ok",
     "docker-proxy forwards {frontend} to port {port} of {container}; policy sees an unknown client",
+)
+POLICY_SET_UNKNOWN = FindingType(
+    "policy-set-unknown",
+    "policy",
+    BROKEN,
+    "this host admits no container, because it has not received the network's policies since it joined or lost its "
+    "state",
+    remedy="connect this host to another host of the network; to run without policy, run `weave-npc --wipe`",
+)
+POLICY_SET_NOT_ENFORCED = FindingType(
+    "policy-set-not-enforced",
+    "policy",
+    BROKEN,
+    "weave-npc does not enforce version {version} of the network's policies",
+    remedy="fix what `weave policy status` reports; after an upgrade, restart weave-npc",
+)
+POLICY_ROUTER_TOO_OLD = FindingType(
+    "policy-router-too-old",
+    "policy",
+    BROKEN,
+    "the router on {hosts} is too old to enforce the network's policies, so the containers there are open",
+    remedy="upgrade weave on {hosts}",
+)
+POLICY_EDIT_LOST = FindingType(
+    "policy-edit-lost",
+    "policy",
+    WARNING,
+    "{policy} was changed on two hosts at once: the edit on {winner} is in force, and the {edit} on {loser} is not",
+    remedy="`weave policy get` shows both; apply the correct version, or remove the policy",
+)
+POLICY_WIPED = FindingType(
+    "policy-wiped",
+    "policy",
+    BROKEN,
+    "this host has policies, but does not enforce them since `weave-npc --wipe`",
+    remedy="to enforce them again, run `weave-npc --resume`",
+)
+POLICY_FILE_MISSING = FindingType(
+    "policy-file-missing",
+    "policy",
+    WARNING,
+    "{policies} in this host's files selects {containers} on {remote}, but files apply only to their own host, and no "
+    "policy restricts that traffic on {remote}",
+    remedy="to enforce the file on all hosts, run `weave policy apply FILE`",
+)
+POLICY_FILES_CONFLICT = FindingType(
+    "policy-files-conflict",
+    "policy",
+    BROKEN,
+    "policy files contradict each other, so a change is not in force: {conflicts}",
+    remedy="move backup copies out of the policy directory, or rename one policy",
+)
+POLICY_ALSO_IN_FILE = FindingType(
+    "policy-also-in-file",
+    "policy",
+    WARNING,
+    "this host's files and the network define {policies} differently, and a connection must pass both definitions",
+    remedy="delete the file if the network's policy has replaced it, or rename one policy",
 )

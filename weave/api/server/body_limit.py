@@ -14,6 +14,8 @@ from weave.api.server.replies import error_response
 
 MAX_BODY = 64 * 1024
 """The maximum size of a request body. The largest legitimate request lists a few hundred addresses."""
+MAX_BODY_BY_PATH = {"/policy/change": 512 * 1024}
+"""The larger limits of single operations. A policy change can contain the whole policy set, compressed."""
 CHUNK_COST = 256
 """The overhead charged for each body chunk, because a body of tiny chunks is slow to read."""
 MAX_COST = 1024 * 1024
@@ -34,7 +36,7 @@ class RequestLimitMiddleware:
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Read one request and forward it to the inner application, or reject it if it exceeds a limit."""
-        upload = _RequestBodyReader()
+        upload = _RequestBodyReader(MAX_BODY_BY_PATH.get(scope["path"], MAX_BODY))
         with trio.move_on_after(BODY_DEADLINE_S):
             await upload.read(receive)
         if upload.is_disconnected:
@@ -51,8 +53,8 @@ class RequestLimitMiddleware:
             self.active_request_count -= 1
 
     def _check_limits(self, upload: "_RequestBodyReader") -> Response | None:
-        if upload.size_with_chunk_overhead > MAX_COST or len(upload.body) > MAX_BODY:
-            return error_response(413, "too-large", f"body too large: a request may carry up to {MAX_BODY} bytes")
+        if upload.size_with_chunk_overhead > MAX_COST or len(upload.body) > upload.limit:
+            return error_response(413, "too-large", f"body too large: a request may carry up to {upload.limit} bytes")
         if not upload.is_complete:
             return error_response(408, "too-slow", f"the body did not arrive within {BODY_DEADLINE_S:g} s")
         if self.active_request_count >= MAX_REQUESTS:
@@ -64,8 +66,9 @@ class RequestLimitMiddleware:
 class _RequestBodyReader:
     """The body of a request that is being received."""
 
+    limit: int
     body: bytearray = field(default_factory=bytearray)
-    """The received body, truncated to `MAX_BODY` + 1 bytes."""
+    """The received body, truncated to `limit` + 1 bytes."""
     size_with_chunk_overhead: int = 0
     is_complete: bool = False
     is_disconnected: bool = False
@@ -83,5 +86,5 @@ class _RequestBodyReader:
                 return
             chunk = message.get("body", b"")
             self.size_with_chunk_overhead += len(chunk) + CHUNK_COST
-            self.body += chunk[: MAX_BODY + 1 - len(self.body)]
+            self.body += chunk[: self.limit + 1 - len(self.body)]
             self.is_complete = not message.get("more_body", False)

@@ -3,8 +3,10 @@
 This command polls for denied connections. If the command is killed or hangs, the router rolls the policies back.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
+from functools import partial
+from math import inf
 from pathlib import Path
 from typing import TYPE_CHECKING, cast
 
@@ -14,7 +16,7 @@ from weave.api.client import Refused, Unreachable
 from weave.cli import completion
 from weave.cli.common import print_json, router_client, with_output_options
 from weave.cli.policy.backends import expand_services_to_backends
-from weave.cli.policy.controller import fetch_cluster_snapshot, query_npc
+from weave.cli.policy.controller import fetch_cluster_snapshot
 from weave.cli.policy.manifests import (
     manifests_to_snapshot,
     parse_manifest_file,
@@ -22,20 +24,34 @@ from weave.cli.policy.manifests import (
     read_manifest_bytes,
     warn,
 )
+from weave.cli.policy.network_set import (
+    SetChange,
+    enforcement_json,
+    fetch_enforcement,
+    fetch_npc_status,
+    fetch_policy_set_if_supported,
+    fetch_running_snapshot,
+    find_policy_directory,
+    plan_set_change,
+    print_enforcement,
+    remove_file_policies,
+    require_enforcement,
+)
 from weave.cli.policy.options import namespace_option, npc_socket_path
 from weave.errors import LocalError
 
 if TYPE_CHECKING:
     from weave.api.flows import FlowReport, FlowsReport
-    from weave.api.policy_change import PolicyChangeReport
+    from weave.api.policy_change import PolicyChange, PolicyChangeReport
+    from weave.api.policy_set import EnforcementReport
     from weave.cli.policy.flow_history import CollectedFlowHistory
-    from weave.cli.policy.pending_change import PendingPolicyChange
+    from weave.cli.policy.pending_change import EnforcementQuery, PendingPolicyChange
     from weave.npc.policy.model import ClusterSnapshot
     from weave.npc.source.files import FileContents
 
 POLL_INTERVAL_S = 0.5
-ENFORCE_S = 15.0
-"""The timeout for the policy controller to enforce new policies."""
+ENFORCE_S = 30
+"""The timeout for new policies to be enforced. It exceeds the time for which the router waits for other hosts."""
 RECORDED = "1h"
 
 
@@ -59,7 +75,7 @@ RECORDED = "1h"
     "--policy-dir",
     type=click.Path(path_type=Path, file_okay=False, exists=True),
     metavar="DIR",
-    help="Write the policies to DIR (the directory that weave-npc reads).",
+    help="Apply the policies on this host only, by writing them to DIR (the directory that weave-npc reads).",
 )
 @click.option(
     "--kubeconfig",
@@ -80,15 +96,15 @@ def apply(
 ) -> None:
     """Apply the policies in FILEs, and roll them back if they deny a connection that was used in the last hour.
 
-    The command lists the traffic that the policies newly allow. The policies are also rolled back if this command
-    exits early. A rollback restores the previous policies exactly, and gives exit status 1. A FILE may be a
-    directory, or `-` for standard input.
+    The policies apply on all hosts. The command lists the hosts that enforce them, and the traffic that they newly
+    allow. The policies are also rolled back if this command exits early. A rollback restores the previous policies
+    exactly, and gives exit status 1. A FILE may be a directory, or `-` for standard input.
     """
     from weave.api.flows import matches_client_or_server, parse_duration
     from weave.cli.policy.deny_check import verify_deny_assertions
     from weave.cli.policy.flow_history import read_flow_history
-    from weave.cli.policy.pending_change import start_policy_change
-    from weave.npc.explain.change_effects import format_newly_allowed_traffic, newly_allowed_traffic
+    from weave.cli.policy.pending_change import EnforcementQuery, start_policy_change
+    from weave.npc.explain.change_effects import newly_allowed_traffic
 
     watch_s = parse_duration(watch)
     data = read_manifest_bytes(files)
@@ -96,95 +112,149 @@ def apply(
     desired = manifests_to_snapshot(changes)
     if not desired.policies and not desired.cluster_policies:
         raise LocalError(f"there is no policy in {', '.join(map(str, files))}")
-    before = fetch_cluster_snapshot(npc_socket_path())
-    contents, access = _prepare_manifests_and_credentials(policy_dir, kubeconfig, data, changes)
+    before = fetch_running_snapshot(npc_socket_path())
+    request, set_change = _plan_change(policy_dir, kubeconfig, data, changes, before, watch_s)
     record = read_flow_history(RECORDED)
     for gap in record.missing_flow_warnings:
         warn(gap)
     if not record.flows:
         warn("no connections were recorded in the last hour, so broken traffic will not trigger a rollback")
-    current, after = preview_change_from_snapshot(before, desired)
+    current, after = _preview_change(before, desired, set_change)
     verify_deny_assertions(deny, after, desired, record, namespace)
     opened = newly_allowed_traffic(current, after)
     denied = expand_services_to_backends(deny)
     record = replace(record, flows=[flow for flow in record.flows if not matches_client_or_server(flow, denied)])
-    change = start_policy_change(router_client(), contents, access, watch_s)
+    change = start_policy_change(router_client(), request)
     try:
+        hosts = None if set_change is None else EnforcementQuery()
         if not as_json:
-            click.echo(f"applied; watching for {watch}, ctrl-c rolls back")
-        if opened and not as_json:
-            click.echo(format_newly_allowed_traffic(opened, is_applied=True))
-        denied_flows = _watch_for_denied_flows(change, before, desired, record, watch_s)
+            _print_applied(watch, request.replaced_files, opened)
+        is_enforced = (
+            partial(_is_policy_change_loaded, before, desired)
+            if hosts is None
+            else partial(_have_hosts_answered, hosts, as_json=as_json)
+        )
+        denied_flows = _watch_for_denied_flows(change, before, is_enforced, record, watch_s)
         report = change.confirm_or_roll_back(keep=not denied_flows)
     except BaseException as exc:
         change.confirm_or_roll_back(keep=False)
         if isinstance(exc, KeyboardInterrupt):
             raise LocalError("rolled back, because you interrupted the command") from None
         raise
-    _print_policy_change_result(report, denied_flows, opened, change.age_s, watch, as_json=as_json)
+    age_s = change.age_s
+    enforcement = None if hosts is None else hosts.report
+    if hosts is not None and report["State"] != "kept":
+        enforcement = fetch_enforcement(router_client())
+        if not as_json:
+            print_enforcement(enforcement)
+    _print_policy_change_result(report, denied_flows, opened, enforcement, age_s, watch, as_json=as_json)
 
 
-def _prepare_manifests_and_credentials(
-    policy_dir: Path | None, kubeconfig: Path | None, data: Mapping[Path, bytes], changes: "Mapping[Path, FileContents]"
-) -> tuple[dict[str, bytes], dict[str, str] | None]:
-    """Return the new policies as `{destination: content}`, and the credentials for the Kubernetes API.
-
-    If weave-npc reads its policies from Kubernetes, a destination is an API path. Otherwise a destination is a file
-    path, and the credentials are None.
-    """
+def _plan_change(
+    policy_dir: Path | None,
+    kubeconfig: Path | None,
+    data: Mapping[Path, bytes],
+    changes: "Mapping[Path, FileContents]",
+    before: "ClusterSnapshot",
+    watch_s: int,
+) -> "tuple[PolicyChange, SetChange | None]":
+    """Return the request that writes the policies: to Kubernetes, to the network's set, or to this host's files."""
+    from weave.api.policy_change import PolicyChange
     from weave.cli.policy.destinations import (
         load_kubernetes_credentials,
         plan_policy_dir_writes,
         serialise_kubernetes_policies,
     )
+    from weave.cli.policy.pending_change import CONFIRM_S
 
-    report = query_npc(npc_socket_path(), "status")
-    if report.get("reports"):
+    timeout_s = watch_s + ENFORCE_S + CONFIRM_S
+    status = fetch_npc_status(npc_socket_path())
+    if status.get("reports"):
         raise LocalError(
             f"cannot check whether the new policies break traffic, because denied connections are "
-            f"not being reported: {report['reports']}"
+            f"not being reported: {status['reports']}"
         )
-    if report.get("mode") == "kubernetes":
+    if status.get("mode") == "kubernetes":
         if policy_dir is not None:
             raise LocalError("weave-npc on this host reads policies from Kubernetes; omit --policy-dir")
-        return serialise_kubernetes_policies(changes), load_kubernetes_credentials(kubeconfig, data)
-    source = report.get("source")
-    directory = policy_dir or (
-        Path(str(source["directory"])) if isinstance(source, dict) and source.get("directory") else None
-    )
+        objects = serialise_kubernetes_policies(changes)
+        return PolicyChange(objects, timeout_s, load_kubernetes_credentials(kubeconfig, data)), None
+    directory = policy_dir or find_policy_directory(status)
+    if policy_dir is None and (current := fetch_policy_set_if_supported()) is not None:
+        planned = plan_set_change(changes, current, directory, before)
+        if planned is not None:
+            return PolicyChange({}, timeout_s, None, planned.objects, [*map(str, planned.replaced_files)]), planned
     if directory is None:
         raise LocalError("weave-npc does not report its policy directory; specify the directory with --policy-dir")
-    return plan_policy_dir_writes(directory.resolve(), data, changes), None
+    return PolicyChange(plan_policy_dir_writes(directory.resolve(), data, changes), timeout_s), None
+
+
+def _preview_change(
+    before: "ClusterSnapshot", desired: "ClusterSnapshot", set_change: SetChange | None
+) -> "tuple[ClusterSnapshot, ClusterSnapshot]":
+    """Return the pods and policies before and after the change. Warn about each policy that selects nothing."""
+    from weave.npc.explain.unmatched import list_policies_without_subjects
+    from weave.npc.policy.matrix import replace_policies
+    from weave.npc.policy.model import PolicyOrigin
+
+    origin = PolicyOrigin.HOST if set_change is None else PolicyOrigin.NETWORK
+    current, after = preview_change_from_snapshot(before, desired, origin=origin)
+    for name in list_policies_without_subjects(replace_policies(after, desired)):
+        warn(f"{name} selects no container; if that is not intended, correct its namespace or its labels")
+    return current, after if set_change is None else remove_file_policies(after, set_change.replaced_files)
+
+
+def _print_applied(watch: str, replaced_files: Sequence[str], opened: Sequence[dict[str, str]]) -> None:
+    from weave.npc.explain.change_effects import format_newly_allowed_traffic
+
+    click.echo(f"applied; watching for {watch}, ctrl-c rolls back")
+    for path in replaced_files:
+        click.echo(f"removed {path}, because the network's policies replace it")
+    if opened:
+        click.echo(format_newly_allowed_traffic(opened, is_applied=True))
 
 
 def _watch_for_denied_flows(
     change: "PendingPolicyChange",
     before: "ClusterSnapshot",
-    desired: "ClusterSnapshot",
+    is_enforced: Callable[[], bool],
     history: "CollectedFlowHistory",
     watch_s: int,
 ) -> "Sequence[FlowReport]":
     """Poll for previously used connections that the new policies deny; return the first such flows found.
 
-    Return no flows if the router rolls the policies back first, or if no flow is denied within `watch_s` seconds.
+    Return no flows if the router rolls the policies back first, or if no flow is denied until the policies have been
+    in force for `watch_s` seconds.
     """
     from weave.npc.explain.replay import flows_denied_by_change
 
-    is_enforced = False
+    ends_at_s = inf
     while not change.wait_for_rollback(POLL_INTERVAL_S):
-        if not is_enforced:
-            is_enforced = _is_policy_change_loaded(before, desired)
-            if not is_enforced and change.age_s > ENFORCE_S:
-                raise LocalError(
-                    f"rolled back, because weave-npc did not enforce the policies within {ENFORCE_S:g} s; "
-                    "`weave policy status` may show why"
-                )
+        if ends_at_s == inf and is_enforced():
+            ends_at_s = change.age_s + watch_s - POLL_INTERVAL_S
+        if ends_at_s == inf and change.age_s > ENFORCE_S:
+            raise LocalError(
+                f"rolled back, because weave-npc did not enforce the policies within {ENFORCE_S:g} s; "
+                "`weave policy status` may show why"
+            )
         denied_flows = flows_denied_by_change(
             before, history.flows, _fetch_denied_flows(change.age_s), history.container_by_ip
         )
-        if denied_flows or change.age_s >= watch_s:
+        if denied_flows or change.age_s >= ends_at_s:
             return denied_flows
     return ()
+
+
+def _have_hosts_answered(hosts: "EnforcementQuery", *, as_json: bool) -> bool:
+    """Return whether all hosts have answered, and print their states; raise `LocalError` if this host has failed."""
+    if hosts.report is None:
+        return False
+    for host in hosts.report["Hosts"]:
+        if host["Local"] and host["Reason"]:
+            raise LocalError(f"rolled back, because this host did not enforce the policies: {host['Reason']}")
+    if not as_json:
+        print_enforcement(hosts.report)
+    return True
 
 
 def _is_policy_change_loaded(before: "ClusterSnapshot", desired: "ClusterSnapshot") -> bool:
@@ -220,6 +290,7 @@ def _print_policy_change_result(
     report: "PolicyChangeReport",
     denied_flows: "Sequence[FlowReport]",
     opened: Sequence[Mapping[str, str]],
+    enforcement: "EnforcementReport | None",
     age_s: float,
     watch: str,
     *,
@@ -240,6 +311,7 @@ def _print_policy_change_result(
                 "state": report["State"],
                 "reason": reason,
                 "allows": list(opened),
+                **({} if enforcement is None else enforcement_json(enforcement)),
                 "denied": [
                     {
                         "from": flow["From"]["Name"],
@@ -259,3 +331,5 @@ def _print_policy_change_result(
         )
     if report["State"] != "kept":
         raise LocalError(f"rolled back after {age_s:.1f} s: {'; '.join(lines) or report['Reason']}")
+    if enforcement is not None:
+        require_enforcement(enforcement)

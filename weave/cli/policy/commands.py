@@ -1,7 +1,7 @@
 """`weave policy`: explain network policy, and test changes before they are applied.
 
 The commands evaluate the policies of this host's running `weave-npc`, or the manifests in a directory
-(`--policy-dir`). Only `apply` changes anything.
+(`--policy-dir`). Only `apply` and `rm` change anything.
 """
 
 import dataclasses
@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 import click
 
 from weave.addresses import ip_address, split_destination
+from weave.api.client import NotRunning
 from weave.cli import completion
 from weave.cli.common import (
     GroupWithSuggestions,
@@ -24,7 +25,9 @@ from weave.cli.common import (
 from weave.cli.policy.apply import apply
 from weave.cli.policy.backends import resolve_remote_cluster_ip, resolve_service_backend
 from weave.cli.policy.controller import npc_option, query_npc
+from weave.cli.policy.listing import get_policies, list_policies, remove_policies
 from weave.cli.policy.manifests import load_snapshot_from_files, preview_change_from_snapshot, warn
+from weave.cli.policy.network_set import fetch_set_of_host_without_npc
 from weave.cli.policy.options import npc_socket_path, origin_option, with_cluster_snapshot
 from weave.cli.policy.published_ports import resolve_published_port
 from weave.cli.policy.replay import dry_run_policy_change, suggest
@@ -46,6 +49,9 @@ def policy(ctx: click.Context, npc_socket: str) -> None:
 policy.add_command(dry_run_policy_change)
 policy.add_command(apply)
 policy.add_command(suggest)
+policy.add_command(list_policies)
+policy.add_command(get_policies)
+policy.add_command(remove_policies)
 
 
 @policy.command(epilog="Example: weave policy trace shop/web 10.32.0.7 udp/53")
@@ -284,9 +290,14 @@ def diff(
 @with_output_options
 def status(as_json: bool) -> None:
     """Show the status of the policy controller, and warnings about policies."""
-    from weave.cli.policy.status import status_messages
+    from weave.cli.policy.status import status_messages, status_without_npc
 
-    report = query_npc(npc_socket_path(), "status")
+    try:
+        report = query_npc(npc_socket_path(), "status")
+    except NotRunning:
+        if (policies := fetch_set_of_host_without_npc()) is None:
+            raise
+        report = status_without_npc(has_objects=bool(policies["Objects"]))
     if as_json:
         print_json(report)
         return
@@ -305,7 +316,9 @@ def _query_kernel_verdict(connection: "PodConnection") -> dict[str, object] | No
         return None
     port = {} if connection.protocol is None else {"proto": connection.protocol.value, "port": str(connection.port)}
     client = {"unknown_client": "true"} if connection.source.is_unknown_client else {}
-    return query_npc(npc_socket_path(), "kernel", src=str(source), dst=str(destination), **port, **client)
+    with suppress(NotRunning):  # this host has no policy to enforce
+        return query_npc(npc_socket_path(), "kernel", src=str(source), dst=str(destination), **port, **client)
+    return None
 
 
 def _render_kernel_verdict(loaded: dict[str, object] | None, which: str) -> list[str]:

@@ -1,15 +1,14 @@
 """Query the policy controller of this host."""
 
-import os
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 import click
 
 from weave.addresses import ip_address
-from weave.api.client import Client
+from weave.api.client import Client, NotRunning
 from weave.defaults import DEFAULT_NPC_SOCKET
-from weave.errors import LocalError, RemoteError
+from weave.errors import RemoteError
 
 if TYPE_CHECKING:
     from weave.npc.policy.model import ClusterSnapshot
@@ -23,16 +22,14 @@ npc_option = click.option(
 )
 
 
-def require_npc_socket(path: str, advice: str) -> None:
-    """Raise `LocalError` if weave-npc's socket is missing. The message suggests `advice` as a workaround."""
-    if not os.path.exists(path):
-        raise LocalError(f"no weave-npc listens at {path}: start it, or {advice}")
-
-
 def query_npc(path: str, *arguments: str, **query: str) -> dict[str, object]:
     """Send a GET request to the policy controller (weave-npc), and return the response."""
-    require_npc_socket(path, "give its socket with --npc-socket before the subcommand")
-    response = Client(path).request_json("GET", "policy", *arguments, query=query)
+    try:
+        response = Client(path).request_json("GET", "policy", *arguments, query=query)
+    except NotRunning as exc:
+        raise NotRunning(
+            f"no weave-npc listens at {path}: start it, or give its socket with --npc-socket before the subcommand"
+        ) from exc
     if not isinstance(response, dict):
         raise RemoteError(
             f"weave-npc at {path} sent an unexpected response; restart weave-npc, so that it runs the "

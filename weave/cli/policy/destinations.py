@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from weave.cli.policy.manifests import STANDARD_INPUT, parse_manifest_file, read_manifest_bytes
+from weave.defaults import MANIFEST_SUFFIXES
 from weave.errors import LocalError
 from weave.system.text_files import read_file
 
@@ -26,7 +27,7 @@ def plan_policy_dir_writes(
 ) -> dict[str, bytes]:
     """Choose the file in the policy directory to which each manifest is copied; return `{absolute path: content}`."""
     from weave.npc.policy.objects import DEFAULT_NAMESPACE
-    from weave.npc.source.files import SUFFIXES, choose_policy_file
+    from weave.npc.source.files import choose_policy_file
 
     existing = {
         str(path.relative_to(directory)): frozenset(parse_manifest_file(path, content, DEFAULT_NAMESPACE).objects)
@@ -39,7 +40,9 @@ def plan_policy_dir_writes(
         first = next(iter(contents.objects))
         name = first.name if path == STANDARD_INPUT else path.name
         place = choose_policy_file(
-            existing, name if Path(name).suffix.lower() in SUFFIXES else f"{name}.yaml", contents.objects.keys()
+            existing,
+            name if Path(name).suffix.lower() in MANIFEST_SUFFIXES else f"{name}.yaml",
+            contents.objects.keys(),
         )
         where = (directory / place).resolve()
         if parse_manifest_file(where, data[path], DEFAULT_NAMESPACE).objects != contents.objects:

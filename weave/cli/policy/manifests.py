@@ -241,16 +241,8 @@ def _add_containers_as_pods(cluster: "ClusterSnapshot") -> "ClusterSnapshot":
     The result also includes the endpoints of joined clusters. If no container is running, or if `cluster` has a pod
     that is not a running container, return `cluster` unchanged.
     """
-    import dataclasses
-
-    from weave.npc.endpoints import (
-        parse_cluster_identity,
-        parse_host_network,
-        parse_joined_cluster_endpoints,
-        parse_mesh_hosts,
-        parse_router_endpoints,
-    )
-    from weave.npc.placement import CompilerInputBuilder, PodSource, workload_key_of
+    from weave.npc.endpoints import parse_router_endpoints
+    from weave.npc.placement import workload_key_of
 
     response = _fetch_endpoints(is_needed=not cluster.pods)
     endpoints = [] if response is None else parse_router_endpoints(response)[1]
@@ -260,6 +252,23 @@ def _add_containers_as_pods(cluster: "ClusterSnapshot") -> "ClusterSnapshot":
     if not running or not cluster.pods.keys() <= running | workloads:
         return cluster
     warn(f"the manifests define no pods with IPs, so the {len(running)} running containers are used as the pods")
+    return place_containers(cluster, response)
+
+
+def place_containers(cluster: "ClusterSnapshot", response: object) -> "ClusterSnapshot":
+    """Return the cluster with the containers and hosts in the router's response to `GET /endpoints`."""
+    import dataclasses
+
+    from weave.npc.endpoints import (
+        parse_cluster_identity,
+        parse_host_network,
+        parse_joined_cluster_endpoints,
+        parse_mesh_hosts,
+        parse_router_endpoints,
+    )
+    from weave.npc.placement import CompilerInputBuilder, PodSource
+
+    endpoints = parse_router_endpoints(response)[1]
     builder = CompilerInputBuilder(PodSource.CONTAINERS)
     placed = builder.build(cluster, endpoints, parse_mesh_hosts(response).hosts, parse_host_network(response)).cluster
     return dataclasses.replace(

@@ -3,11 +3,16 @@
 from collections.abc import Callable
 from functools import wraps
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import click
 
-from weave.cli.policy.controller import fetch_cluster_snapshot, require_npc_socket
+from weave.api.client import NotRunning
 from weave.cli.policy.manifests import load_snapshot_from_directory
+from weave.cli.policy.network_set import fetch_running_snapshot
+
+if TYPE_CHECKING:
+    from weave.npc.policy.model import ClusterSnapshot
 
 DEFAULT_NAMESPACE = "default"
 namespace_option = click.option(
@@ -40,16 +45,17 @@ def with_cluster_snapshot(function: Callable[..., None]) -> Callable[..., None]:
     @namespace_option
     @wraps(function)
     def command(*args: object, policy_dir: Path | None, namespace: str, **options: object) -> None:
-        if policy_dir is None:
-            require_npc_socket(npc_socket_path(), "give a directory of manifests with --policy-dir")
-        cluster = (
-            fetch_cluster_snapshot(npc_socket_path())
-            if policy_dir is None
-            else load_snapshot_from_directory(policy_dir, namespace)
-        )
+        cluster = _fetch_snapshot() if policy_dir is None else load_snapshot_from_directory(policy_dir, namespace)
         function(*args, cluster=cluster, kernel=policy_dir is None, namespace=namespace, **options)
 
     return command
+
+
+def _fetch_snapshot() -> "ClusterSnapshot":
+    try:
+        return fetch_running_snapshot(npc_socket_path())
+    except NotRunning as exc:
+        raise NotRunning(f"{exc}; or give a directory of manifests with --policy-dir") from exc
 
 
 def npc_socket_path() -> str:

@@ -1,7 +1,6 @@
 """Track a pending policy change, which the router rolls back unless this process confirms it."""
 
 import time
-from collections.abc import Mapping
 from http import HTTPStatus
 from queue import Empty, SimpleQueue
 from threading import Thread
@@ -9,6 +8,9 @@ from typing import cast
 
 from weave.api.client import Client, Refused, Unreachable
 from weave.api.policy_change import PolicyChange, PolicyChangeReport, encode_policy_change
+from weave.api.policy_set import EnforcementReport
+from weave.cli.common import router_client
+from weave.cli.policy.network_set import fetch_enforcement
 from weave.errors import EnvironmentFailure
 
 CONFIRM_S = 10
@@ -16,6 +18,21 @@ CONFIRM_S = 10
 RESPONSE_TIMEOUT_S = 40.0
 """The timeout of a long poll. The router responds after 20 s if nothing has happened."""
 RETRY_S = 0.5
+
+
+class EnforcementQuery:
+    """Asks the router in the background which hosts enforce the set, so that denials are watched in the meantime."""
+
+    def __init__(self) -> None:
+        self.report: EnforcementReport | None = None
+        Thread(target=self._ask_until_answered, daemon=True, args=(router_client(),)).start()
+
+    def _ask_until_answered(self, router: Client) -> None:
+        while self.report is None:
+            try:
+                self.report = fetch_enforcement(router)
+            except (Unreachable, Refused):  # the router is restarting
+                time.sleep(RETRY_S)
 
 
 class PendingPolicyChange:
@@ -86,11 +103,9 @@ class PendingPolicyChange:
         return cast(PolicyChangeReport, report)
 
 
-def start_policy_change(
-    router: Client, contents: Mapping[str, bytes], access: Mapping[str, str] | None, watch_s: int
-) -> PendingPolicyChange:
+def start_policy_change(router: Client, change: PolicyChange) -> PendingPolicyChange:
     """Ask the router to apply new policies; return the object that confirms or rolls back this change."""
-    body = encode_policy_change(PolicyChange(contents, watch_s + CONFIRM_S, access))
+    body = encode_policy_change(change)
     response = cast(
         dict[str, str], router.request_json("PUT", "policy", "change", body=body, timeout_s=RESPONSE_TIMEOUT_S)
     )

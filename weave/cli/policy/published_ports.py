@@ -5,8 +5,8 @@ from typing import TYPE_CHECKING
 
 from weave.addresses import ip_address, is_address, parse_address
 from weave.api.client import Refused, Unreachable
-from weave.cli.policy.controller import query_npc
 from weave.cli.policy.manifests import warn
+from weave.cli.policy.network_set import fetch_npc_status
 from weave.cli.policy.options import npc_socket_path
 
 if TYPE_CHECKING:
@@ -30,7 +30,7 @@ def resolve_published_port(
         published = request_path_diagnosis("trace", source, destination, port or DEFAULT_PORT).get("Published", [])
     except (Refused, Unreachable):  # the router traces from an external client only to a published port
         published = []
-    if not published and query_npc(npc_socket_path(), "status").get("mode") == "containers":
+    if not published and fetch_npc_status(npc_socket_path()).get("mode") != "kubernetes":
         warn(f"{destination} is evaluated as a host; if another host publishes this port, run the command on that host")
     return [
         PodConnection(

@@ -3,8 +3,17 @@
 from collections.abc import Iterator, Mapping, Sequence
 
 
+def status_without_npc(*, has_objects: bool) -> dict[str, object]:
+    """Return the status of a host on which the router runs no policy controller. `has_objects` describes the set."""
+    reason = "`weave-npc --wipe` has freed this host" if has_objects else "this host enforces no policy"
+    return {"ready": False, "running": False, "trouble": reason}
+
+
 def status_messages(report: Mapping[str, object]) -> Iterator[str]:
     """Yield the policy controller's status as sentences, the most important first, then a line per policy warning."""
+    if report.get("running") is False:
+        yield f"weave-npc does not run, because {report['trouble']}."
+        return
     problems = _npc_status_errors(report)
     yield "Policy is enforced." if report.get("ready") else "Policy is not enforced as it should be."
     for problem in problems:
@@ -23,6 +32,8 @@ def status_messages(report: Mapping[str, object]) -> Iterator[str]:
     source = _status_section(report, "source")
     if source.get("well"):
         yield f"Source of the policies: {source.get('state')}."
+    if _status_section(report, "network").get("version"):
+        yield f"Policies of the network: {_status_section(report, 'network').get('state')}."
     pending = report.get("pending")
     if isinstance(pending, Sequence) and pending:
         yield f"Closed until the API server reports the pod and its namespace: {', '.join(map(str, pending))}."

@@ -5,6 +5,7 @@ The check applies only to hosts without Kubernetes, whose policies select Docker
 
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from dataclasses import replace
 
 import trio
 
@@ -56,7 +57,7 @@ class PolicyCoverageChecker:
         host = status.nickname
         if not await self._npc_client.has_container_policies():
             return await self._check_labels_only(host)
-        findings: list[Finding] = []
+        findings = [replace(finding, host=host) for finding in await self._components.query_findings()]
         try:
             findings += await self._check_interfaces(status)
             attached = {attachment.container for attachment in self._list_attachments()}

@@ -130,6 +130,10 @@ class PolicyFailClosedGuard:
     async def _resync_ports(self) -> None:
         sync_unrelated_ports(host_nftables(), self._foreign_interfaces.unrelated_ports)
 
+    def is_npc_required(self) -> bool:
+        """Return whether `weave-npc` has last reported that it has policies."""
+        return self._is_npc_required
+
     async def set_npc_required(self, *, is_required: bool) -> None:
         """Store whether containers must wait for `weave-npc` after a boot."""
         async with self._lock:

@@ -20,6 +20,7 @@ import trio
 
 from weave.api.errors import Conflict, NotFound
 from weave.api.policy_change import MAX_WATCH_S, PolicyChange, PolicyChangeReport
+from weave.api.text.formatting import abbreviate_list
 from weave.controllers.component import Component
 from weave.errors import EnvironmentFailure, WeaveError
 from weave.features.policy_rollback.core import (
@@ -28,9 +29,11 @@ from weave.features.policy_rollback.core import (
     PolicyUndoRecord,
     RollbackAction,
     RollbackJournal,
+    build_set_records,
     choose_rollback_action,
     decode_journal,
     encode_journal,
+    plan_set_rollback,
 )
 from weave.kube.node.files import read_file, remove_file, write_file
 from weave.logs import fields
@@ -47,10 +50,13 @@ ROLLED_BACK: Final = "taken back"
 RESTORE_DEADLINE_S = 30.0
 RELOAD_TIMEOUT_S = 1.0
 """The timeout for weave-npc to reload policy files. Without a reload, a change takes effect after the debounce."""
+LEAVE_TIMEOUT_S = 3.0
+"""How long `weave reset` waits until the other hosts have received a rollback."""
 NAME_BYTES = 8
 JOURNAL_MODE = 0o600
 """The file mode of the journal, which may contain Kubernetes credentials."""
 NEW_FILE_MODE = 0o644
+MAX_LOGGED = 10
 
 
 class PolicyBackend(Protocol):
@@ -67,6 +73,25 @@ class PolicyBackend(Protocol):
 
     async def remove(self, path: str) -> None:
         """Delete a file or object, if it exists."""
+
+
+class NetworkPolicySet(Protocol):
+    """The policy set that all hosts enforce."""
+
+    def manifests(self) -> Mapping[str, str]:
+        """Return the objects that are in force, by name."""
+
+    async def prepare_change(self) -> None:
+        """Raise `WeaveError` unless this host has the set, and all known hosts can enforce it."""
+
+    async def change(self, manifests: Mapping[str, str | None]) -> None:
+        """Change objects on all hosts, as one change; None removes an object."""
+
+    async def wait_until_enforced(self) -> str:
+        """Wait until this host enforces the set; return the error, or an empty string."""
+
+    async def report_enforcement(self) -> object:
+        """Wait until the reachable hosts enforce the set."""
 
 
 class PolicyFileBackend:
@@ -116,7 +141,8 @@ class _TrackedPolicyChange:
 class PolicyRollbackController:
     """Owns the unconfirmed policy change, and the journal on disk from which that change is rolled back."""
 
-    def __init__(self, file: Path, npc_socket: Path | None = None) -> None:
+    def __init__(self, file: Path, policy_set: NetworkPolicySet, npc_socket: Path | None = None) -> None:
+        self._policy_set = policy_set
         self._journal_path = file
         self._npc_socket = npc_socket
         self._latest_change: _TrackedPolicyChange | None = None
@@ -133,7 +159,14 @@ class PolicyRollbackController:
     @property
     def components(self) -> tuple[Component]:
         """Return the startup step that resumes a pending policy change, and the task that rolls changes back."""
-        return (Component(name="policy changes", restore_state=self.resume_pending_change, tasks=(self.run,)),)
+        return (
+            Component(
+                name="policy changes",
+                restore_state=self.resume_pending_change,
+                tasks=(self.run,),
+                on_reset=self._roll_back_before_leaving,
+            ),
+        )
 
     async def resume_pending_change(self) -> None:
         """Resume the pending change of the previous router process."""
@@ -161,6 +194,8 @@ class PolicyRollbackController:
         async with self._lock:
             if self._pending_change is not None:
                 raise Conflict("another policy change is pending; try again after it is confirmed or rolled back")
+            if change.set_objects:
+                await self._policy_set.prepare_change()
             async with _open_backend(change.kube_api_config) as backend:
                 written = [PolicyUndoRecord(path, await backend.read(path)) for path in change.manifests]
                 contents = {
@@ -173,6 +208,8 @@ class PolicyRollbackController:
                     time.time() + change.confirm_timeout_s,
                     written,
                     change.kube_api_config,
+                    build_set_records(self._policy_set.manifests(), change.set_objects),
+                    [PolicyUndoRecord(path, await backend.read(path)) for path in change.replaced_files],
                 )
                 await self._save_journal(journal)
                 pending = self._latest_change = _TrackedPolicyChange(
@@ -184,12 +221,25 @@ class PolicyRollbackController:
                         journal, undo_records=[replace(entry, written_content=stored[entry.path]) for entry in written]
                     )
                     await self._save_journal(pending.journal)
+                    await self._change_set(change)
                     await self._reload_files(journal)
+                    pending.lease.confirmation_deadline = trio.current_time() + change.confirm_timeout_s
                     pending.lease.renewal_deadline = trio.current_time() + RENEW_S
                 finally:  # after a failure the change is due at once
                     self._reconciler.trigger()
-        log.info("applied a policy change", extra=fields(places=" ".join(contents), watch_s=change.confirm_timeout_s))
+        places = abbreviate_list([*contents, *change.set_objects], MAX_LOGGED)
+        log.info("applied a policy change", extra=fields(places=places, watch_s=change.confirm_timeout_s))
         return journal.change_id
+
+    async def _change_set(self, change: PolicyChange) -> None:
+        """Write the objects of the set. The files that they replace stay until the objects are in force."""
+        if not change.set_objects:
+            return
+        await self._policy_set.change(change.set_objects)
+        if change.replaced_files and (error := await self._policy_set.wait_until_enforced()):
+            raise EnvironmentFailure(f"rolled back, because weave-npc did not enforce the policies: {error}")
+        for path in change.replaced_files:
+            await PolicyFileBackend().remove(path)
 
     async def wait_for_outcome(self, name: str) -> PolicyChangeReport:
         """Long-poll for the outcome of a policy change. If the caller is cancelled, the change is rolled back."""
@@ -242,19 +292,36 @@ class PolicyRollbackController:
     async def _roll_back(self, change: _TrackedPolicyChange, reason: str) -> None:
         skipped = await restore_policies(change.journal)
         await self._reload_files(change.journal)
+        restored, skipped_objects = plan_set_rollback(change.journal.set_records, self._policy_set.manifests())
+        if restored:
+            await self._policy_set.change(restored)
+        skipped += skipped_objects
         await trio.to_thread.run_sync(remove_file, self._journal_path)
         if skipped:
             reason += f"; not restored, because modified since by another writer: {', '.join(skipped)}"
         log.warning("rolled back a policy change", extra=fields(reason=reason))
         change.set_outcome({"State": ROLLED_BACK, "Reason": reason})
 
+    async def _roll_back_before_leaving(self) -> None:
+        """Roll back a change of the set while this host can still gossip."""
+        async with self._lock:
+            if (change := self._pending_change) is None or not change.journal.set_records:
+                return
+            try:
+                await self._roll_back(change, "this host has left the network")
+            except WeaveError as exc:
+                log.warning("cannot roll back an unconfirmed policy change", extra=fields(reason=exc))
+        with trio.move_on_after(LEAVE_TIMEOUT_S):
+            await self._policy_set.report_enforcement()
+
     async def _reload_files(self, journal: RollbackJournal) -> None:
         """Ask weave-npc to load the files of a change at once, without its debounce."""
-        if self._npc_socket is None or journal.kubernetes_credentials is not None:
+        paths = [record.path for record in (*journal.undo_records, *journal.removed_files)]
+        if self._npc_socket is None or journal.kubernetes_credentials is not None or not paths:
             return
         from weave.api.client import Client  # most routers never need the client
 
-        query = {"files": "\n".join(record.path for record in journal.undo_records)}
+        query = {"files": "\n".join(paths)}
         client = Client(self._npc_socket)
         with suppress(WeaveError):  # weave-npc also polls the files
             await trio.to_thread.run_sync(
@@ -306,6 +373,9 @@ async def restore_policies(journal: RollbackJournal) -> list[str]:
                     await backend.remove(written.path)
                 elif action is RollbackAction.WRITE and written.previous_content is not None:
                     await backend.write(written.path, written.previous_content)
+            for removed in journal.removed_files:
+                if removed.previous_content is not None and await backend.read(removed.path) is None:
+                    await backend.write(removed.path, removed.previous_content)
     if scope.cancelled_caught:
         raise EnvironmentFailure(f"the rollback of the policy change did not finish within {RESTORE_DEADLINE_S:g} s")
     return skipped

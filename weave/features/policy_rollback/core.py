@@ -6,7 +6,7 @@ journal on disk outlives the router, so a crash cannot make a change permanent.
 
 import json
 from base64 import b64decode, b64encode
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import Enum, auto
 
@@ -87,6 +87,30 @@ def choose_rollback_action(written: PolicyUndoRecord, current: bytes | None) -> 
     return RollbackAction.REMOVE if written.previous_content is None else RollbackAction.WRITE
 
 
+def build_set_records(current: Mapping[str, str], objects: Mapping[str, str]) -> list[PolicyUndoRecord]:
+    """Return the undo records for writing `objects` to the policy set."""
+    return [PolicyUndoRecord(name, _encode_text(current.get(name)), text.encode()) for name, text in objects.items()]
+
+
+def plan_set_rollback(
+    records: Sequence[PolicyUndoRecord], current: Mapping[str, str]
+) -> tuple[dict[str, str | None], list[str]]:
+    """Return the change that rolls the policy set back, and the objects that another writer has changed since."""
+    change: dict[str, str | None] = {}
+    skipped = []
+    for record in records:
+        action = choose_rollback_action(record, _encode_text(current.get(record.path)))
+        if action is RollbackAction.LEAVE:
+            skipped.append(record.path)
+        elif action is not RollbackAction.NOTHING:
+            change[record.path] = None if record.previous_content is None else record.previous_content.decode()
+    return change, skipped
+
+
+def _encode_text(text: str | None) -> bytes | None:
+    return None if text is None else text.encode()
+
+
 # The journal
 
 
@@ -101,20 +125,22 @@ class RollbackJournal:
     undo_records: Sequence[PolicyUndoRecord]
     kubernetes_credentials: Mapping[str, str] | None = field(default=None, repr=False)
     """The Kubernetes credentials, as in `PolicyChange`."""
+    set_records: Sequence[PolicyUndoRecord] = ()
+    """The changed objects of the network's policy set. Each path is the name of an object."""
+    removed_files: Sequence[PolicyUndoRecord] = ()
+    """The policy files that those objects replace."""
 
 
 def encode_journal(journal: RollbackJournal) -> str:
     """Return a journal as JSON."""
-    rows = [
-        [entry.path, _encode_base64(entry.previous_content), _encode_base64(entry.written_content)]
-        for entry in journal.undo_records
-    ]
     return json.dumps(
         {
             "format": FORMAT,
             "name": journal.change_id,
             "deadline": journal.confirmation_deadline,
-            "written": rows,
+            "written": _encode_records(journal.undo_records),
+            "set": _encode_records(journal.set_records),
+            "removed": _encode_records(journal.removed_files),
             "access": journal.kubernetes_credentials,
         }
     )
@@ -126,13 +152,27 @@ def decode_journal(text: str) -> RollbackJournal:
         document = json.loads(text)
         if document["format"] != FORMAT:
             raise ValueError(f"rollback journal format {document['format']!r} is not supported")
-        written = [
-            PolicyUndoRecord(str(path), _decode_base64(before), _decode_base64(after))
-            for path, before, after in document["written"]
-        ]
-        return RollbackJournal(str(document["name"]), float(document["deadline"]), written, document["access"])
+        return RollbackJournal(
+            str(document["name"]),
+            float(document["deadline"]),
+            _decode_records(document["written"]),
+            document["access"],
+            _decode_records(document.get("set", ())) or (),
+            _decode_records(document.get("removed", ())) or (),
+        )
     except (KeyError, TypeError, AttributeError, RecursionError) as exc:
         raise ValueError(f"a field of the rollback journal is missing or has the wrong type: {exc!r}") from exc
+
+
+def _encode_records(records: Sequence[PolicyUndoRecord]) -> list[list[str | None]]:
+    return [
+        [record.path, _encode_base64(record.previous_content), _encode_base64(record.written_content)]
+        for record in records
+    ]
+
+
+def _decode_records(rows: Iterable[tuple[str, str | None, str | None]]) -> list[PolicyUndoRecord]:
+    return [PolicyUndoRecord(str(path), _decode_base64(before), _decode_base64(after)) for path, before, after in rows]
 
 
 def _encode_base64(content: bytes | None) -> str | None:

@@ -7,8 +7,9 @@ deleted file whose successor has not arrived, a truncated rule, an allow rule wi
 * A rejected file keeps its previous version. It may be the successor of any other file, so no object is removed while
   a file is rejected. Additions and edits still take effect, because they may revoke access.
 * A file that gives an object a second, different definition is rejected, unless it overrides only allow rules.
-* At start-up there are no previous versions, so nothing takes effect while a file is rejected, or while policies depend
-  on an invalid object. A file that was required before the restart is rejected if it has lost its contents.
+* At start-up, the previous versions are those that the previous process has accepted. Without them, nothing takes
+  effect while a file is rejected, or while policies depend on an invalid object. A file that was required before the
+  restart is rejected if it has lost its contents.
 * A rollback to a rejected or empty file restores the version that was in force with that file, if there was one.
 * A directory that keeps changing is treated like one with a rejected file, after `MAX_DELAY_S`.
 """
@@ -75,6 +76,8 @@ class DirectoryState:
     overrides: Sequence[Conflict] = ()
     required_files: Set[str] = frozenset()
     """The files in force whose loss could allow traffic."""
+    conflicts: Sequence[str] = ()
+    """The reasons of the `rejected_files` that contradict another file."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,6 +90,7 @@ class _ValidatedScan:
     open_files: Sequence[str]
     blocking_faults: Sequence[str]
     overrides: Sequence[Conflict]
+    conflicts: Sequence[str]
 
     @property
     def allows_removals(self) -> bool:
@@ -99,6 +103,7 @@ class DirectoryDebouncer:
     """Turns the polls of a policy directory into the objects to enforce."""
 
     _required_before_restart: Set[str] = frozenset()
+    _accepted_before_restart: Mapping[str, FileContents] | None = None
     _applied: dict[str, FileContents] | None = None
     _last_activity: object = None
     _changed_at: float = 0.0
@@ -111,9 +116,13 @@ class DirectoryDebouncer:
     """The last entry in `_unusable` of each file that a usable file has replaced."""
 
     @property
-    def applied_names(self) -> list[str]:
-        """Return the names of the files whose objects are in force."""
-        return list(self._applied or ())
+    def applied_files(self) -> Mapping[str, FileContents]:
+        """Return the objects in force, by file name."""
+        return self._applied or {}
+
+    def restore_accepted_files(self, files: Mapping[str, FileContents]) -> None:
+        """Set the last `applied_files` of the previous process, which stay in force if the directory is unusable."""
+        self._accepted_before_restart = files
 
     def restore_required_files(self, names: Set[str]) -> None:
         """Set the last `DirectoryState.required_files` of the previous process, which the first load must find."""
@@ -153,24 +162,35 @@ class DirectoryDebouncer:
         self._unusable = unusable
 
     def _apply_scan(self, scan: DirectoryScan, now: float, committed: Set[str]) -> DirectoryState:
-        in_force = self._required_before_restart if self._applied is None else _objects_by_file(self._applied).keys()
-        validated = _validate_scan(scan, self._applied or {}, in_force)
+        previous = (self._accepted_before_restart or {}) if self._applied is None else self._applied
+        in_force = {*_objects_by_file(previous), *(self._required_before_restart if self._applied is None else ())}
+        validated = _validate_scan(scan, previous, in_force)
         self._record_activity(scan, now, validated.open_files)
         if self._pending_since is None:
             self._pending_since = now
         is_overdue = now - self._pending_since >= MAX_DELAY_S
         if self._applied is None:
-            if not self._can_start(scan, validated, is_overdue=is_overdue):
+            if self._can_start(scan, validated, is_overdue=is_overdue):
+                self._applied = validated.desired
+            elif self._accepted_before_restart is not None and self._required_before_restart <= previous.keys():
+                self._applied = dict(previous)
+                is_overdue = not validated.open_files  # edits of the other files may revoke access
+            else:
                 return DirectoryState(
-                    None, validated.rejected, validated.open_files, blocking_faults=validated.blocking_faults
+                    None,
+                    validated.rejected,
+                    validated.open_files,
+                    blocking_faults=validated.blocking_faults,
+                    conflicts=validated.conflicts,
                 )
-            self._applied = validated.desired
         files = {name: contents for name, contents in self._applied.items() if name not in committed}
         files |= {name: validated.desired[name] for name in committed if name in validated.desired}
         return self._debounce(files, validated, now, is_overdue=is_overdue)
 
     def _can_start(self, scan: DirectoryScan, validated: _ValidatedScan, *, is_overdue: bool) -> bool:
         """Return whether the directory is complete enough for the first load."""
+        if self._accepted_before_restart and not validated.allows_removals:
+            return False
         if validated.rejected or validated.blocking_faults or self._required_before_restart & set(validated.open_files):
             return False
         if any(_may_define_objects(scan.files[name]) for name in validated.open_files if name in scan.files):
@@ -202,6 +222,7 @@ class DirectoryDebouncer:
             validated.blocking_faults,
             validated.overrides,
             find_required_files(self._applied) - {_RETAINED},
+            validated.conflicts,
         )
 
     def _record_activity(self, scan: DirectoryScan, now: float, open_files: Sequence[str]) -> None:
@@ -216,15 +237,18 @@ class DirectoryDebouncer:
 def _validate_scan(scan: DirectoryScan, previous: Mapping[str, FileContents], in_force: Set[str]) -> _ValidatedScan:
     """Validate a poll. `in_force` names the files that had objects, even if a restart has lost their contents."""
     rejected = dict(sorted(_find_rejected_files(scan, in_force)))
+    conflicts: set[str] = set()
     while True:
         desired = _desired_files(scan, previous, rejected)
         duplicates = find_duplicates(desired)
         conflicting = _find_conflicting_files(duplicates.conflicts, previous, rejected)
         if not conflicting:
             break
+        conflicts.update(conflicting.values())
         rejected |= conflicting  # the previous version of a rejected file may cause another conflict
     open_files = _find_open_files(scan, in_force)
-    return _ValidatedScan(desired, rejected, open_files, find_blocking_faults(desired), duplicates.overrides)
+    faults = find_blocking_faults(desired)
+    return _ValidatedScan(desired, rejected, open_files, faults, duplicates.overrides, sorted(conflicts))
 
 
 def _may_define_objects(file: ManifestFile) -> bool:

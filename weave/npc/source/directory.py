@@ -1,8 +1,8 @@
 """Read policies from a directory of YAML and JSON files, for hosts without Kubernetes.
 
-The files are polled twice a second and parsed when they change; `debounce` decides when a change takes effect. At
-start-up the source does not sync while a file that could contain a policy is unreadable, because omitting a policy
-would allow traffic that it denies. Errors in other objects block the sync only if policies depend on them.
+The files are polled twice a second and parsed when they change; `debounce` decides when a change takes effect. If a
+file is unusable at start-up, the last accepted version stays in force. Without such a version, the source does not
+sync, because omitting a policy would allow traffic that it denies.
 """
 
 import logging
@@ -16,8 +16,9 @@ import trio
 from weave.errors import EnvironmentFailure
 from weave.logs import fields
 from weave.npc.policy.fields import ManifestError
+from weave.npc.source.accepted_files import AcceptedFilesRecord
 from weave.npc.source.debounce import DirectoryDebouncer, DirectoryScan, DirectoryState, ManifestFile
-from weave.npc.source.files import NEEDED_KINDS, FileContents, ParsedManifest, read_objects
+from weave.npc.source.files import NEEDED_KINDS, FileContents, ParsedManifest, merge_file_contents, read_objects
 from weave.npc.source.required_files import RequiredFilesRecord
 from weave.npc.source.store import (
     Deliver,
@@ -39,6 +40,21 @@ MAX_FILE_BYTES = 4 << 20
 """The size limit of a manifest file; larger than the largest object that the API server accepts (1.5 MiB)."""
 
 
+class NoDirectorySource:
+    """The policy source of a host without a policy directory."""
+
+    directory = None
+
+    async def run(self, deliver: Deliver) -> None:
+        """Report that there is no object; never returns."""
+        deliver([SourceSynced(), SourceHealth(is_healthy=True, message="no policy directory")])
+        await trio.sleep_forever()
+
+    def reload_files(self, paths: Sequence[str]) -> list[SourceChange]:  # noqa: ARG002
+        """Return no changes, because this source reads no files."""
+        return []
+
+
 @dataclass(slots=True)
 class DirectorySource:
     """The policy source that polls a directory tree of manifests."""
@@ -46,6 +62,9 @@ class DirectorySource:
     directory: Path
     record: RequiredFilesRecord | None = None
     """Without a record, a file that was emptied before the start counts as a placeholder."""
+    accepted: AcceptedFilesRecord | None = None
+    may_be_missing: bool = False
+    """A missing directory counts as empty, unless it had policies."""
     _files: dict[str, tuple[StatSignature, ManifestFile]] = field(default_factory=dict)
     _debouncer: DirectoryDebouncer = field(default_factory=DirectoryDebouncer)
     _names_before_change: Set[str] | None = None
@@ -53,6 +72,10 @@ class DirectorySource:
     _last_delivered_objects: dict[ObjectKey, ParsedManifest] = field(default_factory=dict)
     _health: SourceHealth | None = None
     _is_synced: bool = False
+
+    def __post_init__(self) -> None:
+        if self.accepted is not None and self.accepted.directory == self.directory:
+            self._debouncer.restore_accepted_files(self.accepted.files)
 
     async def run(self, deliver: Deliver) -> None:
         """Report all objects, then every change; never returns."""
@@ -69,24 +92,33 @@ class DirectorySource:
     def poll(self, now: float, committed_paths: Sequence[str] = ()) -> list[SourceChange]:
         """Return the changes that take effect. `committed_paths` are resolved paths that skip the debounce."""
         try:
-            scan, names = self._scan()
-            if self.record is not None and not self._is_synced:
-                self._debouncer.restore_required_files(self.record.load())
+            required = frozenset[str]() if self.record is None or self._is_synced else self.record.load()
+            if not self._is_synced:
+                self._debouncer.restore_required_files(required)
+            scan, names = self._scan(has_policies=bool(required or self._last_delivered_objects))
         except EnvironmentFailure as exc:
             self._debouncer.restart_debounce()
-            return self._update_health(SourceHealth(is_healthy=False, message=str(exc)))
+            return self._fall_back_to_accepted() + self._update_health(SourceHealth(is_healthy=False, message=str(exc)))
         committed = {
             name
-            for name in (*self._debouncer.applied_names, *scan.files)
+            for name in (*self._debouncer.applied_files, *scan.files)
             if committed_paths and os.path.realpath(self.directory / name) in committed_paths
         }
         state = self._debouncer.update(scan, now, committed)
         if state.contents is not None and not state.is_pending:
             self._names_before_change = names
+        if state.contents is not None and self.accepted is not None:
+            self.accepted.save(self.directory, self._debouncer.applied_files)
         if state.contents is not None and self.record is not None:
             self.record.save(state.required_files)
         changes = [] if state.contents is None else self._diff_objects(state.contents.objects)
         return changes + self._update_health(self._describe_health(scan, state))
+
+    def _fall_back_to_accepted(self) -> list[SourceChange]:
+        """Return the objects that the previous process has accepted, if this process has never read the directory."""
+        if self._is_synced or self.accepted is None or self.accepted.directory != self.directory:
+            return []
+        return self._diff_objects(merge_file_contents(self.accepted.files).objects)
 
     def _describe_health(self, scan: DirectoryScan, state: DirectoryState) -> SourceHealth:
         contents = state.contents or FileContents()
@@ -96,8 +128,7 @@ class DirectorySource:
         skipped = {name: f"cannot be read: {error}" for name, error in scan.unreadable_directories.items()}
         skipped |= dict.fromkeys(state.open_files, "is open for writing; changes wait until it is closed")
         notes = [f"{name} {reason}" for name, reason in skipped.items()]
-        if self.record is not None and self.record.write_error:
-            notes.append(self.record.write_error)
+        notes += [record.write_error for record in (self.record, self.accepted) if record and record.write_error]
         empty = [
             f"{name} is empty; restore or delete it"
             for name, file in scan.files.items()
@@ -120,6 +151,7 @@ class DirectorySource:
             held_removals=tuple(state.held_removals),
             skipped_paths=(*notes, *empty),
             overridden_policies=tuple(map(str, state.overrides)),
+            conflicting_files=tuple(state.conflicts),
         )
 
     def _diff_objects(self, objects: Mapping[ObjectKey, ParsedManifest]) -> list[SourceChange]:
@@ -148,8 +180,10 @@ class DirectorySource:
         self._health = state
         return [state]
 
-    def _scan(self) -> tuple[DirectoryScan, Set[str]]:
+    def _scan(self, *, has_policies: bool) -> tuple[DirectoryScan, Set[str]]:
         """Read the directory; also return the names of its files of all types."""
+        if self.may_be_missing and not has_policies and not os.path.lexists(self.directory):
+            return DirectoryScan({}), frozenset()
         if not os.path.isdir(self.directory):  # Path.is_dir raises PermissionError
             raise EnvironmentFailure(f"{self.directory} is not a directory; create it, or use another --policy-dir")
         listing = list_directory(self.directory)

@@ -25,8 +25,6 @@ from weave.npc.source.store import NAMESPACED, Object, ObjectKey, read_object_ke
 
 IGNORED = "ignored file"
 """The pseudo-kind of an unparsable file that mentions nothing relevant to policies."""
-SUFFIXES = frozenset({".yaml", ".yml", ".json"})
-"""The file name suffixes, in lower case."""
 NEEDED_KINDS = frozenset({"Pod", "Namespace", "Node", "file"})
 """An invalid object of these kinds makes the source unhealthy; an invalid workload or service does not."""
 _REFERENCED_KINDS = frozenset({"Pod", "Namespace", "Node", "Service", "EndpointSlice"})

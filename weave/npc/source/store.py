@@ -72,6 +72,8 @@ class SourceHealth:
     """A message for each unreadable subdirectory, and each file that is empty or being written."""
     overridden_policies: Sequence[str] = ()
     """A message for each policy that a later definition with the same name replaces."""
+    conflicting_files: Sequence[str] = ()
+    """A message for each object whose different definitions have caused the rejection of a file."""
 
 
 SourceChange: TypeAlias = ObjectChanged | ObjectRemoved | SourceSynced | SourceHealth

@@ -9,8 +9,9 @@ from collections import deque
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from weave.defaults import MANIFEST_SUFFIXES
 from weave.errors import EnvironmentFailure
-from weave.npc.source.files import SUFFIXES, path_order
+from weave.npc.source.files import path_order
 
 MAX_ENTRIES = 1_000_000
 """The limit on files of all types. It ends the search if a symlink points to a huge tree."""
@@ -56,7 +57,7 @@ def list_directory(root: Path) -> DirectoryListing:
 
 def _add_entry(listing: DirectoryListing, waiting: deque[str], entry: os.DirEntry[str], name: str) -> None:
     """Add a file to the listing, or queue a directory. Symlinks go last, so a directory keeps its real name."""
-    is_manifest = name[name.rfind(".") :].lower() in SUFFIXES
+    is_manifest = name[name.rfind(".") :].lower() in MANIFEST_SUFFIXES
     if entry.is_symlink() and not os.path.exists(entry):  # Path.exists raises PermissionError
         if entry.name.startswith(_EDITOR_LOCK_PREFIX):
             return

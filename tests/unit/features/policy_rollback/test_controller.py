@@ -1,7 +1,7 @@
 """A policy change is rolled back unless it is confirmed, whatever happens to the command, the router or the files."""
 
 import json
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 
@@ -124,20 +124,42 @@ def test_labels_of_other_tools_stay_on_an_object() -> None:
 # The service, with files
 
 
+class MemorySet:
+    """The network's policy set, on a host that may fail to enforce it."""
+
+    def __init__(self) -> None:
+        self.objects, self.error = {"edited": "old"}, ""
+
+    def manifests(self) -> dict[str, str]:
+        return self.objects
+
+    async def prepare_change(self) -> None:
+        await trio.lowlevel.checkpoint()
+
+    async def change(self, manifests: Mapping[str, str | None]) -> None:
+        self.objects = {name: text for name, text in {**self.objects, **manifests}.items() if text is not None}
+
+    async def wait_until_enforced(self) -> str:
+        return self.error
+
+    report_enforcement = wait_until_enforced
+
+
 class Host:
     """A router's watch over a directory of policies, on a clock that stands still."""
 
     def __init__(self, place: Path, clock: MockClock) -> None:
         self.place, self.clock = place, clock
         self.journal = place / "weave.db.policy-change"
-        self.changes = PolicyRollbackController(self.journal)
+        self.network = MemorySet()
+        self.changes = PolicyRollbackController(self.journal, self.network)
         (place / "old.yaml").write_bytes(OLD)
         (place / "old.yaml").chmod(0o640)
 
     @asynccontextmanager
     async def running(self) -> AsyncIterator[None]:
         """Run the controller during the block, as one router process."""
-        self.changes = PolicyRollbackController(self.journal)
+        self.changes = PolicyRollbackController(self.journal, self.network)
         await self.changes.resume_pending_change()
         async with trio.open_nursery() as nursery:
             await nursery.start(self.changes.run)
@@ -187,6 +209,24 @@ async def test_a_change_is_rolled_back_on_request_with_its_mode(host: Host, mock
         assert (await host.changes.confirm_or_roll_back(await host.begin(), keep=False))["State"] == "taken back"
     assert host.files() == BEFORE
     assert (host.place / "old.yaml").stat().st_mode & 0o777 == 0o640
+
+
+async def test_a_change_of_the_set_is_rolled_back_after_a_restart_with_the_file_that_it_replaced(host: Host) -> None:
+    objects = dict.fromkeys(("edited", "added", "contested"), "new")
+    async with host.running():
+        name = await host.changes.begin_change(PolicyChange({}, 300, None, objects, [str(host.place / "old.yaml")]))
+    assert (host.network.objects, host.files()) == (objects, {})
+    await host.network.change({"contested": "newer"})
+    async with host.running():
+        assert "another writer: contested" in (await host.changes.confirm_or_roll_back(name, keep=False))["Reason"]
+    assert (host.network.objects, host.files()) == ({"edited": "old", "contested": "newer"}, BEFORE)
+
+
+async def test_a_file_stays_while_its_replacement_is_not_enforced(host: Host) -> None:
+    host.network.error = "no nft"
+    with pytest.raises(EnvironmentFailure, match="no nft"):
+        await host.changes.begin_change(PolicyChange({}, 300, None, {"edited": "new"}, [str(host.place / "old.yaml")]))
+    assert host.files() == BEFORE
 
 
 async def test_a_change_is_rolled_back_when_its_command_dies(host: Host, mock_clock: MockClock) -> None:

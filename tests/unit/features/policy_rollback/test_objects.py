@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from tests.unit.features.policy_rollback.test_controller import MemorySet
 from tests.unit.kube.server import AUTHORITY, Reply, Request, serving
 from weave.api.policy_change import PolicyChange
 from weave.errors import EnvironmentFailure
@@ -78,7 +79,7 @@ async def test_objects_are_restored(tmp_path: Path, is_killed: bool) -> None:
     async def scene() -> None:
         async with serving(api) as server:
             access = {"server": server.url, "authority": AUTHORITY, "token": "mine"}
-            changes = PolicyRollbackController(journal)
+            changes = PolicyRollbackController(journal, MemorySet())
             name = await changes.begin_change(PolicyChange(contents, 60, access))
             assert api.contents().keys() == {"old", "new"}
             old = api.objects[f"{POLICIES}/old"]

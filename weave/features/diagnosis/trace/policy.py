@@ -197,6 +197,10 @@ def npc_status_findings(status: Mapping[str, object]) -> Iterator[Finding]:
         yield codes.POLICIES_NOT_READ.finding(error=skipped)
     if overrides := _abbreviate(source.get("overridden_policies")):
         yield codes.POLICY_OVERRIDDEN.finding(overrides=overrides)
+    if conflicts := _abbreviate(source.get("conflicting_files")):
+        yield codes.POLICY_FILES_CONFLICT.finding(conflicts=conflicts)
+    if isinstance(network := status.get("network"), dict) and (shared := _abbreviate(network.get("also_in_files"))):
+        yield codes.POLICY_ALSO_IN_FILE.finding(policies=shared)
     if held := _abbreviate(source.get("held_removals")):
         yield codes.POLICY_REMOVAL_HELD.finding(objects=held)
     if policies := _abbreviate(status.get("policies_with_problems")):

@@ -1,0 +1,305 @@
+"""Own this host's replica of the policy set: edit it, store it, gossip it, and merge the sets of other hosts.
+
+A peer's set is merged only when all its chunks have arrived, so no host ever has a part of a change.
+"""
+
+import logging
+import time
+from collections import Counter
+from collections.abc import Callable, Iterator, Mapping, Sequence, Set
+from dataclasses import replace
+
+import trio
+
+from weave.api import codes
+from weave.api.errors import Conflict, FeatureDisabled, RouterNotReady
+from weave.api.findings import Finding
+from weave.api.text.formatting import abbreviate_list
+from weave.controllers.component import Component, Stage
+from weave.controllers.lww import PerPeerMap
+from weave.controllers.replicated import GossipTable
+from weave.controllers.synced import InitialGossipSync
+from weave.errors import LocalError
+from weave.features.policy_set import gossip
+from weave.features.policy_set.gossip import CHUNKS, FEATURE, Chunk, ReplicaSummary
+from weave.features.policy_set.state import Author, PolicySet, apply_change, merge
+from weave.features.policy_set.storage import Replica, ReplicaStorage
+from weave.features.policy_set.sync import JoinState, Summaries, knows_latest_version, should_publish
+from weave.hooks import Hook
+from weave.logs import fields
+from weave.mesh.service import MeshService
+from weave.mesh.views import PeerView
+from weave.names import PeerName
+from weave.system.reconciler import Reconciler
+from weave.ticks import next_tick
+from weave.wire import WireError
+
+log = logging.getLogger("weave.policy")
+
+ADVERTISE_DELAY_S = 1.0
+"""The delay of a new summary. All hosts republish their peer records, which must not slow down the change itself."""
+JOIN_TIMEOUT_S = 8.0
+"""How long an attachment waits for the set, before it is refused."""
+JOIN_POLL_S = 0.05
+MAX_LISTED = 3
+
+
+class PolicySetController:
+    """Keeps this host's replica equal to the replicas of all reachable hosts."""
+
+    def __init__(
+        self,
+        mesh: MeshService,
+        local_peer: PeerName,
+        author: Author,
+        storage: ReplicaStorage,
+        synced: InitialGossipSync,
+        ring_owners: Callable[[], Set[PeerName]],
+        *,
+        expects_peers: bool,
+        has_lost_state: bool,
+        creates_ring_alone: bool,
+        is_kubernetes_node: bool,
+    ) -> None:
+        self.on_changed = Hook[[]]()
+        self._replica = Replica(PolicySet(), is_complete=True)
+        self._mesh = mesh
+        self._local_peer = local_peer
+        self._author = author
+        self._storage = storage
+        self._initial_sync = synced
+        self._list_ring_owners = ring_owners
+        self._expects_peers = expects_peers
+        self._has_lost_state = has_lost_state
+        self._creates_ring_alone = creates_ring_alone
+        self._is_kubernetes_node = is_kubernetes_node
+        self._chunks = PerPeerMap[int, Chunk]()
+        self._table = GossipTable(mesh, local_peer, CHUNKS, self._chunks, self._on_chunks_changed)
+        self._merged_digests: dict[PeerName, bytes] = {}
+        self._published_digest = b""
+        self._invalid_set_count = 0
+        self._highest_advertised_version = 0
+        self._advertised = self._summary
+        self._has_refused_container = False
+        self._storage_lock = trio.Lock()
+        self._gossiper = Reconciler("policy-gossip", self._exchange_sets, impact="the policy set is not gossiped")
+        self._persister = Reconciler("policy-store", self.save, impact="the policy set is not stored")
+        self._advertiser = Reconciler(
+            "policy-summary", self._advertise, impact="the policy set is not advertised", debounce_s=ADVERTISE_DELAY_S
+        )
+
+    @property
+    def component(self) -> Component:
+        """Return the controller's tasks. The replica is loaded first, so that the first peer record is accurate."""
+        if self._is_kubernetes_node:
+            return Component(name="policy set", capabilities={FEATURE: False})
+        return Component(
+            name="policy set",
+            stage=Stage.BEFORE_CONTAINERS,
+            parts=(Component(name="stored policy set", stage=Stage.BEFORE_MESH, restore_state=self._load),),
+            tasks=(self._gossiper.run, self._persister.run, self._advertiser.run, self._follow_initial_sync),
+            gossip_handlers={CHUNKS.channel: self._table.receive},
+            on_peers_changed=lambda _reachable: self._gossiper.trigger(),
+            warnings=self._warnings,
+            rejected_message_counts=self._count_rejections,
+        )
+
+    @property
+    def policies(self) -> PolicySet:
+        """Return this host's replica."""
+        return self._replica.policies
+
+    @property
+    def is_complete(self) -> bool:
+        """Return whether this host has received the set since it joined, or since it lost its state."""
+        return self._replica.is_complete
+
+    def manifests(self) -> Mapping[str, str]:
+        """Return the objects that are in force, by name."""
+        return self.policies.manifests()
+
+    def require_enabled(self) -> None:
+        """Raise `FeatureDisabled` on a Kubernetes node."""
+        if self._is_kubernetes_node:
+            raise FeatureDisabled("this host takes its policies from Kubernetes; use kubectl")
+
+    def require_all_hosts_capable(self) -> None:
+        """Raise `Conflict` if a host, reachable or not, is known to be too old to enforce the set."""
+        if hosts := [peer.nickname for peer in self._mesh.core.peers() if is_too_old(peer)]:
+            raise Conflict(
+                f"nothing was applied: the router on {abbreviate_list(sorted(hosts), MAX_LISTED)} is too old to "
+                "enforce the network's policies; upgrade it, or apply the policies on each host with "
+                "--policy-dir /etc/weave/policy"
+            )
+
+    async def change(self, manifests: Mapping[str, str | None]) -> None:
+        """Change objects on all hosts; None removes an object. Return once the change is stored locally."""
+        self.require_enabled()
+        await self.wait_until_complete()
+        async with self._storage_lock:
+            changed = apply_change(self.policies, manifests, self._author, max(0, int(time.time())))
+            _check_publishable(changed, is_removal=not any(manifests.values()))
+            with trio.CancelScope(shield=True):  # a stored change would take effect at the next start
+                await self._storage.save(Replica(changed, is_complete=True))
+                self._merge(changed)
+
+    async def save(self) -> None:
+        """Store the replica; raise `CannotStore` if the disk does not accept it."""
+        async with self._storage_lock:
+            await self._storage.save(self._replica)
+
+    async def wait_before_attach(self) -> None:
+        """Wait like `wait_until_complete`, and report a refused container as a finding."""
+        try:
+            await self.wait_until_complete()
+        except RouterNotReady:
+            self._has_refused_container = True
+            raise
+
+    async def wait_until_complete(self) -> None:
+        """Return once this host has the set; raise `RouterNotReady` if the set does not arrive."""
+        deadline = trio.current_time() + JOIN_TIMEOUT_S
+        while not self._complete_if_synced():
+            if trio.current_time() > deadline:
+                raise RouterNotReady(codes.POLICY_SET_UNKNOWN.finding().text)
+            await trio.sleep(JOIN_POLL_S)
+
+    async def _load(self) -> None:
+        stored = await self._storage.load()
+        self._replica = replace(stored, is_complete=stored.is_complete or not self._expects_peers)
+        self._advertised = self._summary
+        self._mesh.core.add_features({FEATURE: self._advertised.encode()})
+
+    async def _follow_initial_sync(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+        task_status.started()
+        await self._initial_sync.wait()
+        self._gossiper.trigger()
+
+    @property
+    def _summary(self) -> ReplicaSummary:
+        return ReplicaSummary(self.policies.version, self.policies.digest, self.is_complete)
+
+    def _reachable_peers(self) -> list[PeerView]:
+        """Return the other reachable hosts whose peer records have arrived."""
+        return [peer for peer in self._mesh.core.peers() if peer.reachable and peer.uid and not peer.is_self]
+
+    def _peer_summaries(self) -> Summaries:
+        return {peer.name: gossip.decode_summary(peer.features.get(FEATURE)) for peer in self._reachable_peers()}
+
+    def _on_chunks_changed(self, _indexes: Sequence[int]) -> None:
+        self._gossiper.trigger()
+
+    async def _exchange_sets(self) -> None:
+        first_chunks = self._chunks.entries_by_peer(0)
+        self._merged_digests = {peer: digest for peer, digest in self._merged_digests.items() if peer in first_chunks}
+        for peer, first in sorted(first_chunks.items()):
+            if first.digest not in (self.policies.digest, self._merged_digests.get(peer)):
+                self._merge_peer_set(peer)
+        if not self._complete_if_synced():
+            self._gossiper.trigger_at(next_tick(trio.current_time()))  # the address space has no event
+        if self.policies.version:
+            self._publish_or_withdraw()
+
+    def _merge_peer_set(self, peer: PeerName) -> None:
+        chunks = self._chunks.published_by(peer)
+        if (encoded := gossip.join_chunks(chunks)) is None:
+            return
+        self._merged_digests[peer] = chunks[0].digest
+        try:
+            self._merge(gossip.decode_set(encoded))
+        except WireError as exc:
+            self._invalid_set_count += 1
+            log.warning("ignoring an invalid policy set", extra=fields(peer=peer, reason=exc))
+
+    def _merge(self, other: PolicySet) -> None:
+        merged = merge(self.policies, other)
+        if merged != self.policies:
+            if len(gossip.encode_set(merged)) > gossip.MAX_ENCODED_BYTES:
+                raise WireError(f"the merged set has more than {gossip.MAX_ENCODED_BYTES} bytes; remove policies")
+            log.info("the policy set has changed", extra=fields(version=merged.version))
+            self._set_replica(replace(self._replica, policies=merged))
+
+    def _complete_if_synced(self) -> bool:
+        """Mark the replica as complete if it has all changes that other hosts have advertised; return the mark."""
+        if self.is_complete:
+            return True
+        peers = self._peer_summaries()
+        versions = [summary.version for summary in peers.values() if summary is not None]
+        self._highest_advertised_version = max([self._highest_advertised_version, *versions])
+        join = JoinState(
+            self._local_peer,
+            peers,
+            self._list_ring_owners(),
+            self._has_lost_state,
+            self._initial_sync.is_finished(),
+            self._creates_ring_alone,
+        )
+        if self.policies.version >= self._highest_advertised_version and knows_latest_version(join):
+            self._set_replica(replace(self._replica, is_complete=True))
+        return self.is_complete
+
+    def _set_replica(self, replica: Replica) -> None:
+        self._replica = replica
+        for reconciler in (self._gossiper, self._persister, self._advertiser):
+            reconciler.trigger()
+        self.on_changed()
+
+    def _publish_or_withdraw(self) -> None:
+        local = self._summary
+        publishers = {
+            peer
+            for peer, first in self._chunks.entries_by_peer(0).items()
+            if first.digest == local.digest and self._mesh.core.is_reachable(peer)
+        }
+        is_publisher = should_publish(self._local_peer, local, self._peer_summaries(), publishers)
+        digest = local.digest if is_publisher else b""
+        if digest == self._published_digest:
+            return
+        chunks = gossip.split_into_chunks(digest, gossip.encode_set(self.policies)) if is_publisher else {}
+        for index in sorted({*chunks, *self._chunks.published_by(self._local_peer)}):
+            self._table.publish(index, chunks.get(index))
+        self._published_digest = digest
+
+    async def _advertise(self) -> None:
+        if self._summary != self._advertised:
+            self._mesh.set_feature(FEATURE, self._summary.encode())
+            self._advertised = self._summary
+
+    def _count_rejections(self) -> Counter[str]:
+        return +Counter({"malformed policy set": self._invalid_set_count + self._table.invalid_entry_count})
+
+    def _warnings(self) -> Iterator[Finding]:
+        if self._has_refused_container and not self.is_complete:
+            yield codes.POLICY_SET_UNKNOWN.finding()
+        if self.policies.is_empty:
+            return
+        if hosts := sorted(peer.nickname for peer in self._reachable_peers() if is_too_old(peer)):
+            yield codes.POLICY_ROUTER_TOO_OLD.finding(hosts=abbreviate_list(hosts, MAX_LISTED))
+        conflicts = [(name, edit) for name in self.policies.edits for edit in self.policies.lost_edits(name)]
+        for name, edit in conflicts[:MAX_LISTED]:
+            yield codes.POLICY_EDIT_LOST.finding(
+                policy=name,
+                winner=self.policies.edits[name][0].author.host,
+                edit="removal" if edit.manifest is None else "edit",
+                loser=edit.author.host,
+            )
+
+
+def is_too_old(peer: PeerView) -> bool:
+    """Return whether a peer's router is from a release without the policy set."""
+    return bool(peer.uid) and FEATURE not in peer.features
+
+
+def _check_publishable(policies: PolicySet, *, is_removal: bool) -> None:
+    """Raise `LocalError` if other hosts would reject a set. A removal may leave a set that is still too large."""
+    encoded = gossip.encode_set(policies)
+    limit = gossip.MAX_ENCODED_BYTES if is_removal else gossip.MAX_EDITED_BYTES
+    if len(encoded) > limit:
+        raise LocalError(
+            f"the compressed policy set would have {len(encoded)} bytes, but the limit is {limit}; remove some "
+            "policies with `weave policy rm`"
+        )
+    try:
+        gossip.decode_set(encoded)
+    except WireError as exc:
+        raise LocalError(f"other hosts would reject this change: {exc}") from exc

@@ -1,0 +1,77 @@
+"""Register the policy set with the router."""
+
+import os
+from collections.abc import Callable, Mapping
+from pathlib import Path
+
+from weave.config.settings import Settings
+from weave.controllers.component import Feature
+from weave.controllers.peer_state import StateFileOrigin
+from weave.controllers.router_core import RouterCore
+from weave.defaults import DEFAULT_POLICY_DIR, DEFAULT_SOCKET
+from weave.features.policy_set import routes
+from weave.features.policy_set.controller import PolicySetController
+from weave.features.policy_set.gossip import CHUNKS
+from weave.features.policy_set.hosts import PolicyHostsClient
+from weave.features.policy_set.npc_process import NpcProcess, started_marker_path
+from weave.features.policy_set.service import PolicySetService
+from weave.features.policy_set.state import Author
+from weave.features.policy_set.storage import ReplicaStorage
+from weave.features.policy_set.supervisor import MarkerFile, NpcSupervisor
+from weave.ipam import ConsensusMode
+from weave.ipam.bootstrap.modes import RejoinMode
+from weave.names import PeerName
+
+
+def build(
+    core: RouterCore, members: Callable[[], Mapping[PeerName, str]], npc_has_policies: Callable[[], bool]
+) -> Feature[PolicySetService]:
+    """Build the replica of the set, and the supervisor of `weave-npc`. A Kubernetes node runs neither."""
+    settings = core.settings
+    is_kubernetes_node = settings.expect_npc or "KUBERNETES_SERVICE_HOST" in os.environ
+    replica = _build_replica(core, is_kubernetes_node=is_kubernetes_node)
+    process = NpcProcess(settings)
+    supervisor = NpcSupervisor(
+        replica,
+        process,
+        started_marker=MarkerFile(started_marker_path(settings)),
+        wiped_marker=MarkerFile(Path(f"{settings.database_path}.policy-wiped")),
+        directory=Path(DEFAULT_POLICY_DIR) if settings.socket == Path(DEFAULT_SOCKET) else None,
+        attachments=core.containers.attachments,
+        npc_has_policies=npc_has_policies,
+    )
+    hosts = PolicyHostsClient(core.mesh, replica, supervisor, process, members, core.containers.attachments)
+    service = PolicySetService(replica, supervisor, hosts, core.mesh_instance_id >> 16)
+    core.mesh.hello_features_hook.subscribe(lambda: {CHUNKS.channel: b""})
+    return Feature(
+        name="policy",
+        controller=service,
+        parts=(replica.component, *(() if is_kubernetes_node else (supervisor.component, hosts.component))),
+        api_operations=routes.api_operations(service),
+    )
+
+
+def _build_replica(core: RouterCore, *, is_kubernetes_node: bool) -> PolicySetController:
+    def ring_owners() -> set[PeerName]:
+        return {owner.peer for view in ([] if core.ipam is None else core.ipam.views()) for owner in view.owners}
+
+    state = core.state
+    is_rebuilt = bool(state.state_file_loss_evidence) or isinstance(core.settings.ipalloc_init, RejoinMode)
+    return PolicySetController(
+        core.mesh,
+        core.local_peer,
+        Author(core.mesh_instance_id, core.settings.nickname),
+        ReplicaStorage(core.state_store, core.settings.socket, is_outdated=state.origin.is_outdated),
+        core.synced,
+        ring_owners,
+        expects_peers=core.expects_peers,
+        has_lost_state=is_rebuilt or state.origin is StateFileOrigin.RESTORED_OR_COPIED,
+        creates_ring_alone=core.settings.ipalloc_init == ConsensusMode(1),
+        is_kubernetes_node=is_kubernetes_node,
+    )
+
+
+async def remove_started_npc(settings: Settings) -> None:
+    """Stop a `weave-npc` that the router has started, and remove its rules. `weave reset` calls this."""
+    if started_marker_path(settings).exists():
+        await NpcProcess(settings).remove()

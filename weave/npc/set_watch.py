@@ -1,0 +1,97 @@
+"""Follow the network's policy set by long polling on the router's socket, and report the version that is in force.
+
+While the router is down, the last version stays in force. A router of an earlier release has no set.
+"""
+
+import json
+import logging
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from http import HTTPStatus
+from pathlib import Path
+
+import trio
+
+from weave.api.http1 import request_path
+from weave.errors import EnvironmentFailure, WeaveError
+from weave.logs import fields
+from weave.npc.router_watch import RETRY_S, request_router_api
+from weave.npc.source.network_set import NOT_RECEIVED, NetworkSetReader
+from weave.npc.source.store import PolicyStore, SourceHealth, SourceSynced
+from weave.system.reconciler import Reconciler
+
+log = logging.getLogger("weave.npc")
+
+OLD_ROUTER_POLL_S = 3.0
+"""The interval at which a router without a set is asked again, because it may be upgraded."""
+
+
+@dataclass(slots=True)
+class NetworkSetWatcher:
+    """Keeps a `PolicyStore` equal to the router's replica of the set."""
+
+    router_socket: Path
+    on_changed: Callable[[], None]
+    store: PolicyStore = field(default_factory=lambda: PolicyStore(source_health=NOT_RECEIVED))
+    enforced_version: int | None = None
+    _reader: NetworkSetReader = field(default_factory=NetworkSetReader)
+    _generation: int | None = None
+    _reported_version: int | None = None
+    _reporter: Reconciler = field(init=False)
+
+    def __post_init__(self) -> None:
+        self._reporter = Reconciler(
+            "set-version", self._report_version, impact="`weave policy apply` does not see that this host enforces it"
+        )
+
+    @property
+    def version(self) -> int | None:
+        """Return the version of the set in `store`."""
+        return self._reader.version
+
+    def assume_no_set(self) -> bool:
+        """Stop waiting for a set, but keep the objects of an earlier set; return whether the rules may change."""
+        return self.store.apply([SourceSynced(), SourceHealth(is_healthy=True, message="the router has no set")])
+
+    def record_enforced(self, version: int | None) -> None:
+        """Record that the kernel has the rules for this version of the set."""
+        self.enforced_version = version
+        self._reporter.trigger()
+
+    async def run(self) -> None:
+        """Long-poll the router, retrying after errors; never returns."""
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._reporter.run)
+            while True:
+                try:
+                    await self._poll()
+                except WeaveError as exc:  # the watch of the endpoints reports that the router is down
+                    log.debug("cannot get the network's policies", extra=fields(reason=exc))
+                    self._generation = self._reported_version = None
+                    await trio.sleep(RETRY_S)
+
+    async def _poll(self) -> None:
+        query = {} if self._generation is None else {"after": str(self._generation)}
+        response = await request_router_api(self.router_socket, "GET", request_path("policy", "set", query=query))
+        if response.status == HTTPStatus.OK:
+            report = json.loads(response.body)
+            self._generation, self._reported_version = report["Generation"], None  # the router may have restarted
+            self.store.apply(self._reader.read(report))
+            self.on_changed()
+        elif response.status == HTTPStatus.NOT_FOUND:
+            self._generation = self._reported_version = None
+            if self.assume_no_set():
+                self.on_changed()
+            await trio.sleep(OLD_ROUTER_POLL_S)
+        elif response.status != HTTPStatus.NO_CONTENT:
+            raise EnvironmentFailure(f"the router answered {response.status}")
+
+    async def _report_version(self) -> None:
+        version = self.enforced_version
+        if self._generation is None or version in (None, self._reported_version):
+            return
+        path = request_path("policy", "enforcement", query={"version": str(version)})
+        response = await request_router_api(self.router_socket, "PUT", path)
+        if response.status != HTTPStatus.NO_CONTENT:
+            raise EnvironmentFailure(f"the router answered {response.status}: {response.text.strip()}")
+        self._reported_version = version
