@@ -5,7 +5,7 @@ from ipaddress import ip_address, ip_network
 
 from hypothesis import strategies as st
 
-from weave.labels import POD_NAME, POD_NAMESPACE, PodLabels
+from weave.labels import COMPOSE_PROJECT, COMPOSE_SERVICE, POD_NAME, POD_NAMESPACE, PodLabels
 from weave.npc.policy.model import (
     CLUSTER_LABEL,
     SERVICE_ACCOUNT_LABEL,
@@ -147,14 +147,15 @@ def pods(draw: st.DrawFn, number: int) -> Pod:
     known = {4: ip_address(f"10.32.0.{number}"), 6: ip_address(f"fd00::{number}")}
     named = draw(st.dictionaries(st.sampled_from(("web", "dns")), st.tuples(st.sampled_from(PORTS), protocols)))
     namespace = draw(st.sampled_from(NAMESPACES))
+    service = "" if namespace == "default" else draw(st.sampled_from(("", "", "a", "b")))
     return Pod(
         namespace,
         f"p{number}",
-        draw(labels),
+        draw(labels) | ({COMPOSE_PROJECT: namespace, COMPOSE_SERVICE: service} if service else {}),
         tuple(known[family] for family in addresses),
         tuple(ContainerPort(name, port, protocol) for name, (port, protocol) in sorted(named.items())),
         draw(st.sampled_from(sorted(NODES))),
-        is_also_in_default=namespace != "default" and draw(st.booleans()),
+        is_also_in_default=bool(service),
     )
 
 
