@@ -14,14 +14,20 @@ from tests.sim.departures import departures
 from tests.sim.joined import joined_clusters
 from tests.sim.large import large
 from tests.sim.members import MEMBER_SCENARIOS
+from tests.sim.presence import PRESENCE_SCENARIOS
 from tests.sim.scenarios import SCENARIOS
 from tests.sim.world import World
 
 SCENARIOS["large"] = large
 SCENARIOS["clusters"] = joined_clusters
 SCENARIOS["departures"] = departures
-SCENARIOS.update(ADDRESS_SCENARIOS | MEMBER_SCENARIOS)
-GROUPS = {"all": list(SCENARIOS), "addresses": list(ADDRESS_SCENARIOS), "members": list(MEMBER_SCENARIOS)}
+SCENARIOS.update(ADDRESS_SCENARIOS | MEMBER_SCENARIOS | PRESENCE_SCENARIOS)
+GROUPS = {
+    "all": list(SCENARIOS),
+    "addresses": list(ADDRESS_SCENARIOS),
+    "members": list(MEMBER_SCENARIOS),
+    "presence": list(PRESENCE_SCENARIOS),
+}
 
 
 def main() -> int:

@@ -45,6 +45,7 @@ if TYPE_CHECKING:
     from weave.mesh.messages import Message
     from weave.mesh.routing.network import RouteCache
     from weave.names import PeerName
+    from weave.wire import Plain
 
 SYNC_S = 0.004
 """How long a commit takes."""
@@ -101,7 +102,7 @@ class Node:
         self.targets = targets
         self.disk = disk or Disk()
         self.config = config
-        self.features: dict[str, bool] = {COLLECTS_DEPARTED: True}
+        self.features: dict[str, Plain] = {COLLECTS_DEPARTED: True}
         """The capabilities for the next start; an older router has none."""
         self.core_type = MeshCore
         self.address_space: AddressSpace | None = None
@@ -223,9 +224,8 @@ class Node:
         self.ends = {}
 
     def hello(self, target: str | None) -> RemotePeer:
-        return RemotePeer(
-            self.name, self._identity, self.ip, self.me.uid, CONTROL_PORT, self.core.hello_features(target)
-        )
+        features = {**self.me.features, **self.core.hello_features(target)}
+        return RemotePeer(self.name, self._identity, self.ip, self.me.uid, CONTROL_PORT, features)
 
     # --- what the application does
 

@@ -144,7 +144,7 @@ def _open_connection(case: Case) -> Outcome:
     if not _is_reachable(case):
         return Outcome.ANY
     if event in OWNER_DOWN and case.uses_spare:
-        return Outcome.ANY  # connections to a dead host end after more than a minute
+        return Outcome.ANY  # connections to a dead host are reset once they wait for an acknowledgement
     if cell.traffic is Traffic.UDP:
         return Outcome.ANSWER  # the flow moves to a backend that is up
     if event in (*OWNER_DOWN, Event.PARTITION):

@@ -10,7 +10,7 @@ from weave.api.check import LABELS
 from weave.api.clusters import summarise_clusters
 from weave.api.codes import advised_router_option
 from weave.api.findings import Finding
-from weave.api.presence import HostState
+from weave.api.presence import HostState, state_of
 from weave.api.report import MODE_NONE, ConnectionReport, LinkReport, Report
 from weave.api.text.formatting import format_rtt
 from weave.api.text.hosts import EXPOSE, HostRow, host_rows, is_link_encrypted, link_rtt_and_loss
@@ -103,10 +103,13 @@ def _host_state_cell(row: HostRow) -> Value:
     """Return the presence of a host, or the state of its link if the host is up and its router is connected."""
     if row["State"] == "this host":
         return row["State"]
-    state: str = row["Presence"]
-    if state == HostState.UP:
-        state = _TUNNEL_ONLY if row["State"] == "unreachable" else row["State"]
-    return Cell(state, _HOST_STATES.get(state, "warning"))
+    if row["State"] != "unreachable" and row["Presence"] == HostState.UP:
+        return Cell(row["State"], _HOST_STATES[row["State"]])
+    return _absent_router_cell(row["Presence"])
+
+
+def _absent_router_cell(state: str) -> Cell:
+    return Cell(_TUNNEL_ONLY if state == HostState.UP else state, _HOST_STATES.get(state, "warning"))
 
 
 def _format_rtt_and_loss(rtt_ms: float | None, loss_percent: float | None) -> tuple[str, str]:
@@ -211,7 +214,7 @@ def _render_peers(report: Report, screen: Terminal) -> Iterable[str]:
             (
                 peer["NickName"],
                 peer["Name"],
-                Cell("reachable", "ok") if peer["Reachable"] else Cell("unreachable", "bad"),
+                Cell("reachable", "ok") if peer["Reachable"] else _absent_router_cell(state_of(peer)),
                 ", ".join(
                     sorted({row["NickName"] or row["Name"] for row in peer["Connections"] if row["Established"]})
                 ),

@@ -178,7 +178,8 @@ class PresenceCore:
         """Return the state of all hosts at the last event."""
         now = self._now
         local = frozenset({self._local_peer})
-        states = {peer: self._state_of(peer, host) for peer, host in sorted(self._hosts.items())}
+        states = dict.fromkeys(sorted(self._removed - local), HostState.REMOVED)  # the mesh may have forgotten them
+        states |= {peer: self._state_of(peer, host) for peer, host in sorted(self._hosts.items())}
         void = frozenset(peer for peer, state in states.items() if state in (HostState.REBOOTED, HostState.REMOVED))
         connected = local.union(peer for peer, host in self._hosts.items() if host.outage is None)
         silent = {peer: outage for peer, outage in self._outages() if not outage.is_carrying}

@@ -38,7 +38,7 @@ class Presence:
     retained: Hosts = frozenset()
     """The hosts whose containers keep their idle connections."""
     failed: Hosts = frozenset()
-    """The hosts whose containers lose the TCP connections that wait for an acknowledgement."""
+    """The hosts whose containers lose their UDP flows, and the TCP connections that wait for an acknowledgement."""
     is_isolated: bool = False
     """Whether this host reaches neither a peer nor its LAN. No host fails then."""
     is_starting: bool = False

@@ -4,7 +4,6 @@
     ready                      stays             stays      stays
     standby                    moves             stays      stays
     draining, down, unlisted   moves             moves      stays
-    host silent                moves             moves      stays
     host failed                moves             moves      is reset once it waits for an acknowledgement
     container removed          moves             moves      is reset
     none: flow without DNAT    moves             moves      stays

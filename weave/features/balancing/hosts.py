@@ -19,13 +19,13 @@ class UsableBackendHosts:
     serving: Hosts
     """The hosts whose backends get new connections, including this host."""
     standby: Hosts = frozenset()
-    """The hosts whose backends keep all their flows, but get new connections only if no serving host has a backend."""
+    """The hosts that carry traffic, but whose backends get new connections only if no serving host has a backend."""
     last_resort: Hosts = frozenset()
     """The silent hosts whose backends get new connections if there is no other backend."""
     silent: Hosts = frozenset()
-    """The hosts that carry no traffic. Their backends lose their UDP flows, but keep their idle TCP connections."""
+    """The hosts that carry no traffic, but may return. Their backends keep all their flows until the hosts fail."""
     failed: Hosts = frozenset()
-    """The hosts whose backends also lose the TCP connections that wait for an acknowledgement."""
+    """The hosts whose backends lose their UDP flows, and the TCP connections that wait for an acknowledgement."""
 
     @classmethod
     def from_presence(cls, presence: Presence) -> "UsableBackendHosts":
@@ -44,7 +44,7 @@ class UsableBackendHosts:
         return replace(self, serving=self.serving - peers, standby=self.standby | (self.serving & peers))
 
     def is_carrying(self, peer: PeerName) -> bool:
-        """Return whether a host's backends keep their UDP flows."""
+        """Return whether a host's backends are reachable."""
         return peer in self.serving or peer in self.standby
 
     def is_retained(self, peer: PeerName) -> bool:
@@ -65,11 +65,7 @@ class UsableBackendHosts:
 
         `hosts` has the host of every backend. The `unready` backends are draining or down.
         """
-        inactive = hosts.keys() - {*pool.active_backends}
-        standby = frozenset(target for target in inactive if self.is_carrying(hosts[target])).difference(unready)
-        return replace(
-            pool,
-            standby_backends=standby,
-            draining_backends=frozenset(inactive - standby),
-            failed_backends=frozenset(target for target, peer in hosts.items() if peer in self.failed),
-        )
+        inactive = frozenset(hosts.keys() - {*pool.active_backends})
+        failed = frozenset(target for target, peer in hosts.items() if peer in self.failed)
+        standby = inactive.difference(failed, unready)
+        return replace(pool, standby_backends=standby, draining_backends=inactive - standby, failed_backends=failed)

@@ -46,9 +46,9 @@ class Pool:
     is_sticky: bool = False
     """Each client stays on the same backend while that backend is ready."""
     standby_backends: frozenset[BackendAddress] = frozenset()
-    """Healthy backends that are not preferred. They keep all their flows."""
+    """Healthy backends that are not preferred, or whose host has just fallen silent. They keep all their flows."""
     draining_backends: frozenset[BackendAddress] = frozenset()
-    """Backends that are draining, down or on a silent host. They keep their TCP connections; their UDP flows move."""
+    """Backends that are draining, down or on a failed host. They keep their TCP connections; their UDP flows move."""
     masqueraded_backends: frozenset[IPAddress] = frozenset()
     """The backends whose replies would bypass weave. The ingress host masquerades connections to them."""
     source_ranges: tuple[IPNetwork, ...] | None = None

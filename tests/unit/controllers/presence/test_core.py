@@ -163,6 +163,13 @@ def test_a_removed_host_is_void_although_its_tunnel_answers_until_it_reconnects(
     assert rig.run(1).state_of(H2) is HostState.UP
 
 
+def test_a_removed_host_stays_removed_when_the_mesh_forgets_it() -> None:
+    rig = Rig()
+    rig.core.set_removed_hosts(frozenset({H2}), rig.now)
+    rig.core.observe({H3: MeshObservation(True, 1, FIRST_BOOT)}, rig.now)
+    assert (rig.run(1).state_of(H2), sets_of(rig.history[-1], H2)) == (HostState.REMOVED, "failed")
+
+
 def test_a_host_is_unknown_until_it_is_connected() -> None:
     rig, new = Rig(), PeerName("02:00:00:00:00:04")
     rig.observe(new, MeshObservation(False, 1))

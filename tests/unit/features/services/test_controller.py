@@ -132,7 +132,7 @@ async def test_an_isolated_host_serves_locally_and_resets_nothing(host: Host, au
     host.reach()
     await trio.sleep(RETAIN_S)
     assert await host.backends_in("client") == {HTTP: {LOCAL}}
-    assert (len(host.snapshots[-1].pools[HTTP].all_backends), host.hung_connection_scans) == (2, [])
+    assert (len(host.snapshots[-1].pools[HTTP].standby_backends), host.hung_connection_scans) == (1, [])
 
 
 async def test_a_new_container_has_its_table_before_it_is_used(host: Host, autojump_clock: MockClock) -> None:
