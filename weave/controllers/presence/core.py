@@ -56,6 +56,7 @@ class _Host:
     outage: _Outage | None = None
     announced: HostState | None = None
     """The state that the current router process has announced for the time after its exit."""
+    announced_at: float = -inf
     boot: Boot | None = None
     rebooted_at: float | None = None
     reconnected_at: float = -inf
@@ -98,6 +99,7 @@ class PresenceCore:
         """Record that a host's router is about to restart or to stop."""
         if peer in self._hosts:
             self._hosts[peer].announced = state
+            self._hosts[peer].announced_at = now
         self._advance(now)
 
     def set_removed_hosts(self, peers: Hosts, now: float) -> None:
@@ -261,8 +263,7 @@ def _record_loss(host: _Host, now: float) -> None:
         host.rebooted_at = None
         host.outage = _Outage(-inf, Liveness(now, is_alive=False), -inf, -inf)
         return
-    # Without an announcement, the mesh may have waited for the host before it closed the connection.
-    last_seen_at = now - HOST_DEAD_AFTER_S if host.announced is None else now
+    last_seen_at = max(now - HOST_DEAD_AFTER_S, host.announced_at)  # the mesh may have waited for an answer
     host.outage = _Outage(now, Liveness(now), now, last_seen_at + limits.FAIL_AFTER_S)
 
 

@@ -106,6 +106,14 @@ def test_a_tunnel_that_has_answered_survives_a_short_gap_but_not_a_long_one() ->
     assert H2 in rig.run(2).serving
 
 
+def test_a_host_that_loses_power_during_its_shutdown_fails_as_early_as_any_other() -> None:
+    rig = Rig()
+    rig.core.record_announcement(H2, HostState.STOPPED, rig.now)
+    rig.run(8)
+    rig.lose_host(H2)
+    assert rig.run(limits.FAIL_AFTER_S - 8).failed == {H2}
+
+
 def test_a_stall_of_the_local_router_costs_only_one_probe() -> None:
     rig = Rig()
     rig.lose_host(H2)
