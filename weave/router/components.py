@@ -140,7 +140,8 @@ class RouterComponents:
         core.dial_configured_peers()
         await restore_component_states(others)
         if core.datapath.is_bridge_new:  # after a boot, the entries of the previous process describe nothing
-            core.mesh.schedule_stale_entry_sweep(trio.current_time())
+            for mesh in filter(None, (core.mesh, core.inter_cluster)):
+                mesh.schedule_stale_entry_sweep(trio.current_time())
         core.notify_peers_changed()
         await start_component_tasks(nursery, others)
         nursery.start_soon(_schedule_stale_gossip_sweep, core, started_at)

@@ -16,7 +16,7 @@ LAN_PROBE_INTERVAL_S = 3.0
 FAIL_AFTER_S = 11.5
 """The silence after which a host's UDP flows move, and its unacknowledged TCP connections are reset.
 
-When this host is cut off, the mesh loses its peers up to 3.25 s apart, the last one after `HOST_DEAD_AFTER_S`. No host
+When this host is cut off, the mesh loses its peers within 3.25 s, the last one after `HOST_DEAD_AFTER_S`. No host
 may fail before that. A client behind a VIP gets its reset at the next retransmission; Linux sends one after 12.6 s.
 """
 HOLD_S = 60.0
