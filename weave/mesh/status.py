@@ -79,10 +79,6 @@ class MeshStatus:
         """Return all known peers, reachable or not, sorted by name."""
         return self._topology_view.peers()
 
-    def withdrawn_peers(self) -> set[PeerName]:
-        """Return the other peers that have withdrawn their description, as `weave reset` does."""
-        return self._gossip.peers_with_withdrawn_record() - {self._local_peer.name}
-
     def has_entries_before(self, owner: PeerName, incarnation: int) -> bool:
         """Return whether a channel that is not persisted has an entry that a peer wrote before an incarnation."""
         replicas = (channel.entries_of(owner) for _, channel in self._gossip.channels() if not channel.is_durable)

@@ -206,23 +206,20 @@ class PresenceCore:
         )
 
     def _state_of(self, peer: PeerName, host: _Host) -> HostState:
-        if self._is_removed(peer, host):
-            return HostState.REMOVED
         if host.outage is None:
             return HostState.UP if host.rebooted_at is None else HostState.REBOOTED
+        if peer in self._removed:
+            return HostState.REMOVED
         if host.announced is HostState.STOPPED:
             return HostState.STOPPED
         if host.announced is HostState.RESTARTING and self._now < host.outage.began_at + limits.HOLD_S:
             return HostState.RESTARTING
         return HostState.UP if host.outage.is_carrying else HostState.UNREACHABLE
 
-    def _is_removed(self, peer: PeerName, host: _Host) -> bool:
-        return host.observation.has_left or (host.outage is not None and peer in self._removed)
-
     def _outages(self) -> Iterator[tuple[PeerName, _Outage]]:
         """Yield the hosts that the mesh does not reach, and that have not been removed."""
         for peer, host in self._hosts.items():
-            if host.outage is not None and not self._is_removed(peer, host):
+            if host.outage is not None and peer not in self._removed:
                 yield peer, host.outage
 
     def _reaches_any_host(self) -> bool:

@@ -42,8 +42,6 @@ class MeshObservation:
     uid: int = 0
     """The id of the router process."""
     boot: Boot | None = None
-    has_left: bool = False
-    """Whether the host has withdrawn its peer record, as `weave reset` does."""
 
 
 def announcement_kinds(*, is_restart: bool) -> list[str]:
@@ -58,14 +56,11 @@ def observe_mesh(mesh: MeshStatus, only: Collection[PeerName] | None = None) -> 
     A connected peer's hello takes precedence, because the peer becomes reachable before its new record arrives.
     """
     hellos = {view.peer: view.features for view in mesh.connections()}
-    observations = {
+    return {
         peer.name: MeshObservation(peer.reachable, peer.uid, _decode_boot(hellos.get(peer.name, peer.features)))
         for peer in mesh.peers()
-        if not peer.is_self
+        if not peer.is_self and (only is None or peer.name in only)
     }
-    for peer in sorted(mesh.withdrawn_peers()):
-        observations[peer] = MeshObservation(mesh.is_reachable(peer), has_left=True)
-    return observations if only is None else {peer: seen for peer, seen in observations.items() if peer in only}
 
 
 def _decode_boot(features: Mapping[str, object]) -> Boot | None:
