@@ -43,6 +43,7 @@ def ignore(_self: object, *_events: object) -> list[Effect]:
         (SpaceGranter, "_grant_reclaimed_ranges", "split-removal", 1),
     ],
 )
+@pytest.mark.exhaustive
 def test_router_that_ignores_what_it_learns_is_found(
     monkeypatch: pytest.MonkeyPatch, place: type, method: str, scenario: str, seed: int
 ) -> None:
@@ -51,5 +52,6 @@ def test_router_that_ignores_what_it_learns_is_found(
         ADDRESS_SCENARIOS[scenario](World(seed), PEERS)
 
 
+@pytest.mark.exhaustive
 def test_hosts_that_join_and_leave_are_collected() -> None:
     departures(World(1), 60)

@@ -29,6 +29,7 @@ def test_scenario(scenario: str, peers: int, seed: int) -> None:
     scenarios.SCENARIOS[scenario](World(seed), peers)
 
 
+@pytest.mark.exhaustive
 def test_same_seed_gives_the_same_trace_in_every_process() -> None:
     command = [sys.executable, "-m", "tests.sim", "--peers", "8", "--scenario", "churn", "--seed", "5"]
     traces = set()

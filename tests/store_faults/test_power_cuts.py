@@ -66,6 +66,7 @@ def mistakes(plant: Callable[[Machine], None]) -> int:
 
 
 @pytest.mark.parametrize("mode", ["OFF", "NORMAL"])
+@pytest.mark.exhaustive
 def test_a_store_that_does_not_sync_each_commit_is_found_out(mode: str) -> None:
     def plant(machine: Machine) -> None:
         machine.open_on = open_with(f"synchronous = {mode}")

@@ -30,6 +30,7 @@ def test_evaluator_agrees(suite, category):
 
 
 @pytest.mark.parametrize("suite", ["netpol", "cluster policy"])
+@pytest.mark.exhaustive
 def test_naive_matcher_agrees_with_the_suites_own_expectations(suite):
     failed = {
         case.name: failures for case in CASES if case.suite == suite if (failures := run(case, by_naive_matcher)[1])

@@ -443,6 +443,7 @@ table ip translator {{
 """A NAT that translates source port 6783 to another port, and drops unsolicited packets."""
 
 
+@pytest.mark.exhaustive
 def test_connections_survive_a_change_of_trust(net: World, tmp_path: Path) -> None:
     addresses = names_of(net.report("h1"))
     trusting = [*SECRET, "--trusted-subnets=198.51.100.0/24"]

@@ -121,6 +121,7 @@ def empty() -> Iterator[World]:
         yield made
 
 
+@pytest.mark.exhaustive
 def test_prime_waits_for_the_quorum(empty: World) -> None:
     empty.lab.up(1, options=(*TRUSTED, "--ipalloc-init=consensus=3"))
     assert "awaiting consensus" in empty.weave("h1", "status") or "idle" in empty.weave("h1", "status")
@@ -135,6 +136,7 @@ def test_prime_waits_for_the_quorum(empty: World) -> None:
     empty.agreed("h1", "h2")
 
 
+@pytest.mark.exhaustive
 def test_an_observer_waits_and_gets_space_from_others(empty: World) -> None:
     empty.lab.up(1, options=(*TRUSTED, "--ipalloc-init=observer"))
     empty.lab.up(2, options=(*TRUSTED, "--ipalloc-init=consensus=1"))
@@ -145,6 +147,7 @@ def test_an_observer_waits_and_gets_space_from_others(empty: World) -> None:
     assert len({row[2] for row in view["ring"]}) == 2
 
 
+@pytest.mark.exhaustive
 def test_seeds_own_equal_shares_from_the_start(empty: World) -> None:
     empty.lab.up(2, options=(*TRUSTED, "--ipalloc-init=observer"))
     names = sorted(own_name(empty.report(host)) for host in ("h1", "h2"))

@@ -170,6 +170,7 @@ def shown_as_unreachable(net: World, here: str, there: str) -> None:
     assert "unreachable!" in net.weave(here, "status", "ipam")
 
 
+@pytest.mark.exhaustive
 def test_a_partition_is_detected_despite_pending_gossip(net: World) -> None:
     """Unacknowledged data keeps the kernel from sending TCP keepalives."""
     net.connected(*HOSTS)

@@ -423,6 +423,7 @@ def test_connections_outlive_the_controller_and_are_filtered_without_it(running:
         assert reported.readline().strip() == "403"
 
 
+@pytest.mark.exhaustive
 def test_a_capture_shows_nothing_forbidden_while_everything_is_killed_and_replaced(running: Controllers) -> None:
     running.set(rules(OPEN))
     await_filtering(running)
@@ -479,6 +480,7 @@ def test_haproxy_runs_as_its_own_user_in_an_empty_chroot(running: Controllers) -
     assert_confined(proxy_of(running))
 
 
+@pytest.mark.exhaustive
 def test_the_proxy_runs_in_its_own_container_and_its_successor_takes_over(running: Controllers) -> None:
     """The container runtime kills haproxy together with the sidecar's shell, but not with the controller."""
     running.set(rules(OPEN))
@@ -545,6 +547,7 @@ def waiting(running: Controllers, host: str) -> "Iterator[subprocess.Popen[bytes
             process.kill()
 
 
+@pytest.mark.exhaustive
 def test_rules_are_enforced_with_more_ports_than_fit_in_one_chain(running: Controllers) -> None:
     inside = partial(running.world.inside, "h1")
     inside("sh", "-c", "seq -f 'link add vethwe-%g group 77 master weave type veth' 300 | ip -batch -")

@@ -319,6 +319,7 @@ def test_check_reports_a_denying_policy(place: Place, rules: object, other: str,
         place.running.set()
 
 
+@pytest.mark.exhaustive
 def test_check_reports_a_missing_controller(place: Place) -> None:
     place.running.kill("h2")
     try:
@@ -344,6 +345,7 @@ def test_check_inspects_the_name_server_of_a_container(place: Place) -> None:
 # -- services and VIPs ------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.exhaustive
 def test_check_probes_a_service_at_the_addresses_that_its_clients_use(place: Place) -> None:
     net, vip = place.net, str(underlay_address(50))
     for host in ("h1", "h2"):
@@ -368,6 +370,7 @@ def test_check_probes_a_service_at_the_addresses_that_its_clients_use(place: Pla
             net.weave(host, "hide")
 
 
+@pytest.mark.exhaustive
 def test_an_unused_nic_and_a_smaller_mtu_are_no_faults(place: Place) -> None:
     spare = Break(
         "",
@@ -386,6 +389,7 @@ def test_an_unused_nic_and_a_smaller_mtu_are_no_faults(place: Place) -> None:
 # -- hosts ------------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.exhaustive
 def test_a_suspended_router_is_reported_locally_and_by_its_peers(place: Place) -> None:
     pid = place.net.pid("h2")
     with place.net.suspended("h2"):

@@ -124,6 +124,7 @@ def test_a_port_scan_affects_nothing_else(net: World) -> None:
     assert len(counts(net, "h1", "--from", "scanner")) > 1000
 
 
+@pytest.mark.exhaustive
 def test_connections_through_another_host_are_counted_once() -> None:
     """h1 and h2 exchange no datagrams, so h3 passes on what their containers send."""
     with world("flowsvia", 3, (*SECRET, f"--ipalloc-range={RANGES}")) as made:

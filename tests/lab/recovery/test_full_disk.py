@@ -42,6 +42,7 @@ def fill(state: Path) -> Path:
     return filler
 
 
+@pytest.mark.exhaustive
 def test_a_router_starts_again_on_a_full_disk(net: World) -> None:
     a, b = net.container("h1", "a"), net.container("h2", "b")
     filler = fill(net.state("h1"))

@@ -111,6 +111,7 @@ def test_published_ports_and_external_connectivity_work(net, docker):
     docker["h1"].run("rm", "-f", "shown")
 
 
+@pytest.mark.exhaustive
 def test_the_bridge_of_an_exposed_host_is_the_gateway(net, docker):
     net.weave("h1", "expose")
     look = ("sh", "-c", f"ip route && ping -c1 {underlay_address(2)}")
@@ -130,6 +131,7 @@ def test_an_internal_network_is_a_subnet_without_egress(docker):
     docker["h1"].run("network", "rm", "inner")
 
 
+@pytest.mark.exhaustive
 def test_containers_outlive_restarts_of_router_and_daemon(net, docker, web):
     docker["h2"].run("run", "-d", "--network=mesh", "--name=pinging", IMAGE, "ping", "-c10", web)
     net.lab.kill("h1")
@@ -144,6 +146,7 @@ def test_containers_outlive_restarts_of_router_and_daemon(net, docker, web):
 
 
 @pytest.mark.needs("/usr/lib/cni/macvlan")
+@pytest.mark.exhaustive
 def test_a_container_returns_to_another_network(net, docker, web, tmp_path):
     lan = tmp_path / "lan.conf"
     ipam = {"type": "host-local", "dataDir": str(tmp_path), "ranges": [[{"subnet": "192.0.2.0/24"}]]}
@@ -163,6 +166,7 @@ def test_a_container_returns_to_another_network(net, docker, web, tmp_path):
     assert "lan@net1" not in ps(net, docker["h1"], "web")
 
 
+@pytest.mark.compat
 def test_the_example_works_with_compose(docker):
     for host in HOSTS:
         docker[host].start_project("example", EXAMPLE)

@@ -208,6 +208,7 @@ def test_a_container_of_podman_can_be_attached_by_name_and_id(podman: Podman) ->
 
 
 @pytest.mark.needs("podman-compose")
+@pytest.mark.compat
 def test_the_example_works_with_compose(podman: Podman) -> None:
     program = podman.place / "podman"
     program.write_text(f'#!/bin/sh\nexec {shlex.join(podman.command)} "$@"\n')

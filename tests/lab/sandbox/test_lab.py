@@ -128,6 +128,7 @@ def test_the_next_run_removes_a_crashed_lab() -> None:
     assert left not in all_labs()
 
 
+@pytest.mark.exhaustive
 def test_a_failed_up_is_rolled_back() -> None:
     with temporary_lab("failing") as lab:
         stderr = weave_lab(lab.name, "up", "2", "--vxlan-port", "0", status=1)

@@ -89,6 +89,7 @@ def test_a_change_that_cannot_be_stored_fails_without_effect(net: World) -> None
     assert state() == ([["80/tcp"]], [])
 
 
+@pytest.mark.exhaustive
 def test_a_failed_load_is_reported_and_retried(net: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     wrapper, is_broken = tmp_path / "nft", tmp_path / "broken"
     wrapper.write_text(

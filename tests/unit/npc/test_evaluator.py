@@ -55,6 +55,7 @@ def opens(*rules):
 @pytest.mark.slow
 @settings(max_examples=150, deadline=None)
 @given(worlds())
+@pytest.mark.exhaustive
 def test_evaluator_is_the_naive_matcher(world):
     probes = all_probes(world)
     assert by_evaluator(world, probes) == by_naive_matcher(world, probes)

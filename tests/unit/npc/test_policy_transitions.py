@@ -187,6 +187,7 @@ def host(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Host:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("old", [("get", "none"), ("get", "get"), ("none", "domain"), ("wide-block", "deny")])
+@pytest.mark.exhaustive
 async def test_a_change_passes_what_both_policies_allow_and_nothing_that_both_deny(host: Host, old: Policy) -> None:
     await host.change(old)
     for new in POLICIES:

@@ -97,6 +97,7 @@ def test_suggestion_denies_unrecorded_flows(drawn: tuple[ClusterSnapshot, set[tu
 @seed(48)
 @settings(max_examples=60, deadline=None)
 @given(clusters(), st.data())
+@pytest.mark.exhaustive
 def test_a_suggestion_opens_only_what_was_requested(cluster: ClusterSnapshot, data: st.DataObject) -> None:
     cluster = replace(
         cluster, namespaces={name: Namespace(name, {NAME_LABEL: name, "ns": name}) for name in NAMESPACES}
