@@ -27,6 +27,11 @@ SHOUT = read_script("udp/send_forever")
 HEAR = read_script("udp/print_sources")
 
 
+def _is_ready(status: dict[str, Any]) -> bool:
+    """Return whether the test's controller enforces policy, and has replaced any that the router has started."""
+    return status["ready"] and status.get("started_by") != "router"
+
+
 @dataclass(slots=True)
 class Controllers:
     """The controllers of a lab and their policies."""
@@ -59,7 +64,7 @@ class Controllers:
                 stdout=output,
                 stderr=output,
             )
-        self.until(host, lambda status: status["ready"], "does not enforce policy")
+        self.until(host, _is_ready, "does not enforce policy")
 
     def kill(self, host: str) -> None:
         """Kill the controller of a host, if it runs."""

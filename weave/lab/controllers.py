@@ -57,11 +57,11 @@ def _read_npc_status(lab: Lab, host: str) -> dict[str, object]:
 
 
 def _is_npc_running(lab: Lab, host: str) -> bool:
+    """Return whether a controller of the lab runs. The router's controller yields to such a controller."""
     try:
-        _read_npc_status(lab, host)
+        return _read_npc_status(lab, host).get("started_by") != "router"
     except WeaveError:
         return False
-    return True
 
 
 def _wait_ready(lab: Lab, host: str) -> None:
@@ -73,11 +73,11 @@ def _wait_ready(lab: Lab, host: str) -> None:
         except WeaveError:
             time.sleep(POLL_S)
             continue
-        if status.get("ready"):
+        if status.get("ready") and status.get("started_by") != "router":
             return
         reason = str(status.get("trouble"))
         source = status.get("source")
-        if isinstance(source, dict) and not source.get("well"):
+        if isinstance(source, dict) and not source.get("well") and not source.get("synced"):
             break  # waiting does not make a file readable
         time.sleep(POLL_S)
     raise EnvironmentFailure(

@@ -86,7 +86,6 @@ def test_apply_replaces_the_file_of_an_earlier_apply(net: World, tmp_path: Path)
     (directory / "old.json").write_text(json.dumps(ONLY_WEB))
     running = Controllers(net, directory)
     running.start("h2")  # it replaces the router's process
-    running.until("h2", lambda status: status["started_by"] == "operator" and status["ready"], "did not take over")
     running.stop()
     running.until("h2", lambda status: status["ready"] and status["policies"] == 2, "was not restarted with its files")
     apply(net, "h2", tmp_path, policy("db", "db", ingress=[from_app("web"), from_app("job")]))

@@ -21,6 +21,7 @@ from weave.features.policy_set.supervisor import MarkerFile, NpcSupervisor
 from weave.ipam import ConsensusMode
 from weave.ipam.bootstrap.modes import RejoinMode
 from weave.names import PeerName
+from weave.nft.admission import has_policy_admission_table
 
 
 def build(
@@ -31,10 +32,13 @@ def build(
     is_kubernetes_node = settings.expect_npc or "KUBERNETES_SERVICE_HOST" in os.environ
     replica = _build_replica(core, is_kubernetes_node=is_kubernetes_node)
     process = NpcProcess(settings)
+    started_marker = MarkerFile(started_marker_path(settings))
+    if os.environ.get("WEAVE_ADOPT_NPC") and has_policy_admission_table():
+        started_marker.set("")
     supervisor = NpcSupervisor(
         replica,
         process,
-        started_marker=MarkerFile(started_marker_path(settings)),
+        started_marker=started_marker,
         wiped_marker=MarkerFile(Path(f"{settings.database_path}.policy-wiped")),
         directory=Path(DEFAULT_POLICY_DIR) if settings.socket == Path(DEFAULT_SOCKET) else None,
         attachments=core.containers.attachments,
