@@ -92,6 +92,7 @@ def test_rebuilt_first_host_joins_its_network_and_the_old_peer_is_removed() -> N
         assert taken not in net.inside("twin", "ip", "address")
         net.until(lambda: net.reaches("db", kept), bool, "the container with a free IP is not reached")
 
+        net.weave("h2", "service", "rm", "shop")  # each host reports itself as the origin of this name
         net.weave("h2", "rmpeer", "h1")
         view = net.agreed("h1", "h2")
         assert len(view["peers"]) == 2
