@@ -1,9 +1,10 @@
-"""VIP failover: downtime after the owner loses power and after `weave stop`, compared with keepalived.
+"""VIP failover: downtime after the owner loses power and after `weave stop`, compared with keepalived; a busy drain.
 
     h1, h2  a server each, the address of the service, and one of keepalived        outside  calls both addresses
 
 A host without power is unplugged from the underlay, and takes its server with it. keepalived has its defaults, and
-forwards to the server of its own host.
+forwards to the server of its own host. For the drain, finished UDP queries fill the owner's conntrack table, and a
+client keeps using its TCP connections.
 """
 
 import argparse
@@ -12,6 +13,7 @@ import subprocess
 import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
@@ -26,7 +28,7 @@ from weave.lab.names import SWITCH, UNDERLAY, namespace
 
 NAME = "outside"
 MEASURED = "time without an answer at an outside address after a power cut and after a stop of its holder; keepalived"
-GOAL = "≤ 3 s after a power cut, ≤ 0.3 s after `weave stop`; sooner than keepalived"
+GOAL = "≤ 1.5 s after a power cut, ≤ 0.3 s after `weave stop`; sooner than keepalived; a drain loses no connection"
 IN_SUITE = ("--rounds", "2")
 
 LAB = "benchoutside"
@@ -36,6 +38,7 @@ HOSTS = ("h1", "h2")
 WATCHED_S, STOP_WATCHED_S = 9, 4
 LONGEST_CALL_S = 0.2
 SETTLE_S = 30.0
+PORTS_PER_SOURCE = 60_000
 Ask = Callable[[str], float]
 SERVE = """
 import socket, sys
@@ -68,6 +71,60 @@ for line in sys.stdin:  # an address, and for how long to call it: the longest t
         time.sleep(0.005)
     print(max(longest, time.monotonic() - last), flush=True)
 """
+ECHO_PORT = 7000
+ECHO = """
+import resource, selectors, socket, sys
+resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
+server = socket.create_server(("0.0.0.0", int(sys.argv[1])), backlog=4096)
+queries = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
+queries.bind(("0.0.0.0", int(sys.argv[1])))
+selector = selectors.DefaultSelector()
+selector.register(server, selectors.EVENT_READ)
+selector.register(queries, selectors.EVENT_READ)
+print("ready", flush=True)
+while True:
+    for key, _ in selector.select():
+        if key.fileobj is server:
+            selector.register(server.accept()[0], selectors.EVENT_READ)
+        elif key.fileobj is queries:
+            queries.sendto(*queries.recvfrom(100))
+        else:
+            try:
+                is_open = key.fileobj.send(key.fileobj.recv(100))
+            except OSError:
+                is_open = False
+            if not is_open:
+                selector.unregister(key.fileobj).fileobj.close()
+"""
+BUSY_CLIENT = """
+import resource, socket, sys, time
+resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
+server, sources, connections = (sys.argv[1], int(sys.argv[2])), sys.argv[3:], []
+def query(number):
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as client:
+        client.bind((sources[number % len(sources)], 1024 + number // len(sources)))
+        client.sendto(b"?", server)
+        if number % 100 == 0:  # lets the servers keep up
+            client.settimeout(5)
+            client.recv(1)
+def works(connection):
+    try:
+        connection.sendall(b"?")
+        return connection.recv(1) == b"?"
+    except OSError:
+        return False
+print("ready", flush=True)
+for line in sys.stdin:  # a command and a count; the result is the number of working connections
+    command, count = line.split()
+    for number in range(int(count)):
+        if command == "query":
+            query(number)
+        elif command == "connect":
+            connections.append(socket.create_connection(server, 10))
+        else:
+            connections = [*filter(works, connections)]
+    print(len(connections), flush=True)
+"""
 KEEPALIVED = """
 vrrp_instance A {{
   state BACKUP
@@ -96,6 +153,8 @@ def main(argv: Sequence[str]) -> int:
 
 def _options(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--rounds", type=int, default=3, help="times that each holder fails")
+    parser.add_argument("--entries", type=int, default=200_000, help="finished UDP queries before the drain")
+    parser.add_argument("--connections", type=int, default=1000, help="open TCP connections during the drain")
 
 
 def measure(args: argparse.Namespace) -> Result:
@@ -111,6 +170,7 @@ def measure(args: argparse.Namespace) -> Result:
             name = f"server-{host}"
             server = lab.run(host, name, arguments=("--default-route", "--label=app=web"))[0].partition("/")[0]
             running.enter_context(answering(lab, host, name, SERVE, str(PORT)))
+            running.enter_context(answering(lab, host, name, ECHO, str(ECHO_PORT)))
             if keepalived:
                 running.enter_context(_keepalived(keepalived, directory, host, priority, server))
         lab.execute("h1", "weave", "service", "add", "shop", f"80:{PORT}", "--of", "label:app=web", "--outside", OURS)
@@ -122,17 +182,60 @@ def measure(args: argparse.Namespace) -> Result:
             stopped.append(_gap(lab, ask, _holder(lab), is_cut=False))
             if keepalived:
                 rival.append(_rival_gap(ask))
+        drain_rows, lost = _drain_under_load(lab, args.entries, args.connections)
     result = Result(
         NAME,
         [Row.of("power cut of the holder", cut, "s"), Row.of("weave stop", stopped, "s")],
-        [Verdict("power cut", median(cut), 3, AT_MOST, "s"), Verdict("stop", median(stopped), 0.3, AT_MOST, "s")],
+        [Verdict("power cut", median(cut), 1.5, AT_MOST, "s"), Verdict("stop", median(stopped), 0.3, AT_MOST, "s")],
     )
+    result.rows += drain_rows
+    result.verdicts.append(Verdict("connections lost in a drain", lost, 0, AT_MOST))
     if rival:
         result.rows.append(Row.of("power cut, keepalived", rival, "s"))
         result.verdicts.append(Verdict("keepalived's power cut to ours", median(rival) / median(cut), 1))
     else:
         result.notes.append("not compared with keepalived, which is not installed (Debian package keepalived)")
     return result
+
+
+def _drain_under_load(lab: Lab, entries: int, connections: int) -> tuple[list[Row], float]:
+    """Drain the owner of a busy VIP. Return the measurements, and the number of lost connections."""
+    sources = [str(UNDERLAY.network_address + 100 + number) for number in range(entries // PORTS_PER_SOURCE + 1)]
+    for source in sources:
+        kernel.run("ip", "-n", namespace(LAB, SWITCH, "outside"), "address", "add", f"{source}/24", "dev", "eth0")
+    ports = (str(ECHO_PORT), f"{ECHO_PORT}/udp")
+    lab.execute("h1", "weave", "service", "add", "echo", *ports, "--of", "label:app=web", "--outside", OURS)
+    _wait(lambda: all(_has_all_backends(lab, host) for host in HOSTS), OURS)
+    owner = _holder(lab)
+    lab.execute(owner, "sysctl", "-qw", "net.netfilter.nf_conntrack_udp_timeout=600")  # a slow client keeps up too
+    with answering(lab, SWITCH, "outside", BUSY_CLIENT, OURS, str(ECHO_PORT), *sources) as client:
+        client(f"connect {connections}")
+        client(f"query {entries}")
+        tracked = int(lab.execute(owner, "sysctl", "-n", "net.netfilter.nf_conntrack_count").stdout)
+        started_at = time.monotonic()
+        with ThreadPoolExecutor(1) as pool:
+            drain = pool.submit(lab.execute, owner, "weave", "drain", timeout=60)
+            while not drain.done():
+                client("use 1")
+        duration_s = time.monotonic() - started_at
+        lost = connections - client("use 2")
+    if drain.result().returncode or _holder(lab) == owner:
+        raise CannotMeasure(f"the drain has failed, and has lost {lost:g} connections: {drain.result().stderr}")
+    return [
+        Row("conntrack entries of the drained owner", tracked),
+        Row("weave drain", duration_s, "s"),
+        Row("connections lost in the drain", lost, note=f"of {connections}"),
+    ], lost
+
+
+def _has_standby(lab: Lab, host: str) -> bool:
+    return any(candidate["State"] == "next" for vip in lab.report(host)["Outside"] for candidate in vip["Hosts"])
+
+
+def _has_all_backends(lab: Lab, host: str) -> bool:
+    """Return whether a host reports every backend of every service as up."""
+    states = [[backend["State"] for backend in service["Backends"]] for service in lab.report(host)["Services"]]
+    return states == [["up"] * len(HOSTS)] * 2
 
 
 def _plug_in_client() -> None:
@@ -160,6 +263,7 @@ def _holder(lab: Lab) -> str:
 
 def _gap(lab: Lab, ask: Ask, holder: str, *, is_cut: bool) -> float:
     """Return the downtime after the VIP owner fails. The failed host is restored afterwards."""
+    _wait(lambda: all(_has_standby(lab, host) for host in HOSTS), OURS)
     with _later(lambda: _fail(lab, holder, is_cut=is_cut)):
         longest = ask(f"{OURS} {WATCHED_S if is_cut else STOP_WATCHED_S}")
     there = namespace(LAB, holder)

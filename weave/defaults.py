@@ -7,6 +7,8 @@ NPC_SOCKET_NAME = "npc.sock"
 DEFAULT_NPC_SOCKET = f"/run/weave/{NPC_SOCKET_NAME}"
 """The path of the policy controller's status socket."""
 LOG_LEVELS = ("debug", "info", "warning", "error")
+DEFAULT_BGP_HOLD_TIME_S = 30
+"""The hold time limits how long traffic to a failed host is black-holed. RFC 4271 suggests 90 s."""
 MAX_PORT = 65535
 LOG_LINK_NAME = "last-log"
 """A symlink beside the router's socket to a log file in an unusual place, so that `weave logs` finds the file."""

@@ -3,10 +3,12 @@
 import json
 import subprocess
 import sys
+import time
 from collections.abc import Iterator
 
 import pytest
 
+from tests.kubernetes import caller
 from tests.kubernetes.cluster import Cluster
 from tests.kubernetes.conftest import ready
 from tests.kubernetes.test_network import all_is_as_before
@@ -36,6 +38,15 @@ kind: Service
 metadata: {{name: routed, annotations: {{weave.network/addresses: {ROUTED}}}}}
 spec: {{type: LoadBalancer, selector: {{app: web}}, ports: [{{port: 80, targetPort: 8080}}]}}
 """
+DRAINED_VIP = f"{SUBNET}.58"
+DRAINED_SERVICE = f"""
+apiVersion: v1
+kind: Service
+metadata: {{name: store, annotations: {{weave.network/addresses: {DRAINED_VIP}}}}}
+spec: {{type: LoadBalancer, selector: {{app: store}}, ports: [{{port: 80, targetPort: 8080}}]}}
+"""
+POWER_OFF_S = 15.0
+"""How long the client keeps calling after the power-off: until the other routers have noticed it."""
 BIRD = f"""
 router id {CLIENT};
 protocol device {{}}
@@ -177,6 +188,37 @@ def test_load_balancer_is_reached_from_outside_while_its_node_is_killed(outside:
     ready(outside)
     all_is_as_before(workload)
     everybody_sees_the_client(workload, outside.nodes)
+
+
+def owners_of(cluster: Cluster, vip: str) -> list[str]:
+    return [node for node in cluster.nodes if f"{vip} " in cluster.on(node, "ip", "neighbour", "show", "proxy")]
+
+
+def test_a_drain_and_a_power_off_of_the_owner_lose_no_request(outside: Cluster, workload: Workload) -> None:
+    outside.apply(DRAINED_SERVICE)
+    [owner] = wait_for(lambda: owners_of(outside, DRAINED_VIP), bool, "the VIP has no owner", TAKEOVER_S)
+    others = [node for node in outside.nodes if node != owner]
+    outside.apply("".join(pod(f"store-{node}", node, SERVE, labels="{app: store}") for node in others))
+    workload.ready_pods("app=store", len(others))
+    wait_for(lambda: {call(DRAINED_VIP)[0] for _ in range(10)}, lambda seen: len(seen) == len(others), "no reply", 60)
+    command = ["ip", "netns", "exec", MACHINE, sys.executable, "-u", caller.__file__, f"{DRAINED_VIP}:80"]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as client:
+        assert client.stdout is not None
+        assert client.stdout.readline() == "started\n"
+        outside.kubectl("drain", owner, "--force", "--pod-selector=app=store")  # the other scenarios' pods stay
+        wait_for(lambda: owners_of(outside, DRAINED_VIP), lambda seen: seen and owner not in seen, "it stays", 60)
+        outside.crash(owner)
+        try:
+            time.sleep(POWER_OFF_S)
+            result = json.loads(client.communicate("", timeout=60)[0])
+        finally:
+            outside.boot(owner)
+            outside.kubectl("uncordon", owner)
+    outside.kubectl("delete", "pods", "-l", "app=store", "--wait")
+    outside.kubectl("delete", "service", "store")
+    ready(outside)
+    all_is_as_before(workload)
+    assert result["errors"] == [], result
 
 
 def test_pods_are_snatted_to_the_egress_ip_of_their_annotation(outside: Cluster, workload: Workload) -> None:

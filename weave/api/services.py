@@ -2,7 +2,7 @@
 
 syntax  NAME PORT... [CHECK] [OPTION...], as in: shop 80:8080 53/udp http:/health near
 PORT    PORT[:TARGET_PORT][/udp] or FIRST-LAST[/udp]
-CHECK   the health check: tcp, http:/PATH, https:/PATH or none, optionally with a port as in tcp:9000
+CHECK   the health check: tcp, http:/PATH, https:/PATH, dns or none, optionally with a port as in tcp:9000
 OPTION  sticky, near, external-ip=192.168.1.50, external-ip=any,
         check-host=shop.example, check-interval=5, check-timeout=3, prefer-host=h1,h2
 """
@@ -42,7 +42,7 @@ ONE_OFF_LABEL = "com.docker.compose.oneoff"
 DEFAULT_PORT = ("tcp", 80)
 _NAME = re.compile(r"[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?", re.ASCII)
 _PORT = re.compile(r"([0-9]{1,5})(?::([0-9]{1,5}))?(?:/([a-z]+))?", re.ASCII)
-_CHECK = re.compile(r"(tcp)(?::([0-9]{1,5}))?|(https?):([0-9]{1,5})?(/[!-~]*)", re.ASCII)
+_CHECK = re.compile(r"(tcp|dns)(?::([0-9]{1,5}))?|(https?):([0-9]{1,5})?(/[!-~]*)", re.ASCII)
 _RANGE = re.compile(r"([0-9]{1,5})-([0-9]{1,5})(?:/(tcp|udp))?", re.ASCII)
 _HOST = re.compile(r"(?=.{1,253}$)[a-z0-9_][-a-z0-9_]{0,62}(\.[a-z0-9_][-a-z0-9_]{0,62})*(:[0-9]{1,5})?", re.ASCII)
 _SECONDS = re.compile(r"([0-9]{1,5})s?", re.ASCII)
@@ -97,7 +97,7 @@ class ServicePort:
 class HealthCheck:
     """The health check that each host runs on its local backends."""
 
-    kind: Literal["tcp", "http", "https", "none"]
+    kind: Literal["tcp", "http", "https", "dns", "none"]
     port: int = 0
     path: str = ""
     host: str = ""
@@ -269,9 +269,10 @@ def parse_external_ips(arguments: Iterable[str]) -> tuple[str, ...]:
 
 
 def parse_health_check(text: str, ports: Sequence[ServicePort]) -> HealthCheck:
-    """Parse a health check: `tcp`, `tcp:9000`, `http:/health`, `http:9000/health`, `https:/health` or `none`.
+    """Parse a health check: `tcp`, `tcp:9000`, `http:/health`, `http:9000/health`, `https:/health`, `dns` or `none`.
 
-    The default port is the first TCP target port. An empty text means `tcp`, or `none` for a UDP-only service.
+    The default port is the first TCP target port; for `dns`, the first UDP target port comes before it. An empty text
+    means `tcp`, or `none` for a UDP-only service.
     """
     first = next((port.target_port for port in ports if port.protocol == "tcp"), 0)
     if text == "none" or (not text and not first):
@@ -280,13 +281,17 @@ def parse_health_check(text: str, ports: Sequence[ServicePort]) -> HealthCheck:
     if match is None or len(text) > MAX_PATH_CHARACTERS:
         raise LocalError(
             f"{text[:80]!r} is not a valid health check; use tcp, tcp:9000, http:/health, "
-            "http:9000/health, https:/health or none"
+            "http:9000/health, https:/health, dns, dns:5353 or none"
         )
+    is_dns = match[1] == "dns"
+    if is_dns:
+        first = next((port.target_port for port in ports if port.protocol == "udp"), first)
     port = int(match[2] or match[4] or first)
     if not 1 <= port <= MAX_PORT:
-        raise LocalError(f"the health check {text!r} needs a TCP port, as in tcp:9000 or http:9000/health")
+        needed = "a UDP port, as in dns:5353" if is_dns else "a TCP port, as in tcp:9000 or http:9000/health"
+        raise LocalError(f"the health check {text!r} needs {needed}")
     if not match[3]:
-        return HealthCheck("tcp", port)
+        return HealthCheck("dns" if is_dns else "tcp", port)
     return HealthCheck("https" if match[3] == "https" else "http", port, match[5])
 
 

@@ -72,6 +72,8 @@ class DrainReport(TypedDict):
     """The VIPs and services that no other host can serve."""
     Connections: NotRequired[list[OpenConnectionCount]]
     """The connections that still depend on the drained host. Older routers do not report them."""
+    IncompleteHandovers: NotRequired[list[str]]
+    """A message with a count for each host that has not got all connections. Older routers do not report them."""
 
 
 def parse_owner_policy(preferred: Iterable[str], excluded: Iterable[str]) -> VipOwnerPolicy:

@@ -32,8 +32,8 @@ def service() -> None:
 @click.option(
     "--check",
     metavar="CHECK",
-    help="The health check: tcp (default), http:/health, https:/health or none. To check another port: "
-    "tcp:9000, http:9000/health.",
+    help="The health check: tcp (default), http:/health, https:/health, dns or none. To check another port: "
+    "tcp:9000, http:9000/health, dns:5353.",
 )
 @click.option("--check-host", metavar="NAME", help="The Host header and TLS server name of the health check.")
 @click.option("--check-interval", metavar="SECONDS", help="The time between two health checks (2).")

@@ -1,4 +1,4 @@
-"""Parse `--bgp`, which names a BGP peer."""
+"""Parse the BGP options."""
 
 from collections.abc import Callable
 from dataclasses import dataclass, field
@@ -12,6 +12,9 @@ MAX_ASN = (1 << 32) - 2
 """The highest usable AS number. The last AS number is reserved (RFC 7300)."""
 MAX_PASSWORD = 80
 """The longest key of TCP-MD5 that Linux accepts."""
+MIN_HOLD_TIME_S = 3
+MAX_HOLD_TIME_S = (1 << 16) - 1
+"""The limits of RFC 4271. Its value 0, which would keep a failed host's routes for ever, is not accepted."""
 EXAMPLE = "192.168.1.1,as=64512"
 
 
@@ -55,7 +58,12 @@ def parse_asn(text: str, option: str) -> int:
     return _parse_number(text, MAX_ASN, f"AS number of {option}")
 
 
-def _parse_number(text: str, maximum: int, subject: str) -> int:
-    if not (text.isascii() and text.isdecimal() and len(text) <= 10 and 0 < int(text) <= maximum):
-        raise LocalError(f"the {subject} should be from 1 to {maximum}, not {text!r}")
+def parse_hold_time(text: str) -> int:
+    """Parse `--bgp-hold-time`, in whole seconds such as `9` or `9s`."""
+    return _parse_number(text.removesuffix("s"), MAX_HOLD_TIME_S, "value of --bgp-hold-time", MIN_HOLD_TIME_S)
+
+
+def _parse_number(text: str, maximum: int, subject: str, minimum: int = 1) -> int:
+    if not (text.isascii() and text.isdecimal() and len(text) <= 10 and minimum <= int(text) <= maximum):
+        raise LocalError(f"the {subject} should be from {minimum} to {maximum}, not {text!r}")
     return int(text)

@@ -7,7 +7,7 @@ from functools import cache
 from typing import NoReturn
 
 from weave import __version__
-from weave.defaults import DEFAULT_SOCKET, LOG_LEVELS
+from weave.defaults import DEFAULT_BGP_HOLD_TIME_S, DEFAULT_SOCKET, LOG_LEVELS
 
 DEFAULT_CONTROL_PORT = 6783
 DEFAULT_VXLAN_PORT = 6784
@@ -329,3 +329,9 @@ def _add_external_ip_options(group: argparse._ArgumentGroup) -> None:
         "192.168.1.50-192.168.1.60",
     )
     add("--bgp-as", metavar="N", default=str(DEFAULT_BGP_AS), help="local AS number for BGP (default: %(default)s)")
+    add(
+        "--bgp-hold-time",
+        metavar="SECONDS",
+        default=str(DEFAULT_BGP_HOLD_TIME_S),
+        help="time after which a BGP peer drops the routes of a failed host; at least 3 (default: %(default)s)",
+    )

@@ -15,7 +15,7 @@ from typing import TypeVar
 from weave.address_ranges import AddressRanges, parse_ranges
 from weave.addresses import IPAddress, IPNetwork, parse_address, parse_network
 from weave.clusters import Cluster
-from weave.config.bgp import BgpPeerConfig, parse_asn, parse_bgp_peer
+from weave.config.bgp import BgpPeerConfig, parse_asn, parse_bgp_peer, parse_hold_time
 from weave.config.clusters import parse_cluster, parse_cluster_peers
 from weave.config.options import (
     DEFAULT_FLOW_CACHE,
@@ -146,6 +146,7 @@ class Settings:
     """The token for remote access to the web page; empty disables remote access."""
     bgp_peers: tuple[BgpPeerConfig, ...]
     bgp_asn: int
+    bgp_hold_time_s: int
     external_range: AddressRanges
     """The pool from which the router allocates external IPs."""
     log_level: str
@@ -244,6 +245,7 @@ def parse_settings(argv: Sequence[str], environ: Mapping[str, str]) -> Settings:
         ui_token=_read_ui_token(args.ui_token_file),
         bgp_peers=_parse_bgp_peers(args.bgp),
         bgp_asn=parse_asn(args.bgp_as, "--bgp-as"),
+        bgp_hold_time_s=parse_hold_time(args.bgp_hold_time),
         external_range=parse_ranges(args.external_range),
         log_level=_parse_log_level(args.log_level or environ.get("WEAVE_LOG_LEVEL") or "info"),
         log_format=args.log_format,

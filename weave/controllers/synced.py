@@ -24,6 +24,7 @@ class InitialGossipSync:
     def __init__(self, local_peer: PeerName, *, expects_peers: bool, is_exchanging: Callable[[], bool] = bool) -> None:
         """A host without configured or stored peers (`expects_peers` is false) counts as synced immediately."""
         self._local_peer = local_peer
+        self._expects_peers = expects_peers
         self._is_gossip_in_progress = is_exchanging
         self._peer_connected = trio.Event()
         self._sync_finished = trio.Event()
@@ -38,6 +39,10 @@ class InitialGossipSync:
     def is_finished(self) -> bool:
         """Return whether this router has finished waiting for its peers' state after start-up."""
         return self._sync_finished.is_set()
+
+    def is_waiting_for_first_peer(self) -> bool:
+        """Return whether this router has peers, but has reached none since its start."""
+        return self._expects_peers and not self._peer_connected.is_set()
 
     async def wait(self) -> None:
         """Wait until this router has had time to receive its peers' state after start-up."""

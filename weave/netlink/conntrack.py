@@ -22,6 +22,9 @@ CTA_TUPLE_ORIG = 1
 CTA_TUPLE_REPLY = 2
 CTA_STATUS = 3
 CTA_ID = 12
+CTA_FILTER = 25
+CTA_FILTER_ORIG_FLAGS = 1
+CTA_FILTER_FLAG_PROTO_NUM = 1 << 3
 CTA_STATUS_MASK = 26
 CTA_NAT_SRC = 6
 CTA_NAT_DST = 13
@@ -63,6 +66,7 @@ INET_DIAG_REQUEST = Struct(">BBBxIHH16s16sIQ")
 """Family, protocol, extensions, states, ports, addresses, interface, cookie."""
 ANY_STATE = 0xFFFFFFFF
 NO_COOKIE = 0xFFFFFFFFFFFFFFFF
+_HOST_U32 = Struct("=I")
 _TUPLE_ADDRESSES = {AF_INET: Struct("=H2x 4x 4x4s 4x4s"), AF_INET6: Struct("=H2x 4x 4x16s 4x16s")}
 """The start of a tuple attribute: its length, the header of CTA_TUPLE_IP, and the two address attributes."""
 
@@ -97,6 +101,8 @@ class NatEntry(NamedTuple):
     """The time until the entry expires."""
     has_unacknowledged_data: bool = False
     """Whether the TCP client waits for an acknowledgement from the server."""
+    reply_zone: int = 0
+    """The conntrack zone of the reply tuple, if only that tuple has a zone."""
 
     @property
     def original_tuple(self) -> FiveTuple:
@@ -139,6 +145,24 @@ def dump_entries(*, has_dnat: bool | None = None) -> Message:
     return Message(_message_type(IPCTNL_MSG_CT_GET), 0, body)
 
 
+def dump_protocol_entries(version: int, protocol: int, *, is_assured: bool | None = None) -> Message:
+    """Request the conntrack entries of one IP version and protocol. Kernels before 5.15 ignore `is_assured`."""
+    body = GENERIC.pack(AF_INET if version == 4 else AF_INET6, 0, 0)
+    body += nested(CTA_TUPLE_ORIG, nested(CTA_TUPLE_PROTO, attribute(CTA_PROTO_NUM, bytes([protocol]))))
+    body += nested(CTA_FILTER, attribute(CTA_FILTER_ORIG_FLAGS, _HOST_U32.pack(CTA_FILTER_FLAG_PROTO_NUM)))
+    if is_assured is not None:
+        body += attribute(CTA_STATUS, (IPS_ASSURED if is_assured else 0).to_bytes(4))
+        body += attribute(CTA_STATUS_MASK, IPS_ASSURED.to_bytes(4))
+    return Message(_message_type(IPCTNL_MSG_CT_GET), 0, body)
+
+
+def read_assurance_and_tcp_state(body: bytes) -> tuple[bool, int]:
+    """Return `is_assured` and `tcp_state` of an entry, much faster than `read_entry` decodes the entry."""
+    attributes = read_attributes(body, GENERIC.size)
+    is_assured = bool(int.from_bytes(attributes.get(CTA_STATUS, b"")) & IPS_ASSURED)
+    return is_assured, int.from_bytes(_read_tcp_info(attributes).get(CTA_PROTOINFO_TCP_STATE, b""))
+
+
 def read_packed_tuple_ips(body: bytes) -> tuple[bytes, ...]:
     """Return the packed addresses of both tuples of an entry, much faster than `read_entry` decodes the entry.
 
@@ -156,7 +180,8 @@ def read_entry(body: bytes) -> NatEntry | None:
     packed_original = attributes.get(CTA_TUPLE_ORIG, b"")
     original = read_attributes(packed_original)
     protocol, client, client_port, address, port = _read_tuple(original)
-    _, server, server_port, source, source_port = _read_tuple(read_attributes(attributes.get(CTA_TUPLE_REPLY, b"")))
+    reply = read_attributes(attributes.get(CTA_TUPLE_REPLY, b""))
+    _, server, server_port, source, source_port = _read_tuple(reply)
     if client is None or address is None or server is None or source is None:
         return None
     status = int.from_bytes(attributes.get(CTA_STATUS, b""))
@@ -180,6 +205,7 @@ def read_entry(body: bytes) -> NatEntry | None:
         tcp_state=int.from_bytes(tcp_info.get(CTA_PROTOINFO_TCP_STATE, b"")),
         timeout_s=int.from_bytes(attributes.get(CTA_TIMEOUT, b"")),
         has_unacknowledged_data=bool(client_flags & TCP_DATA_UNACKNOWLEDGED),
+        reply_zone=int.from_bytes(reply.get(CTA_TUPLE_ZONE, b"")),
     )
 
 

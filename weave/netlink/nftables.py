@@ -61,6 +61,7 @@ NFTA_SET_ELEM_LIST_ELEMENTS = 3
 NFTA_LIST_ELEM = 1
 NFTA_SET_ELEM_KEY = 1
 NFTA_SET_ELEM_DATA = 2
+NFTA_SET_ELEM_EXPIRATION = 5
 NFTA_GEN_ID = 1
 NFTA_DATA_VALUE = 1
 NFTA_DATA_VERDICT = 2
@@ -99,6 +100,8 @@ class NftSetElement(NamedTuple):
     goto_chain: str | None = None
     value: bytes = b""
     """The value of a map element. A removal omits it."""
+    expires_in_ms: int = 0
+    """The remaining lifetime in a set with a timeout; 0 for the whole timeout."""
 
 
 class TableFingerprint(NamedTuple):
@@ -262,6 +265,8 @@ def _pack_element(element: NftSetElement) -> bytes:
     parts = nested(NFTA_SET_ELEM_KEY, attribute(NFTA_DATA_VALUE, element.key))
     if element.value:
         parts += nested(NFTA_SET_ELEM_DATA, attribute(NFTA_DATA_VALUE, element.value))
+    if element.expires_in_ms:
+        parts += attribute(NFTA_SET_ELEM_EXPIRATION, element.expires_in_ms.to_bytes(8))
     if element.goto_chain is not None:
         verdict = attribute(NFTA_VERDICT_CODE, _VERDICT.pack(NFT_GOTO)) + string_attribute(
             NFTA_VERDICT_CHAIN, element.goto_chain

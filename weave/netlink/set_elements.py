@@ -17,6 +17,7 @@ from weave.netlink.nftables import (
     NFTA_DATA_VALUE,
     NFTA_EXPR_DATA,
     NFTA_SET_ELEM_DATA,
+    NFTA_SET_ELEM_EXPIRATION,
     NFTA_SET_ELEM_KEY,
     NFTA_SET_ELEM_LIST_ELEMENTS,
     NFTA_SET_ELEM_LIST_SET,
@@ -37,13 +38,18 @@ class ElementWithCounters(NamedTuple):
 
 def read_map_elements(body: bytes) -> Iterator[tuple[bytes, bytes]]:
     """Decode one reply to `dump_elements` into (key, value) pairs. Only map elements have a non-empty value."""
+    return ((key, value) for key, value, _ in read_expiring_map_elements(body))
+
+
+def read_expiring_map_elements(body: bytes) -> Iterator[tuple[bytes, bytes, int]]:
+    """Decode one reply to `dump_elements` into keys, values, and remaining lifetimes in milliseconds (0 for none)."""
     for encoded in read_attribute_list(read_attributes(body, GENERIC.size).get(NFTA_SET_ELEM_LIST_ELEMENTS, b"")):
         element = read_attributes(encoded)
         key, value = (
             read_attributes(element.get(kind, b"")).get(NFTA_DATA_VALUE, b"")
             for kind in (NFTA_SET_ELEM_KEY, NFTA_SET_ELEM_DATA)
         )
-        yield key, value
+        yield key, value, int.from_bytes(element.get(NFTA_SET_ELEM_EXPIRATION, b""))
 
 
 def dump_elements(family: int, table: str, name: str) -> Message:

@@ -13,9 +13,10 @@ import pytest
 from tests.lab.outside import ASK, CLIENT, HOSTS, MAC, SEND, SERVE, Outside, machine_outside
 from tests.lab.world import LAB, TRUSTED, Box, world
 from tests.scripts import read_script
-from weave.features.vip.lan import LEASE_ADDRESS, LEASE_S
+from weave.features.vip.lan import LEASE_ADDRESS
+from weave.features.vip.limits import LEASE_S
 from weave.lab import kernel, probes
-from weave.lab.names import namespace
+from weave.lab.names import SWITCH, namespace
 
 pytestmark = LAB
 ADDRESSES = {4: "198.51.100.201", 6: "fd00:51::201"}
@@ -35,6 +36,9 @@ NIXOS_RPFILTER = """table ip nixos { chain rpfilter { type filter hook preroutin
 IPTABLES_RPFILTER = "PREROUTING -t mangle -m rpfilter --validmark --invert -j DROP"
 ANSWER_WITH_NAME = read_script("tcp/counting_backend")
 KEEP_CONNECTION = read_script("tcp/echo_on_input")
+WAIT_FOR_RESET = read_script("tcp/wait_for_reset")
+ASK_FROM = read_script("tcp/repeat_read_from")
+SETTLED = [["holds", "next", "ready"]] * len(HOSTS)
 CLOSED_PORTS = read_script("udp/expect_port_unreachable")
 TOO_BIG = read_script("packets/packet_too_big")
 
@@ -638,6 +642,105 @@ def test_a_vip_leaves_a_second_nic_that_loses_the_lan_but_keeps_its_carrier(lan:
             lan.net.weave("h1", "service", "rm", "second")
 
 
+def candidate_states(lan: Outside, vip: str) -> list[list[str]]:
+    """Return the sorted election states of all hosts, as each host reports them."""
+    return [
+        sorted(candidate["State"] for candidate in report["Hosts"])
+        for host in HOSTS
+        for report in lan.net.report(host)["Outside"]
+        if report["Address"] == vip
+    ]
+
+
+def test_a_sticky_client_keeps_its_backend_when_the_vip_moves(lan: Outside) -> None:
+    """Each client gets its backend while that backend is the only one, so the hash would choose another for some."""
+
+    def add(host: str, selector: str) -> None:
+        lan.net.weave(host, "service", "add", "sticky", "80", "--sticky", *options, selector, f"--prefer-host={host}")
+        lan.net.until(lambda: lan.holder(vip, host), lambda owner: owner == host, f"{host} does not own the VIP")
+
+    def backends(sources: range) -> set[str]:
+        return {attempt(lan, ASK_FROM, f"198.51.100.{source}", vip, "1").partition(" ")[0] for source in sources}
+
+    vip, old_clients, new_clients = "198.51.100.240", range(180, 186), range(186, 200)
+    options = (f"--external-ip={vip}", "--of")
+    addresses = [f"198.51.100.{source}/24 dev eth0" for source in (*old_clients, *new_clients)]
+    with ExitStack() as undo:
+        run_ip(lan.netns, *(f"address add {address}" for address in addresses))
+        undo.callback(run_ip, lan.netns, *(f"address del {address}" for address in addresses))
+        add("h1", "web-h3")
+        undo.callback(lan.net.weave, "h1", "service", "rm", "sticky")
+        lan.net.until(lambda: backends(old_clients), lambda seen: seen == {"web-h3"}, "the backend does not reply")
+        add("h1", "label:app=web")
+        add("h2", "label:app=web")
+        assert len(backends(new_clients)) > 1
+        assert backends(old_clients) == {"web-h3"}
+
+
+@pytest.mark.exhaustive
+def test_a_vip_leaves_an_owner_that_cannot_reach_its_gateway(lan: Outside) -> None:
+    owner = lan.net.until(lambda: lan.holder(ADDRESSES[4], "h1"), bool, "the VIP has no owner")
+    with ExitStack() as undo:
+        for host in sorted(HOSTS, key=lambda host: host != owner):
+            gateway = "198.51.100.253" if host == owner else CLIENT[4]
+            lan.net.inside(host, "ip", "route", "add", "default", "via", gateway)
+            undo.callback(lan.net.inside, host, "ip", "route", "delete", "default")
+        lan.net.until(lambda: lan.holder(ADDRESSES[4], "h1"), lambda seen: seen not in ("", owner), "it stays", 60)
+        assert "default gateway does not answer" in lan.net.weave("h1", "service", "ls")
+
+
+@pytest.mark.exhaustive
+def test_a_standby_that_returns_from_isolation_takes_nothing(lan: Outside) -> None:
+    def set_port_state(state: str) -> None:
+        kernel.run("bridge", "-n", namespace(lan.net.lab.name, SWITCH), "link", "set", "dev", standby, "state", state)
+
+    vip = ADDRESSES[4]
+    lan.net.until(lambda: candidate_states(lan, vip), lambda seen: seen == SETTLED, "a host is not ready")
+    [report] = (report for report in lan.net.report("h1")["Outside"] if report["Address"] == vip)
+    hosts = {candidate["State"]: candidate["NickName"] for candidate in report["Hosts"]}
+    owner, standby = hosts["holds"], hosts["next"]
+    set_port_state("0")  # as with spanning tree, the carrier stays
+    try:
+        lan.net.until(lambda: lan.holder(vip, standby), lambda seen: seen == standby, "no takeover", 60)
+    finally:
+        set_port_state("3")
+    lan.net.until(lambda: candidate_states(lan, vip), lambda seen: seen == SETTLED, "a host is not ready", 90)
+    assert {lan.holder(vip, host) for host in HOSTS} == {owner}
+
+
+@pytest.mark.exhaustive
+def test_a_silent_client_is_reset_when_its_snat_host_has_lost_the_connection(lan: Outside) -> None:
+    def move_to(host: str) -> None:
+        net.weave("h1", "service", "add", "snat", "8080", "--of=snat", f"--external-ip={vip}", f"--prefer-host={host}")
+        net.until(lambda: lan.holder(vip, host), lambda owner: owner == host, f"{host} does not own the VIP")
+
+    net, vip = lan.net, "198.51.100.241"
+    with net.containers("h3", "snat"), ExitStack() as stack:
+        stack.enter_context(probes.run_in_background(net.lab, "snat", sys.executable, "-ISuc", ANSWER_WITH_NAME, "s"))
+        move_to("h1")
+        stack.callback(net.weave, "h2", "service", "rm", "snat")
+        net.until(
+            lambda: net.inside("h1", "nft", "list set inet weave_outside_nat masqueraded4"),
+            lambda seen: "elements" in seen,
+            "no SNAT",
+        )
+        net.until(
+            lambda: net.inside("h1", "nft", "list map inet weave_outside slots4"),
+            lambda seen: vip in seen,
+            "no backend",
+        )
+        command = kernel.inside(lan.netns, sys.executable, "-ISuc", WAIT_FOR_RESET, vip)
+        client = stack.enter_context(subprocess.Popen(command, stdout=subprocess.PIPE, text=True))
+        stack.callback(client.kill)
+        assert client.stdout is not None
+        assert client.stdout.readline() == "connected\n"
+        move_to("h2")
+        net.lab.kill("h1")
+        net.inside("h1", "conntrack", "-F")  # as a reboot does
+        net.lab.start("h1")
+        assert client.communicate(timeout=60)[0] == "reset\n"
+
+
 def test_vip_fails_over_and_never_has_two_owners(lan: Outside) -> None:
     address, rng, returns = ADDRESSES[4], Random(ROUNDS), list[Callable[[], None]]()
     owner = lan.net.until(lambda: lan.holder(address, "h1"), bool, "the VIP has no owner")
@@ -646,6 +749,8 @@ def test_vip_fails_over_and_never_has_two_owners(lan: Outside) -> None:
             for bring_back in returns:
                 bring_back()
                 lan.net.connected(*HOSTS, deadline_s=90)
+            # A router connects before it has synced. Until then, it neither monitors the owner nor redirects replies.
+            lan.net.until(lambda: candidate_states(lan, address), lambda seen: seen == SETTLED, "a host is not ready")
             lan.net.until(lambda: lan.ask(address, 40), lambda seen: len(seen) == len(HOSTS), "a server is not used")
             how, former = ENDS[number] if number < len(ENDS) else rng.choice(ENDS), owner
             with lan.hearing(address, f"web-{former}"):

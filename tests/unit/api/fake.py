@@ -215,6 +215,7 @@ class FakeDrain:
     """Stands in for the controller of the feature."""
 
     def __init__(self) -> None:
+        self.is_cordoned: bool | None = None
         self.connections = 2
         """One connection closes before each `report`."""
 
@@ -224,6 +225,9 @@ class FakeDrain:
 
     def _rows(self) -> list[OpenConnectionCount]:
         return [{"For": "service shop", "Count": self.connections}] if self.connections else []
+
+    async def set_cordoned(self, *, is_cordoned: bool) -> None:
+        self.is_cordoned = is_cordoned
 
     async def set_drained(self, *, is_drained: bool) -> DrainReport:
         moved = [{"Address": "192.168.1.50", "For": ["service shop"], "Holder": "h2", "Hosts": []}]

@@ -56,6 +56,8 @@ CASES: list[tuple[str, str, object, int, str]] = [
     ("PUT", "/drain", None, 200, "192.168.1.50"),
     ("GET", "/drain", None, 200, "Connections"),
     ("DELETE", "/drain", None, 200, "false"),
+    ("PUT", "/cordon", None, 200, "true"),
+    ("DELETE", "/cordon", None, 200, "false"),
     ("GET", "/networks", None, 200, "shop_default  10.40.1.0/24  global  h1,h2"),
     ("DELETE", "/networks?force", None, 200, "removed the Docker network shop_default"),
     ("GET", "/egress", None, 200, "no egress rules"),

@@ -236,3 +236,10 @@ def test_the_flow_cache_option_overrides_its_variable(words, variable, expected)
 def test_an_invalid_flow_cache_variable_is_refused():
     with pytest.raises(LocalError, match="WEAVE_FLOW_CACHE=maybe should be on or off"):
         parse(WEAVE_FLOW_CACHE="maybe")
+
+
+def test_the_bgp_hold_time_has_the_limits_of_the_protocol():
+    assert (parse().bgp_hold_time_s, parse("--bgp-hold-time=3s").bgp_hold_time_s) == (30, 3)
+    for text in ("0", "2", "65536", "soon"):
+        with pytest.raises(LocalError, match="--bgp-hold-time should be from 3 to 65535"):
+            parse(f"--bgp-hold-time={text}")

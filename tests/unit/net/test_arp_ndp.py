@@ -4,7 +4,6 @@ from ipaddress import ip_address
 
 import pytest
 
-from weave.features.vip.failover import is_failure_confirmed
 from weave.net.arp_ndp import NeighbourPacket, decode_packet, encode_query, encode_reply
 
 CLIENT_MAC, OWNER_MAC = "02:00:00:00:00:01", "02:00:00:00:00:02"
@@ -36,18 +35,3 @@ def test_a_solicitation_goes_to_the_solicited_node_group_and_must_not_be_routed(
     frame = encode_query(CLIENT_MAC, ip_address("fd00::1:2:3"), None)
     assert (frame[:6].hex(":"), ip_address(frame[38:54])) == ("33:33:ff:02:00:03", ip_address("ff02::1:ff02:3"))
     assert decode_packet(frame[:21] + b"\xfe" + frame[22:]) is None
-
-
-@pytest.mark.parametrize(
-    ("witnesses", "results", "expected"),
-    [
-        ([], {}, True),
-        ([], {"owner": True}, False),
-        (["h2", "h3"], {"h2": False}, True),
-        (["h2"], {}, False),
-        (["h2", "h3"], {"h2": False, "h3": True}, False),
-        (["h2"], {"h2": False, "owner": True}, False),
-    ],
-)
-def test_an_owner_has_failed_only_if_the_witnesses_agree(witnesses, results, expected):
-    assert is_failure_confirmed(witnesses, results) is expected

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, cast
 import click
 
 from weave.cli.common import print_json, router_client, with_output_options
-from weave.errors import LocalError
+from weave.errors import EnvironmentFailure, LocalError
 
 if TYPE_CHECKING:
     from weave.api.vip import DrainReport
@@ -45,6 +45,8 @@ def drain(undo: bool, wait: bool, timeout: int | None, as_json: bool) -> None:
         _wait_for_connections_to_close(report, timeout or DEFAULT_TIMEOUT_S)
     if as_json:
         print_json(report)
+    if incomplete := report.get("IncompleteHandovers"):
+        raise EnvironmentFailure(f"this host is {'back in service' if undo else 'drained'}; {'; '.join(incomplete)}")
     if wait and report["Connections"]:
         raise LocalError(
             f"this host is drained, but after {timeout or DEFAULT_TIMEOUT_S} s {_describe_open_connections(report)}; "

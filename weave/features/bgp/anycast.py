@@ -18,6 +18,7 @@ import trio
 
 from weave.addresses import IPAddress, ip_address
 from weave.controllers.lww import ChannelCodec, PerPeerMap
+from weave.controllers.presence.controller import PresenceController
 from weave.controllers.replicated import GossipTable
 from weave.mesh.service import MeshService
 from weave.names import PeerName
@@ -51,9 +52,9 @@ ADVERTISED: ChannelCodec[IPAddress, bool] = ChannelCodec(
 class AnycastAddressTracker:
     """Publishes the anycast addresses that this host advertises, and receives those of the other hosts."""
 
-    def __init__(self, mesh: MeshService, me: PeerName, exchange: ConntrackExchange) -> None:
-        self._mesh = mesh
-        self._local_peer = me
+    def __init__(self, mesh: MeshService, presence: PresenceController, exchange: ConntrackExchange) -> None:
+        self._presence = presence
+        self._local_peer = me = presence.current.local_peer
         self._exchange_conntrack = exchange
         self._advertisers_by_address = PerPeerMap[IPAddress, bool]()
         self._published_addresses: frozenset[IPAddress] = frozenset()
@@ -84,9 +85,10 @@ class AnycastAddressTracker:
 
     def addresses_advertised_by_peers(self) -> frozenset[IPAddress]:
         """Return the service IPs and VIPs that another reachable host advertises by BGP."""
-        others = {*self._mesh.core.reachable_peers()} - {self._local_peer}
-        return frozenset(
-            address
-            for address in self._advertisers_by_address.all_keys()
-            if not others.isdisjoint(self._advertisers_by_address.entries_by_peer(address))
-        )
+        return frozenset(filter(self.other_advertisers, self._advertisers_by_address.all_keys()))
+
+    def other_advertisers(self, address: IPAddress) -> frozenset[PeerName]:
+        """Return the other hosts that advertise an address, and whose routers can accept its connections."""
+        return self._presence.current.connected.intersection(self._advertisers_by_address.entries_by_peer(address)) - {
+            self._local_peer
+        }

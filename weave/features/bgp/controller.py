@@ -82,6 +82,7 @@ class BgpSpeaker:
         rng: Random,
         ready: Callable[[], Awaitable[None]],
         anycast: AnycastAddressTracker,
+        hold_time_s: int,
     ) -> None:
         """Create the BGP speaker for the neighbours in `routers`.
 
@@ -93,6 +94,7 @@ class BgpSpeaker:
         """
         self._neighbours = [_Neighbour(router) for router in routers]
         self._asn = asn
+        self._hold_time_s = hold_time_s
         self._local_peer = me
         self._read_prefixes = routes
         self._host_addresses = host_addresses
@@ -355,6 +357,7 @@ class BgpSpeaker:
             router.asn,
             router_id if isinstance(router_id, IPv4Address) else IPv4Address(mac_bytes(self._local_peer)[2:]),
             hops,
+            self._hold_time_s,
         )
 
     def _fail_if_next_hops_changed(self, config: SessionConfig, local: IPAddress) -> None:

@@ -5,19 +5,39 @@ from random import SystemRandom
 
 from weave.controllers.component import Component
 from weave.controllers.router_core import RouterCore
+from weave.features.external_ips.dnat import DnatController
+from weave.features.load_balancers.controller import LoadBalancerServiceTracker
 from weave.features.services.controller import ServiceController
+from weave.features.vip.election import AnnouncerKind
 from weave.features.vip.feature import VipFeature
 
 
-def build(core: RouterCore, vips: VipFeature, services: ServiceController) -> Component:
+def build(
+    core: RouterCore,
+    vips: VipFeature,
+    services: ServiceController,
+    dnat: DnatController,
+    load_balancers: LoadBalancerServiceTracker,
+) -> Component:
     """Build the BGP speaker, if the router has BGP peers."""
     if not core.settings.bgp_peers:
         return Component(name="BGP", report_rows=lambda: {"BGP": []})
+    from weave.features.bgp.announcer import BgpAnnouncer
     from weave.features.bgp.anycast import AnycastAddressTracker
     from weave.features.bgp.controller import BgpSpeaker
     from weave.features.bgp.sources import RouteSources
 
-    sources = RouteSources(core.ipam, core.endpoint_publisher, core.exposure, services, vips)
+    anycast = AnycastAddressTracker(core.mesh, core.presence, vips.controller.handover.exchange_conntrack_entries)
+    announcer = BgpAnnouncer(
+        core.local_peer,
+        vips.controller,
+        anycast,
+        vips_with_backend=lambda containers: load_balancers.vips_with_local_pod | dnat.vips_with_backend(containers),
+        are_rules_up_to_date=dnat.are_rules_up_to_date,
+        is_drained=lambda: vips.drain.is_drained,
+    )
+    vips.controller.add_announcer(AnnouncerKind.BGP, announcer)
+    sources = RouteSources(core.ipam, core.endpoint_publisher, core.exposure, services, announcer)
     speaker = BgpSpeaker(
         core.settings.bgp_peers,
         core.settings.bgp_asn,
@@ -26,7 +46,8 @@ def build(core: RouterCore, vips: VipFeature, services: ServiceController) -> Co
         host_addresses=core.datapath.addresses_by_stability,
         rng=SystemRandom(),
         ready=sources.wait_until_ready,
-        anycast=AnycastAddressTracker(core.mesh, core.local_peer, vips.controller.handover.exchange_conntrack_entries),
+        anycast=anycast,
+        hold_time_s=core.settings.bgp_hold_time_s,
     )
     vips.drain.on_drain_changed.subscribe(speaker.set_host_drained)
     vips.drain.update_bgp_routes.subscribe(speaker.reconcile_routes_now)

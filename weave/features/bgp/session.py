@@ -11,6 +11,7 @@ from ipaddress import IPv4Address
 from math import inf
 
 from weave.addresses import IPAddress, IPNetwork
+from weave.defaults import DEFAULT_BGP_HOLD_TIME_S
 from weave.errors import RemoteError
 from weave.features.bgp.messages import (
     BgpError,
@@ -27,8 +28,6 @@ from weave.features.bgp.messages import (
     encode_withdrawal,
 )
 
-HOLD_S = 30
-"""The BGP hold time, which limits how long traffic to a failed host is black-holed. RFC 4271 suggests 90 s."""
 OPEN_TIMEOUT_S = 30.0
 """How long to wait for the neighbour's OPEN."""
 RESTART_S = 120
@@ -38,7 +37,7 @@ KEEPALIVES = 3
 _ERRORS = {
     (2, 2): ("the neighbour expects another AS number", "compare --bgp-as with its configuration"),
     (2, 5): ("the neighbour requires a password", "add `,password-file=FILE` to --bgp"),
-    (2, 6): ("the neighbour rejects the hold time", "lower its minimum hold time"),
+    (2, 6): ("the neighbour rejects the hold time", "raise --bgp-hold-time, or lower the neighbour's minimum"),
     (2, 7): ("the neighbour requires a capability that weave lacks", "see its log, and make the capability optional"),
     (4, 0): ("the neighbour's hold timer expired", "check the load of this host and the path to the neighbour"),
     (6, 1): ("this host exceeds the neighbour's prefix limit", "raise the limit on the neighbour"),
@@ -93,6 +92,8 @@ class SessionConfig:
     router_id: IPv4Address
     next_hop_by_ip_version: Mapping[int, IPAddress]
     """This host's address in the neighbour's subnet, by IP version. Routes of other versions are not advertised."""
+    hold_time_s: int = DEFAULT_BGP_HOLD_TIME_S
+    """The hold time that this host offers. The session uses the lower of the two speakers' hold times."""
 
 
 class Session:
@@ -106,7 +107,7 @@ class Session:
         self.config = config
         self._desired_routes = frozenset(routes)
         self._reader = MessageReader()
-        self._hold_time_s = float(HOLD_S)
+        self._hold_time_s = float(config.hold_time_s)
         self._has_four_octet_as = True
         self._hold_deadline = now + OPEN_TIMEOUT_S
         self._next_keepalive_at = inf
@@ -114,7 +115,7 @@ class Session:
             encode_open(
                 OpenMessage(
                     config.asn,
-                    HOLD_S,
+                    config.hold_time_s,
                     config.router_id,
                     frozenset(config.next_hop_by_ip_version),
                     has_route_refresh=True,
@@ -196,7 +197,7 @@ class Session:
             raise BgpError(2, 3, f"the neighbour uses this host's router ID {router.router_id}; IDs must be unique")
         self.negotiated_ip_versions = router.ip_versions & self.config.next_hop_by_ip_version.keys()
         self._has_four_octet_as = router.has_four_octet_as
-        self._hold_time_s = float(min(HOLD_S, router.hold_time_s))
+        self._hold_time_s = float(min(self.config.hold_time_s, router.hold_time_s))
         self._hold_deadline = self._next_keepalive_at = inf
         if self._hold_time_s:
             self._next_keepalive_at = now + self._hold_time_s / KEEPALIVES

@@ -36,7 +36,7 @@ class VipSource(Protocol):
         """Return the VIPs that are outside every host's LAN and have a backend in `local_containers`."""
 
     def draining_vips(self, local_containers: Collection[IPAddress]) -> Collection[IPAddress]:
-        """Return the VIPs that have a local backend while this host is drained."""
+        """Return the VIPs with a local backend that this host leaves to others, because of a drain or a cordon."""
 
     async def wait_until_ready(self) -> None:
         """Wait until the result of `advertised_vips` is complete after a router start."""

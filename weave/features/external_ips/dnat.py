@@ -16,6 +16,7 @@ from weave.api.findings import Finding
 from weave.controllers.component import Component
 from weave.controllers.containers.addresses import EXPOSE_OWNER_ID
 from weave.controllers.containers.endpoints import CHANNEL as ENDPOINTS
+from weave.controllers.presence.controller import PresenceController
 from weave.errors import WeaveError
 from weave.features.balancing.connections import BackendPoolSnapshot, BackendTracker
 from weave.features.balancing.conntrack import IDLE_RECHECK_S, end_stale_connections, reset_unacknowledged_connections
@@ -24,7 +25,7 @@ from weave.features.balancing.pools import PoolChanges, PoolRegistry, Pools
 from weave.features.balancing.slots import assign_hash_slots_for_changes
 from weave.features.external_ips.former_backends import find_connected_backends
 from weave.features.external_ips.relay import ingress_relay_configs, ingress_relay_tables
-from weave.features.external_ips.return_path import UnreachableHostTracker
+from weave.features.external_ips.return_path import IngressHostTracker
 from weave.features.external_ips.ruleset import (
     MAX_NEXT_HOPS,
     OVERFLOW,
@@ -36,7 +37,6 @@ from weave.features.vip.conntrack import repair_br_netfilter_entries
 from weave.features.vip.controller import VipController
 from weave.features.vip.handover import REBALANCE_DELAY_S
 from weave.mesh.gossip.entries import ChannelChange
-from weave.mesh.service import MeshService
 from weave.names import PeerName
 from weave.net import Endpoint
 from weave.net.naming import bridge_mac
@@ -64,8 +64,7 @@ class DnatController:
         self,
         ranges: Collection[IPNetwork],
         bridge: str,
-        mesh: MeshService,
-        me: PeerName,
+        presence: PresenceController,
         vips: VipController,
         endpoints: Callable[[], Iterable[Endpoint]],
         attachments: Callable[[], Iterable[ContainerAttachment]] = tuple,
@@ -78,8 +77,8 @@ class DnatController:
         """
         self._container_ranges = tuple(ranges)
         self._bridge = bridge
-        self._mesh = mesh
-        self._local_peer = me
+        self._presence = presence
+        self._local_peer = presence.current.local_peer
         self._vips = vips
         self._list_endpoints = endpoints
         self._list_attachments = attachments
@@ -95,7 +94,7 @@ class DnatController:
         """None while the tables of the previous router process must stay unchanged."""
         self._applied_return_path: ReturnPathConfig | None = None
         self._is_waiting_for_snat_rules = False
-        self._unreachable_host_tracker = UnreachableHostTracker()
+        self._ingress_hosts = IngressHostTracker()
         self._last_vip_owners: Mapping[IPAddress, PeerName | None] = {}
         """The VIP owners at the last reconcile."""
         self._dnat_table = LoadBalancerTable("external-ips-dnat", VIP_DNAT, impact=IMPACT)
@@ -138,6 +137,7 @@ class DnatController:
         self.return_path_nft_tables.on_drift.subscribe(self._on_return_path_tables_damaged)
         self.return_path_nft_tables.on_applied.subscribe(self._conntrack_repair_reconciler.trigger)
         vips.subscribe(self._owners_changed)
+        presence.on_changed.subscribe(self._owners_changed)
         vips.on_protected_addresses_changed.subscribe(self._set_protected_addresses)
         vips.handover.on_udp_flows_imported.subscribe(self._schedule_udp_flow_rebalance)
         vips.handover.on_inbound_handover.subscribe(self._dnat_table.briefly_drop_untracked_tcp)
@@ -147,7 +147,6 @@ class DnatController:
         """Return the tasks and handlers that the router runs for this controller."""
         return Component(
             name="external IPs",
-            on_peers_changed=self._peers_changed,
             on_containers_changed=self.containers_changed,
             tasks=(
                 self._dnat_table.run,
@@ -362,12 +361,6 @@ class DnatController:
         self._backend_tracker.request_conntrack_scan()
         self._conntrack_reconciler.trigger_at(trio.current_time() + REBALANCE_DELAY_S)
 
-    def _peers_changed(self, reachable: frozenset[PeerName]) -> None:
-        self._unreachable_host_tracker.update(
-            [peer.name for peer in self._mesh.core.peers()], reachable, trio.current_time()
-        )
-        self._owners_changed()
-
     def _owners_changed(self) -> None:
         if (
             self._desired_return_path is not None
@@ -387,8 +380,8 @@ class DnatController:
         owners = self._vip_owners()
         superseded = frozenset[PeerName]().union(*map(self._vips.stale_claimants, owners))
         advertisers = frozenset[PeerName]().union(*map(self._vips.bgp_advertisers, owners))
-        dead = self._unreachable_host_tracker.dead_ingress_hosts(
-            {*filter(None, owners.values())}, superseded, trio.current_time(), advertisers
+        dead = self._ingress_hosts.dead_ingress_hosts(
+            self._presence.current, {*filter(None, owners.values())}, superseded, advertisers
         )
         return frozenset(map(bridge_mac, dead - {self._local_peer}))
 

@@ -4,7 +4,6 @@ from weave.controllers.component import Feature
 from weave.controllers.router_core import RouterCore
 from weave.features.external_ips.dnat import DnatController
 from weave.features.external_ips.reply_routes import ReplyRouteController
-from weave.features.vip.controller import poll_until
 from weave.features.vip.feature import VipFeature
 
 
@@ -15,8 +14,7 @@ def build(core: RouterCore, vips: VipFeature) -> Feature[DnatController]:
     dnat = DnatController(
         settings.container_ranges,
         settings.bridge,
-        core.mesh,
-        core.local_peer,
+        core.presence,
         vips.controller,
         core.retained_endpoints,
         core.containers.attachments,
@@ -27,6 +25,4 @@ def build(core: RouterCore, vips: VipFeature) -> Feature[DnatController]:
     core.presence.on_changed.subscribe(dnat.containers_changed)
     for source in ("services", "kubernetes"):
         vips.controller.require_nft_tables_for_vips(source, dnat.reconciler)
-    vips.find_vips_with_backend.subscribe(dnat.vips_with_backend)
-    vips.wait_for_dnat_rules.subscribe(lambda: poll_until(dnat.are_rules_up_to_date))
     return Feature(name="DNAT", controller=dnat, parts=(dnat.component, reply_routes.component))

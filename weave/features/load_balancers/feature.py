@@ -19,7 +19,6 @@ def build(core: RouterCore, vips: VipFeature, dnat: DnatController) -> Feature[L
         nickname,
         lambda: {**core.mesh.core.nicknames(), core.local_peer: nickname},
     )
-    vips.find_vips_with_backend.subscribe(lambda _containers: tracker.vips_with_local_pod)
     return Feature(
         name="LoadBalancer services",
         controller=tracker,

@@ -1,6 +1,6 @@
 """Find the hosts whose routers are too old for the defined services. No I/O."""
 
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 
 from weave.api.text.formatting import abbreviate_list
 from weave.features.services.gossip import Service, legacy_health_check, legacy_port_list
@@ -9,11 +9,13 @@ HAS_SERVICES = "services"
 """The capability of a router that supports services."""
 HAS_SERVICES_V2 = "services2"
 """The capability of a router that also supports port ranges, health check options and draining."""
+HAS_DNS_CHECK = "services-dns"
+"""The capability of a router that runs DNS health checks."""
 MAX_NAMES = 10
 """The number of hosts or services that a warning lists."""
 
 
-def version_warnings(services: Mapping[str, Service], hosts: Iterable[tuple[str, Collection[str]]]) -> Iterator[str]:
+def version_warnings(services: Mapping[str, Service], hosts: Collection[tuple[str, Collection[str]]]) -> Iterator[str]:
     """Yield a warning for each feature that a host lacks. `hosts` has each host's name and capabilities."""
     old = [(host, capabilities) for host, capabilities in hosts if HAS_SERVICES_V2 not in capabilities]
     if services and (unsupported := [host for host, capabilities in old if HAS_SERVICES not in capabilities]):
@@ -21,9 +23,15 @@ def version_warnings(services: Mapping[str, Service], hosts: Iterable[tuple[str,
             f"services do not work on {_join_names(unsupported)}: the weave version there has no services, so its "
             "containers can neither call a service nor be backends; upgrade weave there"
         )
+    specs = [service.spec for service in services.values()]
+    without_dns = [host for host, features in hosts if HAS_SERVICES in features and HAS_DNS_CHECK not in features]
+    if without_dns and (names := [spec.name for spec in specs if spec.health_check.kind == "dns"]):
+        yield (
+            f"the DNS health check of service {_join_names(names)} does not run on {_join_names(without_dns)}: the "
+            "weave version there checks only TCP; upgrade weave there"
+        )
     if not (limited := [host for host, capabilities in old if HAS_SERVICES in capabilities]):
         return
-    specs = [service.spec for service in services.values()]
     if names := [
         spec.name for spec in specs if sum(port.port_count for port in spec.ports) > len(legacy_port_list(spec.ports))
     ]:
@@ -31,7 +39,11 @@ def version_warnings(services: Mapping[str, Service], hosts: Iterable[tuple[str,
             f"the port ranges of service {_join_names(names)} do not work on {_join_names(limited)}: the weave version "
             "there forwards only the first ports of a range; upgrade weave there"
         )
-    if names := [spec.name for spec in specs if spec.health_check != legacy_health_check(spec.health_check)]:
+    if names := [
+        spec.name
+        for spec in specs
+        if spec.health_check.kind != "dns" and spec.health_check != legacy_health_check(spec)
+    ]:
         yield (
             f"the health check of service {_join_names(names)} is limited on {_join_names(limited)}: the weave version "
             "there checks only TCP instead of HTTPS or a Host header, and ignores the interval and timeout; upgrade "

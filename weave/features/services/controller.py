@@ -41,7 +41,7 @@ from weave.features.external_ips.dnat import DnatController
 from weave.features.services import findings
 from weave.features.services.balancer import BackendPoolInputs, ClientSideLoadBalancer
 from weave.features.services.changes import describe_changes
-from weave.features.services.compatibility import HAS_SERVICES, HAS_SERVICES_V2, version_warnings
+from weave.features.services.compatibility import HAS_DNS_CHECK, HAS_SERVICES, HAS_SERVICES_V2, version_warnings
 from weave.features.services.drains import BackendDrainTable
 from weave.features.services.external_ips import ExternalIpController
 from weave.features.services.gossip import BACKENDS, DEFINITIONS, DRAINS, Backend, BackendState, Service
@@ -205,7 +205,7 @@ class ServiceController:
                 DRAINS.channel: self._drains.replicated_drains.receive,
                 ENDPOINTS: self.endpoints_changed,
             },
-            capabilities={HAS_SERVICES: True, HAS_SERVICES_V2: True},
+            capabilities={HAS_SERVICES: True, HAS_SERVICES_V2: True, HAS_DNS_CHECK: True},
             on_containers_changed=self.containers_changed,
             prepare_container=self.wait_until_services_reachable,
             metrics=self._metrics,

@@ -101,13 +101,15 @@ def encode_definition(entry: VersionedValue[Service]) -> bytes:
             "a": [str(address) for address in service.addresses],
             "p": [str(port) for port in legacy_port_list(spec.ports)],
             "m": spec.selector,
-            "c": str(legacy_health_check(spec.health_check)),
+            "c": str(legacy_health_check(spec)),
             "s": spec.is_sticky,
             "n": spec.prefers_local_backends,
         }
         if any(port.is_range for port in spec.ports):
             body["r"] = [str(port) for port in spec.ports]
-        if spec.health_check != legacy_health_check(spec.health_check):
+        if spec.health_check.kind == "dns":  # older routers reject a service with an unknown check in "k"
+            body["d"] = [spec.health_check.port, spec.health_check.interval_s, spec.health_check.timeout_s]
+        elif spec.health_check != legacy_health_check(spec):
             body["k"] = [
                 str(spec.health_check),
                 spec.health_check.host,
@@ -136,8 +138,14 @@ def legacy_port_list(ports: Sequence[ServicePort]) -> list[ServicePort]:
     ]
 
 
-def legacy_health_check(check: HealthCheck) -> HealthCheck:
-    """Return the health check for older routers. A check that needs TLS or a Host header falls back to TCP."""
+def legacy_health_check(spec: ServiceSpec) -> HealthCheck:
+    """Return the health check for older routers.
+
+    A check that needs TLS or a Host header falls back to TCP. A DNS check falls back to the service's default check.
+    """
+    check = spec.health_check
+    if check.kind == "dns":
+        return parse_health_check("", spec.ports)
     if check.kind == "https" or check.host:
         return HealthCheck("tcp", check.port)
     return HealthCheck(check.kind, check.port, check.path)
@@ -180,6 +188,11 @@ def _decode_service(name: str, body: Mapping[str, object]) -> Service:
 
 
 def _decode_health_check(body: Mapping[str, object], ports: Sequence[ServicePort]) -> HealthCheck:
+    if "d" in body:
+        port, interval, timeout = (
+            expect_int(number, "a setting of a DNS check") for number in expect_list(body["d"], "a DNS check", size=3)
+        )
+        return replace(parse_health_check(f"dns:{port}", ports), interval_s=interval, timeout_s=timeout)
     if "k" not in body:
         return parse_health_check(expect_str(body.get("c"), "a health check"), ports)
     text, host, interval_s, timeout_s = expect_list(body["k"], "a health check", size=4)

@@ -1,9 +1,12 @@
-"""Run a TCP, HTTP or HTTPS health check from inside the backend's network namespace.
+"""Run a TCP, HTTP, HTTPS or DNS health check from inside the backend's network namespace.
 
 The check needs no route to the container, and no network policy blocks it. Like a client, the check connects to the
 backend's address, so it fails if the server listens only on another address.
 
 Like a kubelet probe, an HTTPS check does not verify the certificate: the connection never leaves the container.
+
+A DNS check asks for `version.bind` in the class CHAOS, which a server answers or refuses without asking an upstream
+server. Any response passes, because the check is for a hung server, whose kernel still accepts TCP connections.
 """
 
 import errno
@@ -33,6 +36,10 @@ _INTERIM_STATUS = re.compile(rb"HTTP/\S+ 1(?!01)\d\d")
 _END_OF_HEADERS = re.compile(rb"\n\r?\n")
 NO_NAMESPACE = "no network namespace"
 GOOD_STATUS = range(200, 400)
+DNS_QUERY = b"\x57\x47\0\0\0\1\0\0\0\0\0\0\7version\4bind\0\0\x10\0\3"
+"""A query for the TXT record of `version.bind`, without recursion. Each check has its own socket, so one ID will do."""
+DNS_HEADER_BYTES = 12
+DNS_RESPONSE_FLAG = 0x80
 
 
 async def run_health_check(attachment: ContainerAttachment, address: IPAddress, spec: HealthCheck) -> str:
@@ -44,10 +51,11 @@ async def run_health_check(attachment: ContainerAttachment, address: IPAddress, 
         return NO_NAMESPACE
     if spec.kind == "none":
         return ""
+    socket_type = socket.SOCK_DGRAM if spec.kind == "dns" else socket.SOCK_STREAM
     tls = _tls_context() if spec.kind == "https" else None
     try:
         with namespace(attachment.netns) as descriptor:
-            (opened,) = await run_in_each_netns([descriptor], partial(_open_socket, attachment, address))
+            (opened,) = await run_in_each_netns([descriptor], partial(_open_socket, attachment, address, socket_type))
         if isinstance(opened, WeaveError):
             raise opened
     except WeaveError as exc:
@@ -85,12 +93,12 @@ def _tls_context() -> "ssl.SSLContext":
 
 
 def _open_socket(
-    attachment: ContainerAttachment, address: IPAddress, _index: int, _cleanup: ExitStack
+    attachment: ContainerAttachment, address: IPAddress, socket_type: int, _index: int, _cleanup: ExitStack
 ) -> socket.socket:
     """Open a socket in the network namespace of the calling thread, which must be the backend's."""
     require_interface_in_netns(attachment.interface, attachment.mac)
     try:
-        opened = socket.socket(socket.AF_INET if address.version == 4 else socket.AF_INET6, socket.SOCK_STREAM)
+        opened = socket.socket(socket.AF_INET if address.version == 4 else socket.AF_INET6, socket_type)
     except OSError as exc:
         raise EnvironmentFailure(f"cannot open a socket for a health check: {exc.strerror}") from exc
     return opened
@@ -102,6 +110,9 @@ async def _run_health_check(
     await connection.connect((str(address), spec.port))
     if spec.kind == "tcp":
         return ""
+    if spec.kind == "dns":
+        await connection.send(DNS_QUERY)
+        return dns_response_error(await connection.recv(DNS_HEADER_BYTES))
     stream: trio.abc.Stream = trio.SocketStream(connection)
     if tls is not None:
         stream = trio.SSLStream(stream, tls, server_hostname=spec.host.partition(":")[0] or None, https_compatible=True)
@@ -110,6 +121,12 @@ async def _run_health_check(
     request = h11.Request(method="GET", target=spec.path, headers=headers)
     await stream.send_all(h11.Connection(h11.CLIENT).send(request))
     return http_status_error(await read_final_status(stream))
+
+
+def dns_response_error(header: bytes) -> str:
+    """Check the header of the response to `DNS_QUERY`. Return the error, or an empty string on success."""
+    is_response = len(header) == DNS_HEADER_BYTES and header[:2] == DNS_QUERY[:2] and header[2] & DNS_RESPONSE_FLAG
+    return "" if is_response else "no DNS response"
 
 
 async def read_final_status(stream: trio.abc.ReceiveStream) -> bytes:

@@ -32,7 +32,9 @@ _SERVICE_FIELDS = (
         "The backends: a DNS name, or label:KEY=VALUE. The default is the name of the service.",
         "web",
     ),
-    ArgumentSpec("check", ArgumentType.TEXT, "The health check: tcp, http:/PATH, https:/PATH or none.", "http:/health"),
+    ArgumentSpec(
+        "check", ArgumentType.TEXT, "The health check: tcp, http:/PATH, https:/PATH, dns or none.", "http:/health"
+    ),
     ArgumentSpec(
         "check_host", ArgumentType.TEXT, "The Host header and TLS server name of the health check.", "shop.example.com"
     ),

@@ -21,7 +21,9 @@ class VipClaimTable:
         self._claims = PerPeerMap[IPAddress, VipClaim]()
         self._host_entries = PerPeerMap[bytes, HostGossipEntry]()
         self._claim_gossip = GossipTable(mesh, me, CLAIMS, self._claims, self._claims_changed)
-        self._host_gossip = GossipTable(mesh, me, HOSTS, self._host_entries, lambda _keys: on_changed())
+        self._host_gossip = GossipTable(mesh, me, HOSTS, self._host_entries, self._host_entries_changed)
+        self.peer_by_mac: Mapping[str, PeerName] = {}
+        """The host that has an interface with each MAC."""
         self._ever_owned_vips: set[IPAddress] = set()
 
     @property
@@ -41,20 +43,9 @@ class VipClaimTable:
         """Return the VIPs for which this host has published a claim."""
         return self._claims.published_by(self._local_peer).keys()
 
-    def has_had_owner(self, vip: IPAddress) -> bool:
-        """Return whether any peer has owned a VIP since this router started."""
-        return vip in self._ever_owned_vips
-
     def is_claimed(self, vip: IPAddress) -> bool:
         """Return whether any peer owns a VIP, has owned it, or is acquiring it."""
-        return self.has_had_owner(vip) or any(claim.term for claim in self.claims_for(vip).values())
-
-    def peer_with_mac(self, mac: str) -> PeerName | None:
-        """Return the peer that has an interface with this MAC."""
-        return min(
-            (peer for peer, host in self._host_entries.entries_by_peer(HOST_KEY).items() if mac in host.macs),
-            default=None,
-        )
+        return vip in self._ever_owned_vips or any(claim.term for claim in self.claims_for(vip).values())
 
     def drained_peers(self) -> list[PeerName]:
         """Return the hosts that are drained."""
@@ -72,6 +63,11 @@ class VipClaimTable:
     def publish_host_entry(self, entry: HostGossipEntry) -> None:
         """Publish this host's MACs and drain flag if they have changed."""
         self._host_gossip.publish(HOST_KEY, entry)
+
+    def _host_entries_changed(self, _keys: Sequence[bytes]) -> None:
+        hosts = sorted(self._host_entries.entries_by_peer(HOST_KEY).items(), reverse=True)
+        self.peer_by_mac = {mac: peer for peer, host in hosts for mac in host.macs}
+        self._on_changed()
 
     def _claims_changed(self, vips: Sequence[IPAddress]) -> None:
         self._ever_owned_vips.update(

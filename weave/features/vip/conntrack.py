@@ -5,12 +5,17 @@ entry that is exported or imported; otherwise the kernel would treat later packe
 """
 
 import errno
-from collections.abc import Collection, Iterable, Iterator, Sequence
+import socket
+from collections.abc import Collection, Iterable, Iterator, Sequence, Set
+from contextlib import suppress
+from itertools import islice
 
 from weave.addresses import IPAddress, IPNetwork
+from weave.errors import EnvironmentFailure
 from weave.features.vip import nat_entries
-from weave.features.vip.nat_entries import MAX_TIMEOUT_S
+from weave.features.vip.nat_entries import MAX_TIMEOUT_S, MAX_TRANSIENT_ENTRIES, TCP_CONNECTIONS, EntryClass
 from weave.net.host import inspection
+from weave.net.host.sysctl import enabled_ip_versions
 from weave.netlink import conntrack
 from weave.netlink.codec import Message
 from weave.netlink.connection import Netlink, NetlinkFailure
@@ -22,17 +27,72 @@ from weave.nft.conntrack import StaleEntryFilter, delete_entries, delete_stale_o
 from weave.nft.hooks import HANDOVER_ZONE, INGRESS_ZONE
 
 
-def export_entries(vips: Collection[IPAddress], ranges: Collection[IPNetwork]) -> list[NatEntry]:
-    """Return the entries of the open connections through these VIPs. `ranges` are the container ranges."""
+def export_entries(
+    vips: Collection[IPAddress], ranges: Collection[IPNetwork], entry_class: EntryClass, batch_size: int
+) -> Iterator[list[NatEntry]]:
+    """Yield one class of entries of the connections through these VIPs, in batches. `ranges` are the container ranges.
+
+    The iterator reads conntrack as it advances, so `next_batch` blocks.
+    """
     local_addresses = _local_addresses()
-    with Netlink(NETLINK_NETFILTER) as netlink:
-        entries = [
+    with Netlink(NETLINK_NETFILTER) as dump, Netlink(NETLINK_NETFILTER) as updates:
+        entries = (
             entry
-            for entry in read_entries(netlink, addresses=vips)
+            for entry in _read_class(dump, entry_class, {vip.version for vip in vips}, {vip.packed for vip in vips})
             if nat_entries.vip_of(entry) in vips and nat_entries.needs_handover(entry, local_addresses, ranges)
+        )
+        limited = islice(entries, MAX_TRANSIENT_ENTRIES if entry_class.is_transient else None)
+        while batch := [*islice(limited, batch_size)]:
+            _disable_window_checks(updates, batch)
+            yield batch
+
+
+def next_batch(batches: Iterator[list[NatEntry]]) -> list[NatEntry]:
+    """Return the next batch of `export_entries`; an empty list after the last batch."""
+    return next(batches, [])
+
+
+def _read_class(
+    netlink: Netlink, entry_class: EntryClass, versions: Iterable[int], packed_addresses: Set[bytes] | None
+) -> Iterator[NatEntry]:
+    """Yield the entries of a class that have one of the addresses. Only those are decoded, which is the slow part."""
+    for version in sorted(versions):
+        request = conntrack.dump_protocol_entries(version, entry_class.protocol, is_assured=entry_class.is_assured)
+        for bodies, _ in netlink.dump_in_chunks(request, "list conntrack entries"):
+            selected = (
+                body
+                for body in bodies
+                if (packed_addresses is None or not packed_addresses.isdisjoint(conntrack.read_packed_tuple_ips(body)))
+                and entry_class.includes(*conntrack.read_assurance_and_tcp_state(body))
+            )
+            yield from filter(None, map(conntrack.read_entry, selected))
+
+
+def read_imported_snat_entries() -> list[NatEntry]:
+    """Return the established connections whose backends send their replies to another host."""
+    with Netlink(NETLINK_NETFILTER) as netlink:
+        return [
+            entry
+            for entry in _read_class(netlink, TCP_CONNECTIONS, enabled_ip_versions(), None)
+            if entry.reply_zone == HANDOVER_ZONE and nat_entries.is_established(entry)
         ]
-        _disable_window_checks(netlink, entries)
-    return entries
+
+
+def reset_connections(entries: Sequence[NatEntry]) -> None:
+    """Delete the entries of TCP connections, and make each client send a segment, which then gets a reset."""
+    with Netlink(NETLINK_NETFILTER) as netlink:
+        delete_entries(netlink, entries)
+    for version in {entry.client_address.version for entry in entries}:
+        try:
+            sender = socket.socket(
+                socket.AF_INET if version == 4 else socket.AF_INET6, socket.SOCK_RAW, socket.IPPROTO_RAW
+            )
+        except OSError as exc:
+            raise EnvironmentFailure(f"cannot open a raw socket to reset connections: {exc.strerror}") from exc
+        with sender:
+            for entry in (entry for entry in entries if entry.client_address.version == version):
+                with suppress(OSError):  # a client without a route is reset when it next sends
+                    sender.sendto(nat_entries.encode_out_of_window_ack(entry), (str(entry.client_address), 0))
 
 
 def select_snat_to_local_ip(entries: Iterable[NatEntry]) -> list[NatEntry]:

@@ -1,6 +1,6 @@
 """The VIP election: determine the eligible hosts, the owner, and this host's next action. No I/O.
 
-Each host publishes a *claim* for each requested VIP: whether it owns the VIP, or else why it is ineligible.
+Each host publishes a *claim* for each requested VIP: its announcer, whether it owns the VIP, and why it is ineligible.
 
     h1  term 3, owner       answers ARP and NDP for the VIP
     h2  eligible            the standby: monitors h1, and takes over with term 4
@@ -8,6 +8,7 @@ Each host publishes a *claim* for each requested VIP: whether it owns the VIP, o
 
 The claim with the highest term wins. So a host that returns after a failover finds its claim superseded, and releases
 the VIP. Only a preferred host preempts an eligible owner, because open connections pass through the owner.
+Only the layer 2 announcer needs an election: any number of hosts can advertise a VIP by BGP.
 """
 
 from collections.abc import Mapping, Sequence
@@ -39,6 +40,15 @@ class VipRequest:
     """Whether hosts outside the VIP's subnet may advertise the VIP by BGP."""
 
 
+class AnnouncerKind(Enum):
+    """How a host attracts the traffic of a VIP."""
+
+    LAYER2 = auto()
+    """The VIP's owner answers ARP or NDP."""
+    BGP = auto()
+    """Each host with a backend advertises a route."""
+
+
 @dataclass(frozen=True, slots=True)
 class VipClaim:
     """A host's gossiped election state for one VIP: term, ownership and eligibility."""
@@ -51,6 +61,23 @@ class VipClaim:
     """Why the host is ineligible; None if it is eligible."""
     has_default_route: bool = False
     """Whether the host can reach clients beyond its LANs. Older routers do not report it."""
+    announcer: AnnouncerKind = AnnouncerKind.LAYER2
+    reaches_gateway: bool | None = None
+    """Whether the default gateway answers ARP or NDP. None if the host does not probe a gateway on the VIP's NIC."""
+    is_cordoned: bool = False
+    """Whether the host serves the VIP only if no other host can, because Kubernetes is draining its node."""
+    is_provisional: bool = False
+    """Whether the host may be isolated from the clients, so that its term must not displace another owner."""
+
+    @property
+    def is_candidate(self) -> bool:
+        """Return whether the host is eligible to own the VIP on its LAN."""
+        return self.ineligibility_reason is None and self.announcer is AnnouncerKind.LAYER2
+
+    @property
+    def is_anycast(self) -> bool:
+        """Return whether the host is eligible to advertise the VIP by BGP."""
+        return self.ineligibility_reason is None and self.announcer is AnnouncerKind.BGP
 
 
 class ElectionAction(Enum):
@@ -126,14 +153,14 @@ def rank_candidates(
     """
     claimant = highest_term_claimant(vip, claims) if preferred else None
     preferred -= {peer for peer, claim in claims.items() if claim.term and peer != claimant}
-    eligible = {peer for peer, claim in claims.items() if peer in reachable and claim.ineligibility_reason is None}
-    return sorted(eligible & preferred or eligible, key=lambda peer: _rendezvous_hash(vip, peer), reverse=True)
+    eligible = {peer for peer, claim in claims.items() if peer in reachable and claim.is_candidate}
+    return sorted(eligible & preferred or eligible, key=lambda peer: rendezvous_hash(vip, peer), reverse=True)
 
 
 def highest_term_claimant(vip: IPAddress, claims: Mapping[PeerName, VipClaim]) -> PeerName | None:
     """Return the host whose claim for a VIP has the highest election term, even if that host has failed."""
     claimed = [peer for peer, claim in claims.items() if claim.term]
-    return max(claimed, key=lambda peer: (claims[peer].term, _rendezvous_hash(vip, peer)), default=None)
+    return max(claimed, key=lambda peer: (claims[peer].term, rendezvous_hash(vip, peer)), default=None)
 
 
 def owner_of(vip: IPAddress, claims: Mapping[PeerName, VipClaim]) -> PeerName | None:
@@ -146,6 +173,6 @@ def next_term(claims: Mapping[PeerName, VipClaim]) -> int:
     return 1 + max((claim.term for claim in claims.values()), default=0)
 
 
-def _rendezvous_hash(vip: IPAddress, peer: PeerName) -> bytes:
+def rendezvous_hash(vip: IPAddress, peer: PeerName) -> bytes:
     """Return the rendezvous hash that spreads the VIPs over the hosts."""
     return blake2b(vip.packed + peer.encode(), digest_size=8).digest()

@@ -4,12 +4,18 @@ Each check returns the reason why the host is ineligible; no reason means that t
 are gossiped in the host's claims, and `weave status services` shows them next to the host's name.
 """
 
-from collections.abc import Collection, Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass, field
 
 from weave.addresses import IPAddress, IPNetwork
 from weave.features.vip.election import VipClaim, VipRequest
-from weave.features.vip.reasons import NO_INTERFACE, IneligibilityCode, IneligibilityReason
+from weave.features.vip.reasons import (
+    CORDONED,
+    GATEWAY_UNREACHABLE,
+    NO_INTERFACE,
+    IneligibilityCode,
+    IneligibilityReason,
+)
 from weave.netlink.constants import RT_SCOPE_UNIVERSE
 from weave.netlink.policy_routing import Rule
 from weave.netlink.replies import Address, KernelRoute, NetworkDevice
@@ -28,6 +34,10 @@ class Nic:
     address: IPAddress
     """The host's own address in that subnet."""
 
+    def gateway_of(self, route: KernelRoute | None) -> IPAddress | None:
+        """Return the next hop of a route, if the route uses this NIC."""
+        return route.gateway if route is not None and route.ifindex == self.ifindex else None
+
 
 @dataclass(frozen=True, slots=True)
 class HostEligibilityState:
@@ -42,8 +52,8 @@ class HostEligibilityState:
     is_drained: bool
     nft_table_errors: Mapping[str, str]
     """The error of each feature whose nftables tables cannot be loaded."""
-    default_route_ip_versions: frozenset[int] = frozenset()
-    """The IP versions for which the host has a default route."""
+    default_routes: Mapping[int, KernelRoute] = field(default_factory=dict)
+    """The route to the Internet, for each IP version that has one."""
 
 
 class LanSnapshot:
@@ -168,12 +178,30 @@ def forwarding_ineligibility_reason(
     return None
 
 
-def missing_default_route_reason(
-    vip: IPAddress, host: HostEligibilityState, others: Iterable[VipClaim]
+def outranked_reason(
+    vip: IPAddress, offer: VipClaim, rivals: Collection[VipClaim], *, has_lost_gateway: bool
 ) -> IneligibilityReason | None:
-    """Return a reason if this host has no default route, while one of the `others` is eligible and has one."""
-    if vip.version in host.default_route_ip_versions:
-        return None
-    if any(claim.has_default_route and claim.ineligibility_reason is None for claim in others):
+    """Return why an eligible host leaves a VIP to one of the `rivals`, which are eligible too; None if it does not.
+
+    Reaching the clients comes before a cordon. So the best host is never outranked, and the VIP keeps an owner.
+    """
+    if not offer.has_default_route and any(rival.has_default_route for rival in rivals):
         return IneligibilityReason(IneligibilityCode.NO_DEFAULT_ROUTE, (str(vip.version),))
+    routed = [rival for rival in rivals if rival.has_default_route >= offer.has_default_route]
+    connected = [rival for rival in routed if rival.reaches_gateway is not False]
+    if has_lost_gateway and connected:
+        return GATEWAY_UNREACHABLE
+    if offer.is_cordoned and not all(
+        rival.is_cordoned for rival in (routed if offer.reaches_gateway is False else connected)
+    ):
+        return CORDONED
     return None
+
+
+def is_outranked(claim: VipClaim) -> bool:
+    """Return whether a host is ineligible only while a better host is eligible."""
+    return claim.ineligibility_reason is not None and claim.ineligibility_reason.code in (
+        IneligibilityCode.NO_DEFAULT_ROUTE,
+        IneligibilityCode.GATEWAY_UNREACHABLE,
+        IneligibilityCode.CORDONED,
+    )

@@ -1,16 +1,19 @@
 """Build the VIP feature: the election and `weave drain`."""
 
 import os
-from collections.abc import Collection, Mapping
+from collections.abc import Mapping
+
+import trio
 
 from weave.addresses import IPAddress, is_address, parse_address
-from weave.controllers.component import Feature
+from weave.controllers.component import Component, Feature
 from weave.controllers.router_core import RouterCore
 from weave.features.vip import routes
 from weave.features.vip.controller import VipController
 from weave.features.vip.drain import HostDrainController
 from weave.features.vip.reverse_path import RpFilterRuleController
-from weave.hooks import AsyncHook, QueryHook
+from weave.features.vip.snat_hosts import SnatHostMonitor
+from weave.names import PeerName
 
 
 class VipFeature:
@@ -20,16 +23,17 @@ class VipFeature:
     """
 
     def __init__(self, core: RouterCore) -> None:
-        settings, mesh, me = core.settings, core.mesh, core.local_peer
-        self.controller = VipController(settings, mesh, me, core.exposure, core.synced)
+        settings = core.settings
+        self.controller = VipController(settings, core.mesh, core.presence, core.exposure, core.synced)
         self.drain = HostDrainController(core.mirrored_store, self.controller, settings.nickname)
-        self.find_vips_with_backend = QueryHook[[Collection[IPAddress]], frozenset[IPAddress]]()
-        """Returns the VIPs that have a backend on this host, whose containers have the given IPs."""
-        self.wait_for_dnat_rules = AsyncHook[[]]()
+        self._core = core
+        self.snat_hosts = SnatHostMonitor(core.presence, self.controller.handover, self._find_hosts_by_address)
         self.components = (
             self.drain.component,
             self.controller.handover.component,
             self.controller.component,
+            self.snat_hosts.component,
+            Component(name="imported connections", tasks=(self._scan_after_sync,)),
             RpFilterRuleController(settings.bridge, settings.container_ranges, self.controller).component,
         )
 
@@ -44,21 +48,27 @@ class VipFeature:
             users = {parse_address(api_server): "the Kubernetes API server", **users}
         self.controller.set_protected_addresses(users)
 
-    def advertised_vips(self, local_containers: Collection[IPAddress]) -> frozenset[IPAddress]:
-        """Return the VIPs to advertise by BGP: VIPs that have a local backend and no eligible owner."""
-        return self.controller.bgp_eligible_vips() & self._vips_with_local_backend(local_containers)
+    def _find_hosts_by_address(self) -> dict[IPAddress, PeerName]:
+        """Return the addresses to which other hosts may SNAT: those of their bridges, and of their NICs."""
+        hosts = {
+            parse_address(text): peer.name
+            for peer in self._core.mesh.core.peers()
+            for text in filter(is_address, peer.addresses)
+        }
+        return hosts | {
+            address.ip: endpoint.peer
+            for endpoint in self._core.link_manager.endpoints()
+            if endpoint.peer is not None
+            for address in endpoint.addresses
+        }
 
-    def draining_vips(self, local_containers: Collection[IPAddress]) -> frozenset[IPAddress]:
-        """Return the VIPs that have a local backend while this host is drained, and so is not eligible for them."""
-        return self._vips_with_local_backend(local_containers) if self.drain.is_drained else frozenset()
-
-    def _vips_with_local_backend(self, local_containers: Collection[IPAddress]) -> frozenset[IPAddress]:
-        return frozenset[IPAddress]().union(*self.find_vips_with_backend.all_results(local_containers))
-
-    async def wait_until_ready(self) -> None:
-        """Wait until `advertised_vips` reflects all currently requested VIPs."""
-        await self.controller.wait_until_claims_published()
-        await self.wait_for_dnat_rules()
+    async def _scan_after_sync(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+        """Find the connections that the previous router process has imported on an ingress host."""
+        task_status.started()
+        is_ingress_host = bool(self.controller.owned_vips() or self._core.settings.bgp_peers)
+        await self._core.synced.wait()
+        if is_ingress_host:
+            self.snat_hosts.scan()
 
 
 def build(core: RouterCore) -> Feature[VipFeature]:

@@ -2,7 +2,10 @@
 
 key    the VIP, 4 or 16 bytes
 value  map {"t": term, "h": whether the host owns the VIP, "p": why the host is ineligible, as text for older routers,
-            "c": the code of that reason, "a": its data, "r": whether the host has a default route}
+            "c": the code of that reason, "a": its data, "r": whether the host has a default route,
+            "g": whether its gateway answers, "n": whether its node is cordoned, "u": whether the claim is provisional}
+
+A host that advertises the VIP by BGP sends the reason `by-bgp`, which keeps it out of the election on older routers.
 
 key    m
 value  map {"m": the MACs of the host's interfaces, "d": whether the host is drained}
@@ -15,8 +18,8 @@ from weave.addresses import IPAddress, ip_address, mac_bytes
 from weave.api.vip import MAX_NAMED_HOSTS, MAX_NICKNAME_CHARACTERS, VipOwnerPolicy, parse_owner_policy
 from weave.controllers.lww import ChannelCodec
 from weave.errors import LocalError
-from weave.features.vip.election import VipClaim
-from weave.features.vip.reasons import BY_BGP, PARTITIONED, TEMPLATES, IneligibilityCode, IneligibilityReason
+from weave.features.vip.election import AnnouncerKind, VipClaim
+from weave.features.vip.reasons import PARTITIONED, TEMPLATES, IneligibilityCode, IneligibilityReason
 from weave.wire import (
     Plain,
     WireError,
@@ -37,11 +40,10 @@ MAX_REASON_CHARACTERS = 200
 MAX_REASON_DATA = 8
 MAX_MACS = 64
 MAC_BYTES = 6
-_COMPARED_TEXTS = {
-    BY_BGP: "it has no interface in the subnet, and announces the address by BGP",
-    PARTITIONED: "the host is partitioned from all hosts with a backend; run `weave check`",
-}
-"""The texts that routers without reason codes send and compare. They must never change."""
+_BGP_CODE = "by-bgp"
+_BGP_TEXT = "it has no interface in the subnet, and announces the address by BGP"
+_PARTITIONED_TEXT = "the host is partitioned from all hosts with a backend; run `weave check`"
+"""Routers without reason codes send and compare these texts, so they must never change."""
 _CONFLICT_PREFIX = "the address is used by "
 
 
@@ -71,17 +73,27 @@ def encode_claim(claim: VipClaim) -> bytes:
             "c": reason.code.value,
             "a": [*map(_sanitise_reason_text, reason.message_args)],
         }
+    elif claim.announcer is AnnouncerKind.BGP:
+        body |= {"p": _BGP_TEXT, "c": _BGP_CODE, "a": []}
+    if claim.reaches_gateway is not None:
+        body["g"] = claim.reaches_gateway
+    body |= {key: True for key, is_set in (("n", claim.is_cordoned), ("u", claim.is_provisional)) if is_set}
     return pack(body)
 
 
 def decode_claim(value: bytes) -> VipClaim:
     """Decode a host's claim for a VIP; raise `WireError` if it is invalid."""
     body = expect_map(unpack(value), "a VIP claim")
+    is_bgp = body.get("c") == _BGP_CODE or body.get("p") == _BGP_TEXT
     return VipClaim(
         expect_int(body.get("t"), "a term"),
         expect_bool(body.get("h"), "the owner flag"),
-        _decode_reason(body),
+        None if is_bgp else _decode_reason(body),
         expect_bool(body.get("r", False), "the default route flag"),
+        AnnouncerKind.BGP if is_bgp else AnnouncerKind.LAYER2,
+        reaches_gateway=expect_bool(body["g"], "the gateway flag") if "g" in body else None,
+        is_cordoned=expect_bool(body.get("n", False), "the cordon flag"),
+        is_provisional=expect_bool(body.get("u", False), "the provisional flag"),
     )
 
 
@@ -92,7 +104,9 @@ def _sanitise_reason_text(text: str) -> str:
 def _legacy_reason_text(reason: IneligibilityReason) -> str:
     if reason.code is IneligibilityCode.ADDRESS_CONFLICT:
         return _CONFLICT_PREFIX + reason.message_args[0]
-    return _COMPARED_TEXTS.get(reason) or reason.message or reason.code.value  # an empty text means eligible
+    if reason == PARTITIONED:
+        return _PARTITIONED_TEXT
+    return reason.message or reason.code.value  # an empty text means eligible
 
 
 def _decode_reason(body: Mapping[str, object]) -> IneligibilityReason | None:
@@ -107,9 +121,8 @@ def _decode_reason(body: Mapping[str, object]) -> IneligibilityReason | None:
         return IneligibilityReason(IneligibilityCode(code), data)
     if text.startswith(_CONFLICT_PREFIX):
         return IneligibilityReason(IneligibilityCode.ADDRESS_CONFLICT, (text.removeprefix(_CONFLICT_PREFIX),))
-    for reason, compared in _COMPARED_TEXTS.items():
-        if text == compared:
-            return reason
+    if text == _PARTITIONED_TEXT:
+        return PARTITIONED
     return IneligibilityReason(IneligibilityCode.OTHER, (text,)) if text else None
 
 

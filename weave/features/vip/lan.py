@@ -24,6 +24,7 @@ from ipaddress import IPv4Address, IPv6Address
 
 from weave.addresses import IPAddress, IPNetwork, ip_network
 from weave.features.vip.eligibility import LanSnapshot, Nic
+from weave.features.vip.limits import LEASE_S
 from weave.net.host import inspection
 from weave.net.host.inspection import read_ip_rules
 from weave.net.host.sysctl import enabled_ip_versions, kernel_supports_ipv6
@@ -32,10 +33,9 @@ from weave.netlink import messages, policy_routing, vips
 from weave.netlink.codec import KernelReply, Message, read_fixed_header
 from weave.netlink.connection import Netlink, NetlinkFailure
 from weave.netlink.listener import listen, receive_notifications
-from weave.netlink.replies import Address, read_address, read_neighbour, read_route
+from weave.netlink.replies import Address, KernelRoute, read_address, read_neighbour, read_route
 
 LEASE_ADDRESS = IPv4Address("169.254.67.83")
-LEASE_S = 6
 RESTART_LEASE_S = 60
 """The time for a restart or an upgrade. The DNAT rules are not updated in the meantime, so the time is limited."""
 RULE_PRIORITY = 6790
@@ -65,26 +65,31 @@ def read_lan(netlink: Netlink, bridge: str) -> LanSnapshot:
 
 
 def list_neighbours(netlink: Netlink, nic: Nic) -> list[IPAddress]:
-    """Return the unicast addresses in a NIC's neighbour table. Resolved entries come first."""
+    """Return the unicast addresses in a NIC's neighbour table. Reachable entries come first, and failed ones last."""
     bodies = netlink.dump(messages.dump_neighbours(nic.address.version), "list neighbours")
     entries = [
         entry
         for entry in filter(None, map(read_neighbour, bodies))
         if entry.ifindex == nic.ifindex and not entry.state & nl.NUD_NOARP
     ]
-    entries.sort(key=lambda entry: (bool(entry.state & (nl.NUD_INCOMPLETE | nl.NUD_FAILED)), entry.address.packed))
+    entries.sort(
+        key=lambda entry: (
+            bool(entry.state & (nl.NUD_INCOMPLETE | nl.NUD_FAILED)),
+            bool(entry.state & nl.NUD_STALE),
+            entry.address.packed,
+        )
+    )
     return [entry.address for entry in entries]
 
 
-def has_default_route(netlink: Netlink, version: int) -> bool:
-    """Return whether the kernel finds a route to the Internet."""
+def read_default_route(netlink: Netlink, version: int) -> KernelRoute | None:
+    """Return the route that the kernel uses for the Internet; None if there is none."""
     try:
-        netlink.query(messages.get_route(_INTERNET[version]), "look up the default route")
+        return read_route(netlink.query(messages.get_route(_INTERNET[version]), "look up the default route"))
     except NetlinkFailure as exc:
         if exc.code not in (errno.ENETUNREACH, errno.EHOSTUNREACH, errno.EACCES, errno.EINVAL):  # last: blackhole
             raise
-        return False
-    return True
+        return None
 
 
 def open_lan_change_listener() -> socket.socket:

@@ -4,12 +4,14 @@ On the wire, an entry is a record of `RECORD`; the entries of a batch are concat
 """
 
 from collections.abc import Collection, Iterable
+from dataclasses import dataclass
 from math import inf
 from struct import Struct
 
 from weave.addresses import IPAddress, IPNetwork, ip_address
 from weave.netlink.conntrack import IPPROTO_TCP, IPPROTO_UDP, TCP_CONNTRACK_ESTABLISHED, FiveTuple, NatEntry
 from weave.nft.hooks import INGRESS_ZONE, TRANSIT_ZONE
+from weave.system.checksum import with_checksum
 from weave.wire import WireError
 
 RECORD = Struct(">BBB?I16s16s16s16sHHHH")
@@ -21,6 +23,36 @@ UNACKNOWLEDGED_TIMEOUT_S = 300
 """conntrack's timeout of an established connection while data is in flight."""
 MAX_TIMEOUT_S = 86400
 """The lifetime of a copy that no packet uses. The copy does not see the end of a connection that stays elsewhere."""
+_TCP_HEADER = Struct(">HHIIHHHH")
+_ACK_ONLY = 0x5010
+"""A data offset of five words, and the flag ACK."""
+_IPV4_HEADER = Struct(">B7xBB2x4s4s")
+_IPV6_HEADER = Struct(">B3xHBB16s16s")
+_HOP_LIMIT = 64
+MAX_TRANSIENT_ENTRIES = 2000
+"""How many handshakes, and how many short UDP flows, one round sends. A busy DNS server or a SYN flood leaves many."""
+
+
+@dataclass(frozen=True, slots=True)
+class EntryClass:
+    """The conntrack entries that one pass of a handover sends."""
+
+    protocol: int
+    tcp_states: Collection[int]
+    is_assured: bool | None
+    is_transient: bool = False
+    """Whether most of the entries belong to no open connection. Only some are sent, and the rest are not missed."""
+
+    def includes(self, is_assured: bool, tcp_state: int) -> bool:
+        """Return whether an entry of this class's protocol belongs to the class."""
+        return tcp_state in self.tcp_states and self.is_assured in (None, is_assured)
+
+
+TCP_CONNECTIONS = EntryClass(IPPROTO_TCP, range(TCP_CONNTRACK_ESTABLISHED, OPEN_TCP_STATES.stop), None)
+TCP_HANDSHAKES = EntryClass(IPPROTO_TCP, range(1, TCP_CONNTRACK_ESTABLISHED), is_assured=False, is_transient=True)
+UDP_STREAMS = EntryClass(IPPROTO_UDP, (0,), is_assured=True)
+SHORT_UDP_FLOWS = EntryClass(IPPROTO_UDP, (0,), is_assured=False, is_transient=True)
+"""A query with its reply, a flow without replies, or a stream that has just begun."""
 
 
 def vip_of(entry: NatEntry) -> IPAddress:
@@ -131,6 +163,17 @@ def last_activity_rank(entry: NatEntry) -> float:
         return -inf
     is_sending = is_established(entry) and entry.is_assured and entry.timeout_s <= UNACKNOWLEDGED_TIMEOUT_S
     return (1 << 32) - 1 if is_sending else entry.timeout_s
+
+
+def encode_out_of_window_ack(entry: NatEntry) -> bytes:
+    """Return an IP packet from the VIP that makes the client of a connection send an ACK (RFC 9293, 3.10.7.4)."""
+    source, destination = entry.original_destination.packed, entry.client_address.packed
+    segment = _TCP_HEADER.pack(entry.original_destination_port, entry.client_port, 0, 0, _ACK_ONLY, 0, 0, 0)
+    pseudo_header = source + destination + IPPROTO_TCP.to_bytes(2) + len(segment).to_bytes(2)
+    segment = with_checksum(segment, offset=16, pseudo_header=pseudo_header)
+    if entry.client_address.version == 4:  # the kernel fills in the length, the ID and the checksum
+        return _IPV4_HEADER.pack(0x45, _HOP_LIMIT, IPPROTO_TCP, source, destination) + segment
+    return _IPV6_HEADER.pack(0x60, len(segment), IPPROTO_TCP, _HOP_LIMIT, source, destination) + segment
 
 
 def encode_entries(entries: Iterable[NatEntry]) -> bytes:

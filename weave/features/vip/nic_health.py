@@ -25,8 +25,10 @@ from weave.errors import EnvironmentFailure
 from weave.features.vip.claims import VipClaimTable
 from weave.features.vip.election import rank_candidates
 from weave.features.vip.eligibility import Nic
-from weave.features.vip.failover import CONFIRM_TIMEOUT_S, MAX_WITNESSES, ProbeResponse
+from weave.features.vip.layer2 import MAX_NEIGHBOURS
+from weave.features.vip.limits import MAX_WITNESSES
 from weave.features.vip.reasons import IneligibilityCode, IneligibilityReason
+from weave.features.vip.witnesses import ProbeResponse
 from weave.logs import fields
 from weave.names import PeerName
 from weave.system.reconciler import Reconciler
@@ -35,8 +37,8 @@ log = logging.getLogger("weave.vip")
 
 CHECK_INTERVAL_S = 2.0
 """The time between two tests of a NIC that stays suspected or disconnected."""
-MAX_NEIGHBOURS = 32
-"""The number of neighbours that one test probes. It limits the broadcast traffic."""
+CONFIRM_TIMEOUT_S = 0.4
+"""How long a test waits for the probe results of other peers."""
 
 
 class NeighbourProber(Protocol):

@@ -13,10 +13,11 @@ class IneligibilityCode(StrEnum):
     """The kind of a reason. The values are gossiped, and shown in reports."""
 
     ADDRESS_CONFLICT = ADDRESS_CONFLICT
-    BY_BGP = "by-bgp"
     CONTAINER_SUBNET = "container-subnet"
+    CORDONED = "cordoned"
     DRAINED = "drained"
     EXCLUDED = "excluded"
+    GATEWAY_UNREACHABLE = "gateway-unreachable"
     IPV4_FORWARDING_OFF = "ipv4-forwarding-off"
     IPV6_FORWARDING_OFF = "ipv6-forwarding-off"
     NEEDS_STRICT_ARP = "needs-strict-arp"
@@ -33,15 +34,19 @@ class IneligibilityCode(StrEnum):
     PARTITIONED = "partitioned"
     PERMANENT_ADDRESS = "permanent-address"
     RESERVED_ADDRESS = "reserved-address"
+    STOPPING = "stopping"
 
 
 TEMPLATES = {
     IneligibilityCode.ADDRESS_CONFLICT: "the address is used by {}",
-    IneligibilityCode.BY_BGP: "it has no interface in the subnet, and announces the address by BGP",
     IneligibilityCode.CONTAINER_SUBNET: "the address is in a container subnet",
+    IneligibilityCode.CORDONED: "the node is cordoned, and another node is eligible; to undo, run `kubectl uncordon`",
     IneligibilityCode.DRAINED: "the host is drained; to end the maintenance, run `weave drain --undo`",
     IneligibilityCode.EXCLUDED: (
         "the host is excluded by --exclude-host, or by the node label exclude-from-external-load-balancers"
+    ),
+    IneligibilityCode.GATEWAY_UNREACHABLE: (
+        "the host's default gateway does not answer ARP or NDP, and another host's does; check the default route"
     ),
     IneligibilityCode.IPV4_FORWARDING_OFF: "IPv4 forwarding is disabled; set net.ipv4.ip_forward=1",
     IneligibilityCode.IPV6_FORWARDING_OFF: (
@@ -70,6 +75,7 @@ TEMPLATES = {
     IneligibilityCode.PARTITIONED: "the host is partitioned from all hosts with a backend; run `weave check`",
     IneligibilityCode.PERMANENT_ADDRESS: "the address is a permanent address of {}",
     IneligibilityCode.RESERVED_ADDRESS: "the address is {}",
+    IneligibilityCode.STOPPING: "the router is stopping",
 }
 """The message of each code, with a field for each item of the data."""
 
@@ -87,9 +93,11 @@ class IneligibilityReason:
         return TEMPLATES[self.code].format(*self.message_args)
 
 
-BY_BGP = IneligibilityReason(IneligibilityCode.BY_BGP)
+CORDONED = IneligibilityReason(IneligibilityCode.CORDONED)
 DRAINED = IneligibilityReason(IneligibilityCode.DRAINED)
 EXCLUDED = IneligibilityReason(IneligibilityCode.EXCLUDED)
+GATEWAY_UNREACHABLE = IneligibilityReason(IneligibilityCode.GATEWAY_UNREACHABLE)
 NO_CLAIM = IneligibilityReason(IneligibilityCode.NO_CLAIM)
 NO_INTERFACE = IneligibilityReason(IneligibilityCode.NO_INTERFACE)
 PARTITIONED = IneligibilityReason(IneligibilityCode.PARTITIONED)
+STOPPING = IneligibilityReason(IneligibilityCode.STOPPING)

@@ -7,7 +7,7 @@ from weave.api import codes
 from weave.api.findings import Finding
 from weave.api.vip import ANY_OWNER, VipCandidateReport, VipOwnerPolicy, VipReport, format_ineligibility_reasons
 from weave.features.vip.election import VipClaim, highest_term_claimant, owner_of, select_successor
-from weave.features.vip.reasons import BY_BGP, NO_CLAIM, IneligibilityReason
+from weave.features.vip.reasons import NO_CLAIM, IneligibilityReason
 from weave.names import PeerName
 
 
@@ -30,7 +30,7 @@ def vip_report(
             return "unreachable", None
         if peer == owner:
             return "holds", None
-        if claim.ineligibility_reason == BY_BGP:
+        if claim.is_anycast:
             return "by BGP", None
         if claim.ineligibility_reason is not None:
             return "cannot", claim.ineligibility_reason

@@ -1,4 +1,4 @@
-"""The API operations that drain this host."""
+"""The API operations that drain or cordon this host."""
 
 from functools import partial
 
@@ -21,6 +21,11 @@ def read_owner_policy(call: ApiCall) -> VipOwnerPolicy:
 
 async def _set_host_drain(drain: HostDrainController, _call: ApiCall, *, is_drained: bool) -> ApiReply:
     return ApiReply(json_value=await drain.set_drained(is_drained=is_drained))
+
+
+async def _set_cordon(drain: HostDrainController, _call: ApiCall, *, is_cordoned: bool) -> ApiReply:
+    await drain.set_cordoned(is_cordoned=is_cordoned)
+    return ApiReply(json_value={"Cordoned": is_cordoned})
 
 
 async def _drain_report(drain: HostDrainController, _call: ApiCall) -> ApiReply:
@@ -53,6 +58,22 @@ def api_operations(drain: HostDrainController) -> tuple[Operation, ...]:
             "Undo the drain of this host",
             partial(_set_host_drain, drain, is_drained=False),
             "`Drained`: false",
+            openapi_tag="services",
+        ),
+        Operation(
+            "PUT",
+            "/cordon",
+            "Leave the VIPs of this node to other nodes",
+            partial(_set_cordon, drain, is_cordoned=True),
+            "`Cordoned`: true",
+            openapi_tag="services",
+        ),
+        Operation(
+            "DELETE",
+            "/cordon",
+            "Undo the cordon of this node",
+            partial(_set_cordon, drain, is_cordoned=False),
+            "`Cordoned`: false",
             openapi_tag="services",
         ),
     )

@@ -65,6 +65,7 @@ class Agent:
         """Pods can start on this node."""
         self._sent_peer_addresses: tuple[str, ...] | None = None
         self._peer_addresses_sent_at = 0.0
+        self._sent_cordon: bool | None = None
         self._network_condition_node_uid: str | None = None
         """The uid of the Node object on which the condition was set."""
         self._router_peer_name_and_uid: tuple[str, int] | None = None
@@ -80,6 +81,7 @@ class Agent:
         self._network_condition_reconciler = fast(
             "condition", self._reconcile_network_condition, impact="cannot set the node's network condition"
         )
+        self._cordon_reconciler = fast("cordon", self._reconcile_cordon, impact="a drain does not move the node's VIPs")
         self._reclaim_reconciler = Reconciler(
             "reclaim",
             self._run_reclaim_step,
@@ -111,6 +113,7 @@ class Agent:
                 self._readiness_reconciler,
                 self._peer_address_reconciler,
                 self._network_condition_reconciler,
+                self._cordon_reconciler,
                 self._reclaim_reconciler,
                 self._cni_monitor.reconciler,
             ):
@@ -151,10 +154,19 @@ class Agent:
     def _nodes_changed(self, updates: Sequence[ObjectUpdate[NodeView]]) -> None:
         self._peer_address_reconciler.trigger()
         self._network_condition_reconciler.trigger()
+        self._cordon_reconciler.trigger()
         if any(update.old is None or update.new is None for update in updates):
             self._trigger_reclaim()
 
     # --- the router ----------------------------------------------------------------------------------------------
+
+    async def _reconcile_cordon(self) -> None:
+        """Send the router whether this node is cordoned, as during `kubectl drain`."""
+        node = self._nodes.snapshot().get(self._options.node)
+        if self._is_router_ready and node is not None and node.is_cordoned != self._sent_cordon:
+            self._sent_cordon = None  # a request that fails may have had its effect
+            await self._router.set_cordoned(is_cordoned=node.is_cordoned)
+            self._sent_cordon = node.is_cordoned
 
     async def _reconcile_readiness(self) -> None:
         """Poll the router's readiness, and allow new pods on this node only while the router is ready."""
@@ -162,6 +174,8 @@ class Agent:
         self._is_router_ready = await self._router.is_ready()
         if self._is_router_ready:
             self._peer_address_reconciler.trigger()  # the router joins the mesh even while pods cannot start
+            if self._sent_cordon is None:
+                self._cordon_reconciler.trigger()
             if self._is_ready_for_pods and (missing := find_missing_file(self._cni_paths)):
                 log.warning("a CNI file is missing or empty; reinstalling it", extra=fields(path=missing))
                 self._mark_not_ready()
@@ -169,7 +183,7 @@ class Agent:
                 await self._prepare_node_for_pods()
             await self._update_ready_file()
         else:
-            self._sent_peer_addresses = None
+            self._sent_peer_addresses = self._sent_cordon = None
             if self._is_ready_for_pods:
                 self._mark_not_ready()
                 log.warning(

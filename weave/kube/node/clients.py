@@ -105,6 +105,10 @@ class RouterClient(_UnixSocketClient):
             {address: str(why) for address, why in as_mapping(response.get("vacant")).items()},
         )
 
+    async def set_cordoned(self, *, is_cordoned: bool) -> None:
+        """Make the router leave its VIPs to other nodes, or stop doing so."""
+        await self._request_or_raise("PUT" if is_cordoned else "DELETE", "cordon")
+
     async def send_exports(self, message: Mapping[str, object]) -> tuple[bool, dict[str, str]]:
         """Send exported services to the router.
 

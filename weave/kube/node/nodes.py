@@ -28,6 +28,7 @@ class NodeView:
     has_lb_exclusion_label: bool = False
     all_addresses: tuple[str, ...] = ()
     """The node's internal and external IPs."""
+    is_cordoned: bool = False
 
 
 def read_node(value: object) -> NodeView | None:
@@ -50,6 +51,7 @@ def read_node(value: object) -> NodeView | None:
         runs_weave=network.get("status") == "False" and network.get("reason") == UP_REASON,
         has_lb_exclusion_label=EXCLUDE_LABEL in as_mapping(metadata(value).get("labels")),
         all_addresses=(*addresses["InternalIP"], *addresses["ExternalIP"]),
+        is_cordoned=as_mapping(as_mapping(value).get("spec")).get("unschedulable") is True,
     )
 
 

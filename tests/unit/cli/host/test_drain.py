@@ -25,6 +25,12 @@ def test_warnings_go_to_standard_error(socket_path: Path, run: Run) -> None:
     assert (done.exit_code, done.stderr) == (0, "warning: shop has no other backend\n")
 
 
+def test_an_incomplete_handover_fails_the_command(socket_path: Path, run: Run) -> None:
+    with controller(socket_path, [{**DRAINED, "IncompleteHandovers": ["incomplete handover: 7 connections"]}]):
+        done = run("drain")
+    assert (done.exit_code, "this host is drained; incomplete handover: 7 connections" in done.stderr) == (1, True)
+
+
 def test_wait_fails_if_the_router_does_not_count_connections(socket_path: Path, run: Run) -> None:
     with controller(socket_path, [DRAINED]):
         done = run("drain", "--wait")

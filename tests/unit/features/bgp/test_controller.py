@@ -12,6 +12,7 @@ import trio
 from trio.testing import MockClock
 
 from tests.unit.component_warnings import warning_texts
+from tests.unit.controllers.presence.fakes import ScriptedPresence
 from weave.addresses import IPAddress
 from weave.config.bgp import BgpPeerConfig
 from weave.errors import EnvironmentFailure
@@ -46,10 +47,7 @@ HELLO = encode_open(OpenMessage(64512, 30, IPv4Address("192.0.2.9"))) + encode_m
 OVERSIZED = MARKER + (5000).to_bytes(2) + bytes([MessageType.UPDATE])
 ROUTES = AdvertisedPrefixes(frozenset([ip_network("10.32.0.0/13")]), ("10.32.0.9 (shop) is not announced",))
 ME, REACHABLE, UNREACHABLE = (PeerName(f"02:00:00:00:00:0{number}") for number in (1, 2, 3))
-MESH = cast(
-    "MeshService",
-    SimpleNamespace(publish=lambda *_: None, core=SimpleNamespace(reachable_peers=lambda: {ME, REACHABLE})),
-)
+MESH = cast("MeshService", SimpleNamespace(publish=lambda *_: None))
 Neighbour = Callable[[trio.SocketStream], Awaitable[None]]
 
 
@@ -66,6 +64,8 @@ async def start(
 ) -> BgpSpeaker:
     """Start a speaker, and a neighbour that runs `neighbour` for each connection."""
     [listener] = await trio.open_tcp_listeners(0, host=str(LOCALHOST))
+    presence = ScriptedPresence(ME)
+    presence.reach(REACHABLE)
     speaker = BgpSpeaker(
         [BgpPeerConfig(LOCALHOST, 64512, listener.socket.getsockname()[1])],
         64513,
@@ -74,7 +74,8 @@ async def start(
         host_addresses=lambda: addresses or {LOCALHOST: "lo"},
         rng=Random(1),
         ready=trio.lowlevel.checkpoint,
-        anycast=AnycastAddressTracker(MESH, ME, exchange),
+        anycast=AnycastAddressTracker(MESH, presence, exchange),
+        hold_time_s=30,
     )
     await nursery.start(trio.serve_listeners, neighbour, [listener])
     await nursery.start(speaker.run)

@@ -1,9 +1,11 @@
 """A session with a router, whose part the tests play."""
 
+from dataclasses import replace
 from ipaddress import IPv4Address, ip_address, ip_network
 
 import pytest
 
+from weave.defaults import DEFAULT_BGP_HOLD_TIME_S as HOLD_S
 from weave.errors import RemoteError
 from weave.features.bgp.messages import (
     MessageReader,
@@ -14,7 +16,7 @@ from weave.features.bgp.messages import (
     encode_notification,
     encode_open,
 )
-from weave.features.bgp.session import HOLD_S, OPEN_TIMEOUT_S, Session, SessionConfig, SessionState
+from weave.features.bgp.session import OPEN_TIMEOUT_S, Session, SessionConfig, SessionState
 
 LOCAL = SessionConfig(64513, 64512, IPv4Address("192.0.2.1"), {4: ip_address("192.0.2.1")})
 ROUTER = OpenMessage(
@@ -133,3 +135,10 @@ def test_full_table_of_the_router_is_ignored() -> None:
     for _ in range(1000):
         session.receive(update, 2.0)
     assert session.take_output() == b""
+
+
+def test_a_shorter_hold_time_is_offered_and_sets_the_keepalive_interval() -> None:
+    config = replace(LOCAL, hold_time_s=3)
+    [(_, body)] = sent(Session(config, [], 0.0, is_restarting=True))
+    assert int.from_bytes(body[3:5]) == 3
+    assert established(config).deadline() == 2.0

@@ -7,6 +7,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
+from tests.unit.controllers.presence.fakes import ScriptedPresence
 from tests.unit.mesh.loopback import make_service
 from tests.unit.nft.test_managed import FakeKernel
 from weave.controllers.synced import InitialGossipSync
@@ -40,10 +41,11 @@ class Host:
         monkeypatch.setattr(dnat, "_end_stale_connections", lambda _destinations: None)
         monkeypatch.setattr(nft_conntrack, "delete_stale_on_host", lambda _is_stale: None)
         (self.me,) = mesh.core.reachable_peers()
+        self.presence = ScriptedPresence(self.me)
         self.vips = VipController(
             SimpleNamespace(bridge="weave", container_ranges=()),
             mesh,
-            self.me,
+            self.presence,
             SimpleNamespace(on_bridge_addresses_published=Hook()),
             InitialGossipSync(self.me, expects_peers=False),
         )
@@ -51,8 +53,7 @@ class Host:
         self.dnat = DnatController(
             [ip_network("10.32.0.0/12")],
             "weave",
-            mesh,
-            self.me,
+            self.presence,
             self.vips,
             self.endpoints.copy,
             on_vips_changed=lambda _vips: None,
@@ -63,8 +64,7 @@ class Host:
             await nursery.start(task)
 
     def reach(self, *peers: PeerName) -> None:
-        assert self.dnat.component.on_peers_changed is not None
-        self.dnat.component.on_peers_changed(frozenset({self.me, *peers}))
+        self.presence.reach(*peers)
 
     async def transactions(self) -> list[str]:
         await trio.sleep(1)

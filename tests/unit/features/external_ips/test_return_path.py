@@ -1,47 +1,37 @@
 """Replies to external clients avoid hosts that no longer translate them."""
 
-from weave.features.external_ips.return_path import GRACEFUL_RESTART_S, RETENTION_S, UnreachableHostTracker
+from dataclasses import replace
+
+import pytest
+
+from weave.controllers.presence.view import Presence
+from weave.features.external_ips.return_path import IngressHostTracker
 from weave.names import PeerName
 
 H1, H2, H3 = (PeerName(f"02:00:00:00:00:0{number}") for number in (1, 2, 3))
-ALL = frozenset({H1, H2, H3})
+ALL_UP = Presence.of_connected(H3, (H1, H2))
+ROUTER_DOWN = replace(ALL_UP, connected=frozenset({H2, H3}))
+HOST_DOWN = replace(ROUTER_DOWN, carrying=frozenset({H2, H3}))
 
 
-def without(*lost: PeerName, known: frozenset[PeerName] = ALL) -> UnreachableHostTracker:
-    hosts = UnreachableHostTracker()
-    hosts.update(ALL, ALL, 0.0)
-    hosts.update(known, ALL.difference(lost), 1.0)
-    return hosts
+@pytest.mark.parametrize(
+    ("presence", "owners", "superseded", "advertisers", "is_dead"),
+    [
+        pytest.param(ROUTER_DOWN, {H1}, (), (), False, id="an owner with a crashed router"),
+        pytest.param(ROUTER_DOWN, {H2}, (), (), True, id="a former owner"),
+        pytest.param(HOST_DOWN, {H1, H2}, {H1}, (), True, id="a failed owner whose other VIP has no standby"),
+        pytest.param(ALL_UP, {H2}, {H1}, (), True, id="a replaced owner before the mesh notices"),
+        pytest.param(ALL_UP, {H1, H2}, {H1}, (), False, id="a replaced owner that has another VIP"),
+        pytest.param(ROUTER_DOWN, {H2}, (), {H1}, False, id="a BGP host whose router is down"),
+        pytest.param(HOST_DOWN, {H2}, (), {H1}, True, id="a BGP host without power"),
+    ],
+)
+def test_which_hosts_are_dead(presence, owners, superseded, advertisers, is_dead):
+    dead = IngressHostTracker().dead_ingress_hosts(presence, owners, superseded, advertisers)
+    assert dead == ({H1} if is_dead else set())
 
 
-def test_an_owner_with_a_crashed_router_still_forwards() -> None:
-    assert without(H1).dead_ingress_hosts({H1}, (), 1.0) == frozenset()
-    assert without(H1).dead_ingress_hosts({H2}, (), 1.0) == {H1}
-
-
-def test_a_host_that_left_for_good_is_dead_though_the_mesh_forgets_it_at_once() -> None:
-    hosts = without(H1, known=ALL - {H1})
-    assert hosts.dead_ingress_hosts({H2}, (), 1.0) == {H1}
-    hosts.update(ALL - {H1}, ALL - {H1}, 1.0 + RETENTION_S)
-    assert hosts.dead_ingress_hosts({H2}, (), 1.0 + RETENTION_S) == frozenset()
-
-
-def test_a_failed_host_is_dead_though_its_other_vip_has_no_standby() -> None:
-    assert without(H1).dead_ingress_hosts({H1, H2}, {H1}, 1.0) == {H1}
-
-
-def test_a_replaced_host_is_dead_before_the_mesh_notices_unless_it_has_another_address() -> None:
-    assert without().dead_ingress_hosts({H2}, {H1}, 1.0) == {H1}
-    assert without().dead_ingress_hosts({H1, H2}, {H1}, 1.0) == frozenset()
-
-
-def test_bgp_neighbours_use_a_lost_host_for_some_time_where_bgp_announces_the_addresses() -> None:
-    hosts = without(H1)
-    assert hosts.dead_ingress_hosts({H2}, (), 1.0, {H1}) == frozenset()
-    assert hosts.dead_ingress_hosts({H2}, (), 1.0 + GRACEFUL_RESTART_S, {H1}) == {H1}
-
-
-def test_a_host_that_returns_is_not_dead() -> None:
-    hosts = without(H1)
-    hosts.update(ALL, ALL, 2.0)
-    assert hosts.dead_ingress_hosts({H2}, (), 2.0) == frozenset()
+def test_a_host_that_has_left_stays_dead_until_it_returns():
+    hosts, without = IngressHostTracker(), ALL_UP.without(frozenset({H1}))
+    dead = [hosts.dead_ingress_hosts(presence, {H2}, ()) for presence in (ALL_UP, without, without, ALL_UP)]
+    assert dead == [set(), {H1}, {H1}, set()]

@@ -36,6 +36,8 @@ def service(label: str) -> Service:
         ("shop 80:8080 http:/up check-interval=9", ["80:8080/tcp"], "http:8080/up"),
         ("shop 80 http:/up check-host=shop.example", ["80/tcp"], "tcp:80"),
         ("shop 443 https:/up", ["443/tcp"], "tcp:443"),
+        ("shop 53 53:5353/udp dns check-interval=9", ["53/tcp", "53:5353/udp"], "tcp:53"),
+        ("shop 53/udp dns", ["53/udp"], "none"),
         ("shop 80-82 53/udp", ["80/tcp", "53/udp", "81/tcp", "82/tcp"], "tcp:80"),
         ("shop 1-65535/udp", [f"{port}/udp" for port in range(1, 17)], "none"),
     ],
@@ -59,6 +61,7 @@ def test_older_routers_read_a_draining_backend_as_down() -> None:
         ("shop 80-82", []),
         ("shop 80-99", ["the port ranges of service shop do not work on h2"]),
         ("shop 443 https:/", ["the health check of service shop is limited on h2"]),
+        ("shop 53/udp dns", ["the DNS health check of service shop does not run on h1, h2"]),
     ],
 )
 def test_warnings_name_the_hosts_that_are_too_old(label: str, expected: list[str]) -> None:
@@ -92,3 +95,11 @@ def test_a_backend_is_found_by_id_name_or_address(word: str) -> None:
 def test_an_ambiguous_or_unknown_backend_is_refused(word: str, error: type[Exception]) -> None:
     with pytest.raises(error):
         find_container("shop", word, CONTAINERS)
+
+
+@pytest.mark.parametrize(
+    ("label", "check"), [("dns 80 53:5353/udp dns", "dns:5353"), ("dns 53 dns", "dns:53"), ("dns 80 dns:54", "dns:54")]
+)
+def test_a_dns_check_uses_the_first_udp_port_and_is_hidden_from_older_routers(label: str, check: str) -> None:
+    assert str(service(label).spec.health_check) == check
+    assert "k" not in expect_map(unpack(encode_definition(VersionedValue(1, service(label)))), "a service")

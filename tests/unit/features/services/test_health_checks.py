@@ -3,7 +3,15 @@
 import pytest
 from trio.testing import MemoryReceiveStream
 
-from weave.features.services.health_checks import MAX_RESPONSE_BYTES, _tls_context, http_status_error, read_final_status
+from weave.dns.message import encode_error, parse_query
+from weave.features.services.health_checks import (
+    DNS_QUERY,
+    MAX_RESPONSE_BYTES,
+    _tls_context,
+    dns_response_error,
+    http_status_error,
+    read_final_status,
+)
 
 HINTS = b"HTTP/1.1 103 Early Hints\r\nLink: </a.css>; rel=preload\r\n\r\n"
 OK = b"HTTP/1.1 200 OK\r\n"
@@ -45,3 +53,9 @@ async def test_endless_interim_responses_fail_the_check() -> None:
 
 def test_an_https_check_offers_rsa_key_exchange() -> None:
     assert "AES128-GCM-SHA256" in {cipher["name"] for cipher in _tls_context().get_ciphers()}
+
+
+def test_any_dns_response_passes_but_an_echo_does_not() -> None:
+    assert not parse_query(DNS_QUERY).edns
+    assert dns_response_error(encode_error(DNS_QUERY, 5)[:12]) == ""
+    assert dns_response_error(DNS_QUERY[:12]) == dns_response_error(b"") == "no DNS response"

@@ -7,6 +7,7 @@ import pytest
 
 from weave.api.vip import VipOwnerPolicy
 from weave.features.vip.election import (
+    AnnouncerKind,
     ElectionAction,
     VipClaim,
     VipRequest,
@@ -27,7 +28,6 @@ from weave.features.vip.gossip import (
     encode_host_entry,
 )
 from weave.features.vip.reasons import (
-    BY_BGP,
     DRAINED,
     NO_INTERFACE,
     PARTITIONED,
@@ -155,7 +155,6 @@ def test_malformed_claims_are_refused(key, value):
 @pytest.mark.parametrize(
     ("reason", "text"),
     [
-        (BY_BGP, "it has no interface in the subnet, and announces the address by BGP"),
         (PARTITIONED, "the host is partitioned from all hosts with a backend; run `weave check`"),
         (CONFLICT, "the address is used by 02:00:00:00:00:09"),
     ],
@@ -202,9 +201,22 @@ def test_the_requests_for_a_shared_vip_are_united():
 
 def test_a_host_outside_the_subnet_advertises_the_vip_by_bgp():
     one, other = sorted(HOSTS)[:2]
-    claims = {one: VipClaim(ineligibility_reason=BY_BGP), other: VipClaim(ineligibility_reason=NO_INTERFACE)}
+    claims = {one: VipClaim(announcer=AnnouncerKind.BGP), other: VipClaim(ineligibility_reason=NO_INTERFACE)}
     report = vip_report(ADDRESS, [], claims, frozenset({one, other}), frozenset(), {})
     assert [(host["State"], host["Reason"]) for host in report["Hosts"]] == [
         ("by BGP", ""),
         ("cannot", "no interface in its subnet"),
     ]
+
+
+def test_older_routers_read_and_write_the_bgp_announcer_as_a_reason():
+    text = "it has no interface in the subnet, and announces the address by BGP"
+    body = unpack(encode_claim(VipClaim(announcer=AnnouncerKind.BGP)))
+    assert (body["p"], body["c"]) == (text, "by-bgp")
+    assert decode_claim(pack({"t": 0, "h": False, "p": text})).is_anycast
+
+
+@pytest.mark.parametrize("reaches_gateway", [None, False, True])
+def test_the_flags_of_a_claim_survive_the_wire(reaches_gateway):
+    claim = VipClaim(1, reaches_gateway=reaches_gateway, is_cordoned=True, is_provisional=True)
+    assert decode_claim(encode_claim(claim)) == claim

@@ -11,10 +11,10 @@ from weave.features.vip.eligibility import (
     LanSnapshot,
     Nic,
     forwarding_ineligibility_reason,
-    missing_default_route_reason,
+    outranked_reason,
 )
 from weave.features.vip.gossip import MAX_REASON_CHARACTERS
-from weave.features.vip.reasons import DRAINED, NO_INTERFACE, IneligibilityCode, IneligibilityReason
+from weave.features.vip.reasons import NO_INTERFACE, IneligibilityCode, IneligibilityReason
 from weave.netlink.policy_routing import Rule
 from weave.netlink.replies import Address, KernelRoute, NetworkDevice
 
@@ -144,15 +144,27 @@ def test_with_stateful_dhcpv6_an_on_link_route_gives_the_subnet(gateway, is_on_l
     assert host.find_nic(VIP6) == (replace(ETH0, address=ip_address("fd00:1::2")) if is_on_link else NO_INTERFACE)
 
 
+ROUTED = VipClaim(has_default_route=True, reaches_gateway=True)
+WITHOUT_GATEWAY = replace(ROUTED, reaches_gateway=False)
+CORDONED = replace(ROUTED, is_cordoned=True)
+
+
 @pytest.mark.parametrize(
-    ("default_routes", "other", "is_eligible"),
+    ("offer", "rival", "code"),
     [
-        ({4}, VipClaim(has_default_route=True), True),
-        ({6}, VipClaim(has_default_route=True), False),
-        ((), VipClaim(), True),
-        ((), VipClaim(ineligibility_reason=DRAINED, has_default_route=True), True),
+        (ROUTED, ROUTED, None),
+        (VipClaim(), ROUTED, IneligibilityCode.NO_DEFAULT_ROUTE),
+        (VipClaim(), VipClaim(), None),
+        (WITHOUT_GATEWAY, ROUTED, IneligibilityCode.GATEWAY_UNREACHABLE),
+        (WITHOUT_GATEWAY, CORDONED, IneligibilityCode.GATEWAY_UNREACHABLE),
+        (WITHOUT_GATEWAY, WITHOUT_GATEWAY, None),
+        (WITHOUT_GATEWAY, VipClaim(), None),
+        (CORDONED, ROUTED, IneligibilityCode.CORDONED),
+        (CORDONED, CORDONED, None),
+        (CORDONED, WITHOUT_GATEWAY, None),
+        (CORDONED, VipClaim(), None),
     ],
 )
-def test_a_host_without_a_default_route_yields_to_an_eligible_host_with_one(default_routes, other, is_eligible):
-    host = replace(HOST, default_route_ip_versions=frozenset(default_routes))
-    assert (missing_default_route_reason(VIP, host, [other]) is None) == is_eligible
+def test_a_host_yields_only_to_a_better_host(offer, rival, code):
+    reason = outranked_reason(VIP, offer, [rival], has_lost_gateway=offer.reaches_gateway is False)
+    assert (reason and reason.code) == code

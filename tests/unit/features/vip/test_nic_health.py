@@ -9,10 +9,10 @@ import trio
 from weave.features.vip.claims import VipClaimTable
 from weave.features.vip.election import VipClaim
 from weave.features.vip.eligibility import Nic
-from weave.features.vip.failover import ProbeResponse
 from weave.features.vip.gossip import encode_claim
 from weave.features.vip.nic_health import CHECK_INTERVAL_S, NicHealthMonitor
 from weave.features.vip.reasons import DRAINED, IneligibilityCode, IneligibilityReason
+from weave.features.vip.witnesses import ProbeResponse
 from weave.mesh.gossip.entries import ChannelChange
 from weave.names import PeerName
 

@@ -105,3 +105,12 @@ async def test_router_is_not_sent_a_node_ip_that_is_still_in_a_status(scene):
     async with scene.playing():
         await until(lambda: scene.control.load_balancers.is_complete)
     assert scene.control.load_balancers.told == {}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("node", "is_cordoned"), [("n1", True), ("n2", False)])
+async def test_the_router_learns_whether_its_own_node_is_cordoned_also_without_a_pool(scene, node, is_cordoned):
+    scene.cluster.nodes[node]["spec"] = {"unschedulable": True}
+    async with scene.playing():
+        await until(lambda: scene.control.drain.is_cordoned is not None)
+    assert scene.control.drain.is_cordoned == is_cordoned

@@ -1,4 +1,4 @@
-"""Answer ARP and NDP for the VIPs that this host owns, announce them, and probe for address conflicts.
+"""The layer 2 announcer: answer ARP and NDP for the VIPs that this host owns, and probe the LAN.
 
 The module `lan` describes the kernel state of a VIP. The kernel answers ordinary ARP requests. The router answers the
 rest: DAD queries, which proxy ARP ignores; neighbour solicitations; and ARP requests for a VIP on kube-proxy's
@@ -7,7 +7,7 @@ rest: DAD queries, which proxy ARP ignores; neighbour solicitations; and ARP req
 
 import logging
 import socket
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from math import inf
 
@@ -16,8 +16,10 @@ import trio
 from weave.addresses import IPAddress
 from weave.errors import EnvironmentFailure
 from weave.features.vip import lan
+from weave.features.vip.election import VipRequest
 from weave.features.vip.eligibility import LanSnapshot, Nic
-from weave.features.vip.lan import LEASE_ADDRESS, LEASE_S
+from weave.features.vip.lan import LEASE_ADDRESS
+from weave.features.vip.limits import LEASE_S, PROBE_TIMEOUT_S
 from weave.features.vip.packet_sockets import ArpNdpProber, ArpNdpResponder, FrameFilter
 from weave.features.vip.reasons import IneligibilityCode, IneligibilityReason
 from weave.hooks import Hook
@@ -25,19 +27,19 @@ from weave.logs import fields
 from weave.net.arp_ndp import NeighbourPacket
 from weave.net.host.sysctl import answers_arp_for_other_interfaces
 from weave.netlink.connection import Netlink
+from weave.netlink.replies import KernelRoute
 
 log = logging.getLogger("weave.vip")
 
-RENEWAL_S = 2.0
-"""The interval for renewing the lease. One renewal may fail without any effect."""
 EXPIRY_MARGIN_S = 0.5
 """The lease counts as expired this long before the kernel removes it."""
 ANNOUNCE_DELAYS_S = (0.2, 1.0)
 """The delays between the gratuitous announcements of a new VIP. A neighbour may miss the first announcement."""
 RESYNC_S = 30.0
 """How often the owned VIPs are announced again, and their routes and proxy entries are restored."""
-PROBE_TIMEOUT_S = 0.1
 LOCAL_ROUTE_POLL_S = 0.005
+MAX_NEIGHBOURS = 32
+"""The number of neighbours that one test probes. It limits the broadcast traffic."""
 ADMISSION_PROBES = 3
 """The number of address conflict probes before a command accepts an address as a VIP."""
 NEIGHBOUR_PROBES = 3
@@ -46,8 +48,8 @@ PROBES_PER_RENEWAL = 8
 """The number of owned VIPs that each renewal probes for an address conflict, round-robin."""
 
 
-class VipLanManager:
-    """Manages the kernel state of the VIPs that this host owns."""
+class Layer2Announcer:
+    """Manages the kernel state of the VIPs that this host owns. Implements `Announcer`."""
 
     def __init__(self, bridge: str, on_dad: Callable[[IPAddress, str], None]) -> None:
         """`on_dad` gets the owned VIP of a DAD probe, and the sender's MAC."""
@@ -56,6 +58,8 @@ class VipLanManager:
         self.lan = LanSnapshot((), (), bridge)
         self.on_lan_changed = Hook[[]]()
         """Called when `refresh_if_lan_changed` has reread the interfaces, addresses and ip rules."""
+        self.on_lease_expired = Hook[[]]()
+        """Called when the announcer has dropped all VIPs, because the router was stalled."""
         self.prober = ArpNdpProber(lambda: self.lan.local_macs)
         self._nic_cache: dict[IPAddress, Nic | IneligibilityReason] = {}
         """A cache of `nic_or_reason`."""
@@ -78,7 +82,7 @@ class VipLanManager:
             yield
 
     @property
-    def owned_vips(self) -> frozenset[IPAddress]:
+    def announced_vips(self) -> frozenset[IPAddress]:
         """Return the VIPs for which this host answers ARP and NDP."""
         return frozenset(self._nic_by_owned_vip)
 
@@ -99,12 +103,12 @@ class VipLanManager:
             if before:
                 self._sync_kernel_state()
         except EnvironmentFailure:
-            self.remove_vips(
-                self.owned_vips
+            self._remove_vips(
+                self.announced_vips
             )  # otherwise the same error would block every election, and the VIPs would stay
             raise
         for vip, _ in self._nic_by_owned_vip.items() - before.items():
-            self.announce(vip)
+            self.send_gratuitous(vip)
         self._is_lan_snapshot_stale = False
         self.on_lan_changed()
         return True
@@ -132,16 +136,21 @@ class VipLanManager:
         nic = self.nic_or_reason(vip)
         return nic if isinstance(nic, Nic) else None
 
-    def has_default_route(self, version: int) -> bool:
-        """Return whether this host has a route to the Internet for an IP version."""
-        return lan.has_default_route(self._netlink, version)
+    def ineligibility_reason(self, vip: IPAddress, _request: VipRequest, /) -> IneligibilityReason | None:
+        """Return why this host has no usable NIC for a VIP; None if it has one."""
+        nic = self.nic_or_reason(vip)
+        return nic if isinstance(nic, IneligibilityReason) else None
 
-    async def probe(self, vip: IPAddress, *, with_dad: bool = False) -> str | None:
+    def read_default_route(self, version: int) -> KernelRoute | None:
+        """Return this host's route to the Internet for an IP version, if it has one."""
+        return lan.read_default_route(self._netlink, version)
+
+    async def probe(self, vip: IPAddress) -> str | None:
         """Probe a VIP by ARP or NDP; return the MAC of the machine that replies, or None."""
         nic = self.nic(vip)
         if nic is None:
             return None
-        number = self.prober.send_probe(nic, vip, with_dad=with_dad)
+        number = self.prober.send_probe(nic, vip)
         await trio.sleep(PROBE_TIMEOUT_S)
         reply = self.prober.read_reply(nic, vip, number)
         return None if reply is None else reply.sender_mac
@@ -150,16 +159,25 @@ class VipLanManager:
         """Return the addresses in the kernel's neighbour table of a NIC."""
         return lan.list_neighbours(self._netlink, nic)
 
-    async def is_any_address_answered(self, nic: Nic, addresses: Sequence[IPAddress]) -> bool:
-        """Return whether any of these addresses answers ARP or NDP on a NIC."""
+    async def is_any_address_answered(
+        self, nic: Nic, addresses: Sequence[IPAddress], ignored_macs: Collection[str] = ()
+    ) -> bool:
+        """Return whether any of these addresses answers ARP or NDP on a NIC, from another MAC than `ignored_macs`."""
         first_probes: dict[IPAddress, int] = {}
         for _ in range(NEIGHBOUR_PROBES):
             for address in addresses:
                 first_probes.setdefault(address, self.prober.send_probe(nic, address))
             await trio.sleep(PROBE_TIMEOUT_S)
-            if any(self.prober.read_reply(nic, address, number) for address, number in first_probes.items()):
+            replies = (self.prober.read_reply(nic, address, number) for address, number in first_probes.items())
+            if any(reply is not None and reply.sender_mac not in ignored_macs for reply in replies):
                 return True
         return False
+
+    async def reaches_clients(self, nic: Nic, peer_macs: Collection[str]) -> bool:
+        """Return whether a NIC's default gateway answers, or without a gateway, any neighbour that is not a peer."""
+        if (gateway := nic.gateway_of(self.read_default_route(nic.address.version))) is not None:
+            return await self.is_any_address_answered(nic, [gateway])
+        return await self.is_any_address_answered(nic, self.list_neighbours(nic)[:MAX_NEIGHBOURS], peer_macs)
 
     async def find_address_conflict(self, address: IPAddress) -> str:
         """Return who already uses an IP: an interface of this host, or another machine's MAC; empty if unused."""
@@ -190,8 +208,8 @@ class VipLanManager:
         }
         self._sync_kernel_state()
 
-    def add_vip(self, vip: IPAddress) -> None:
-        """Start answering ARP or NDP for a VIP."""
+    def announce(self, vip: IPAddress) -> None:
+        """Start answering ARP or NDP for a VIP, and update the caches of the neighbours."""
         nic = self.nic(vip)
         if nic is None:
             raise EnvironmentFailure(f"this host no longer has an interface in the subnet of {vip}")
@@ -203,11 +221,16 @@ class VipLanManager:
             lan.add_vips(self._netlink, {vip: nic}, self.lan.bridge_ifindex)
             self._sync_ip_rules()
         except EnvironmentFailure:
-            self.remove_vips([vip])
+            self._remove_vips([vip])
             raise
+        self.send_gratuitous(vip)
 
-    def remove_vips(self, vips: Collection[IPAddress]) -> None:
-        """Stop answering ARP and NDP for these owned VIPs."""
+    def withdraw(self, vip: IPAddress) -> None:
+        """Stop answering ARP or NDP for a VIP."""
+        if vip in self._nic_by_owned_vip:
+            self._remove_vips([vip])
+
+    def _remove_vips(self, vips: Collection[IPAddress]) -> None:
         lan.remove_vips(self._netlink, {vip: self._nic_by_owned_vip[vip] for vip in vips}, self.lan.bridge_ifindex)
         for vip in vips:
             del self._nic_by_owned_vip[vip]
@@ -231,29 +254,33 @@ class VipLanManager:
             if pending:  # after an error or the shutdown deadline: a VIP must not stay a local address
                 lan.end_vip_lease(self._netlink)
 
-    def announce(self, vip: IPAddress) -> None:
+    def send_gratuitous(self, vip: IPAddress) -> None:
         """Send a gratuitous ARP or an unsolicited neighbour advertisement now, and repeat it in the background."""
-        self._announce_once(vip)
-        self._nursery.start_soon(self._repeat_announcement, vip)
+        self._send_gratuitous_once(vip)
+        self._nursery.start_soon(self._repeat_gratuitous, vip)
 
-    def renew_lease_and_find_conflicts(self) -> Mapping[IPAddress, str]:
-        """Renew the lease of the owned VIPs. Return the VIPs in an address conflict, with the conflicting MAC."""
+    def renew_lease_and_find_conflicts(self, contested: Collection[IPAddress]) -> list[NeighbourPacket]:
+        """Renew the lease of the owned VIPs, and return the answers of other machines that use one of them.
+
+        The `contested` VIPs get no periodic gratuitous ARP, which could take the clients of a better owner.
+        """
         self._release_if_lease_expired()
         if not self._nic_by_owned_vip:
-            return {}
+            return []
         self._renew_lease()
         if trio.current_time() >= self._resync_at:
             self._sync_kernel_state()
             self._resync_at = trio.current_time() + RESYNC_S
-            for vip in self._nic_by_owned_vip:
-                self._announce_once(vip)
+            for vip in self._nic_by_owned_vip.keys() - contested:
+                self._send_gratuitous_once(vip)
         return self._poll_address_conflicts()
 
     def _release_if_lease_expired(self) -> None:
         """Release all VIPs if the router stalled past the lease expiry, because the VIPs may have failed over."""
         if self._nic_by_owned_vip and trio.current_time() > self._lease_expires_at:
             log.warning("the router was stalled and its VIP lease has expired; releasing all VIPs")
-            self.remove_vips(self.owned_vips)
+            self._remove_vips(self.announced_vips)
+            self.on_lease_expired()
 
     def _renew_lease(self) -> None:
         lan.renew_vip_lease(self._netlink)
@@ -306,16 +333,13 @@ class VipLanManager:
             self._on_dad_probe(query.target_ip, query.sender_mac)
         return True
 
-    def _poll_address_conflicts(self) -> Mapping[IPAddress, str]:
-        """Return the owned VIPs for which another machine answered the last probes, each with that machine's MAC.
-
-        Also send probes for the next batch of owned VIPs.
-        """
-        replies = {
-            vip: self.prober.read_reply(self._nic_by_owned_vip[vip], vip, number)
+    def _poll_address_conflicts(self) -> list[NeighbourPacket]:
+        """Return the answers to the last probes of owned VIPs, and probe the next batch of owned VIPs."""
+        replies = [
+            self.prober.read_reply(self._nic_by_owned_vip[vip], vip, number)
             for vip, number in self._probe_seq_by_vip.items()
             if vip in self._nic_by_owned_vip
-        }
+        ]
         self._conflict_probe_queue = self._conflict_probe_queue or [*self._nic_by_owned_vip]
         chosen = self._conflict_probe_queue[:PROBES_PER_RENEWAL]
         self._conflict_probe_queue = self._conflict_probe_queue[PROBES_PER_RENEWAL:]
@@ -324,9 +348,9 @@ class VipLanManager:
             for vip in chosen
             if vip in self._nic_by_owned_vip
         }
-        return {vip: reply.sender_mac for vip, reply in replies.items() if reply is not None}
+        return [*filter(None, replies)]
 
-    def _announce_once(self, vip: IPAddress) -> None:
+    def _send_gratuitous_once(self, vip: IPAddress) -> None:
         if vip not in self._nic_by_owned_vip or trio.current_time() > self._lease_expires_at:
             return
         try:
@@ -334,7 +358,7 @@ class VipLanManager:
         except EnvironmentFailure as exc:
             log.warning("cannot announce a VIP; neighbours may keep the previous owner's MAC", extra=fields(reason=exc))
 
-    async def _repeat_announcement(self, vip: IPAddress) -> None:
+    async def _repeat_gratuitous(self, vip: IPAddress) -> None:
         for delay_s in ANNOUNCE_DELAYS_S:
             await trio.sleep(delay_s)
-            self._announce_once(vip)
+            self._send_gratuitous_once(vip)
