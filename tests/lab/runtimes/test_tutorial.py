@@ -1,8 +1,7 @@
 """The commands of docs/tutorial.md, from its third step on, on three lab hosts with Docker, Caddy and Redis.
 
 The first two steps need systemd. They are the README's commands, which tests/install/readme.sh runs, as it does the
-final `apt-get purge`. Here, the test starts the policy controller instead of `systemctl`, and `poweroff` cuts the
-host's links. The images are built from Debian's packages.
+final `apt-get purge`. Here, `poweroff` cuts the host's links. The images are built from Debian's packages.
 """
 
 import os
@@ -19,7 +18,6 @@ import pytest
 
 from tests.lab.busybox import rootfs
 from tests.lab.dockerd import Dockerd, DockerHosts, docker_hosts
-from tests.lab.policy import Controllers
 from tests.lab.world import LAB
 from tests.programs import UNPACKED, package_file, program
 from weave.lab import probes
@@ -28,7 +26,6 @@ pytestmark = [*LAB, pytest.mark.compat, pytest.mark.needs("dockerd", "docker-com
 PAGE = Path(__file__).resolve().parents[3] / "docs" / "tutorial.md"
 HOSTS = ("h1", "h2", "h3")
 BLOCK = re.compile(r"```sh\n# on ([^\n]+)\n(.*?)```\n(?:\n```text\n(.*?)```)?", re.DOTALL)
-START_CONTROLLER = "systemctl enable --now weave-npc\n"
 PURGE = " && apt-get purge weave"
 PRELUDE = 'docker() { test "$1" = compose && shift && docker-compose "$@"; }\n'
 """Debian 12 has Compose only as a separate program."""
@@ -97,8 +94,8 @@ def reconnect(hosts: DockerHosts) -> None:
     )
 
 
-def run_step(hosts: DockerHosts, host: str, step: Step, controllers: Controllers) -> None:
-    script = step.script.replace("/etc/weave/policy", str(controllers.directory)).replace(START_CONTROLLER, "")
+def run_step(hosts: DockerHosts, host: str, step: Step) -> None:
+    script = step.script
     if script == "poweroff\n":
         for other in set(HOSTS) - {host}:
             hosts.net.lab.cut(host, other)
@@ -116,21 +113,15 @@ def run_step(hosts: DockerHosts, host: str, step: Step, controllers: Controllers
         )
     else:
         assert run_in_terminal(hosts, host, f"set -e\n{script}")[0] == 0
-    if START_CONTROLLER in step.script:
-        controllers.start(host)
 
 
-def test_the_tutorial_works(tmp_path: Path) -> None:
+def test_the_tutorial_works() -> None:
     steps = list(read_steps())
     assert sum(bool(step.expected) for step in steps) >= 6
     assert PURGE in steps[-1].script
     with docker_hosts("tutorial", hosts=HOSTS) as hosts:
         add_image(hosts.docker["h1"], "caddy:2", "caddy")
         add_image(hosts.docker["h2"], "redis:7", "redis-server", "redis-server --protected-mode no")
-        controllers = Controllers(hosts.net, tmp_path)
-        try:
-            for step in steps:
-                for host in step.hosts:
-                    run_step(hosts, host, step, controllers)
-        finally:
-            controllers.stop()
+        for step in steps:
+            for host in step.hosts:
+                run_step(hosts, host, step)

@@ -1,0 +1,86 @@
+"""Policy labels on two Docker hosts that have no other policy, and on which no test starts weave-npc.
+
+h1: db (weave.allow), agent (weave.egress)        h2: web, job
+"""
+
+import json
+import signal
+from collections.abc import Iterator
+
+import pytest
+
+from tests.lab.dockerd import IMAGE, VERSIONS, DockerHosts, docker_hosts
+from tests.lab.world import LAB
+from weave.labels import COMPOSE_PROJECT, COMPOSE_SERVICE
+
+pytestmark = [*LAB, pytest.mark.compat, pytest.mark.needs("dockerd", "docker")]
+FETCH = "busybox timeout 1 wget -qO-"
+
+
+def start(hosts: DockerHosts, host: str, service: str, *options: str, command: tuple[str, ...] = ()) -> None:
+    labels = (f"--label={COMPOSE_PROJECT}=shop", f"--label={COMPOSE_SERVICE}={service}")
+    common = (f"--name={service}", "--network=shop", "--restart=always", "--stop-signal=KILL")
+    hosts.docker[host].run("run", "-d", *common, *labels, *options, IMAGE, *(command or ("serve", service)))
+
+
+def address(hosts: DockerHosts, host: str, service: str) -> str:
+    return hosts.docker[host].run("inspect", "-f", "{{.NetworkSettings.Networks.shop.IPAddress}}", service)
+
+
+def reaches_db(hosts: DockerHosts, client: str) -> bool:
+    return hosts.docker["h2"].call("exec", client, *FETCH.split(), address(hosts, "h1", "db")).stdout == "db"
+
+
+def count_responses(hosts: DockerHosts, server: str) -> int:
+    return hosts.docker["h1"].run("logs", "agent").count(server)
+
+
+@pytest.fixture(scope="module")
+def hosts() -> Iterator[DockerHosts]:
+    with docker_hosts("npcl", VERSIONS[-1]) as made:
+        for daemon in made.docker.values():
+            daemon.run("network", "create", "-d", "weave", "--ipam-driver=weave", "--subnet=10.42.7.0/24", "shop")
+        for service in ("web", "job"):
+            start(made, "h2", service)
+        job, web = (address(made, "h2", service) for service in ("job", "web"))
+        loop = f"while :; do {FETCH} {job} & {FETCH} {web}; echo; sleep 0.3; done 2>/dev/null"
+        start(made, "h1", "agent", "--label=weave.egress=web:80", command=("sh", "-c", loop))
+        start(made, "h1", "db", "--label=weave.allow=web:80, 192.0.2.0/24")
+        yield made
+
+
+def test_a_label_is_in_force_from_the_first_packet(hosts: DockerHosts) -> None:
+    hosts.net.until(lambda: count_responses(hosts, "web"), bool, "the agent does not reach web")
+    hosts.net.until(lambda: reaches_db(hosts, "web"), bool, "web does not reach db")
+    assert (count_responses(hosts, "job"), reaches_db(hosts, "job")) == (0, False)
+
+
+@pytest.mark.parametrize("host", ["h1", "h2"])
+def test_every_host_explains_the_label(hosts: DockerHosts, host: str) -> None:
+    verdict = json.loads(hosts.net.weave(host, "policy", "trace", "shop/job", "shop/db", "tcp/80", "--json"))
+    assert (verdict["destination"]["pod"], verdict["allowed"]) == ("shop/db", False)
+    assert verdict["ingress"]["findings"][-1]["policies"] == ["shop/label:db"]
+    assert "shop/label:db" in hosts.net.weave(host, "policy", "ls")
+
+
+def test_another_host_reports_an_invalid_label(hosts: DockerHosts) -> None:
+    start(hosts, "h1", "cache", "--label=weave.allow=web 80")
+    try:
+        hosts.net.until(
+            lambda: hosts.net.lab.execute("h2", "weave", "check", "--json", timeout=60).stdout,
+            lambda report: "policy-label-invalid" in report,
+            "the label is not reported",
+        )
+    finally:
+        hosts.docker["h1"].run("rm", "-f", "cache")
+
+
+def test_no_packet_escapes_while_docker_starts_the_containers_at_boot(hosts: DockerHosts) -> None:
+    hosts.net.lab.kill("h1", signal.SIGKILL)
+    hosts.docker["h1"].cut_power()
+    hosts.net.lab.start("h1")
+    hosts.docker["h1"].start()
+    before = count_responses(hosts, "web")
+    hosts.net.until(lambda: count_responses(hosts, "web"), lambda count: count > before, "the agent stays blocked")
+    hosts.net.until(lambda: reaches_db(hosts, "web"), bool, "db stays blocked")
+    assert (count_responses(hosts, "job"), reaches_db(hosts, "job")) == (0, False)
