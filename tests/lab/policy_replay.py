@@ -11,7 +11,7 @@ import trio
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from tests.unit.npc.random_clusters import clusters
+from tests.unit.npc.random_clusters import clusters, mixed_origin_clusters
 from weave.npc.kernel.enforcer import RulesetEnforcer, RulesetEnforcerOptions
 from weave.npc.kernel.netlink import PolicyNetlink
 from weave.npc.policy.model import ClusterSnapshot
@@ -50,7 +50,7 @@ async def enforce(rulesets: Sequence[PolicyRuleset]) -> None:
 
 
 @settings(max_examples=8, deadline=None, derandomize=True, database=None, suppress_health_check=list(HealthCheck))
-@given(st.lists(clusters(), min_size=2, max_size=4))
+@given(st.lists(clusters() | mixed_origin_clusters(), min_size=2, max_size=4))
 def check(worlds: list[ClusterSnapshot]) -> None:
     compiler = RulesetCompiler()
     rulesets = [
