@@ -58,6 +58,8 @@ from weave.net.sleeve.io.tap import DEVICE, has_tap
 ROUTER_READY_DEADLINE_S = 60.0
 READY_EACH_S = 3.0
 """Additional timeout for each router that starts concurrently. One start takes two seconds of CPU time."""
+MAX_KILL_PASSES = 3
+"""A process outside a namespace, such as a test's probe loop, can start new processes in it for ever."""
 PROCESS_END_DEADLINE_S = 10.0
 POLL_S = 0.02
 ETC_NETNS = Path("/etc/netns")
@@ -476,11 +478,15 @@ def _dns_domain(report: dict[str, object]) -> str:
 
 
 def _kill_netns_processes(namespaces: Sequence[str]) -> None:
+    """Kill the processes in network namespaces, including a `weave-npc` that a router restarts in the meantime."""
     for netns in namespaces:
-        for pid in kernel.pids_in(netns):
-            started = start_time(pid)
-            if started is not None and pid != os.getpid():
-                _signal_and_wait(LabProcess(pid, started), signal.SIGKILL)
+        for _ in range(MAX_KILL_PASSES):
+            pids = [pid for pid in kernel.pids_in(netns) if pid != os.getpid()]
+            if not pids:
+                break
+            for pid in pids:
+                if (started := start_time(pid)) is not None:
+                    _signal_and_wait(LabProcess(pid, started), signal.SIGKILL)
 
 
 def _destroy_namespaces(namespaces: Sequence[str]) -> None:
