@@ -1,5 +1,5 @@
 # Containers whose external traffic is SNATed to an egress IP, on any host.
-#   weave expose                                            on each host; each needs a router (`weave install`)
+# Each host needs a router (`weave install`).
 #   FIXED=192.168.1.60 docker compose -f egress.yaml up -d  FIXED: the egress IP, a free address in the hosts' LAN
 # `weave egress ls` shows which host owns the egress IP.
 

@@ -18,6 +18,7 @@ from tests.lab.world import LAB
 from tests.runtimes.hosts import (
     LAN,
     OTHER_NAME_SERVER,
+    SHOP,
     SHOP_ANSWER,
     Container,
     Runtime,
@@ -36,6 +37,7 @@ pytestmark = [*LAB, pytest.mark.needs("dockerd", "docker", "docker-compose", "ru
 LABS = ("docker-docker", "podman-podman", "docker-podman")
 HEALTH_CHECK = ("--health-cmd=busybox test ! -e /tmp/sick", "--health-interval=1s", "--health-retries=1")
 QUERY_OVER_TCP = read_script("dns/query_over_tcp")
+LEDGER = SHOP.with_name("ledger.yaml")
 DUAL_STACK = "--ipalloc-range=10.32.0.0/12,fd00:32::/64"
 
 
@@ -71,6 +73,19 @@ def test_a_compose_project_spans_hosts_and_is_isolated(site: Site) -> None:
     assert listed["shop_front"] == listed["shop_back"] == listed["mesh"] == ["h1", "h2"]
     workloads = {member.workload_name for _, member in endpoints_with_workloads(site.net.report("h1"))}
     assert {"shop/proxy", "shop/api", "shop/db"} <= workloads
+
+
+def test_one_compose_file_fits_both_runtimes_and_a_second_database_is_reported(site: Site) -> None:
+    def warnings() -> str:
+        return str(site.net.report("h1")["Router"]["Warnings"])
+
+    for runtime in site.runtimes.values():
+        runtime.compose("ledger", LEDGER, "up", "-d")
+    assert site.list_subnets("h1")["ledger_default"] == ["10.42.9.0/24"]
+    site.net.until(warnings, lambda text: "ledger/db has a volume and runs on h1, h2" in text, "no warning")
+    for runtime in site.runtimes.values():
+        runtime.compose("ledger", LEDGER, "down", "-v", "-t", "0")
+    site.net.until(warnings, lambda text: "ledger/db" not in text, "the warning stays")
 
 
 def test_names_resolve_on_the_other_host(site: Site) -> None:

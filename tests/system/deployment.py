@@ -121,7 +121,7 @@ class Deployment:
         stack.callback(lambda: [self.stop_agent(name) for name in list(self.agents)])
 
     def build(self, source: Path = Path()) -> None:
-        """Start everything. h1 is exposed before the other hosts, so it wins the election for every VIP.
+        """Start everything. The other hosts are drained at first, so h1 wins the election for every VIP.
 
         The routers run the code in `source` until their first restart.
         """
@@ -134,9 +134,12 @@ class Deployment:
         bird = self._stack.enter_context(subprocess.Popen(self.underlay.bird_command(self._directory)))
         self._stack.callback(bird.kill)
         self._expose(OWNER)
+        for host in HOSTS[1:]:
+            self.weave(host, "drain", may_fail=source != Path())  # older routers are ineligible until they are exposed
         self._add_services()
         for host in HOSTS[1:]:
             self._expose(host)
+            self.weave(host, "drain", "--undo", may_fail=source != Path())
         if self.setup.policy or self.setup.http_rules:
             self._start_policy()
         for machine in (*HOSTS, "lan", "remote", "server"):

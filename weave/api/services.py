@@ -186,6 +186,8 @@ class BackendReport(TypedDict):
     """Why the last health check failed; empty while the backend is up."""
     SeesClients: bool
     """Whether the backend sees the source IP of external clients. Otherwise the VIP's owner masquerades them."""
+    ServiceIP: NotRequired[str]
+    """The service IP in the network of this address. Present only if the service is in several networks."""
 
 
 class ServiceReport(TypedDict):
@@ -320,6 +322,21 @@ def find_service(services: Sequence[ServiceReport], argument: str, domain: str) 
     """Find a service by its name, with or without the DNS domain, or by a service IP."""
     name = argument.lower().rstrip(".").removesuffix("." + domain.rstrip("."))
     return next((row for row in services if name == row["Name"] or argument in row["Addresses"]), None)
+
+
+def count_backends(service: ServiceReport) -> tuple[int, int]:
+    """Return the numbers of healthy backends and of all backends. A container in several networks counts once."""
+
+    def identify(row: BackendReport) -> tuple[object, ...]:
+        is_listed_per_network = "ServiceIP" in row and row["ContainerID"]
+        return (
+            (row["NickName"], row["ContainerID"], ":" in row["Address"])
+            if is_listed_per_network
+            else (row["NickName"], row["Address"])
+        )
+
+    rows = service["Backends"]
+    return len({identify(row) for row in rows if row["State"] == "up"}), len(set(map(identify, rows)))
 
 
 def backend_addresses(service: ServiceReport) -> frozenset[str]:
@@ -465,7 +482,7 @@ def duplicate_service_warnings(services: Sequence[ServiceReport]) -> list[str]:
 
 def _service_row(service: ServiceReport) -> tuple[str, ...]:
     options = [word for word, is_set in (("sticky", service["Sticky"]), ("near", service["Near"])) if is_set]
-    up = sum(backend["State"] == "up" for backend in service["Backends"])
+    up, total = count_backends(service)
     return (
         service["Name"],
         ",".join(service["Addresses"]),
@@ -473,7 +490,7 @@ def _service_row(service: ServiceReport) -> tuple[str, ...]:
         service["Of"],
         service["Check"],
         ",".join(options) or "-",
-        f"{up} of {len(service['Backends'])}",
+        f"{up} of {total}",
     )
 
 

@@ -5,7 +5,7 @@ Scripts get the stable format of `weave.api.services.render_services`.
 
 from collections.abc import Iterator, Sequence
 
-from weave.api.services import ServiceReport, duplicate_service_warnings, non_default_service_options
+from weave.api.services import ServiceReport, count_backends, duplicate_service_warnings, non_default_service_options
 from weave.api.text.ids import short_id
 from weave.api.vip import VipReport
 from weave.cli.tables import Cell, Terminal
@@ -50,7 +50,7 @@ def _render_services(services: Sequence[ServiceReport], screen: Terminal) -> Ite
                 ",".join(row["Ports"]),
                 row["Of"],
                 row["Check"],
-                f"{sum(backend['State'] == 'up' for backend in row['Backends'])} of {len(row['Backends'])}",
+                " of ".join(map(str, count_backends(row))),
             )
             for row in services
         ],

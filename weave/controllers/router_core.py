@@ -59,6 +59,7 @@ from weave.controllers.networks.controller import NetworkController
 from weave.controllers.networks.dns_standby import StandbyDnsProcess
 from weave.controllers.networks.isolation import NetworkIsolation
 from weave.controllers.networks.registry import NetworkRegistry
+from weave.controllers.networks.vip_gateways import VipGatewayController
 from weave.controllers.peer_state import TARGETS_TABLE, LocalPeerState, StateFileOrigin, incarnation_store_write
 from weave.controllers.presence.controller import PresenceController
 from weave.controllers.presence.observations import ANNOUNCEMENTS, BOOT_FEATURE, Boot
@@ -466,6 +467,14 @@ class RouterCore:
             remote_endpoints=self.link_manager.reachable_endpoints,
             dns_standby=StandbyDnsProcess(settings.socket),
             synced=self.synced,
+        )
+        self.vip_gateways = VipGatewayController(
+            settings.socket,
+            settings.bridge,
+            datapath=self.datapath,
+            exposure=self.exposure,
+            isolation=isolation,
+            subnet_allocator=self.networks.subnet_allocator,
         )
 
     def all_endpoints(self) -> list[EndpointReport]:

@@ -23,7 +23,8 @@ from weave.dns.message import (
     encode_reply,
     parse_query,
 )
-from weave.dns.record_store import COMMON, RecordStore
+from weave.dns.record_store import RecordStore
+from weave.networks import COMMON
 
 VERSIONS = {rtypes.A: 4, rtypes.AAAA: 6}
 ARPA = b"arpa"

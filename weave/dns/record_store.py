@@ -51,6 +51,7 @@ from weave.dns.labels import (
 from weave.errors import LocalError
 from weave.hooks import Hook, QueryHook
 from weave.names import PeerName
+from weave.networks import COMMON
 from weave.wire import WireError
 
 _EntryKey = tuple[PeerName, bytes]
@@ -68,8 +69,6 @@ class NameRecord:
     is_reachable: bool
 
 
-COMMON = ""
-"""The network of all containers outside Docker networks with their own subnet."""
 TASKS = b"tasks"
 """The first label of the name that lists all replicas, as in Docker Swarm."""
 LOCALHOST: Labels = (b"localhost",)

@@ -491,9 +491,10 @@ class Datapath:
         """Return the interface index of the bridge."""
         return self._overlay.bridge_index
 
-    async def set_egress_subnets(self, subnets: frozenset[IPNetwork]) -> None:
-        """Make the host's firewall forward these subnets, whose containers use an egress IP of this host."""
-        await self._host_firewall.set_egress_subnets(subnets)
+    async def set_vip_subnets(self, subnets: frozenset[IPNetwork]) -> None:
+        """Make the host and its firewall forward these subnets, whose containers use an external IP or an egress IP."""
+        self._bridge_addresses.require_ip_forwarding(is_required=any(subnet.version == 4 for subnet in subnets))
+        await self._host_firewall.set_vip_subnets(subnets)
 
     async def set_preserve_client_ips(self, *, wanted: bool) -> None:
         """If `wanted`, preserve the source IPs of external clients of local containers. Call this after each attach.

@@ -144,9 +144,7 @@ class Overlay:
         if self._config.vxlan in self._device_errors:
             raise self._device_errors[self._config.vxlan]
         await self._refresh_forwarding_cache()
-        self.firewall.bridge_subnets = frozenset(
-            address.network for address in inspection.interface_addresses(self._netlink, self.bridge_index)
-        )
+        self.firewall.bridge_addresses = frozenset(inspection.interface_addresses(self._netlink, self.bridge_index))
         self.firewall.allowed_vteps |= {ip_address(vtep) for vtep in self.forwarding_table.cached_entries.flood_vteps}
         await self.firewall.table.apply()
 
@@ -312,10 +310,10 @@ class Overlay:
             self.mtu = mtu
             self._reconcile_devices()
 
-    async def set_bridge_subnets(self, subnets: frozenset[IPNetwork]) -> None:
-        """Replace the set of subnets in which the bridge has addresses."""
+    async def set_bridge_addresses(self, addresses: frozenset[IPInterface]) -> None:
+        """Adapt the firewall to the addresses of the bridge."""
         async with self._lock:
-            self.firewall.bridge_subnets = subnets
+            self.firewall.bridge_addresses = addresses
             await self.firewall.table.apply()
 
     async def set_masqueraded_subnets(self, subnets: frozenset[IPNetwork]) -> None:

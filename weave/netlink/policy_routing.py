@@ -49,6 +49,8 @@ _MAX_UID = 0xFFFFFFFE
 _RTN_LOCAL = 2
 _RT_SCOPE_HOST = 254
 _TO_TABLE = 1
+_IPV4_DEVCONF_RP_FILTER = 8
+_RP_FILTER_LOOSE = 2
 _IPV4_DEVCONF_SRC_VMARK = 24
 _FAMILY = {4: nl.AF_INET, 6: nl.AF_INET6}
 
@@ -224,14 +226,27 @@ def delete_default_route(version: int, table: int) -> Message:
     return Message(nl.RTM_DELROUTE, 0, _pack_default_route(version, table, nl.RT_SCOPE_UNIVERSE))
 
 
+def with_mark(lookup: Message, mark: int) -> Message:
+    """Return a request of `get_route` for a packet with this mark."""
+    return lookup._replace(body=lookup.body + codec.u32(_RTA_MARK, mark))
+
+
 def set_src_valid_mark(device: int) -> Message:
     """Make the reverse path filter of a device use the packet's mark in its route lookup."""
+    return _set_ipv4_devconf(device, _IPV4_DEVCONF_SRC_VMARK, 1)
+
+
+def set_loose_rp_filter(device: int) -> Message:
+    """Make the reverse path filter of a device accept each source that has a route through any device."""
+    return _set_ipv4_devconf(device, _IPV4_DEVCONF_RP_FILTER, _RP_FILTER_LOOSE)
+
+
+def _set_ipv4_devconf(device: int, setting: int, value: int) -> Message:
     return Message(
         nl.RTM_NEWLINK,
         0,
         LINK.pack(0, 0, device, 0, 0)
         + codec.nested(
-            nl.IFLA_AF_SPEC,
-            codec.nested(nl.AF_INET, codec.nested(nl.IFLA_INET_CONF, codec.u32(_IPV4_DEVCONF_SRC_VMARK, 1))),
+            nl.IFLA_AF_SPEC, codec.nested(nl.AF_INET, codec.nested(nl.IFLA_INET_CONF, codec.u32(setting, value)))
         ),
     )

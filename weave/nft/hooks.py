@@ -47,6 +47,7 @@ PORTS = TableName("bridge", "weave_ports")
 FLOWS = TableName("bridge", "weave_flows")
 EGRESS_REDIRECT = TableName("bridge", "weave_egress")
 EGRESS = TableName("inet", "weave_egress")
+EGRESS_REROUTE = TableName("ip", "weave_reroute", TableOwner.CONTAINER)
 BRIDGED_ISOLATION = TableName("bridge", "weave_walls")
 ROUTED_ISOLATION = TableName("inet", "weave_walls")
 POLICY = TableName("inet", "weave-npc", TableOwner.POLICY)
@@ -209,13 +210,22 @@ BASE_CHAINS: dict[str, tuple[BaseChain, ...]] = {
     ),
     "ip6 prerouting": (BaseChain(RELAYS[6], "relay", -140), BaseChain(RELAYS[6], "forward_errors", -80)),
     # packets that a Docker or Podman container sends
-    "ip output": (BaseChain(QUERIES[4], "queries", -300), BaseChain(REDIRECT, "queries", -100, "nat")),
-    "ip input": (BaseChain(QUERIES[4], "block_resolver", -300),),
+    "ip output": (
+        BaseChain(QUERIES[4], "queries", -300),
+        BaseChain(REDIRECT, "queries", -100, "nat"),
+        BaseChain(EGRESS_REROUTE, "mark_outbound", -50, "route"),
+    ),
+    "ip input": (BaseChain(QUERIES[4], "block_resolver", -300), BaseChain(EGRESS_REROUTE, "clamp_mss", -150)),
     "ip6 output": (BaseChain(QUERIES[6], "queries", -300),),
-    "ip postrouting": (BaseChain(REDIRECT, "source", 100, "nat"),),
+    "ip postrouting": (
+        BaseChain(EGRESS_REROUTE, "snat_outbound", 90, "nat"),
+        BaseChain(REDIRECT, "source", 100, "nat"),
+    ),
 }
 """The chains at each hook, in the order in which the kernel calls them. The order of equal priorities is undefined."""
 
+REROUTE_EXEMPT_SET = "exempt"
+"""The set of the table `EGRESS_REROUTE` with the destinations that keep their route, which `weave check` reads."""
 DNS_DENIED_SETS = {4: "dns_denied4", 6: "dns_denied6"}
 """The sets of the table `ADMISSION` with the IPs whose egress policies allow no DNS, which the router reads."""
 POLICY_REPORTS = 6781

@@ -10,6 +10,7 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from weave.addresses import IPNetwork, ip_interface, ip_network
 from weave.api.networks import NetworkReport
 from weave.api.report import DnsRecordReport, EndpointReport, Report
+from weave.api.services import count_backends
 from weave.api.text.hosts import count_containers_by_peer, host_rows, is_link_encrypted
 from weave.api.workloads import ContainerWorkload, endpoint_ips, endpoints_with_workloads
 
@@ -115,13 +116,14 @@ def _summarise_report(report: Report) -> Mapping[str, object]:
                 "Name": row["Name"],
                 "Addresses": row["Addresses"],
                 "Ports": row["Ports"],
-                "Up": sum(backend["State"] == "up" for backend in row["Backends"]),
-                "Containers": len(row["Backends"]),
+                "Up": up,
+                "Containers": total,
                 "Of": row["Of"],
                 "Backends": row["Backends"],
                 "ExternalIPs": [vip["Address"] for vip in row["Outside"]],
             }
             for row in report["Services"]
+            for up, total in [count_backends(row)]
         ],
         "Outside": [
             {

@@ -211,6 +211,7 @@ def _core_components(core: RouterCore) -> Sequence[Component]:
         core.containers_component,
         core.address_claims.component,
         core.networks.isolation.component,
+        core.vip_gateways.component,
         Component(
             name="weave-ipam leases",
             restore_state=core.leases.load_stored_leases,

@@ -131,7 +131,7 @@ def test_containers_use_the_egress_ip_whichever_host_owns_it(net: World, probe: 
         net.until(lambda: (probe.sees("b1"), probe.sees("b2")), lambda seen: seen == (str(FIXED),) * 2, "do not leave")
         probe.sources()
         first = owner(net)
-        net.lab.client(first).request_or_raise("DELETE", "expose")
+        net.weave(first, "drain")
         try:
             net.until(lambda: owner(net), lambda now: now not in ("", first), "no other host took the address")
             net.until(
@@ -140,7 +140,7 @@ def test_containers_use_the_egress_ip_whichever_host_owns_it(net: World, probe: 
                 "do not leave by the other host",
             )
             [second] = {*HOSTS} - {first}
-            net.lab.client(second).request_or_raise("DELETE", "expose")
+            net.lab.execute(second, "weave", "drain")
             net.until(lambda: owner(net), lambda now: not now, "keeps the address")
             net.until(
                 lambda: (probe.sees("b1"), probe.sees("b2")),
@@ -149,7 +149,7 @@ def test_containers_use_the_egress_ip_whichever_host_owns_it(net: World, probe: 
             )  # the report changes before the kernel does
         finally:
             for host in HOSTS:
-                net.lab.client(host).request_or_raise("POST", "expose")
+                net.weave(host, "drain", "--undo")
         assert probe.sources() == {str(FIXED)}, "no packet came from another address"
     finally:
         net.weave("h1", "egress", "rm", str(FIXED))
@@ -291,3 +291,24 @@ def test_a_rule_that_is_newer_than_a_restored_state_file_stays_in_effect() -> No
         assert net.log("h1").count("egress rule set") == 2, "the repeated command has not stored the rule"
         net.weave("h1", "egress", "rm", str(FIXED))
         net.until(lambda: probe.sees("b1"), lambda seen: seen == str(UNDERLAY.network_address + 1), "the rule stays")
+
+
+@pytest.mark.exhaustive
+def test_an_egress_ip_needs_no_exposed_host_and_leaves_nothing() -> None:
+    with world("unexposed", 1) as net, probing(net) as probe:
+        net.inside("h1", "sysctl", "-w", "net.ipv4.ip_forward=0")
+        net.container("h1", "b1", "--default-route", "--label", "app=bank")
+
+        def host_state() -> list[str]:
+            commands = ("nft list tables", "ip -4 -brief address", "ip rule", "sysctl net.ipv4.ip_forward")
+            return [net.inside("h1", *command.split()) for command in commands]
+
+        before = host_state()
+        net.weave("h1", "egress", "add", str(FIXED), "--from", "label:app=bank")
+        net.until(lambda: probe.sees("b1"), str(FIXED).__eq__, "the container has no egress")
+        net.lab.kill("h1")
+        net.lab.start("h1")
+        net.until(lambda: probe.sees("b1"), str(FIXED).__eq__, "no egress after the restart")
+        assert "only for its VIPs" in net.inside("h1", "nft", "list table inet weave_walls")
+        net.weave("h1", "egress", "rm", str(FIXED))
+        net.until(host_state, before.__eq__, "the egress IP has left something behind")

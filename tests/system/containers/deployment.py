@@ -34,7 +34,6 @@ from tests.system.containers.matrix import (
 )
 from tests.system.containers.policies import BRIDGE_GATEWAY, PORTS, policies
 from tests.system.deployment import DEADLINE_S, NEIGHBOUR_LIMIT_HOSTS, AgentProcess
-from tests.system.known_failures import fails_to_start
 from tests.system.policy_lab import PolicyLab
 from tests.system.underlay import LAN, WAN, Underlay
 from tests.system.underlay import MACHINES as MACHINE_NUMBERS
@@ -92,7 +91,7 @@ class Deployment:
         self.lab, self.setup = lab, setup
         self._docker_version, self._directory = docker_version, directory
         self.underlay = Underlay(lab.name, features.Setup())
-        self.containers = [container for container in CONTAINERS if not fails_to_start(setup, container)]
+        self.containers = CONTAINERS
         self.runtimes: dict[str, Dockerd | Podman] = {}
         self.agents: dict[str, AgentProcess] = {}
         self.attachments: dict[Container, Attachment] = {}
@@ -253,7 +252,6 @@ class Deployment:
             OTHER_HOST,
             *("service", "add", f"service-{container.name}", *sorted(ports), f"--of=label:name={container.name}"),
             *(f"--external-ip={external_ip(container)}", f"--prefer-host={OTHER_HOST}"),
-            *(f"--address=net:{SUBNETS[network]}" for network in container.networks),
         )
         for address in set(output.split()) - {external_ip(container)}:
             is_in_project = ip_address(address) in ip_network(SUBNETS[Network.COMPOSE])

@@ -97,7 +97,8 @@ def _possible_sources(case: Case) -> set[Source]:
         case Path.HOST:
             return {Source.CLIENT}
         case Path.EXTERNAL_IP:  # SNAT, unless the backend's replies return through weave
-            return {Source.CLIENT} if _has_kind(cell.server, Kind.ATTACHED) else {Source.CLIENT, Source.REPLACED}
+            has_weave_gateway = _has_kind(cell.server, Kind.ATTACHED) and case.state.setup.is_exposed
+            return {Source.CLIENT} if has_weave_gateway else {Source.CLIENT, Source.REPLACED}
         case Path.PUBLISHED_IPV6 | Path.PUBLISHED_LOOPBACK:
             return {Source.REPLACED}
         case Path.PUBLISHED if is_hairpin(case):

@@ -9,8 +9,8 @@ from weave.dns import NameEntry, RecordStore, rtypes
 from weave.dns.container_view import ContainerDnsView
 from weave.dns.finding import LookupOutcome
 from weave.dns.labels import labels_of, labels_to_wire, reverse_name_of
-from weave.dns.record_store import COMMON
 from weave.dns.responder import Responder
+from weave.networks import COMMON
 
 
 def west(**dependencies) -> RecordStore:

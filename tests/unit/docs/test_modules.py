@@ -10,6 +10,7 @@ DOTTED = re.compile(r"`((?:weave|store|bench|tests)(?:\.\w+)+)")
 NOT_MODULES = (
     "weave.allow",
     "weave.egress",
+    "weave.replicas",
     "weave.local",
     "weave.db",
     "weave.sock",

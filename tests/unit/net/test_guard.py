@@ -1,6 +1,6 @@
 """The rules of the VXLAN guard and of the NAT table."""
 
-from ipaddress import ip_address, ip_network
+from ipaddress import ip_address, ip_interface, ip_network
 
 from weave.addresses import IPAddress
 from weave.net.firewall.ruleset import nat_table, parse_masqueraded_subnets, vxlan_filter_table
@@ -87,6 +87,15 @@ def test_local_containers_are_exempt_before_masquerading() -> None:
 
 def test_containers_of_a_covering_subnet_are_not_masqueraded() -> None:
     inner, *others = map(ip_network, ("10.33.1.0/24", "10.32.0.0/12", "10.0.0.0/16", "fd00::/16"))
-    chain = rules(nat_table([inner], bridge="weave", bridge_subnets=[inner, *others]), "source_nat")
+    addresses = [ip_interface(f"{subnet[1]}/{subnet.prefixlen}") for subnet in (inner, *others)]
+    chain = rules(nat_table([inner], bridge="weave", bridge_addresses=addresses), "source_nat")
     assert chain[0] == ("accept", "keep sources within 10.32.0.0/12")
-    assert [verdict for verdict, _ in chain[1:]] == ["fully-random"] * 2
+    assert [verdict for verdict, _ in chain[1:]] == ["snat_to_host", "fully-random"]
+
+
+def test_an_external_client_gets_the_host_ip_of_the_destinations_network() -> None:
+    addresses = [*map(ip_interface, ("10.32.0.1/12", "10.33.1.1/24"))]
+    table = nat_table([address.network for address in addresses], bridge="weave", bridge_addresses=addresses)
+    assert table is not None
+    [chain] = [chain for chain in table.chains if chain.name == "snat_to_host"]
+    assert chain.rules == ("ip daddr 10.33.1.0/24 snat ip to 10.33.1.1 fully-random", "masquerade fully-random")

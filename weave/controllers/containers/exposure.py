@@ -5,6 +5,8 @@ DNS server and gateway. `weave expose` adds IPs, a DNS name, and masquerading fo
 network. Exposed IPs are stored, and restored when the router restarts.
 
 An *outbound gateway* is a masqueraded IP for Podman's containers. Unlike `weave expose`, it opens nothing to the LAN.
+A *VIP gateway* is an IP from which the host reaches the containers of external IPs and egress IPs. It has no SNAT or
+firewall rules of its own. One IP can serve several of these purposes, and stays until the last one ends.
 """
 
 import logging
@@ -40,6 +42,7 @@ log = logging.getLogger("weave.exposure")
 
 TABLE = "router.exposed"
 OUTBOUND_TABLE = "router.outbound_gateways"
+VIP_TABLE = "router.vip_gateways"
 REPLACE_TIMEOUT_S = 10.0
 """How long to wait for another host to grant the IP that replaces a conflicting IP of the bridge."""
 
@@ -76,6 +79,7 @@ class HostExposure:
         self._exposed_addresses: dict[IPInterface, _ExposedAddress] = {}
         self._snat_gateways: set[IPInterface] = set()
         """The outbound gateways. If such an IP is also exposed, the settings of `weave expose` apply."""
+        self._vip_gateways: set[IPInterface] = set()
         self.on_bridge_addresses_published = Hook[[Sequence[IPInterface]]]()
         """Called with the addresses of the bridge after each request."""
         address_manager.on_bridge_addresses_changed.subscribe(self.publish_bridge_addresses)
@@ -86,8 +90,8 @@ class HostExposure:
         return bool(self._exposed_addresses)
 
     def is_exposed_for_ip_version(self, version: int) -> bool:
-        """Return whether `weave expose` has given this host an address of this IP version."""
-        return any(address.version == version for address in self._exposed_addresses)
+        """Return whether this host can forward the VIPs of an IP version: it has a VIP gateway or an exposed IP."""
+        return any(address.version == version for address in (*self._exposed_addresses, *self._vip_gateways))
 
     @property
     def bridge_subnets(self) -> frozenset[IPNetwork]:
@@ -103,6 +107,11 @@ class HostExposure:
     def snat_gateway_subnets(self) -> frozenset[IPNetwork]:
         """Return the subnets in which this host has an outbound gateway."""
         return frozenset(address.network for address in self._snat_gateways)
+
+    @property
+    def vip_gateway_subnets(self) -> frozenset[IPNetwork]:
+        """Return the subnets in which this host has a VIP gateway."""
+        return frozenset(address.network for address in self._vip_gateways)
 
     @property
     def exposed_ips_with_masquerade(self) -> list[IPInterface]:
@@ -125,7 +134,12 @@ class HostExposure:
                 address, expect_bool(row.get("masquerade"), "masquerade")
             )
         self._snat_gateways = {parse_ip_interface(key.decode()) for key in await self._store.read(OUTBOUND_TABLE)}
-        desired = {*self._exposed_addresses, *self._snat_gateways, *self._address_manager.lookup(EXPOSE_OWNER_ID, None)}
+        allocated = self._address_manager.lookup(EXPOSE_OWNER_ID, None)
+        stored = {parse_ip_interface(key.decode()) for key in await self._store.read(VIP_TABLE)}
+        self._vip_gateways = stored.intersection(allocated)
+        if released := stored - self._vip_gateways:  # by `weave hide` of an earlier release
+            await self._store.commit([Delete(VIP_TABLE, str(address).encode()) for address in released])
+        desired = {*self._exposed_addresses, *self._snat_gateways, *allocated}
         masqueraded = {address for address, exposed in self._exposed_addresses.items() if exposed.masquerade}
         masqueraded |= self._snat_gateways.difference(self._exposed_addresses)
         if not desired:
@@ -164,10 +178,12 @@ class HostExposure:
         """Remove an IP that another host uses from the bridge, and replace it with a new IP for the same purposes."""
         exposed = self._exposed_addresses.get(address)
         is_snat_gateway = address in self._snat_gateways
+        is_vip_gateway = address in self._vip_gateways
         is_primary = address == self._address_manager.bridge_ip
         await self._delete_exposed_address_record(address)
-        await self._store.commit([Delete(OUTBOUND_TABLE, str(address).encode())])
+        await self._store.commit([Delete(table, str(address).encode()) for table in (OUTBOUND_TABLE, VIP_TABLE)])
         self._snat_gateways.discard(address)
+        self._vip_gateways.discard(address)
         await self._name_registrar.remove(EXPOSE_OWNER_ID, None, address.ip)
         await self._remove_from_bridge(address)
         if is_primary:
@@ -178,6 +194,8 @@ class HostExposure:
                 await self.expose((DynamicIpRequest(address.network),), None, masquerade=exposed.masquerade)
             if is_snat_gateway:
                 await self.ensure_snat_gateway(address.network)
+            if is_vip_gateway:
+                await self.ensure_vip_gateway(address.network)
 
     async def _remove_from_bridge(self, address: IPInterface) -> None:
         async with self._lock:
@@ -343,11 +361,42 @@ class HostExposure:
         self._snat_gateways.discard(address)
         self.publish_bridge_addresses()
 
+    async def ensure_vip_gateway(self, subnet: IPNetwork) -> None:
+        """Give the host a VIP gateway in a container subnet. An IP that the host already has there is reused."""
+        async with self._lock, rollback_on_error() as undo:
+            if subnet in self.vip_gateway_subnets:
+                return
+            undo.callback(self.publish_bridge_addresses)
+            held = frozenset(self._address_manager.lookup(EXPOSE_OWNER_ID, None))
+            address = await self._reserve_address(DynamicIpRequest(subnet), held, undo)
+            self._endpoint_publisher.check_publishable(
+                self._build_bridge_endpoint({*self._datapath.bridge_addresses(), address})
+            )
+            if address not in held:
+                undo.push_async_callback(self._roll_back_address, address, None, held)
+            await self._datapath.add_bridge_address(address)
+            await self._store.commit([Put(VIP_TABLE, str(address).encode(), b"")])
+            self._vip_gateways.add(address)
+            self.publish_bridge_addresses()
+
+    async def remove_vip_gateway(self, subnet: IPNetwork) -> None:
+        """Remove the VIP gateway of a subnet. Its IP stays on the bridge if it has another purpose."""
+        async with self._lock:
+            for address in [address for address in self._vip_gateways if address.network == subnet]:
+                if address not in (*self._exposed_addresses, *self._snat_gateways, self._address_manager.bridge_ip):
+                    await self._release_bridge_address(address)
+                await self._store.commit([Delete(VIP_TABLE, str(address).encode())])
+                self._vip_gateways.discard(address)
+            self.publish_bridge_addresses()
+
     async def _unexpose_address(self, address: IPInterface, *, keeps_on_bridge: bool) -> None:
-        """Stop routing an IP's subnet. Unless `keeps_on_bridge`, also remove the IP from the bridge and release it."""
-        if keeps_on_bridge:
+        """Stop routing an IP's subnet. Also release the IP, unless `keeps_on_bridge` or it is a VIP gateway."""
+        if keeps_on_bridge or address in self._vip_gateways:
             await self._datapath.unexpose(address)
-            return
+        else:
+            await self._release_bridge_address(address)
+
+    async def _release_bridge_address(self, address: IPInterface) -> None:
         await self._datapath.hide(address)
         with suppress(NotFound):
             await self._address_manager.release(EXPOSE_OWNER_ID, address.ip)
@@ -357,7 +406,7 @@ class HostExposure:
         return next((address for address in held if address in self._exposed_addresses), None)
 
     async def unexpose(self, requests: Sequence[AddressRequest]) -> list[IPInterface]:
-        """Undo `weave expose` for host addresses. The DNS server's address and outbound gateways stay."""
+        """Undo `weave expose` for host addresses. The DNS server's address and the gateways stay."""
         async with self._lock:
             try:
                 return await self._unexpose(requests)
@@ -369,7 +418,7 @@ class HostExposure:
         held = {*self._exposed_addresses, *self._address_manager.lookup(EXPOSE_OWNER_ID, None)}
         if kept is not None and kept not in self._exposed_addresses and self._name_registrar.is_enabled:
             held.discard(kept)
-        held -= self._snat_gateways.difference(self._exposed_addresses)
+        held -= (self._snat_gateways | self._vip_gateways).difference(self._exposed_addresses)
         hidden = sorted(
             (
                 address

@@ -8,8 +8,9 @@ from typing import TypedDict
 
 from weave.addresses import ip_address
 from weave.dns.entry import SERVICE, NameEntry, encode_name_entry
-from weave.dns.record_store import COMMON, RecordStore
+from weave.dns.record_store import RecordStore
 from weave.names import PeerName
+from weave.networks import COMMON
 
 _LOCAL_PEER = PeerName("02:00:00:00:00:01")
 _REMOTE_PEER = PeerName("02:00:00:00:00:02")

@@ -11,7 +11,7 @@ from math import ceil
 
 import trio
 
-from weave.addresses import IPAddress, IPNetwork, ip_interface
+from weave.addresses import IPAddress, IPNetwork, ip_interface, is_subnet_of
 from weave.api import codes
 from weave.api.findings import Finding
 from weave.api.report import EndpointReport
@@ -19,17 +19,12 @@ from weave.api.text.hosts import EXPOSE
 from weave.controllers.component import Component
 from weave.controllers.containers.exposure import HostExposure
 from weave.controllers.containers.lifecycle import AttachmentManager
-from weave.controllers.networks.isolation_ruleset import (
-    DOCKER_BRIDGES,
-    HostIsolationConfig,
-    Ports,
-    is_blocked_by_isolation,
-    isolation_tables,
-)
+from weave.controllers.networks.isolation_ruleset import DOCKER_BRIDGES, HostIsolationConfig, Ports, isolation_tables
 from weave.controllers.networks.registry import NetworkRegistry
 from weave.net.host import inspection
 from weave.net.naming import host_veth_name
 from weave.netlink.connection import Netlink
+from weave.networks import outermost_subnets
 from weave.nft.hooks import BRIDGED_ISOLATION, ROUTED_ISOLATION, is_quotable_ifname
 from weave.nft.managed import ManagedTable
 from weave.nft.table import Table
@@ -69,6 +64,8 @@ class NetworkIsolation:
         self._isolated_subnets: frozenset[IPNetwork] = frozenset()
         """The isolated subnets as of the latest reconciliation."""
         self._ranges_blocked_from_lan: tuple[IPNetwork, ...] = ()
+        self._vip_subnets: frozenset[IPNetwork] = frozenset()
+        self._unforwarded_interfaces: frozenset[str] = frozenset()
         self._lan_facing_bridges: frozenset[str] | None = None
         self._resync_at = 0.0
         networks.on_changed.subscribe(self.schedule_reconcile)
@@ -97,21 +94,31 @@ class NetworkIsolation:
         ):
             await self._managed_table.apply()
 
+    def set_vip_forwarding(self, subnets: frozenset[IPNetwork], unforwarded_interfaces: frozenset[str]) -> None:
+        """Set the subnets that the host forwards only for VIPs, and the interfaces that it must not connect."""
+        self._vip_subnets = subnets
+        self._unforwarded_interfaces = unforwarded_interfaces
+
+    async def apply_rules(self) -> None:
+        """Load the current rules; raise `EnvironmentFailure` if that fails."""
+        await self._managed_table.apply()
+
     def _ranges_to_block_from_lan(self) -> tuple[IPNetwork, ...]:
-        """Return the ranges to close to the LAN. A Podman host forwards packets without `weave expose`."""
-        return (
-            self._container_ranges
-            if self._registry.local_podman_networks or self._host_exposure.snat_gateway_subnets
-            else ()
-        )
+        """Return the ranges to close to the LAN. A host forwards for Podman and for VIPs without `weave expose`."""
+        exposed = self._host_exposure.exposed_subnets
+        unexposed = [subnet for subnet in self._vip_subnets if not any(is_subnet_of(subnet, net) for net in exposed)]
+        if unexposed or self._registry.local_podman_networks or self._host_exposure.snat_gateway_subnets:
+            return tuple(outermost_subnets([*self._container_ranges, *unexposed]))
+        return ()
 
     def _explain_unreachable(self, client: EndpointReport | None, destination: IPAddress) -> Iterator[Finding]:
         if client is None or client["ContainerID"] == EXPOSE:
             return
-        sources = [ip_interface(text).ip for text in client["Addresses"]]
-        if is_blocked_by_isolation(self._registry.isolated_subnets(), sources, destination):
-            client_network = self._registry.network_of(sources[0])
-            server_network = self._registry.network_of(destination)
+        networks = self._registry.network_map
+        sources = [*map(ip_interface, client["Addresses"])]
+        if networks.is_isolated_from([source.network for source in sources], destination):
+            client_network = networks.name_of(sources[0].ip)
+            server_network = networks.name_of(destination)
             yield codes.NETWORKS_ISOLATED.finding(
                 destination=destination,
                 network=server_network,
@@ -136,6 +143,7 @@ class NetworkIsolation:
                 self._lan_facing_bridges,
                 self._ranges_blocked_from_lan,
                 self._container_ranges,
+                self._unforwarded_interfaces,
             ),
         )
 

@@ -1,11 +1,12 @@
 """The two nftables tables that isolate each network with a dedicated subnet from all other networks. No I/O.
 
 `bridge weave_walls` filters bridged frames, including those from and to other hosts. It drops unicast that enters or
-leaves an isolated subnet. Multicast reaches only the containers of the sender's subnet.
+leaves an isolated subnet, except that of published ports and VIPs. Multicast reaches only the containers of the
+sender's subnet.
 
 `inet weave_walls` filters packets that the host routes to the bridge. It drops packets to an isolated subnet, and
-packets from a Docker bridge. On a host that is the gateway of Podman's containers, it also drops packets from the LAN
-to any container. Exempt are replies, published addresses (DNAT), and subnets opened by `weave expose`.
+packets from a Docker bridge. On a host that forwards for Podman's containers or for VIPs, it also drops packets from
+the LAN to any container. Exempt are replies, published addresses (DNAT), and subnets opened by `weave expose`.
 
 The host itself can reach its containers, as with Docker's own networks. The tables stay while no router runs.
 """
@@ -13,9 +14,17 @@ The host itself can reach its containers, as with Docker's own networks. The tab
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 
-from weave.addresses import IPAddress, IPNetwork, is_subnet_of
+from weave.addresses import IPNetwork, is_subnet_of
 from weave.net.naming import HOST_PREFIX
-from weave.nft.hooks import BRIDGED_ISOLATION, HTTP_PROXY_GROUP, ROUTED_ISOLATION, VIA_PUBLISHED_PORT
+from weave.networks import outermost_subnets
+from weave.nft.hooks import (
+    BRIDGED_ISOLATION,
+    FROM_EXTERNAL,
+    HTTP_PROXY_GROUP,
+    ROUTED_ISOLATION,
+    VIA_EGRESS_IP,
+    VIA_PUBLISHED_PORT,
+)
 from weave.nft.table import IP, Chain, Table, anonymous_set, base_chain, commented_rule
 
 DOCKER_GATEWAY = "docker_gwbridge"
@@ -44,25 +53,8 @@ class HostIsolationConfig:
     """The container ranges that other interfaces can reach only through published ports and exposed subnets."""
     container_ranges: tuple[IPNetwork, ...] = ()
     """The ranges of the containers of all clusters."""
-
-
-def outermost_subnets(subnets: Iterable[IPNetwork]) -> list[IPNetwork]:
-    """Return the sorted subnets that are not nested in another subnet. Nested subnets are isolated together."""
-    outer: list[IPNetwork] = []
-    for subnet in sorted(set(subnets), key=lambda net: (net.version, net.network_address, net.prefixlen)):
-        if not outer or outer[-1].version != subnet.version or subnet.network_address not in outer[-1]:
-            outer.append(subnet)
-    return outer
-
-
-def is_blocked_by_isolation(
-    subnets: Iterable[IPNetwork], sources: Collection[IPAddress], destination: IPAddress
-) -> bool:
-    """Return whether `destination` is in an isolated subnet that contains none of the sender's IPs, `sources`."""
-    return any(
-        destination in subnet and not any(source in subnet for source in sources)
-        for subnet in outermost_subnets(subnets)
-    )
+    unforwarded_interfaces: frozenset[str] = frozenset()
+    """The interfaces between which the host did not forward IPv4 before weave enabled forwarding for VIPs."""
 
 
 def isolation_tables(subnets: Iterable[IPNetwork], ports: Ports, host: HostIsolationConfig) -> list[Table]:
@@ -72,7 +64,8 @@ def isolation_tables(subnets: Iterable[IPNetwork], ports: Ports, host: HostIsola
         ROUTED_ISOLATION, [], [base_chain(ROUTED_ISOLATION, "forward", _routed_isolation_rules(isolated, host))]
     )
     if not isolated:
-        return [] if host.lan_facing_bridges is None and not host.ranges_blocked_from_lan else [routed]
+        is_needed = host.lan_facing_bridges is not None or host.ranges_blocked_from_lan or host.unforwarded_interfaces
+        return [routed] if is_needed else []
     ports_of = {
         subnet: sorted({port for inner, names in ports.items() if is_subnet_of(inner, subnet) for port in names})
         for subnet in isolated
@@ -97,6 +90,7 @@ def isolation_tables(subnets: Iterable[IPNetwork], ports: Ports, host: HostIsola
 def _bridge_isolation_rules(ports_of: Ports, container_ranges: Collection[IPNetwork]) -> Iterator[str]:
     """Yield the network isolation rules for frames that the bridge forwards."""
     yield commented_rule(f"meta mark & {VIA_PUBLISHED_PORT:#x} != 0 accept", "through a published port")
+    yield commented_rule(f"meta mark & {FROM_EXTERNAL | VIA_EGRESS_IP:#x} != 0 accept", "through a VIP of another host")
     for version, family in IP.items():
         of_family = [subnet for subnet in ports_of if subnet.version == version]
         if not of_family:
@@ -153,6 +147,12 @@ def _link_local_rules(isolated: Collection[IPNetwork], ports_of: Ports, local: C
 
 def _routed_isolation_rules(isolated: Collection[IPNetwork], host: HostIsolationConfig) -> Iterator[str]:
     """Yield the isolation rules for routed packets. With br_netfilter, bridged packets traverse these rules too."""
+    if host.unforwarded_interfaces:
+        interfaces = _format_ifname_set(sorted(host.unforwarded_interfaces))
+        yield commented_rule(
+            f"meta nfproto ipv4 iifname {interfaces} oifname {interfaces} ct status & dnat == 0 counter drop",
+            "weave has enabled forwarding only for its VIPs",
+        )
     yield f'oifname != "{host.bridge}" accept'
     yield commented_rule(f'iifname "{host.bridge}" ether daddr != {host.bridge_mac} accept', "bridged, not routed")
     yield "ct state established,related accept"
@@ -169,6 +169,11 @@ def _routed_isolation_rules(isolated: Collection[IPNetwork], host: HostIsolation
     yield commented_rule("ct status dnat accept", "to an external IP or a published port")
     for destination in _daddr_matches(closed):
         yield commented_rule(f"{destination} counter drop", "to an isolated network, untracked")
+    for version, family in IP.items():
+        if sources := anonymous_set(closed, version):
+            yield commented_rule(
+                f'iifname "{host.bridge}" {family} saddr {sources} counter drop', "from an isolated network"
+            )
     yield from _lan_block_rules(host, "")
     if host.lan_facing_bridges is not None:
         for destination in _daddr_matches(outermost_subnets(host.exposed_subnets)):

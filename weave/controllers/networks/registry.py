@@ -37,6 +37,7 @@ from weave.hooks import Hook
 from weave.mesh.gossip.entries import ChannelChange
 from weave.mesh.service import MeshService
 from weave.names import PeerName
+from weave.networks import NetworkMap
 from weave.wire import Plain, WireError, expect_list, expect_map, expect_str, pack, unpack
 
 log = logging.getLogger("weave.networks")
@@ -82,6 +83,8 @@ class NetworkRegistry:
     def __init__(self, store: Store, mesh: MeshService, local_peer: PeerName) -> None:
         self.on_changed = Hook[[]]()
         """Called after every change of names, subnets or static IPs."""
+        self.network_map = NetworkMap()
+        """The isolated networks of all hosts. Each change replaces the object."""
         self._store = store
         self._local_peer = local_peer
         self._mesh = mesh
@@ -230,14 +233,7 @@ class NetworkRegistry:
 
     def network_of(self, address: IPAddress) -> str:
         """Return the name of the network that contains an address; empty if no dedicated subnet contains it."""
-        matches = [
-            (subnet.prefixlen, network.name)
-            for network in self._networks_of_all_hosts()
-            for subnet in network.subnets
-            if address.version == subnet.version and address in subnet
-        ]
-        longest = max((length for length, _ in matches), default=0)
-        return min((name for length, name in matches if length == longest and name), default="")
+        return self.network_map.name_of(address)
 
     def subnets(self, name: str) -> tuple[IPNetwork, ...]:
         """Return a network's subnets on all hosts, by address family. The subnet that most hosts use comes first."""
@@ -248,7 +244,7 @@ class NetworkRegistry:
 
     def isolated_subnets(self) -> frozenset[IPNetwork]:
         """Return the dedicated subnets of all networks, which are isolated from each other."""
-        return frozenset(subnet for network in self._networks_of_all_hosts() for subnet in network.subnets)
+        return frozenset(self.network_map.names_by_subnet)
 
     def find_overlapping_networks(self, subnet: IPNetwork) -> list[tuple[str, IPNetwork]]:
         """Return the name and the subnet of each network whose dedicated subnet overlaps `subnet`."""
@@ -304,6 +300,11 @@ class NetworkRegistry:
         return [network for _, network in self._list_peer_network_pairs()]
 
     def _on_networks_changed(self) -> None:
+        # If two networks have one subnet, the lowest name that is known wins.
+        networks = sorted(self._networks_of_all_hosts(), key=lambda network: (not network.name, network.name))
+        self.network_map = NetworkMap(
+            {subnet: network.name for network in reversed(networks) for subnet in network.subnets}
+        )
         self._unhealthy_container_ips = frozenset(
             address for network in self._networks_of_all_hosts() for address in network.unhealthy_container_ips
         )

@@ -19,6 +19,7 @@ from weave.controllers.networks.registry import HOST_SEPARATOR, NetworkRegistry
 from weave.controllers.networks.spec import COMMON, HOST, SCOPE_OPTION, SUBNET_OPTION, NetworkOptions, NetworkSpec
 from weave.controllers.networks.subnets import choose_subnet, find_used_address_in_subnet
 from weave.errors import LocalError
+from weave.networks import most_specific_subnet
 
 
 class SubnetAllocator:
@@ -137,8 +138,7 @@ class SubnetAllocator:
 
     def find_subnet(self, address: IPAddress) -> IPNetwork | None:
         """Return the subnet of the network to which an address belongs."""
-        dedicated = sorted(self._registry.isolated_subnets(), key=lambda subnet: -subnet.prefixlen)
-        return next((subnet for subnet in (*dedicated, *self.default_subnets) if address in subnet), None)
+        return most_specific_subnet(address, (*self._registry.isolated_subnets(), *self.default_subnets))
 
     def choose_subnets(self, spec: NetworkSpec) -> tuple[IPNetwork, ...]:
         """Return the subnets of a new network; raise `LocalError` if the range has no free subnet."""

@@ -53,19 +53,22 @@ class RouteSources:
     vip_source: VipSource
 
     def prefixes_to_advertise(self) -> AdvertisedPrefixes | None:
-        """Return the prefixes to advertise; None while this host has no overlay address (`weave expose`)."""
-        if not self.host_exposure.is_exposed:
+        """Return the prefixes to advertise; None if there are none without `weave expose`.
+
+        A host that is not exposed forwards only for external IPs.
+        """
+        if not self.host_exposure.is_exposed and not self.host_exposure.vip_gateway_subnets:
             return None
         containers = [
             address.ip for endpoint in self.endpoint_publisher.local_endpoints() for address in endpoint.addresses
         ]
-        service_ips, idle = self.service_ip_source.partition_ips_for_bgp()
-        routes = prefixes_to_advertise(
-            [] if self.ipam is None else self.ipam.owned_blocks(),
-            containers,
-            {*service_ips, *self.vip_source.advertised_vips({*containers})},
-            idle,
-        )
+        vips = self.vip_source.advertised_vips({*containers})
+        if self.host_exposure.is_exposed:
+            service_ips, idle = self.service_ip_source.partition_ips_for_bgp()
+            blocks = [] if self.ipam is None else self.ipam.owned_blocks()
+            routes = prefixes_to_advertise(blocks, containers, {*service_ips, *vips}, idle)
+        else:
+            routes = prefixes_to_advertise([], [], {*vips}, [])
         draining = self.service_ip_source.draining_addresses().union(self.vip_source.draining_vips({*containers}))
         return replace(routes, draining_addresses=draining)
 

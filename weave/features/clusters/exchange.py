@@ -16,13 +16,13 @@ from weave.controllers.containers.endpoint_table import EndpointTable
 from weave.controllers.links import multicast
 from weave.dns import RecordStore
 from weave.dns.entry import decode_name_entry
-from weave.dns.record_store import COMMON
 from weave.features.clusters.pod_labels import decode_pod_labels, with_pod_labels
 from weave.labels import UNKNOWN_LABELS, Labels, PodLabels
 from weave.mesh.gossip.entries import ChannelChange
 from weave.mesh.inter_cluster import SHARED_CHANNELS
 from weave.mesh.service import MeshService
 from weave.names import PeerName
+from weave.networks import COMMON
 from weave.system.reconciler import Reconciler
 from weave.wire import WireError
 

@@ -410,10 +410,19 @@ class NetworkChecker:
             return [path]
         if all(probes.is_answered for probes in path.probe_results) and (server.has_client_affinity or not is_thorough):
             return [path]
-        backend_count = len(server.backends_to_probe(src.address, src.subnet))
+        backend_count = len(self._backends_to_probe(server, src))
         skipped = partly_tested_warnings(dst.user_argument, "backends", backend_count, MAX_BACKENDS)
         path = replace(path, dns_and_quality_findings=[*path.dns_and_quality_findings, *skipped])
         return [path, *await self._check_backends(path, server, flows, is_thorough=is_thorough)]
+
+    def _backends_to_probe(self, server: VirtualServer, src: TraceEndpoint) -> list[IPAddress]:
+        """Return the backends in the client's network. An external IP also has those of nested, isolated networks."""
+        status = self._cached_status()
+        return [
+            backend
+            for backend in server.backends_to_probe(src.address, src.subnet)
+            if not server.is_external_ip or named_endpoint_at(status, backend).subnet in (None, src.subnet)
+        ]
 
     async def _check_backends(
         self, path: PathCheckResult, server: VirtualServer, flows: Sequence[TracedFlow], *, is_thorough: bool
@@ -426,7 +435,7 @@ class NetworkChecker:
             for flow in sorted(flows, key=lambda flow: flow.display_name not in failed)
             if (port := server.target_port(flow.protocol, flow.port))
         ][:MAX_SERVICES]
-        backends = server.backends_to_probe(src.address, src.subnet)
+        backends = self._backends_to_probe(server, src)
         tried = [*targets, PING] if is_thorough else targets
         paths = await gather(
             lambda address: self._path_checker.probe_and_trace(src, named_endpoint_at(status, address), tried, targets),

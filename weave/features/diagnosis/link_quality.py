@@ -115,7 +115,7 @@ def choose_ping_targets(status: RouterStatus, *, is_initiator: bool) -> dict[IPA
     for endpoint in status.endpoints:
         if not endpoint.is_host or endpoint.peer not in remaining or len(targets) == MAX_TARGETS:
             continue
-        on_link = [address.ip for address in endpoint.addresses if any(address.ip in subnet for subnet in subnets)]
+        on_link = [address.ip for address in endpoint.addresses if address.network in subnets]
         if on_link:
             targets[on_link[0]] = remaining.pop(endpoint.peer)
     return targets

@@ -27,6 +27,7 @@ from weave.features.diagnosis.trace.endpoints import (
     named_endpoint_at,
 )
 from weave.features.diagnosis.trace.path import ANY_FLOW, PING, TracedFlow
+from weave.networks import most_specific_subnet
 from weave.system.concurrency import gather
 
 MAX_ADDRESSES = 32
@@ -125,11 +126,13 @@ async def _find_served_client(status: RouterStatus, service: TraceEndpoint, chec
     A backend may drop the packets of hosts by means that the check cannot read, such as a BPF program.
     """
     backends = service.virtual_server.backends if service.virtual_server else ()
+    subnets = {address.network for endpoint in status.endpoints for address in endpoint.addresses}
+    subnet = most_specific_subnet(service.address, subnets)
     addresses = [
         address.ip
         for endpoint in sorted(status.endpoints, key=lambda endpoint: not endpoint.is_local)
         for address in endpoint.addresses
-        if not endpoint.is_host and service.address in address.network and address.ip not in backends
+        if not endpoint.is_host and address.network == subnet and address.ip not in backends
     ]
     served: list[TraceEndpoint] = []
 

@@ -24,21 +24,24 @@ from weave.api.errors import Conflict, NotFound
 from weave.api.vip import vip_configuration_warnings
 from weave.api.virtual_servers import VirtualServer
 from weave.config.settings import Settings
-from weave.controllers.component import Component, Stage
+from weave.controllers.component import Component
 from weave.controllers.containers.endpoint_publisher import EndpointPublisher
 from weave.controllers.containers.endpoints import CHANNEL as ENDPOINTS
 from weave.controllers.containers.exposure import HostExposure
+from weave.controllers.containers.foreign_interfaces import ForeignInterfaceTracker
 from weave.controllers.containers.lifecycle import AttachmentManager
 from weave.controllers.containers.records import attachment_to_endpoint
 from weave.controllers.lww import LwwMap
+from weave.controllers.networks.registry import DOCKER_PREFIX
+from weave.controllers.networks.vip_gateways import GatewayUser, VipGatewayController
 from weave.controllers.replicated import COMPACT_INTERVAL_S, ReplicatedMap
 from weave.controllers.synced import SYNC_TIMEOUT_S, InitialGossipSync
 from weave.errors import EnvironmentFailure, LocalError, WeaveError
 from weave.features.egress.client_routes import read_host_routes, sync_client_routes
-from weave.features.egress.forwarded_subnets import ForwardedSubnets
 from weave.features.egress.gossip import RULES
 from weave.features.egress.inbound import InboundConnectionRestorer
 from weave.features.egress.report import duplicate_selector_warnings, egress_reports
+from weave.features.egress.reroute import ContainerRerouter
 from weave.features.egress.rule_copies import RuntimeEgressRuleCache
 from weave.features.egress.ruleset import (
     EgressBridge,
@@ -87,8 +90,10 @@ TABLES = (EGRESS_REDIRECT, EGRESS)
 DEBOUNCE_S = 0.02
 RESYNC_S = 30.0
 """The resync interval, for changes that cause no event, such as a new host address."""
-EXPOSE_TIMEOUT_S = 5.0
-"""How long the owner of an egress IP waits for an address in a client's subnet."""
+START_TIMEOUT_S = 30.0
+"""How long a starting Docker container is held while it has no default route."""
+START_POLL_INTERVAL_S = 0.05
+"""The poll interval for that route. Docker starts the container's process about 50 ms after it has added the route."""
 ATTACH_TIMEOUT_S = 60.0
 """A container that is not attached within this time after `prepare_container` is removed from the tables."""
 CONFIRMATION_S = SYNC_TIMEOUT_S
@@ -154,6 +159,9 @@ class EgressController:
         containers: AttachmentManager,
         remote_endpoints: Callable[[], Iterable[Endpoint]],
         vips: VipController,
+        gateways: VipGatewayController,
+        rerouter: ContainerRerouter,
+        foreign_interfaces: ForeignInterfaceTracker,
         is_state_outdated: bool,
     ) -> None:
         """`is_state_outdated` means that the state file is new or a backup."""
@@ -173,7 +181,9 @@ class EgressController:
         self._rules = LwwMap[IPAddress, EgressRule]()
         self._replicated_rules = ReplicatedMap(mesh, me, store, RULES, self._rules, self._rules_changed)
         self._rule_cache = RuntimeEgressRuleCache(settings.socket, me, self._rules)
-        self._forwarded_subnets = ForwardedSubnets(settings.socket, datapath.set_egress_subnets)
+        self._gateways = gateways
+        self._rerouter = rerouter
+        self._foreign_interfaces = foreign_interfaces
         self._bypass_detector = EgressBypassDetector()
         self._egress_labelled_endpoints: set[tuple[PeerName, bytes]] = set()
         """The remote endpoints that have the egress label."""
@@ -190,15 +200,21 @@ class EgressController:
         """The IPs of the containers that were known when the tables were described."""
         self._routed_client_ips = set[IPAddress]()
         """The containers that may have a host route."""
-        self._may_have_pre_restart_routes = False
-        self._subnets_without_gateway = set[IPNetwork]()
-        """The subnets in which the last allocation of a gateway IP failed."""
+        self._may_have_pre_restart_routes = self._may_have_pre_restart_reroutes = False
+        self._starting_containers: dict[str, tuple[ContainerAttachment, float]] = {}
+        """The clients that Docker is starting, by MAC, each with a deadline. Their default route is still unknown."""
         self._create_reconcilers()
-        exposure.on_bridge_addresses_published.subscribe(lambda _addresses: self._client_routes.trigger())
         self._inbound_restorer = InboundConnectionRestorer(self._tables, containers.attachments)
-        vips.handover.on_udp_flows_imported.subscribe(self._inbound_restorer.rescan_all_client_connections)
+        self._subscribe_to_hooks()
+
+    def _subscribe_to_hooks(self) -> None:
+        vips = self._vip_controller
+        self._host_exposure.on_bridge_addresses_published.subscribe(lambda _addresses: self._client_routes.trigger())
         self._tables.on_applied.subscribe(self._on_tables_applied)
-        datapath.restore_table_before_snat(self._tables)
+        self._datapath.restore_table_before_snat(self._tables)
+        self._gateways.on_prepared.subscribe(self.trigger_reconcile)
+        self._foreign_interfaces.on_interfaces_changed.subscribe(self.trigger_reconcile)
+        vips.handover.on_udp_flows_imported.subscribe(self._inbound_restorer.rescan_all_client_connections)
         vips.subscribe(self.trigger_reconcile)
         vips.on_lan_changed.subscribe(self.trigger_reconcile)
         vips.on_protected_addresses_changed.subscribe(lambda _addresses: self.trigger_reconcile())
@@ -215,7 +231,7 @@ class EgressController:
             conntrack=self._conntrack,
         )
         self._routes = Reconciler(
-            "egress-routes", self._reconcile_routes, impact="containers that bypass their egress IP are not detected"
+            "egress-routes", self._reconcile_routes, impact="containers may bypass their egress IP"
         )
         self._client_routes = Reconciler(
             "egress-client-routes",
@@ -264,16 +280,6 @@ class EgressController:
             ),
         )
 
-    @property
-    def firewall_component(self) -> Component:
-        """Return the recovery of the subnets that the host's firewall forwards for egress IPs.
-
-        It must precede the recovery of `weave expose`, which rewrites the host's firewall.
-        """
-        return Component(
-            name="egress firewall", stage=Stage.BEFORE_CONTAINERS, restore_state=self._forwarded_subnets.restore
-        )
-
     # --- operations ----------------------------------------------------------------------------------------------
 
     async def add(self, rule: EgressRule) -> EgressReport:
@@ -295,7 +301,7 @@ class EgressController:
                 "egress rule set",
                 extra=fields(address=rule.egress_ip, selectors=" ".join(member.text for member in rule.selectors)),
             )
-        await self._apply_tables_or_raise(f"the egress rule for {rule.egress_ip}")
+        await self._apply_tables_or_raise(f"the egress rule for {rule.egress_ip}", [rule.egress_ip])
         await self._vip_controller.wait_for_owners([rule.egress_ip])
         if (report := next((row for row in self.reports() if row["Address"] == str(rule.egress_ip)), None)) is None:
             raise Conflict(f"the egress rule for {rule.egress_ip} was removed by a concurrent command")
@@ -342,6 +348,10 @@ class EgressController:
             endpoint,
             trio.current_time() + ATTACH_TIMEOUT_S,
         )
+        is_new = self._endpoint_publisher.find_interface_by_mac(attachment.mac) is None
+        if is_new and (attachment.network or "").startswith(DOCKER_PREFIX):
+            self._starting_containers[attachment.mac] = attachment, trio.current_time() + START_TIMEOUT_S
+            self._rerouter.adopt([attachment])
         await self._tables.apply()
         if self._must_keep_pre_restart_tables:
             await self._tables.nft_client.load(
@@ -370,9 +380,12 @@ class EgressController:
                 extra=fields(reason=exc),
             )
 
-    async def _apply_tables_or_raise(self, change: str) -> None:
+    async def _apply_tables_or_raise(self, change: str, vips: Collection[IPAddress] = ()) -> None:
         try:
             await self._tables.apply()
+            await self._gateways.prepare(vips)
+            await self._tables.apply()  # requests the prepared VIPs
+            await self._routes.reconcile_now()
         except WeaveError as exc:
             raise EnvironmentFailure(f"{change} is stored, but could not be applied on this host: {exc}") from exc
 
@@ -427,7 +440,8 @@ class EgressController:
             and all(self._tables.nft_client.table_schema(table) for table in TABLES)
         )
         loaded_ips = self._read_kernel_egress_ips()
-        self._may_have_pre_restart_routes |= bool(loaded_ips) and self._applied_table_contents is None
+        if loaded_ips and self._applied_table_contents is None:
+            self._may_have_pre_restart_routes = self._may_have_pre_restart_reroutes = True
         all_clients = self._find_egress_clients() if self._is_egress_in_use else []
         self._vip_requests = vip_requests(self._rules.live_values().values(), all_clients, self._local_peer)
         self._desired_table_contents = (
@@ -461,7 +475,10 @@ class EgressController:
         self._source_routing.trigger()
 
     def _request_vips(self) -> None:
-        self._vip_controller.request_vips(FEATURE, self._vip_requests)
+        self._gateways.request(GatewayUser.EGRESS, dict.fromkeys(self._vip_requests, ()))
+        self._vip_controller.request_vips(
+            FEATURE, {vip: request for vip, request in self._vip_requests.items() if self._gateways.is_prepared(vip)}
+        )
 
     def _build_table_contents(self, all_clients: Collection[EgressClient]) -> EgressTableContents:
         owned = self._vip_controller.owned_vips() | self._vip_controller.vips_kept_at_shutdown
@@ -486,6 +503,7 @@ class EgressController:
             egress_ip_by_client={client.address.ip: client.egress_ip for client in all_clients},
             exempt_networks=self._find_exempt_networks(),
             source_routes=find_source_routes(self._vip_requests, self._vip_controller.lan),
+            ips_exempt_from_hold=self._find_ips_exempt_from_hold(),
         )
 
     def _find_exempt_networks(self) -> frozenset[IPNetwork]:
@@ -538,54 +556,74 @@ class EgressController:
             self._routed_client_ips |= await trio.to_thread.run_sync(read_host_routes, self._datapath.bridge_index)
             self._may_have_pre_restart_routes = False
         snat_ips = self._applied_table_contents.snat_ip_by_client if self._applied_table_contents else {}
+        clients = (
+            [client for client in self._find_egress_clients() if client.address.ip in snat_ips] if snat_ips else []
+        )
+        self._gateways.set_routed_subnets(frozenset(client.address.network for client in clients))
         unrouted = find_unrouted_clients(
-            self._find_egress_clients() if snat_ips else (),
-            snat_ips,
-            self._host_exposure.bridge_subnets,
-            self._vip_controller.protected_addresses,
+            clients, snat_ips, self._host_exposure.bridge_subnets, self._vip_controller.protected_addresses
         )
         desired = {address.ip for address in unrouted}
         self._routed_client_ips |= desired
         if self._routed_client_ips:
             sync_client_routes(self._datapath.bridge_index, desired, self._routed_client_ips - desired)
         self._routed_client_ips = desired
-        await self._forwarded_subnets.replace(frozenset(address.network for address in unrouted))
-
-    async def _allocate_gateway_ips(self, subnets: Collection[IPNetwork]) -> None:
-        """Try to give the bridge an address in each subnet. After a failure, the host routes stay in use."""
-        failed = set[IPNetwork]()
-        for subnet in sorted(subnets, key=str):
-            try:
-                with trio.fail_after(EXPOSE_TIMEOUT_S):
-                    await self._host_exposure.ensure_gateway_address(subnet, masquerade=False)
-            except (WeaveError, trio.TooSlowError) as exc:
-                failed.add(subnet)
-                if subnet not in self._subnets_without_gateway:
-                    log.info(
-                        "no gateway IP in the subnet of an egress client; using host routes",
-                        extra=fields(subnet=subnet, reason=str(exc) or "timed out"),
-                    )
-        self._subnets_without_gateway = failed
 
     async def _reconcile_routes(self) -> None:
-        """Reconcile the routing that egress IPs depend on.
-
-        Give the bridge a gateway IP in the subnet of each container that this host SNATs. Detect local containers
-        whose default route bypasses weave.
-        """
-        all_clients = self._find_egress_clients() if self._applied_table_contents else []
-        owned = self._vip_controller.owned_vips()
-        await self._allocate_gateway_ips(
-            {client.address.network for client in all_clients if client.egress_ip in owned}
-        )
-        local = {
-            client.endpoint.container: client.egress_ip
-            for client in all_clients
-            if client.endpoint.peer == self._local_peer and client.egress_ip is not None
+        """Reroute the local clients whose default route uses another bridge, and detect those that bypass weave."""
+        if self._must_keep_pre_restart_tables:
+            return
+        state = self._applied_table_contents or EgressTableContents()
+        attachments = self._attachment_manager.attachments()
+        clients = [
+            attachment
+            for attachment in attachments
+            if any(address.ip in state.gateway_mac_by_client for address in attachment.addresses)
+        ]
+        if self._may_have_pre_restart_reroutes:
+            self._may_have_pre_restart_reroutes = False
+            self._rerouter.adopt(attachments)
+        try:
+            await self._rerouter.sync(
+                (client for client in clients if any(address.version == 4 for address in client.addresses)),
+                state.exempt_networks,
+            )
+        finally:
+            self._release_started_containers(attachments)
+        rerouted = self._rerouter.rerouted_containers
+        egress_ips = {
+            client.container: egress_ip
+            for client in clients
+            for address in client.addresses
+            if (egress_ip := state.egress_ip_by_client.get(address.ip)) is not None
+            and not (egress_ip.version == 4 and client.container in rerouted)
         }
-        await self._bypass_detector.detect_bypass(local, self._attachment_manager.attachments() if local else ())
+        await self._bypass_detector.detect_bypass(egress_ips, clients)
         if self._bypass_detector.containers_bypassing_egress:
             self._routes.trigger_at(trio.current_time() + BYPASS_RECHECK_S)
+
+    def _release_started_containers(self, attachments: Iterable[ContainerAttachment]) -> None:
+        """End the hold of each container that is rerouted, needs no rerouting, or runs without a default route."""
+        now = trio.current_time()
+        by_mac = {attachment.mac: attachment for attachment in attachments}
+        for mac, (planned, deadline) in list(self._starting_containers.items()):
+            attached = by_mac.get(mac)
+            # The driver replaces the path of the namespace once the container's process runs.
+            has_started = attached is not None and (
+                self._rerouter.has_default_route(attached.container) or attached.netns != planned.netns
+            )
+            if has_started or now >= deadline:
+                del self._starting_containers[mac]
+                self._tables.trigger()
+        if self._starting_containers:
+            self._routes.trigger_at(now + START_POLL_INTERVAL_S)
+
+    def _find_ips_exempt_from_hold(self) -> frozenset[IPAddress] | None:
+        starting = {attachment.container for attachment, _ in self._starting_containers.values()}
+        if not starting:
+            return None
+        others = (interface for interface in self._foreign_interfaces.interfaces if interface.container not in starting)
+        return frozenset(address for interface in others for address in interface.addresses)
 
     def _container_ips(self) -> frozenset[IPAddress]:
         endpoints = [*self._endpoint_publisher.local_endpoints(), *self._remote_endpoints()]

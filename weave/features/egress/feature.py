@@ -6,6 +6,7 @@ from weave.controllers.component import Component
 from weave.controllers.router_core import RouterCore
 from weave.features.egress import routes
 from weave.features.egress.controller import EGRESS_CONTAINER, EgressController
+from weave.features.egress.reroute import ContainerRerouter
 from weave.features.vip.feature import VipFeature
 
 
@@ -24,11 +25,11 @@ def build(core: RouterCore, vips: VipFeature) -> Component:
         containers=core.containers,
         remote_endpoints=core.link_manager.endpoints,
         vips=vips.controller,
+        gateways=core.vip_gateways,
+        rerouter=ContainerRerouter(core.address_manager.ensure_bridge_ip),
+        foreign_interfaces=core.foreign_interfaces,
         is_state_outdated=core.state.origin.is_outdated,
     )
     return replace(
-        egress.component,
-        parts=(egress.firewall_component,),
-        api_operations=routes.api_operations(egress),
-        report_rows=lambda: {"Egress": egress.reports()},
+        egress.component, api_operations=routes.api_operations(egress), report_rows=lambda: {"Egress": egress.reports()}
     )

@@ -30,25 +30,30 @@ from dataclasses import dataclass, field
 from ipaddress import collapse_addresses
 
 from weave.addresses import IPAddress, IPNetwork, ip_network
+from weave.controllers.networks.isolation_ruleset import DOCKER_GATEWAY
 from weave.features.egress.state import SourceRoute
 from weave.net.naming import HOST_PREFIX
 from weave.netlink.conntrack import IPPROTO_TCP, FiveTuple, NatEntry
 from weave.netlink.nftables import NFPROTO_BRIDGE, NftSetElement
+from weave.networks import outermost_subnets
 from weave.nft.connections import IS_CLOSING, MAX_CONNECTIONS, SHORT_TIMEOUT
 from weave.nft.hooks import (
     EGRESS,
     EGRESS_REDIRECT,
+    EGRESS_REROUTE,
     FROM_EXTERNAL,
     FROM_PROXY,
     HTTP_PROXY,
     INBOUND_REPLY,
+    REROUTE_EXEMPT_SET,
     RP_FILTER_BYPASS,
     SOURCE_ROUTE_MASK,
     TRANSIT_ZONE,
     TUNNELS,
     VIA_EGRESS_IP,
+    quote_ifname,
 )
-from weave.nft.table import IP, Chain, NftSet, SetUpdateMethod, Table, base_chain, element_command
+from weave.nft.table import IP, MASQUERADE, Chain, NftSet, SetUpdateMethod, Table, base_chain, element_command
 
 NOT_ROUTABLE = tuple(
     map(ip_network, ("0.0.0.0/8", "127.0.0.0/8", "169.254.0.0/16", "224.0.0.0/3", "::/127", "fe80::/10", "ff00::/8"))
@@ -59,6 +64,7 @@ _FLOW_SETS = (("inbound", "1d", "called"), ("short_lived", SHORT_TIMEOUT, "brief
 inbound UDP flows; outbound UDP flows. If a set is full, replies are dropped, never sent with another source."""
 _DNAT_TIMEOUT = "1d"
 """How long an unused DNATed destination is remembered. Learning the destination again costs one retransmission."""
+_TCP_IPV4_HEADER_BYTES = 40
 _DNAT_PROTOCOLS = ("tcp", "udp", "sctp")
 _ECHO_REPLY = {4: "icmp type echo-reply", 6: "icmpv6 type echo-reply"}
 _MARK_EGRESS = f"meta mark set meta mark | {VIA_EGRESS_IP:#x}"
@@ -79,6 +85,8 @@ class EgressTableContents:
     exempt_networks: frozenset[IPNetwork] = frozenset()
     """The container subnets and host addresses. Egress rules do not apply to these destinations."""
     source_routes: Sequence[SourceRoute] = ()
+    ips_exempt_from_hold: frozenset[IPAddress] | None = None
+    """While a Docker client starts, only these IPs may open connections through Docker's gateway. Otherwise None."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -135,8 +143,49 @@ def egress_tables(state: EgressTableContents, bridge: EgressBridge) -> list[Tabl
         ]
     return [
         Table(EGRESS_REDIRECT, redirect_sets, _egress_redirect_chains(bridge)),
-        Table(EGRESS, [*snat_sets, *_source_route_sets(state)], [*_snat_chains(bridge), *_source_route_chains(state)]),
+        Table(
+            EGRESS,
+            [*snat_sets, *_hold_sets(state), *_source_route_sets(state)],
+            [*_snat_chains(bridge), *_source_route_chains(state)],
+        ),
     ]
+
+
+def _hold_sets(state: EgressTableContents) -> list[NftSet]:
+    exempt = state.ips_exempt_from_hold
+    return [
+        _build_set("held_bridges", "type ifname;", [] if exempt is None else [f'"{DOCKER_GATEWAY}"']),
+        _build_set("not_held4", "type ipv4_addr;", (address for address in exempt or () if address.version == 4)),
+    ]
+
+
+def reroute_table(interface: str, mtu: int, gateway: IPAddress, exempt_networks: Iterable[IPNetwork]) -> Table:
+    """Return the table that moves a container's outbound connections from its default `gateway` to weave's `interface`.
+
+    Only the container's own connections move. A TCP packet without SYN may be a reply that conntrack has picked up.
+    The socket has chosen its MSS for the default route, whose MTU is larger.
+    """
+    networks = [network for network in (*NOT_ROUTABLE, *exempt_networks, ip_network(gateway)) if network.version == 4]
+    is_marked = f"ct direction original ct mark & {VIA_EGRESS_IP:#x} != 0"
+    is_new = f"ct state new rt ip nexthop {gateway} ip daddr != @{REROUTE_EXEMPT_SET}"
+    mark_connection = f"ct mark set ct mark | {VIA_EGRESS_IP:#x}"
+    clamp_mss = f"tcp flags & syn != 0 tcp option maxseg size set {mtu - _TCP_IPV4_HEADER_BYTES}"
+    outbound = [
+        f"{is_new} meta l4proto != tcp {mark_connection}",
+        f"{is_new} tcp flags & syn != 0 {mark_connection}",
+        f"{is_marked} {_MARK_EGRESS} {clamp_mss}",
+    ]
+    return Table(
+        EGRESS_REROUTE,
+        [_build_set(REROUTE_EXEMPT_SET, "type ipv4_addr; flags interval;", outermost_subnets(networks))],
+        [
+            base_chain(EGRESS_REROUTE, "mark_outbound", outbound),
+            base_chain(EGRESS_REROUTE, "clamp_mss", [f"ct mark & {VIA_EGRESS_IP:#x} != 0 {clamp_mss}"]),
+            base_chain(
+                EGRESS_REROUTE, "snat_outbound", [f"{is_marked} oifname {quote_ifname(interface)} {MASQUERADE}"]
+            ),
+        ],
+    )
 
 
 def build_stale_conntrack_filter(
@@ -358,8 +407,12 @@ def _snat_chains(bridge: EgressBridge) -> list[Chain]:
                 'counter drop comment "source is not the egress IP"',
             ],
             "drop_misrouted": [
-                f'iifname != {name} {ip} daddr @egress_ips{version} drop comment "not a reply"'
-                for version, ip in IP.items()
+                *(
+                    f'iifname != {name} {ip} daddr @egress_ips{version} drop comment "not a reply"'
+                    for version, ip in IP.items()
+                ),
+                "iifname @held_bridges ct state new ip saddr != @not_held4 ip daddr != @internal4 counter drop "
+                'comment "a starting container is not rerouted yet"',
             ],
         }.items()
     ]

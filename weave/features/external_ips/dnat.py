@@ -9,7 +9,7 @@ from dataclasses import replace
 
 import trio
 
-from weave.addresses import IPAddress, IPNetwork
+from weave.addresses import IPAddress, IPInterface, IPNetwork
 from weave.api import codes
 from weave.api.control import ContainerAttachment
 from weave.api.findings import Finding
@@ -76,6 +76,7 @@ class DnatController:
         `on_vips_changed` is called with all external IPs when a frontend is added or removed.
         """
         self._container_ranges = tuple(ranges)
+        self._bridge_addresses = frozenset[IPInterface]()
         self._bridge = bridge
         self._presence = presence
         self._local_peer = presence.current.local_peer
@@ -186,6 +187,12 @@ class DnatController:
         if self._pool_registry.has_changes:
             self.reconciler.trigger()
 
+    def set_bridge_addresses(self, addresses: Iterable[IPInterface]) -> None:
+        """Set the IPs of this host to which masqueraded clients are SNATed."""
+        self._bridge_addresses = frozenset(addresses)
+        if self._pool_registry.pools:
+            self.reconciler.trigger()
+
     def _set_protected_addresses(self, addresses: Collection[IPAddress]) -> None:
         self._pool_registry.set_protected_addresses(addresses)
         if self._pool_registry.has_changes:
@@ -260,6 +267,7 @@ class DnatController:
             self._bridge,
             bridge_mac(self._local_peer),
             self._failed_ingress_macs(),
+            self._bridge_addresses,
         )
 
     async def _apply_return_path(self) -> None:

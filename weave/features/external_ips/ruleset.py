@@ -19,7 +19,7 @@ tracked twice if the backend's host became the owner, and NAT would change its p
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 
-from weave.addresses import IPAddress, IPNetwork
+from weave.addresses import IPAddress, IPInterface, IPNetwork
 from weave.features.balancing.pools import PROTOCOL_NUMBERS, BackendAddress, Frontend, Pools
 from weave.features.balancing.ruleset import SEED
 from weave.netlink.nftables import NFPROTO_BRIDGE, NftSetElement
@@ -34,6 +34,7 @@ from weave.nft.hooks import (
     VIP_RETURN_PATH,
     VIP_SNAT,
 )
+from weave.nft.host_snat import host_snat
 from weave.nft.snat_marker import IS_SNATED, MARKER_CHAIN, mark_forwarded_rule, marker_chain
 from weave.nft.table import HASH_KEY, IP, Chain, NftSet, SetUpdateMethod, Table, address_sets, anonymous_set, base_chain
 
@@ -73,6 +74,7 @@ class ReturnPathConfig:
     bridge_mac: str
     failed_ingress_macs: frozenset[str] = frozenset()
     """The ingress hosts that have failed. Their replies go to the local bridge instead."""
+    bridge_addresses: frozenset[IPInterface] = frozenset()
 
 
 def return_path_tables(path: ReturnPathConfig) -> list[Table]:
@@ -156,7 +158,8 @@ def _snat_table(path: ReturnPathConfig) -> Table:
     ]
     backends = {target.address for targets in path.backends_by_frontend.values() for target in targets}
     sets += address_sets("backend_ips", backends)
-    chains = list[Chain]()
+    snat = host_snat(path.bridge_addresses, "masquerade")
+    chains = [*snat.chains]
     postrouting = list[str]()
     for version, ip in IP.items():
         kind = f"ipv{version}_addr"
@@ -179,12 +182,12 @@ def _snat_table(path: ReturnPathConfig) -> Table:
             Chain(
                 f"to_backend{version}",
                 [
-                    f"{ip} daddr @masqueraded{version} masquerade",
-                    "fib saddr type local masquerade",
+                    f"{ip} daddr @masqueraded{version} {snat.statement}",
+                    f"fib saddr type local {snat.statement}",
                     # A container's replies pass conntrack only if br_netfilter bridged the request,
                     # which then has no iif.
-                    f'{ip} saddr {internal} iifname "{path.bridge}" masquerade',
-                    f"{ip} saddr . {ip} daddr @hairpin{version} masquerade",
+                    f'{ip} saddr {internal} iifname "{path.bridge}" {snat.statement}',
+                    f"{ip} saddr . {ip} daddr @hairpin{version} {snat.statement}",
                     f"snat {ip} to {ip} saddr",
                 ],
             )

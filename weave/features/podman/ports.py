@@ -73,7 +73,7 @@ class PublishedPortController:
         )
 
     def containers_changed(self) -> None:
-        """Request an update of the DNAT rules, because a container with published ports may have been detached."""
+        """Request an update of the DNAT rules, because a container or an address of the bridge has changed."""
         if self._port_mappings:
             self._table.trigger()
 
@@ -114,7 +114,11 @@ class PublishedPortController:
         self._conntrack_cleaner.record_removed_rules(set(self._applied_dnat_targets).difference(published))
         self._applied_dnat_targets = published
         if published:
-            return [published_ports_table(published, self._container_ranges, self._bridge)]
+            return [
+                published_ports_table(
+                    published, self._container_ranges, self._bridge, self._datapath.bridge_addresses()
+                )
+            ]
         if self._is_route_localnet_set:  # before the table, which guards the loopback addresses, is deleted
             self._set_route_localnet(enabled=False)
         return []

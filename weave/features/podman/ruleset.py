@@ -14,12 +14,13 @@ loopback services (CVE-2020-8558), which `guard_loopback` prevents.
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 
-from weave.addresses import EVERYWHERE, IPAddress, IPNetwork
+from weave.addresses import EVERYWHERE, IPAddress, IPInterface, IPNetwork
 from weave.cni.netavark import PROTOCOLS, PortMapping
 from weave.controllers.networks.isolation_ruleset import DOCKER_GATEWAY
 from weave.netlink.conntrack import IPPROTO_SCTP, IPPROTO_TCP, IPPROTO_UDP, NatEntry
 from weave.nft.hooks import PUBLISHED, VIA_PUBLISHED_PORT
-from weave.nft.table import IP, MASQUERADE, Chain, NftSet, Table, base_chain, commented_rule
+from weave.nft.host_snat import host_snat
+from weave.nft.table import IP, Chain, NftSet, Table, base_chain, commented_rule
 
 KINDS = tuple((protocol, version) for protocol in PROTOCOLS for version in IP)
 """Each protocol has its own maps, because nft 0.9.8 cannot load a map from three fields to two fields."""
@@ -29,8 +30,14 @@ DnatTarget = tuple[IPAddress, PortMapping]
 """A container's address, and a port range that is published to that address."""
 
 
-def published_ports_table(published: Sequence[DnatTarget], ranges: Sequence[IPNetwork], bridge: str) -> Table:
+def published_ports_table(
+    published: Sequence[DnatTarget],
+    ranges: Sequence[IPNetwork],
+    bridge: str,
+    bridge_addresses: Collection[IPInterface] = (),
+) -> Table:
     """Return the nftables table that publishes these ports. If a host port is listed twice, the later entry wins."""
+    snat = host_snat(bridge_addresses)
     to_host = ["fib daddr type local jump published"]
     return Table(
         PUBLISHED,
@@ -43,12 +50,13 @@ def published_ports_table(published: Sequence[DnatTarget], ranges: Sequence[IPNe
                     *(text for kind in KINDS for text in _dnat_rules(*kind)),
                 ),
             ),
+            *snat.chains,
             Chain(
                 "select_source",
                 (
-                    commented_rule(f"fib saddr type local {MASQUERADE}", "from the host"),
+                    commented_rule(f"fib saddr type local {snat.statement}", "from the host"),
                     *(
-                        commented_rule(f"{IP[range_.version]} saddr {range_} {MASQUERADE}", "hairpin")
+                        commented_rule(f"{IP[range_.version]} saddr {range_} {snat.statement}", "hairpin")
                         for range_ in ranges
                     ),
                     *(commented_rule(f"snat {ip} to {ip} saddr", "keep the client IP") for ip in IP.values()),

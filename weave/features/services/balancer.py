@@ -25,11 +25,18 @@ from weave.features.balancing.hosts import UsableBackendHosts
 from weave.features.balancing.pools import Frontend, Pool, PoolChanges, PoolRegistry
 from weave.features.balancing.ruleset import Assignments
 from weave.features.balancing.slots import HashSlotAssignment, assign_hash_slots, assign_pre_restart_backends
-from weave.features.services.balancing import external_ip_pools, pools_for_client, pools_in_subnets, service_ip_pools
+from weave.features.services.balancing import (
+    external_ip_pools,
+    pools_for_container,
+    pools_for_host,
+    pools_in_subnets,
+    service_ip_pools,
+)
 from weave.features.services.namespaces import ServiceClient, run_in_client_namespaces
 from weave.features.services.state import ServiceState
 from weave.features.services.tables import ContainerServiceTables
 from weave.logs import fields
+from weave.networks import NetworkMap
 from weave.nft.hooks import INBOUND, SERVICES
 from weave.system.reconciler import Reconciler
 
@@ -47,6 +54,7 @@ class BackendPoolInputs:
     """This host as a client."""
     has_backends_from_all_hosts: bool
     """False after a restart, while some hosts may not have reported their backends yet."""
+    networks: NetworkMap
 
 
 class ClientSideLoadBalancer:
@@ -188,8 +196,8 @@ class ClientSideLoadBalancer:
             name, service_ip_pools(service, backends, hosts) | external_ip_pools(service, backends, hosts)
         )
         self._host_client_pools.set_pools(
-            name, pools_for_client(service, inputs.host_as_client.subnets, backends, hosts, has_external_ips=False)
-        )  # the table weave_outside has these
+            name, pools_for_host(service, inputs.host_as_client.subnets, inputs.networks, backends, hosts)
+        )  # the table weave_outside has the external IPs
         self._routed_client_pools.set_pools(
             name,
             {}
@@ -197,7 +205,7 @@ class ClientSideLoadBalancer:
             else service_ip_pools(service, backends, inputs.hosts_for_routed_clients, prefer_local=True),
         )
         for subnets, registry in self._pools_by_subnets.items():
-            registry.set_pools(name, pools_for_client(service, subnets, backends, hosts, has_external_ips=True))
+            registry.set_pools(name, pools_for_container(service, subnets, inputs.networks, backends, hosts))
 
     def _pools_for_subnets(self, subnets: frozenset[IPNetwork]) -> PoolRegistry:
         if subnets not in self._pools_by_subnets:
@@ -207,12 +215,12 @@ class ClientSideLoadBalancer:
             for name, service in self._state.services().items():
                 registry.set_pools(
                     name,
-                    pools_for_client(
+                    pools_for_container(
                         service,
                         subnets,
+                        self._pool_inputs.networks,
                         self._state.backends(name),
                         self._pool_inputs.backend_hosts,
-                        has_external_ips=True,
                     ),
                 )
             for name, imported in self._state.imported_backend_pools.items():

@@ -1,25 +1,22 @@
 """Derive the backend pools of a service from the health of its backends and the presence of their hosts. No I/O."""
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable
 
 from weave.addresses import IPAddress, IPNetwork
 from weave.features.balancing.hosts import UsableBackendHosts
 from weave.features.balancing.pools import BackendAddress, Frontend, Pool, Pools
-from weave.features.services.gossip import Backend, BackendState, Service
-from weave.names import PeerName
+from weave.features.services.gossip import BackendState, Service
+from weave.features.services.networks import Backends, backends_in_subnets
+from weave.networks import NetworkMap
 
-Backends = Mapping[PeerName, Sequence[Backend]]
 
-
-def eligible_backends(
-    backends: Backends, network: IPNetwork, hosts: UsableBackendHosts, *, prefer_local: bool
-) -> list[IPAddress]:
-    """Return the sorted backends in a subnet that are eligible for new connections from this host."""
+def eligible_backends(backends: Backends, hosts: UsableBackendHosts, *, prefer_local: bool) -> list[IPAddress]:
+    """Return the sorted backends that are eligible for new connections from this host."""
     up = [
         (peer, backend.address)
         for peer, host_backends in backends.items()
         for backend in host_backends
-        if backend.state == BackendState.UP and backend.address in network
+        if backend.state == BackendState.UP
     ]
     local = [backend for backend in up if backend[0] == hosts.local_peer] if prefer_local else []
     selected = local or hosts.select_for_new_connections(up, lambda backend: backend[0])
@@ -29,25 +26,21 @@ def eligible_backends(
 def build_pools(
     service: Service,
     vip: IPAddress,
-    networks: Sequence[IPNetwork],
+    subnets: Collection[IPNetwork],
     backends: Backends,
     hosts: UsableBackendHosts,
     *,
     prefer_local: bool,
 ) -> dict[Frontend, Pool]:
-    """Return a backend pool for each port of the service IP or external IP `vip`, using backends in `networks`."""
+    """Return a backend pool for each port of the service IP or external IP `vip`, using backends in `subnets`."""
     spec = service.spec
-    ready = [
-        address
-        for network in networks
-        for address in eligible_backends(backends, network, hosts, prefer_local=prefer_local)
-    ]
+    backends = backends_in_subnets(service, backends, subnets)
+    ready = eligible_backends(backends, hosts, prefer_local=prefer_local)
     known = [
         (peer, backend)
         for peer, host_backends in backends.items()
         if hosts.is_retained(peer)
         for backend in host_backends
-        if any(backend.address in network for network in networks)
     ]
     # If two hosts report one address, the host that carries traffic counts.
     peers = {backend.address: peer for peer, backend in sorted(known, key=lambda pair: hosts.is_carrying(pair[0]))}
@@ -120,26 +113,47 @@ def pools_in_subnets(all_pools: Pools, subnets: Iterable[IPNetwork]) -> dict[Fro
     }
 
 
-def pools_for_client(
+def pools_for_container(
     service: Service,
-    subnets: Iterable[IPNetwork],
+    subnets: Collection[IPNetwork],
+    networks: NetworkMap,
     backends: Backends,
     hosts: UsableBackendHosts,
-    *,
-    has_external_ips: bool,
 ) -> dict[Frontend, Pool]:
-    """Return the backend pools for a client, limited to the backends in the client's subnets."""
-    by_frontend: dict[Frontend, Pool] = {}
-    for address in service.addresses:
-        if any(address.ip in subnet for subnet in subnets):
-            for vip in (address.ip, *(service.external_ips if has_external_ips else ())):
-                if vip.version == address.version:
-                    by_frontend |= build_pools(
-                        service,
-                        vip,
-                        [address.network],
-                        backends,
-                        hosts,
-                        prefer_local=service.spec.prefers_local_backends,
-                    )
-    return by_frontend
+    """Return the backend pools of the service IPs and external IPs, in the networks that a container can reach."""
+    reachable = [address for address in service.addresses if networks.can_reach(subnets, address.ip)]
+    frontends = {address.ip: [address.network] for address in reachable}
+    for vip in service.external_ips:
+        if of_version := [address.network for address in reachable if address.version == vip.version]:
+            frontends[vip] = of_version
+    return {
+        frontend: pool
+        for vip, backend_subnets in frontends.items()
+        for frontend, pool in build_pools(
+            service, vip, backend_subnets, backends, hosts, prefer_local=service.spec.prefers_local_backends
+        ).items()
+    }
+
+
+def pools_for_host(
+    service: Service,
+    subnets: Collection[IPNetwork],
+    networks: NetworkMap,
+    backends: Backends,
+    hosts: UsableBackendHosts,
+) -> dict[Frontend, Pool]:
+    """Return the pools of the service IPs for the host's processes. A host is not isolated from its own containers."""
+    local_backends = {hosts.local_peer: backends.get(hosts.local_peer, ())}
+    return {
+        frontend: pool
+        for address in service.addresses
+        if any(address.ip in subnet for subnet in subnets)
+        for frontend, pool in build_pools(
+            service,
+            address.ip,
+            [address.network],
+            backends if networks.can_reach(subnets, address.ip) else local_backends,
+            hosts,
+            prefer_local=service.spec.prefers_local_backends,
+        ).items()
+    }

@@ -11,6 +11,8 @@ HAS_SERVICES_V2 = "services2"
 """The capability of a router that also supports port ranges, health check options and draining."""
 HAS_DNS_CHECK = "services-dns"
 """The capability of a router that runs DNS health checks."""
+HAS_SERVICES_V3 = "services3"
+"""The capability of a router that gives each client only the backends of its own network."""
 MAX_NAMES = 10
 """The number of hosts or services that a warning lists."""
 

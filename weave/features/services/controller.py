@@ -9,6 +9,7 @@ A restarted router leaves the tables in the kernel unchanged until it has synced
 
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Sequence
+from dataclasses import replace
 from math import ceil, inf
 
 import trio
@@ -16,7 +17,7 @@ import trio
 from store import Store
 from weave.addresses import IPAddress, IPInterface
 from weave.api import codes
-from weave.api.address_request import AddressRequest
+from weave.api.address_request import AddressRequest, DynamicIpRequest
 from weave.api.control import ContainerAttachment
 from weave.api.errors import Conflict
 from weave.api.findings import WARNING, Finding
@@ -31,6 +32,8 @@ from weave.controllers.containers.endpoints import CHANNEL as ENDPOINTS
 from weave.controllers.containers.exposure import HostExposure
 from weave.controllers.containers.lifecycle import AttachmentManager
 from weave.controllers.containers.names import NameRegistrar
+from weave.controllers.networks.registry import NetworkRegistry
+from weave.controllers.networks.vip_gateways import VipGatewayController
 from weave.controllers.presence.controller import PresenceController
 from weave.controllers.replicated import COMPACT_INTERVAL_S, GossipTable, ReplicatedMap
 from weave.controllers.synced import InitialGossipSync
@@ -41,12 +44,20 @@ from weave.features.external_ips.dnat import DnatController
 from weave.features.services import findings
 from weave.features.services.balancer import BackendPoolInputs, ClientSideLoadBalancer
 from weave.features.services.changes import describe_changes
-from weave.features.services.compatibility import HAS_DNS_CHECK, HAS_SERVICES, HAS_SERVICES_V2, version_warnings
+from weave.features.services.compatibility import (
+    HAS_DNS_CHECK,
+    HAS_SERVICES,
+    HAS_SERVICES_V2,
+    HAS_SERVICES_V3,
+    version_warnings,
+)
 from weave.features.services.drains import BackendDrainTable
 from weave.features.services.external_ips import ExternalIpController
-from weave.features.services.gossip import BACKENDS, DEFINITIONS, DRAINS, Backend, BackendState, Service
+from weave.features.services.gossip import BACKENDS, DEFINITIONS, DRAINS, Backend, BackendState, Placement, Service
 from weave.features.services.local_backends import LocalBackendTracker
 from weave.features.services.namespaces import ServiceClient, attachments_to_clients
+from weave.features.services.networks import resolvable_service_ips
+from weave.features.services.placement import ServiceMemberFinder, ServicePlacementController
 from weave.features.services.port_conflicts import PortConflict
 from weave.features.services.registry import Reserve, ServiceRegistry
 from weave.features.services.report import service_reports
@@ -100,6 +111,8 @@ class ServiceController:
         host_drain: HostDrainController,
         dnat: DnatController,
         presence: PresenceController,
+        gateways: VipGatewayController,
+        networks: NetworkRegistry,
         find_secondary_ips: Callable[[Iterable[Collection[IPInterface]]], Collection[IPAddress]],
         joined_addresses: Callable[[], Iterable[IPAddress]] = tuple,
     ) -> None:
@@ -116,6 +129,9 @@ class ServiceController:
         self._vips = vips
         self._dnat = dnat
         self._presence = presence
+        self._gateways = gateways
+        self._network_registry = networks
+        self._network_map = networks.network_map
         self._find_secondary_ips = find_secondary_ips
         self._state = ServiceState()
         self.on_changed = Hook[[]]()
@@ -123,7 +139,7 @@ class ServiceController:
         self.wait_for_imported_services = AsyncHook[[]]()
         """Returns once a restarted router has called `set_imported_pools` for all imported services."""
         self._external_ip_controller = ExternalIpController(
-            self._state, vips, dnat, settings.external_range, settings.container_ranges
+            self._state, vips, dnat, gateways, settings.external_range, settings.container_ranges
         )
         self._create_gossip_writers(store, address_manager, reserve)
         self._balancer = ClientSideLoadBalancer(
@@ -153,9 +169,13 @@ class ServiceController:
         """Create the writers of the gossip channels `services`, `backends` and `drains`."""
         mesh, me, state = self._mesh, self._local_peer, self._state
         self._definitions = ReplicatedMap(mesh, me, store, DEFINITIONS, state.definitions, self._definitions_changed)
-        self._registry = ServiceRegistry(
-            state, self._definitions, me, address_manager, reserve, self._external_ip_controller
+        members = ServiceMemberFinder(
+            mesh, address_manager, self._network_registry, self._name_registrar, self._endpoints
         )
+        self._registry = ServiceRegistry(
+            state, self._definitions, me, address_manager, reserve, self._external_ip_controller, members
+        )
+        self._placement = ServicePlacementController(self._registry.follow_backends)
         self._backends = GossipTable(mesh, me, BACKENDS, state.backend_table, self._services_changed)
         self._drains = BackendDrainTable(
             state, mesh, me, store, self._name_registrar, self._endpoints, self._reselect_all_backends
@@ -191,6 +211,7 @@ class ServiceController:
         handover.on_udp_flows_imported.subscribe(self._schedule_conntrack_rebalance)
         exposure.on_bridge_addresses_published.subscribe(lambda _addresses: self.containers_changed())
         self._presence.on_changed.subscribe(self._presence_changed)
+        self._network_registry.on_changed.subscribe(self._networks_changed)
         self._name_registrar.on_local_names_changed.subscribe(self._reselect_all_backends)
 
     @property
@@ -205,7 +226,7 @@ class ServiceController:
                 DRAINS.channel: self._drains.replicated_drains.receive,
                 ENDPOINTS: self.endpoints_changed,
             },
-            capabilities={HAS_SERVICES: True, HAS_SERVICES_V2: True, HAS_DNS_CHECK: True},
+            capabilities={HAS_SERVICES: True, HAS_SERVICES_V2: True, HAS_SERVICES_V3: True, HAS_DNS_CHECK: True},
             on_containers_changed=self.containers_changed,
             prepare_container=self.wait_until_services_reachable,
             metrics=self._metrics,
@@ -261,7 +282,9 @@ class ServiceController:
                     "external IP"
                 )
             attempts += 1
-            await self._registry.add(spec, ())
+            is_fixed = service is not None and service.placement is Placement.FIXED
+            subnets = [address.network for address in service.addresses] if service is not None and is_fixed else []
+            await self._registry.add(spec, [*map(DynamicIpRequest, subnets)])
             await self._wait_until_applied(spec.name)
 
     def _port_conflicts_of(self, name: str) -> list[PortConflict]:
@@ -279,6 +302,7 @@ class ServiceController:
                 await self._balancer.host_client_table.wait_until_kernel_in_sync()
                 await self._balancer.routed_client_table.wait_until_kernel_in_sync()
                 if service.external_ips:
+                    await self._gateways.prepare(service.external_ips)
                     await self._dnat.reconciler.reconcile_now()
             except WeaveError as exc:
                 raise EnvironmentFailure(
@@ -356,11 +380,19 @@ class ServiceController:
         )
 
     def services_with_local_backends(self) -> dict[str, tuple[Service, list[IPAddress]]]:
-        """Return the services that have a backend on this host, each with the local backends that are up."""
+        """Return the services that have a backend on this host, each with the local backends that are up.
+
+        Isolated networks are omitted, because joined clusters cannot reach them.
+        """
+        is_common = self._network_map.is_common
         return {
             name: (
-                service,
-                [backend.address for backend in self._published_backends[name] if backend.state == BackendState.UP],
+                replace(service, addresses=tuple(address for address in service.addresses if is_common(address.ip))),
+                [
+                    backend.address
+                    for backend in self._published_backends[name]
+                    if backend.state == BackendState.UP and is_common(backend.address)
+                ],
             )
             for name, service in self._state.services_by_name(self._published_backends).items()
         }
@@ -394,6 +426,12 @@ class ServiceController:
         if self._state.definitions.all_keys() or self._state.imported_backend_pools:
             self._reselect_all_backends()
             self._sync.trigger()
+
+    def _networks_changed(self) -> None:
+        if self._network_registry.network_map != self._network_map:
+            self._network_map = self._network_registry.network_map
+            self.containers_changed()
+            self.on_changed()
 
     def _reselect_all_backends(self) -> None:
         self._services_with_stale_backends.update(self._state.definitions.all_keys())
@@ -450,6 +488,7 @@ class ServiceController:
             self._initial_sync_done_at = trio.current_time()
             nursery.start_soon(self._sync.run)
             nursery.start_soon(self._repair.run)
+            nursery.start_soon(self._placement.reconciler.run)
             await trio.sleep(FIRST_REPORT_S)
             nursery.start_soon(self._resync.run)
             nursery.start_soon(self._garbage_collection.run)
@@ -471,7 +510,10 @@ class ServiceController:
         )
         # The primary IP is the backend: a server may bind only that IP, and UDP replies have it as their source.
         secondary_ips = self._find_secondary_ips(attachment.addresses for attachment in attachments)
-        self._local_backends.select_backends(names, services, attachments, self._container_hostnames, secondary_ips)
+        members = self._local_backends.select_backends(
+            names, services, attachments, self._container_hostnames, secondary_ips
+        )
+        self._placement.set_local_members(names, members)
         self._checks.trigger_at(self._local_backends.next_check_at)
         if self._is_first_health_round_done:
             self._publish_backends()
@@ -526,6 +568,7 @@ class ServiceController:
             routed if self._host_exposure.is_exposed else None,
             ServiceClient("", "", "", tuple(self._datapath.bridge_addresses())),
             self._have_all_hosts_reported_backends(),
+            self._network_map,
         )
         names = self._services_with_stale_pools
         self._services_with_stale_pools = set()
@@ -538,12 +581,19 @@ class ServiceController:
                 self._state.hosts_with_ready_backend(name)
             ):
                 self._service_down_since[name] = since
+        self._omit_unused_service_ips(names)
         self._external_ip_controller.update_pools_and_vips(names, hosts, failed)
         self._balancer.update_pools(names, inputs)
         await self._balancer.sync_container_tables()
         self._schedule_table_repair()
         if self._balancer.container_tables.load_error is not None:
             raise self._balancer.container_tables.load_error
+
+    def _omit_unused_service_ips(self, names: Iterable[str]) -> None:
+        for name, service in self._state.services_by_name(names if self._name_registrar.is_enabled else ()).items():
+            if len(service.addresses) > 1:
+                addresses = resolvable_service_ips(service, self._state.backends(name), self._network_map)
+                self._name_registrar.record_store.set_service_ips(name, [address.ip for address in addresses])
 
     async def _repair_container_tables(self) -> None:
         await self._balancer.container_tables.reload_damaged_tables()
@@ -628,7 +678,7 @@ class ServiceController:
             for peer in self._mesh.core.peers()
             if peer.reachable and not peer.is_self and HAS_SERVICES not in peer.features
         ]
-        return findings.explain_failure(self.reports(), outdated, client, destination)
+        return findings.explain_failure(self.reports(), outdated, client, destination, self._network_map)
 
     def _metrics(self) -> Iterable[Metric]:
         for name in self._state.services():

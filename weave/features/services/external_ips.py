@@ -6,6 +6,7 @@ from weave.address_ranges import AddressRanges
 from weave.addresses import IPAddress, IPNetwork, parse_address
 from weave.api.errors import Conflict
 from weave.api.services import ANY, ServiceSpec
+from weave.controllers.networks.vip_gateways import GatewayUser, VipGatewayController
 from weave.errors import LocalError
 from weave.features.balancing.hosts import UsableBackendHosts
 from weave.features.external_ips.dnat import DnatController
@@ -30,12 +31,16 @@ class ExternalIpController:
         state: ServiceState,
         vips: VipController,
         dnat: DnatController,
+        gateways: VipGatewayController,
         external_range: AddressRanges,
         container_ranges: Iterable[IPNetwork],
     ) -> None:
         self._state = state
         self._vip_controller = vips
         self._dnat = dnat
+        self._gateways = gateways
+        self._has_requested_vips = False
+        gateways.on_prepared.subscribe(self._request_vips_if_synced)
         self._external_range = external_range
         self._container_ranges = tuple(container_ranges)
         self._services_with_external_ips: set[str] = set()
@@ -92,20 +97,28 @@ class ExternalIpController:
             self._dnat.set_pools(name, {})
         for name, service in services.items():
             self._dnat.set_pools(name, external_ip_pools(service, self._state.backends(name), hosts))
-        if removed or services:
+        if removed or services or not self._has_requested_vips:
             self._services_with_external_ips = (self._services_with_external_ips - removed).union(services)
             self._request_vips()
         self._dnat.mark_backend_pools_complete(SOURCE)
 
+    def _request_vips_if_synced(self) -> None:
+        if self._has_requested_vips:
+            self._request_vips()
+
     def _request_vips(self) -> None:
+        """Request the gateways for all external IPs, and the VIP of each external IP whose gateways are set up."""
+        self._has_requested_vips = True
         requests: dict[IPAddress, list[VipRequest]] = {}
         for name, service in self._state.services_by_name(sorted(self._services_with_external_ips)).items():
             for address in service.external_ips:
                 requests.setdefault(address, []).append(
                     _vip_request(service, self._state.hosts_with_ready_backend(name))
                 )
+        merged = {address: merge_requests(sharing) for address, sharing in requests.items()}
+        self._gateways.request(GatewayUser.SERVICES, {vip: request.backend_subnets for vip, request in merged.items()})
         self._vip_controller.request_vips(
-            SOURCE, {address: merge_requests(sharing) for address, sharing in requests.items()}
+            SOURCE, {vip: request for vip, request in merged.items() if self._gateways.is_prepared(vip)}
         )
 
     def _validate_external_ip(self, spec: ServiceSpec, address: IPAddress) -> None:

@@ -29,6 +29,8 @@ def build(core: RouterCore, vips: VipFeature, dnat: DnatController) -> Feature[S
         dnat=dnat,
         presence=core.presence,
         endpoints=core.retained_endpoints,
+        gateways=core.vip_gateways,
+        networks=core.networks.registry,
         find_secondary_ips=core.networks.previous_addresses.find_secondary_ips,
         joined_addresses=core.joined_cluster_container_ips,
     )

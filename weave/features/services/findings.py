@@ -12,6 +12,7 @@ from weave.api.services import BackendReport, ServiceReport, parse_port, parse_s
 from weave.api.text.hosts import EXPOSE
 from weave.api.virtual_servers import VirtualServer
 from weave.features.services.port_conflicts import PortConflict
+from weave.networks import NetworkMap
 
 START_S = 30.0
 """The grace period in which the backends of a service may start without causing a finding."""
@@ -20,7 +21,7 @@ START_S = 30.0
 def virtual_servers(
     services: Iterable[ServiceReport], conflicts: Collection[PortConflict] = ()
 ) -> Iterator[VirtualServer]:
-    """Yield each service IP and external IP, with the healthy backends of its address family."""
+    """Yield each service IP and external IP, with the healthy backends to which it forwards."""
     for service in services:
         ports = [*map(parse_port, service["Ports"])]
         masqueraded = frozenset(ip_address(row["Address"]) for row in service["Backends"] if not row["SeesClients"])
@@ -31,7 +32,7 @@ def virtual_servers(
                 address,
                 {(port.protocol, port.port): port.target_port for port in ports},
                 tuple((port.protocol, range(port.port, port.last_port + 1)) for port in ports if port.is_range),
-                _healthy_backends(service, address.version),
+                _healthy_backends(service, address),
                 masqueraded,
                 is_external_ip=text not in service["Addresses"],
                 has_client_affinity=service["Sticky"] or service["Near"],
@@ -44,7 +45,11 @@ def virtual_servers(
 
 
 def explain_failure(
-    services: Iterable[ServiceReport], outdated: Collection[str], client: EndpointReport | None, destination: IPAddress
+    services: Iterable[ServiceReport],
+    outdated: Collection[str],
+    client: EndpointReport | None,
+    destination: IPAddress,
+    networks: NetworkMap,
 ) -> Iterator[Finding]:
     """Yield the reasons why a client cannot use the service at `destination`.
 
@@ -52,9 +57,9 @@ def explain_failure(
     """
     for service in (row for row in services if str(destination) in _frontend_addresses(row)):
         name = service["Name"]
-        healthy = _healthy_backends(service, destination.version)
+        healthy = _healthy_backends(service, destination)
         if not healthy:
-            rows = [row for row in service["Backends"] if ip_address(row["Address"]).version == destination.version]
+            rows = _backends_of(service, destination)
             finding = _backends_down_finding({**service, "Backends": rows}) if rows else _no_backends_finding(service)
             yield replace(finding, severity=BROKEN)
         elif client is None or (client["ContainerID"] == EXPOSE and str(destination) not in service["Addresses"]):
@@ -62,16 +67,18 @@ def explain_failure(
         elif client["Peer"] in outdated:
             yield codes.SERVICES_UNSUPPORTED.finding(peer=client["NickName"], service=name)
         else:
-            yield from _explain_subnet_mismatch(service, client, healthy)
+            yield from _explain_subnet_mismatch(service, client, healthy, networks)
 
 
 def _explain_subnet_mismatch(
-    service: ServiceReport, client: EndpointReport, healthy: Collection[IPAddress]
+    service: ServiceReport, client: EndpointReport, healthy: Collection[IPAddress], networks: NetworkMap
 ) -> Iterator[Finding]:
     """Yield a failed `weave check` step if none of the client's subnets has both a service IP and a healthy backend."""
     subnets = [ip_interface(text).network for text in client["Addresses"]]
-    with_service_ip = [subnet for subnet in subnets if any(ip_address(text) in subnet for text in service["Addresses"])]
-    if not any(address in subnet for subnet in with_service_ip for address in healthy):
+    with_service_ip = [
+        subnet for subnet in subnets if any(networks.can_reach([subnet], ip_address(ip)) for ip in service["Addresses"])
+    ]
+    if not any(networks.can_reach(with_service_ip, address) for address in healthy):
         yield codes.SERVICE_IN_OTHER_SUBNET.finding(
             service=service["Name"],
             missing="healthy backend" if with_service_ip else "service IP",
@@ -83,9 +90,16 @@ def _frontend_addresses(service: ServiceReport) -> list[str]:
     return [*service["Addresses"], *(vip["Address"] for vip in service["Outside"])]
 
 
-def _healthy_backends(service: ServiceReport, version: int) -> tuple[IPAddress, ...]:
-    addresses = (ip_address(row["Address"]) for row in service["Backends"] if row["State"] == "up")
-    return tuple(address for address in addresses if address.version == version)
+def _backends_of(service: ServiceReport, frontend: IPAddress) -> list[BackendReport]:
+    """Return the backends of an external IP, or those in the network of a service IP."""
+    rows = [row for row in service["Backends"] if ip_address(row["Address"]).version == frontend.version]
+    if str(frontend) not in service["Addresses"]:
+        return rows
+    return [row for row in rows if row.get("ServiceIP", str(frontend)) == str(frontend)]
+
+
+def _healthy_backends(service: ServiceReport, frontend: IPAddress) -> tuple[IPAddress, ...]:
+    return tuple(ip_address(row["Address"]) for row in _backends_of(service, frontend) if row["State"] == "up")
 
 
 def service_findings(services: Iterable[ServiceReport]) -> Iterator[Finding]:

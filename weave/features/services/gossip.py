@@ -7,11 +7,12 @@
                     "o": allocated external IPs, "w": requested external IPs,
                     "hp": preferred VIP owners, "hx": excluded VIP owners,
                     "r": the full port list, present only if it contains a port range,
-                    "k": [health check, Host header, interval, timeout]}
+                    "k": [health check, Host header, interval, timeout], "f": the `Placement`}
                     or {"v": version} for a tombstone
 `backends`   key    the name of the service
              value  map {"b": [[address, state, reason], ...] for the backends on the publishing host,
-                    "h": the backends for which external clients must be masqueraded, "d": the draining backends}
+                    "h": the backends for which external clients must be masqueraded, "d": the draining backends,
+                    "i": [[prefix length, container number], ...] for "b", if the service is in several networks}
 `drains`     key    SERVICE/CONTAINER_ID
              value  map {"v": version, "d": true}, or {"v": version} for a tombstone
 
@@ -71,6 +72,18 @@ class BackendState(IntEnum):
     """The backend is healthy and keeps its open connections, but gets no new connections."""
 
 
+class Placement(IntEnum):
+    """In which networks a service gets further service IPs."""
+
+    UNSPECIFIED = 0
+    """A container's label or an earlier release has defined the service."""
+    FIXED = 1
+    """In none, because `--address` has chosen the subnets."""
+    FOLLOWS_BACKENDS = 2
+    AWAITS_BACKEND = 3
+    """No container has had the selected name yet. The first such container decides the networks."""
+
+
 @dataclass(frozen=True, slots=True)
 class Service:
     """A service with its allocated addresses."""
@@ -79,6 +92,7 @@ class Service:
     addresses: tuple[IPInterface, ...]
     """The service IPs: one in each subnet whose containers can use the service."""
     external_ips: tuple[IPAddress, ...] = ()
+    placement: Placement = Placement.UNSPECIFIED
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,6 +104,10 @@ class Backend:
     down_reason: str = ""
     needs_masquerade: bool = False
     """Whether the container's default route bypasses weave, so that external clients must be masqueraded."""
+    prefix_length: int = 0
+    """Identifies the network of the address; 0 if the service has only one network, or the router is older."""
+    container_number: int = 0
+    """Is equal for the addresses of one container, among the backends of its host; 0 if unknown."""
 
 
 def encode_definition(entry: VersionedValue[Service]) -> bytes:
@@ -105,6 +123,8 @@ def encode_definition(entry: VersionedValue[Service]) -> bytes:
             "s": spec.is_sticky,
             "n": spec.prefers_local_backends,
         }
+        if service.placement:
+            body["f"] = int(service.placement)
         if any(port.is_range for port in spec.ports):
             body["r"] = [str(port) for port in spec.ports]
         if spec.health_check.kind == "dns":  # older routers reject a service with an unknown check in "k"
@@ -184,7 +204,12 @@ def _decode_service(name: str, body: Mapping[str, object]) -> Service:
         parse_external_ips(texts("w", "the external IP")),
         decode_owner_policy(body),
     )
-    return Service(spec, addresses, tuple(check_vip(parse_address(text)) for text in texts("o", "the external IP")))
+    return Service(
+        spec,
+        addresses,
+        tuple(check_vip(parse_address(text)) for text in texts("o", "the external IP")),
+        Placement(expect_int(body.get("f", 0), "a placement", high=max(Placement))),
+    )
 
 
 def _decode_health_check(body: Mapping[str, object], ports: Sequence[ServicePort]) -> HealthCheck:
@@ -218,6 +243,8 @@ def encode_backends(backends: Iterable[Backend]) -> bytes:
         ],
         "h": [backend.address.packed for backend in kept if backend.needs_masquerade],
     }
+    if any(backend.prefix_length for backend in kept):
+        body["i"] = [[backend.prefix_length, backend.container_number] for backend in kept]
     if any(backend.state == BackendState.DRAINING for backend in kept):
         body["d"] = [backend.address.packed for backend in kept if backend.state == BackendState.DRAINING]
     return pack(body)
@@ -233,9 +260,21 @@ def decode_backends(value: bytes) -> tuple[Backend, ...]:
         }
         for key in ("h", "d")
     )
-    return tuple(
+    backends = tuple(
         _decode_backend(row, masqueraded, draining)
         for row in expect_list(body.get("b"), "backends", max_len=MAX_BACKENDS)
+    )
+    if "i" not in body:
+        return backends
+    return tuple(map(_add_identity, backends, expect_list(body["i"], "the networks of backends", size=len(backends))))
+
+
+def _add_identity(backend: Backend, row: object) -> Backend:
+    prefix_length, container_number = expect_list(row, "the network of a backend", size=2)
+    return replace(
+        backend,
+        prefix_length=expect_int(prefix_length, "a prefix length", high=backend.address.max_prefixlen),
+        container_number=expect_int(container_number, "a container number"),
     )
 
 

@@ -5,19 +5,20 @@ backends that this host gossiped before, and no healthy backend drops out in the
 """
 
 import logging
-from collections.abc import Callable, Collection, Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
 from math import ceil, inf
 
 import trio
 
-from weave.addresses import IPAddress
+from weave.addresses import IPAddress, IPNetwork
 from weave.api.control import ContainerAttachment
 from weave.api.services import CHECK_TIMEOUT_S
 from weave.api.workloads import with_compose_labels
 from weave.features.services.gossip import Backend, BackendState, Service
 from weave.features.services.health import RECHECK_S, BackendHealth
 from weave.features.services.health_checks import run_health_check
+from weave.features.services.networks import Member
 from weave.features.vip.container_route import ROUTE_CHECK_INTERVAL_S, routes_through_weave
 from weave.logs import RateLimit, fields
 from weave.system.resources import OutOfResources, max_concurrent_operations
@@ -87,25 +88,30 @@ class LocalBackendTracker:
         attachments: Sequence[ContainerAttachment],
         names_of: Callable[[ContainerAttachment], Collection[str]],
         excluded_ips: Collection[IPAddress] = (),
-    ) -> None:
+    ) -> dict[str, list[Member]]:
         """Recompute the local backends of the `changed` services. `services` omits the deleted services.
 
-        A backend that is still selected keeps its health.
+        A backend that is still selected keeps its health. Return the subnets of the containers that each service
+        selects, including the subnets in which the service has no IP.
         """
         before = {name: self._backends_by_service.pop(name, {}) for name in changed}
         self._changed_services.update(changed)
+        members: dict[str, dict[str, set[IPNetwork]]] = {}
         for attachment in attachments:
             names = names_of(attachment)
             labels = with_compose_labels(names, attachment.labels)
             for name, service in services.items():
                 if not service.spec.selects_container(names, labels):
                     continue
+                subnets = members.setdefault(name, {}).setdefault(attachment.container, set())
+                subnets.update(address.network for address in attachment.addresses)
                 networks = [address.network for address in service.addresses]
                 ips = [address.ip for address in attachment.addresses if address.network in networks]
                 for ip in [ip for ip in ips if ip not in excluded_ips]:
                     self._backends_by_service.setdefault(name, {})[ip] = _update_backend(
                         before[name].get(ip), service, attachment
                     )
+        return {name: [*map(frozenset, containers.values())] for name, containers in members.items()}
 
     async def run_due_health_checks(self, background: trio.Nursery | None, on_result: Callable[[], None]) -> None:
         """Run the health checks that are due.
@@ -158,27 +164,31 @@ class LocalBackendTracker:
         Backends that have not had a health check yet are omitted. `is_drained` takes a service name and a container ID.
         A drained backend that is up is reported as draining.
         """
-
-        def backend(name: str, address: IPAddress, member: _LocalBackend) -> Backend:
-            health = member.published_health
-            is_draining = health.state == BackendState.UP and is_drained(name, member.attachment.container)
-            return Backend(
-                address,
-                BackendState.DRAINING if is_draining else health.state,
-                health.down_reason,
-                member.needs_masquerade,
-            )
-
         changed = sorted(self._changed_services)
         self._changed_services = set()
-        return {
-            name: tuple(
-                backend(name, address, member)
-                for address, member in self._backends_by_service.get(name, {}).items()
-                if member.published_health.has_been_checked
+        return {name: tuple(_list_backends(self._backends_by_service.get(name, {}), is_drained)) for name in changed}
+
+
+def _list_backends(
+    members: Mapping[IPAddress, _LocalBackend], is_drained: Callable[[str, str], bool]
+) -> Iterator[Backend]:
+    container_numbers: dict[str, int] = {}
+    for address, member in members.items():
+        health = member.published_health
+        if not health.has_been_checked:
+            continue
+        container = member.attachment.container
+        is_draining = health.state == BackendState.UP and is_drained(member.service.spec.name, container)
+        backend = Backend(
+            address, BackendState.DRAINING if is_draining else health.state, health.down_reason, member.needs_masquerade
+        )
+        if sum(service_ip.version == address.version for service_ip in member.service.addresses) > 1:
+            backend = replace(
+                backend,
+                prefix_length=next(own.network.prefixlen for own in member.attachment.addresses if own.ip == address),
+                container_number=container_numbers.setdefault(container, len(container_numbers) + 1),
             )
-            for name in changed
-        }
+        yield backend
 
 
 def _health_check_limiter() -> trio.CapacityLimiter:

@@ -8,20 +8,23 @@ import logging
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
+from dataclasses import replace
 
 import trio
 
-from weave.addresses import IPAddress
+from weave.addresses import IPAddress, IPInterface, IPNetwork
 from weave.api.address_request import DEFAULT_REQUEST, AddressRequest, DynamicIpRequest, StaticIpRequest
 from weave.api.errors import Conflict, NotFound
-from weave.api.services import ServiceSpec, check_service_name
+from weave.api.services import ServiceSpec, check_service_name, service_label_selector
 from weave.controllers.containers.addresses import AddressManager
 from weave.controllers.replicated import ReplicatedMap
 from weave.defaults import SERVICE_OWNER_PREFIX
 from weave.errors import LocalError
 from weave.features.services.changes import describe_changes
 from weave.features.services.external_ips import ExternalIpController
-from weave.features.services.gossip import MAX_ADDRESSES, Service
+from weave.features.services.gossip import MAX_ADDRESSES, Placement, Service
+from weave.features.services.networks import Member, missing_subnets
+from weave.features.services.placement import ServiceMemberFinder
 from weave.features.services.state import ServiceState
 from weave.logs import fields
 from weave.names import PeerName
@@ -50,7 +53,9 @@ class ServiceRegistry:
         address_manager: AddressManager,
         reserve: Reserve,
         external_ips: ExternalIpController,
+        members: ServiceMemberFinder,
     ) -> None:
+        self._member_finder = members
         self._state = state
         self._replicated_definitions = replica
         self._local_peer = me
@@ -68,27 +73,76 @@ class ServiceRegistry:
     ) -> Service | None:
         """Add or replace a service; return the previous definition, if any. A replaced service keeps its service IPs.
 
-        A container label (`from_label`) may extend an existing service to further subnets.
+        A container label (`from_label`) may extend an existing service to further subnets. Without `requests`, the
+        service gets an IP in each network of its backends.
         """
         async with self._lock:
             present = self._state.definitions.get(spec.name)
             if present is None and len(self._reserved_ips_by_service) >= MAX_SERVICES:
                 raise LocalError(f"limit of {MAX_SERVICES} services reached; remove one with `weave service rm`")
+            placement, subnets = self._plan_networks(spec, present, requests, from_label=from_label)
             external_ips = await self._external_ip_controller.allocate(spec)
             if present is None:
-                await self._create_service(spec, requests or (DEFAULT_REQUEST,), external_ips)
+                await self._create_service(
+                    Service(spec, (), external_ips, placement), requests or self._requests_for_new_service(subnets)
+                )
                 return None
-            added = [
-                await self._address_manager.allocate(OWNER_PREFIX + spec.name, request)
-                for request in (_requests_for_new_subnets(present, spec, requests) if from_label else ())
-            ]
-            service = Service(spec, (*present.addresses, *added), external_ips)
+            further = (
+                _requests_for_new_subnets(present, spec, requests)
+                if from_label
+                else [*map(DynamicIpRequest, missing_subnets(present, subnets))]
+            )
+            service = Service(spec, await self._add_service_ips(present, further), external_ips, placement)
             _require_matching_service_ips(service, requests)
             if service != present or self._state.conflicting_definitions(spec.name):
                 await self._store_service(service)
             for change in describe_changes(present, service):  # a container's label updates a service without a command
                 log.info("service changed", extra=fields(service=spec.name, change=change))
             return present
+
+    def _plan_networks(
+        self, spec: ServiceSpec, present: Service | None, requests: Sequence[AddressRequest], *, from_label: bool
+    ) -> tuple[Placement, frozenset[IPNetwork]]:
+        if from_label:
+            return Placement.UNSPECIFIED, frozenset()
+        if requests:
+            return Placement.FIXED, frozenset()
+        return self._member_finder.build_planner().plan_for_command(
+            spec, present, self._member_finder.find_members(spec)
+        )
+
+    def _requests_for_new_service(self, subnets: frozenset[IPNetwork]) -> list[AddressRequest]:
+        isolated = subnets.difference(self._address_manager.default_subnets)
+        requests: list[AddressRequest] = [*map(DynamicIpRequest, sorted(isolated, key=str))]
+        return requests if isolated and isolated == subnets else [DEFAULT_REQUEST, *requests]
+
+    async def _add_service_ips(self, service: Service, requests: Sequence[AddressRequest]) -> tuple[IPInterface, ...]:
+        """Return the IPs of a service, followed by a new IP for each request."""
+        _check_address_limit(service.spec.name, len(service.addresses) + len(requests))
+        added = [
+            await self._address_manager.allocate(OWNER_PREFIX + service.spec.name, request) for request in requests
+        ]
+        return (*service.addresses, *added)
+
+    async def follow_backends(self, name: str, members: Sequence[Member]) -> None:
+        """Give a service an IP in the networks of the local containers that it selects, where its placement says so."""
+        present = self._state.definitions.get(name)
+        if present is None:
+            return
+        awaits_backend = present.placement is Placement.AWAITS_BACKEND
+        if not awaits_backend and not missing_subnets(present, frozenset().union(*members)):
+            return
+        planner = self._member_finder.build_planner()
+        missing = planner.find_missing_subnets(present, members, has_backends=bool(self._state.backends(name)))
+        if not missing and not (awaits_backend and planner.has_known_network(members)):
+            return
+        async with self._lock:
+            addresses = await self._add_service_ips(present, [*map(DynamicIpRequest, missing)])
+            if self._state.definitions.get(name) != present:  # that change triggers the next attempt
+                return
+            is_labelled = present.spec.selector == service_label_selector(name)
+            placement = present.placement if is_labelled else Placement.FOLLOWS_BACKENDS
+            await self._store_service(replace(present, addresses=addresses, placement=placement))
 
     async def remove(self, name: str) -> None:
         """Remove a service from all hosts."""
@@ -155,12 +209,11 @@ class ServiceRegistry:
             ),
         )
 
-    async def _create_service(
-        self, spec: ServiceSpec, requests: Sequence[AddressRequest], external_ips: tuple[IPAddress, ...]
-    ) -> None:
+    async def _create_service(self, service: Service, requests: Sequence[AddressRequest]) -> None:
         """Allocate the service IPs and store the service. Release the IPs if any step fails."""
-        owner_id = OWNER_PREFIX + spec.name
+        owner_id = OWNER_PREFIX + service.spec.name
         expanded = self._address_manager.expand_dual_stack_requests(requests)
+        _check_address_limit(service.spec.name, len(expanded))
         used = self._service_count_by_ip
         for request in expanded:
             if isinstance(request, StaticIpRequest) and request.cidr.ip in used:
@@ -168,7 +221,7 @@ class ServiceRegistry:
         try:
             addresses = [await self._address_manager.allocate(owner_id, request) for request in expanded]
             addresses.sort(key=lambda address: (address.version, address.ip.packed))
-            await self._store_service(Service(spec, tuple(addresses), external_ips))
+            await self._store_service(replace(service, addresses=tuple(addresses)))
         except BaseException:
             with trio.CancelScope(shield=True), suppress(NotFound):
                 await self._address_manager.release(owner_id, None)
@@ -188,8 +241,8 @@ def _requests_for_new_subnets(
 ) -> list[AddressRequest]:
     """Return the IPAM requests for the subnets in which an existing service has no service IP yet.
 
-    Raise `Conflict` if the service would get too many IPs. Also raise it if all requested subnets are new, and the
-    existing service has different settings or an external IP.
+    Raise `Conflict` if all requested subnets are new, and the existing service has different settings or an external
+    IP.
     """
     existing = [DynamicIpRequest(address.network) for address in service.addresses]
     further = [request for request in requests if request not in existing]
@@ -199,11 +252,14 @@ def _requests_for_new_subnets(
             f"the service {spec.name} exists in another network and {reason}; choose another service name, "
             f"or run `weave service rm {spec.name}` and restart the container"
         )
-    if len(existing) + len(further) > MAX_ADDRESSES:
-        raise Conflict(
-            f"the service {spec.name} has reached the limit of {MAX_ADDRESSES} service IPs; choose another service name"
-        )
     return further
+
+
+def _check_address_limit(name: str, count: int) -> None:
+    if count > MAX_ADDRESSES:
+        raise Conflict(
+            f"the service {name} has reached the limit of {MAX_ADDRESSES} service IPs; choose another service name"
+        )
 
 
 def _require_matching_service_ips(service: Service, requests: Sequence[AddressRequest]) -> None:

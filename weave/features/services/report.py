@@ -6,6 +6,7 @@ from weave.addresses import IPAddress
 from weave.api.services import BackendReport, ServiceReport
 from weave.api.vip import VipReport
 from weave.features.services.gossip import Backend, Service
+from weave.features.services.networks import subnet_of_backend
 from weave.features.services.state import ServiceState
 from weave.names import PeerName
 
@@ -25,8 +26,8 @@ def service_reports(
     the seconds since it last had a healthy backend.
     """
 
-    def backend(peer: PeerName, member: Backend) -> BackendReport:
-        return {
+    def backend(service: Service, peer: PeerName, member: Backend) -> BackendReport:
+        row: BackendReport = {
             "Address": str(member.address),
             "ContainerID": containers.get(member.address, ""),
             "NickName": nicknames.get(peer) or peer,
@@ -34,6 +35,10 @@ def service_reports(
             "State": member.state.name.lower() if peer in reachable else "unreachable",
             "SeesClients": not member.needs_masquerade,
         }
+        service_ips = {ip.network: str(ip.ip) for ip in service.addresses if ip.version == member.address.version}
+        if len(service_ips) > 1 and (subnet := subnet_of_backend(service, member)) is not None:
+            row["ServiceIP"] = service_ips[subnet]
+        return row
 
     return [
         {
@@ -48,7 +53,7 @@ def service_reports(
             "Sticky": service.spec.is_sticky,
             "Near": service.spec.prefers_local_backends,
             "Backends": [
-                backend(peer, backend_state)
+                backend(service, peer, backend_state)
                 for peer, host_backends in state.backends(name).items()
                 for backend_state in host_backends
             ],

@@ -2,7 +2,8 @@
 
 Both sides of a network partition may create the same service, with the same version and different service IPs. All
 hosts then use the definition from the peer with the lowest name (`weave.controllers.lww`). The other definition is
-reported as a conflict until an operator changes or removes the service.
+reported as a conflict until an operator changes or removes the service. Two definitions that share a service IP do not
+conflict: two hosts have extended one service to further networks, and the loser repeats its change.
 """
 
 from collections.abc import Iterable, Mapping
@@ -19,7 +20,7 @@ class ServiceState:
     """Stores the replicated service definitions and the backends that each host reports."""
 
     def __init__(self) -> None:
-        self.definitions = LwwMap[str, Service](lambda winner, loser: winner.addresses != loser.addresses)
+        self.definitions = LwwMap[str, Service](lambda winner, loser: {*winner.addresses}.isdisjoint(loser.addresses))
         self.backend_table = PerPeerMap[str, tuple[Backend, ...]]()
         self.imported_backend_pools: dict[str, Pools] = {}
         """The backend pools of the services that are imported from joined clusters. No service has such a name."""
@@ -45,7 +46,7 @@ class ServiceState:
         )
 
     def conflicting_definitions(self, name: str) -> list[Service]:
-        """Return the service definitions that lost a concurrent write and whose IPs differ from the winner's."""
+        """Return the service definitions that lost a concurrent write and share no IP with the winner."""
         return [*self.definitions.conflicting_values(name).values()]
 
     def auto_resolvable_conflicts(self, me: PeerName) -> list[str]:

@@ -36,6 +36,7 @@ class BridgeAddressManager:
         self._netns_fd = namespace
         self._repair_log = repairs
         self.has_turned_on_ip_forwarding = False
+        self._do_vips_need_forwarding = False
         self._addresses: set[IPInterface] = set()
         self._masqueraded_addresses: set[IPInterface] = set()
         """The addresses that are exposed with masquerading, which applies to their subnets."""
@@ -62,8 +63,9 @@ class BridgeAddressManager:
         self._addresses = set(inspection.interface_addresses(self._netlink, self._overlay.bridge_index))
 
     def reconcile(self) -> None:
-        """Add missing addresses to the bridge. Also enable IPv4 forwarding if an IPv4 subnet is masqueraded."""
-        if any(address.version == 4 for address in self._masqueraded_addresses) and self._enable_ip_forwarding():
+        """Add missing addresses to the bridge. Also enable IPv4 forwarding if masquerading or a VIP needs it."""
+        is_masquerading = any(address.version == 4 for address in self._masqueraded_addresses)
+        if (is_masquerading or self._do_vips_need_forwarding) and self._enable_ip_forwarding():
             self._repair_log.record(
                 "forward",
                 "another program set net.ipv4.ip_forward to 0, which cut off containers from "
@@ -87,7 +89,7 @@ class BridgeAddressManager:
         missing = list(in_order(set(interfaces) - self._addresses))
         self._masqueraded_addresses = set(masqueraded)
         self._addresses = set(interfaces)
-        await self._set_bridge_subnets(self._addresses)
+        await self._overlay.set_bridge_addresses(frozenset(self._addresses))
         self._add_addresses(missing)
         await self._update_masquerading()
         await self._announce_addresses(missing)
@@ -96,7 +98,7 @@ class BridgeAddressManager:
         """Add an address to the bridge; return whether the address is new."""
         if interface in self._addresses:
             return False
-        await self._set_bridge_subnets({*self._addresses, interface})
+        await self._overlay.set_bridge_addresses(frozenset({*self._addresses, interface}))
         self._add_addresses([interface])
         self._addresses.add(interface)
         await self._announce_addresses([interface])
@@ -113,7 +115,7 @@ class BridgeAddressManager:
         known = interface in self._addresses
         self._addresses.discard(interface)
         self._netlink.run_collecting_errors([messages.delete_address(self._overlay.bridge_index, interface)])
-        await self._set_bridge_subnets(self._addresses)
+        await self._overlay.set_bridge_addresses(frozenset(self._addresses))
         return known
 
     async def expose(self, interface: IPInterface, *, masquerade: bool) -> None:
@@ -150,8 +152,11 @@ class BridgeAddressManager:
                     extra=fields(subnet=subnet),
                 )
 
-    async def _set_bridge_subnets(self, addresses: Collection[IPInterface]) -> None:
-        await self._overlay.set_bridge_subnets(frozenset(address.network for address in addresses))
+    def require_ip_forwarding(self, *, is_required: bool) -> None:
+        """Set whether VIPs need IPv4 forwarding. If so, enable forwarding, and keep it enabled."""
+        self._do_vips_need_forwarding = is_required
+        if is_required:
+            self._enable_ip_forwarding()
 
     def _enable_ip_forwarding(self) -> bool:
         """Enable IPv4 forwarding; return False if it was enabled already."""
@@ -164,7 +169,8 @@ class BridgeAddressManager:
         if was_off:
             self.has_turned_on_ip_forwarding = True
             log.info(
-                "IPv4 forwarding enabled for masqueraded container subnets", extra=fields(bridge=self._config.bridge)
+                "IPv4 forwarding enabled for masqueraded container subnets or VIPs",
+                extra=fields(bridge=self._config.bridge),
             )
         return was_off
 

@@ -20,9 +20,10 @@ chains handle the most frequent packets.
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from contextlib import suppress
 
-from weave.addresses import IPAddress, IPNetwork, ip_network
+from weave.addresses import IPAddress, IPInterface, IPNetwork, ip_network
 from weave.netlink.conntrack import NatEntry
 from weave.nft.hooks import GUARD, NAT
+from weave.nft.host_snat import host_snat
 from weave.nft.snat_marker import mark_forwarded_rule, marker_chain
 from weave.nft.table import IP, MASQUERADE, Chain, Table, address_sets, anonymous_set, base_chain, commented_rule
 
@@ -139,7 +140,7 @@ def nat_table(
     bridge: str,
     local: frozenset[IPAddress] | None = None,
     joined: Sequence[tuple[IPNetwork, IPNetwork]] = (),
-    bridge_subnets: Collection[IPNetwork] = (),
+    bridge_addresses: Collection[IPInterface] = (),
 ) -> Table | None:
     """Return the nftables table that masquerades these container subnets; None if `subnets` is empty.
 
@@ -155,20 +156,21 @@ def nat_table(
     Containers of other clusters are not external hosts, and always keep their source. With `local`, packets to other
     clusters are SNATed to their own source IP too.
 
-    Containers in one of the `bridge_subnets` that covers a masqueraded subnet are not external hosts either. Their
-    bridged packets, which br_netfilter shows to the chain without an input interface, keep their source.
+    Containers in a subnet of the `bridge_addresses` that covers a masqueraded subnet are not external hosts either.
+    Their bridged packets, which br_netfilter shows to the chain without an input interface, keep their source.
     """
     ordered = _sort_subnets(subnets)
     if not ordered:
         return None
+    snat = host_snat(bridge_addresses)
     masquerading = [
         *_joined_cluster_exemptions(bridge, joined),
-        *_covering_subnet_exemptions(bridge, ordered, _sort_subnets(bridge_subnets)),
-        *_masquerade_rules(bridge, ordered),
+        *_covering_subnet_exemptions(bridge, ordered, _sort_subnets({address.network for address in bridge_addresses})),
+        *_masquerade_rules(bridge, ordered, snat.statement),
     ]
     marking = [marker_chain(), base_chain(NAT, "mark_snat", [mark_forwarded_rule(bridge)])]
     if local is None:
-        return Table(NAT, [], [base_chain(NAT, SOURCE_CHAIN, masquerading), *marking])
+        return Table(NAT, [], [*snat.chains, base_chain(NAT, SOURCE_CHAIN, masquerading), *marking])
     exempt = [
         commented_rule(f'oifname "{bridge}" {ip} daddr @{LOCAL}{version} accept', "keep sources for local containers")
         for version, ip in IP.items()
@@ -178,6 +180,7 @@ def nat_table(
         NAT,
         address_sets(LOCAL, local),
         [
+            *snat.chains,
             base_chain(NAT, "keep_source", identity_snat),
             base_chain(NAT, SOURCE_CHAIN, [*exempt, *masquerading]),
             *marking,
@@ -207,12 +210,12 @@ def _covering_subnet_exemptions(
                 )
 
 
-def _masquerade_rules(bridge: str, subnets: Sequence[IPNetwork]) -> Iterator[str]:
+def _masquerade_rules(bridge: str, subnets: Sequence[IPNetwork], snat_to_host: str) -> Iterator[str]:
     for subnet in subnets:
         ip = IP[subnet.version]
         comment = f"{MASQUERADE_COMMENT} {subnet}"
         yield commented_rule(
-            f'oifname "{bridge}" {ip} daddr {subnet} {ip} saddr != {subnet} {MASQUERADE}', f"{comment} in"
+            f'oifname "{bridge}" {ip} daddr {subnet} {ip} saddr != {subnet} {snat_to_host}', f"{comment} in"
         )
         yield commented_rule(
             f'oifname != "{bridge}" {ip} saddr {subnet} {ip} daddr != {subnet} {MASQUERADE}', f"{comment} out"

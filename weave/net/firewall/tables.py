@@ -5,7 +5,7 @@ from math import inf
 
 import trio
 
-from weave.addresses import IPAddress, IPNetwork, ip_address
+from weave.addresses import IPAddress, IPInterface, IPNetwork, ip_address
 from weave.net import naming
 from weave.net.firewall.ruleset import (
     LOCAL,
@@ -35,8 +35,7 @@ class WeaveFirewallTables:
     def __init__(self, config: DatapathConfig, kernel: Nftables) -> None:
         self.allowed_vteps: frozenset[IPAddress] = frozenset()
         self.subnets_to_masquerade: frozenset[IPNetwork] = frozenset()
-        self.bridge_subnets: frozenset[IPNetwork] = frozenset()
-        """The subnets in which the bridge has an address of the host."""
+        self.bridge_addresses: frozenset[IPInterface] = frozenset()
         self.snat_exempt_container_ips: frozenset[IPAddress] | None = None
         """The local containers that see the addresses of external clients despite masquerading; None turns that off."""
         self._conntrack_cleaner = ConntrackCleaner("masquerade", self._stale_conntrack_filter)
@@ -100,7 +99,7 @@ class WeaveFirewallTables:
         config = self._config
         guard = vxlan_filter_table(
             self.allowed_vteps,
-            None if config.route_subnets else self.bridge_subnets,
+            None if config.route_subnets else {address.network for address in self.bridge_addresses},
             bridge=config.bridge,
             mac=naming.bridge_mac(config.peer),
             port=config.port,
@@ -110,6 +109,6 @@ class WeaveFirewallTables:
             bridge=config.bridge,
             local=self.snat_exempt_container_ips,
             joined=config.joined_ranges,
-            bridge_subnets=self.bridge_subnets,
+            bridge_addresses=self.bridge_addresses,
         )
         return [guard] if nat is None else [guard, nat]

@@ -72,6 +72,11 @@ def enable_ipv4_forwarding() -> bool:
     return True
 
 
+def disable_ipv4_forwarding() -> None:
+    """Disable IPv4 forwarding. Raises `OSError`."""
+    _write("ipv4/ip_forward", 0)
+
+
 def set_route_localnet(interface: str, *, enabled: bool) -> None:
     """Allow or forbid packets with addresses in 127.0.0.0/8 on an interface. Raises `OSError`."""
     _write(f"ipv4/conf/{interface}/route_localnet", int(enabled))

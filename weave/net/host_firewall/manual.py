@@ -14,7 +14,7 @@ def manual_firewall_instructions(bridge: str, ranges: Sequence[IPNetwork], ports
     return "\n".join(
         [
             "The router does not change the firewall of this host. If the firewall drops by default, add these rules.",
-            "Rules marked (exposed) are needed on hosts that run `weave expose`.",
+            "Rules marked (exposed) are needed with `weave expose`, external IPs or egress IPs.",
             "",
             "iptables (and ip6tables):",
             *_indent_lines(_iptables_commands(bridge, ranges, ports)),

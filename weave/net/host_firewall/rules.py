@@ -7,7 +7,7 @@ table. So weave's rules go into the table that drops, in a separate chain for ea
     FORWARD          other programs' rules, then the jump to WEAVE-FORWARD, then the default drop
     WEAVE-FORWARD    from the bridge to the bridge: accept
                      to another container network's bridge: return
-                     from or to a subnet of `weave expose`: accept
+                     from or to a subnet of `weave expose` or of a VIP: accept
     INPUT            the same order, with a jump to WEAVE-INPUT
     WEAVE-INPUT      from the bridge: accept DNS, otherwise return
                      the ports that peers connect to: accept

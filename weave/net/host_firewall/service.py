@@ -61,7 +61,7 @@ class HostFirewall:
         self._repair_log = repairs
         self._exposed_subnets: frozenset[IPNetwork] | None = None
         """None until the first `set_exposed_subnets`, so that the rules of the previous router process stay."""
-        self._egress_subnets = frozenset[IPNetwork]()
+        self._vip_subnets = frozenset[IPNetwork]()
         """After a restart, the caller must restore these subnets before the first `set_exposed_subnets`."""
         self._last_written_rules: dict[tuple[str, NetfilterHook], LastWrittenRules] = {}
         """The router's last write to each table."""
@@ -77,15 +77,15 @@ class HostFirewall:
             self._exposed_subnets = subnets
             await self.reconcile()
 
-    async def set_egress_subnets(self, subnets: frozenset[IPNetwork]) -> None:
-        """Set the container subnets that this host forwards for an egress IP, although they are not exposed."""
-        if subnets != self._egress_subnets:
-            self._egress_subnets = subnets
+    async def set_vip_subnets(self, subnets: frozenset[IPNetwork]) -> None:
+        """Set the container subnets that this host forwards for VIPs, although they are not exposed."""
+        if subnets != self._vip_subnets:
+            self._vip_subnets = subnets
             await self.reconcile()
 
     @property
     def _forwarded_subnets(self) -> frozenset[IPNetwork]:
-        return self._egress_subnets.union(self._exposed_subnets or ())
+        return self._vip_subnets.union(self._exposed_subnets or ())
 
     async def reconcile(self) -> None:
         """Read the filter tables of this host, and add the rules that weave's traffic needs."""

@@ -21,10 +21,11 @@ from typing import Any
 
 import trio
 
-from weave.addresses import IPAddress, ip_network
+from weave.addresses import IPAddress, IPNetwork, ip_network
 from weave.errors import EnvironmentFailure
 from weave.foreign_interfaces import ForeignInterface
 from weave.logs import fields
+from weave.networks import most_specific_subnet
 from weave.nft.hooks import HTTP_PROXY
 from weave.npc.endpoints import NetworkEndpoint
 from weave.npc.http.config import CHROOT, CONFIGURATION, CONTROL, HOST_IPS, MAX_CONNECTIONS, render_configuration
@@ -88,20 +89,17 @@ def static_routes_and_neighbours(
 
 
 def map_container_ips_to_host_ips(endpoints: Sequence[NetworkEndpoint]) -> dict[str, str]:
-    """Map each local container IP to this host's IP in the same subnet."""
-    subnets = {
-        subnet: str(address)
-        for endpoint in endpoints
-        if endpoint.is_local and endpoint.is_host_interface
-        for subnet in map(ip_network, endpoint.subnets)
-        for address in reversed(endpoint.addresses)
-        if address in subnet
-    }
+    """Map each local container IP to this host's IP in the same network, to which the router SNATs its clients."""
+    host_ips: dict[IPNetwork | None, str] = {}
+    for endpoint in endpoints:
+        if endpoint.is_local and endpoint.is_host_interface:
+            subnets = [*map(ip_network, endpoint.subnets)]
+            for address in endpoint.addresses:
+                host_ips.setdefault(most_specific_subnet(address, subnets), str(address))
     return {
-        str(address): host
+        str(address): host_ips[subnet]
         for address in _list_local_ips(endpoints)
-        for subnet, host in subnets.items()
-        if address in subnet
+        if (subnet := most_specific_subnet(address, filter(None, host_ips))) is not None
     }
 
 

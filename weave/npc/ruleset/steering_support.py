@@ -67,6 +67,8 @@ def proxy_mark_table_commands(new: ProxyRedirects) -> Iterator[str]:
     yield f"add rule {OWN} unmark {fwmark_match(FROM_PROXY)} ct status dnat meta mark set meta mark ^ {FROM_PROXY}"
     # A node always reaches its own pods. Its address does not identify it, because masqueraded clients have it too.
     yield f'add rule {OWN} own oifname "{new.bridge}" meta l4proto tcp {set_fwmark_statement(FROM_HOST)}'
+    # After DNAT of a published port, the output hook still reports the interface of the original destination.
+    yield f'add rule {OWN} own oifname "lo" ct status dnat meta l4proto tcp {set_fwmark_statement(FROM_HOST)}'
     yield f"add chain {OWN} after_snat"
     yield (
         f"add rule {OWN} restore_source ct status snat ct direction original meta l4proto tcp "

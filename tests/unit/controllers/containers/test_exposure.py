@@ -129,3 +129,28 @@ async def test_an_address_that_a_person_gave_the_bridge_is_left_alone(autojump_c
         assert (made.kernel.bridge, made.kernel.own) == ({OWN, by_hand}, {OWN})
         assert [item.addresses for item in made.endpoint_publisher.local_endpoints()] == [(OWN,)]
         assert made.service.lookup("weave:expose") == [OWN]
+
+
+async def test_a_vip_gateway_opens_nothing_and_leaves_nothing(autojump_clock: MockClock) -> None:
+    subnet = parse_ip_interface("10.32.0.129/25").network
+    async with fake_host() as made:
+        before = await made.state()
+        await made.exposure.ensure_vip_gateway(subnet)
+        assert made.exposure.bridge_subnets >= {subnet}
+        assert not made.exposure.is_exposed
+        assert not made.exposure.is_masquerading
+        await made.exposure.remove_vip_gateway(subnet)
+        assert await made.state() == before
+
+
+@pytest.mark.parametrize("hides_first", [False, True])
+async def test_an_ip_stays_while_it_is_exposed_or_a_vip_gateway(hides_first: bool, autojump_clock: MockClock) -> None:
+    subnet = parse_ip_interface("10.32.0.129/25").network
+    async with fake_host() as made:
+        await expose(made, f"net:{subnet}")
+        await made.exposure.ensure_vip_gateway(subnet)
+        steps = [lambda: made.exposure.unexpose(()), lambda: made.exposure.remove_vip_gateway(subnet)]
+        await steps[not hides_first]()
+        assert subnet in made.exposure.bridge_subnets
+        await steps[hides_first]()
+        assert subnet not in made.exposure.bridge_subnets

@@ -1,23 +1,13 @@
 """The tables that isolate container networks. Lab tests send packets through them."""
 
 from dataclasses import replace
-from ipaddress import ip_address, ip_network
+from ipaddress import ip_network
 
 from weave.addresses import IPNetwork
-from weave.controllers.networks.isolation_ruleset import (
-    HostIsolationConfig,
-    is_blocked_by_isolation,
-    isolation_tables,
-    outermost_subnets,
-)
+from weave.controllers.networks.isolation_ruleset import HostIsolationConfig, isolation_tables
 
 FRONT, BACK = ip_network("10.40.1.0/24"), ip_network("10.40.2.0/24")
 HOST = HostIsolationConfig("weave", "02:00:00:00:00:01")
-
-
-def test_nested_subnets_are_isolated_as_one() -> None:
-    inner, six = ip_network("10.40.1.128/25"), ip_network("fd00::/64")
-    assert outermost_subnets([inner, six, BACK, FRONT, FRONT]) == [FRONT, BACK, six]
 
 
 def test_tables_depend_on_subnets_and_ports_but_not_on_their_order() -> None:
@@ -41,13 +31,6 @@ def test_other_bridges_reach_only_exposed_subnets() -> None:
 
 def test_an_isolated_subnet_is_closed_unless_that_subnet_is_exposed() -> None:
     assert f"daddr {{ {BACK} }} counter drop" in routed_rules(FRONT, BACK, exposed=f"10.32.0.0/12 {FRONT}")
-
-
-def test_a_destination_is_isolated_from_a_container_outside_its_network() -> None:
-    subnets, one, other = [ip_network("10.40.1.0/24"), ip_network("10.40.2.0/24")], "10.40.1.2", "10.40.2.2"
-    assert is_blocked_by_isolation(subnets, [ip_address(one)], ip_address(other))
-    assert not is_blocked_by_isolation(subnets, [ip_address(one), ip_address("10.40.2.3")], ip_address(other))
-    assert not is_blocked_by_isolation(subnets, [ip_address(one)], ip_address("192.0.2.1"))
 
 
 def test_a_closed_range_drops_the_lan_except_in_exposed_subnets() -> None:

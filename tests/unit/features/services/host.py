@@ -5,6 +5,7 @@ from contextlib import nullcontext
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 import trio
@@ -14,7 +15,7 @@ from tests.unit.controllers.host import FakeMesh
 from tests.unit.controllers.presence.fakes import ScriptedPresence
 from tests.unit.nft.test_managed import FakeKernel
 from weave.address_ranges import AddressRanges
-from weave.addresses import IPAddress, IPInterface, ip_network, parse_ip_interface
+from weave.addresses import IPAddress, IPInterface, IPNetwork, ip_network, parse_ip_interface
 from weave.api.address_request import AddressRequest, StaticIpRequest
 from weave.api.control import ContainerAttachment
 from weave.controllers.containers.names import NameRegistrar
@@ -34,9 +35,13 @@ from weave.hooks import Hook, QueryHook
 from weave.mesh.gossip.entries import ChannelChange
 from weave.names import PeerName
 from weave.net import Endpoint
+from weave.networks import NetworkMap
 from weave.nft import conntrack, managed
 
 ME, PEER = (PeerName(f"02:00:00:00:00:0{number}") for number in (1, 2))
+
+
+COMMON_SUBNET = ip_network("10.32.0.0/12")
 
 
 class Addresses:
@@ -45,6 +50,7 @@ class Addresses:
     def __init__(self) -> None:
         self.allocated: dict[str, list[IPInterface]] = {}
         self.find_address_conflict = QueryHook()
+        self.default_subnets = (COMMON_SUBNET,)
         self._count = 0
 
     def expand_dual_stack_requests(self, requests: Sequence[AddressRequest]) -> Sequence[AddressRequest]:
@@ -54,6 +60,8 @@ class Addresses:
         self._count += 1
         is_specific = isinstance(request, StaticIpRequest)
         address = request.cidr if is_specific else parse_ip_interface(f"10.32.1.{self._count}/12")
+        if not is_specific and request.subnet not in (None, COMMON_SUBNET):
+            address = parse_ip_interface(f"{request.subnet[100 + self._count]}/{request.subnet.prefixlen}")
         self.allocated.setdefault(owner_id, []).append(address)
         return address
 
@@ -125,6 +133,10 @@ class Host:
             containers=SimpleNamespace(attachments=list),
             datapath=SimpleNamespace(restore_table_before_snat=lambda _table: None),
         )
+        self.networks = SimpleNamespace(network_map=NetworkMap(), on_changed=Hook())
+        gateways = SimpleNamespace(
+            on_prepared=Hook(), request=lambda *_: None, is_prepared=lambda _vip: True, prepare=AsyncMock()
+        )
         vips = VipFeature(router)
         dnat = external_ips.build(router, vips).controller
         self.services = ServiceController(
@@ -146,6 +158,8 @@ class Host:
             handover=vips.controller.handover,
             host_drain=vips.drain,
             dnat=dnat,
+            gateways=gateways,
+            networks=self.networks,
             presence=self.presence,
         )
 
@@ -160,10 +174,14 @@ class Host:
 
     def attach(self, name: str, address: str, **labels: str) -> ContainerAttachment:
         mac = f"02:00:00:00:01:{len(self.attachments):02x}"
-        addresses = (parse_ip_interface(f"{address}/12"),)
+        addresses = (parse_ip_interface(address if "/" in address else f"{address}/12"),)
         self.attachments.append(ContainerAttachment(name, "ethwe", mac, addresses, 1450, Path(name), labels=labels))
         self.services.containers_changed()
         return self.attachments[-1]
+
+    def add_network(self, name: str, subnet: IPNetwork) -> None:
+        self.networks.network_map = NetworkMap({**self.networks.network_map.names_by_subnet, subnet: name})
+        self.networks.on_changed()
 
     def receive_backends(self, service: str, *backends: Backend) -> None:
         change = ChannelChange(PEER, BACKENDS.encode_key(service), BACKENDS.encode(backends))

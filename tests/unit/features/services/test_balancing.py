@@ -8,10 +8,17 @@ from weave.addresses import IPAddress, parse_address, parse_ip_interface, parse_
 from weave.api.services import CHECK_INTERVAL_S, HealthCheck, ServicePort, ServiceSpec
 from weave.features.balancing.hosts import UsableBackendHosts
 from weave.features.balancing.pools import BackendAddress, Frontend, Pool
-from weave.features.services.balancing import eligible_backends, external_ip_pools, pools_for_client, service_ip_pools
+from weave.features.services.balancing import (
+    eligible_backends,
+    external_ip_pools,
+    pools_for_container,
+    service_ip_pools,
+)
 from weave.features.services.gossip import Backend, BackendState, Service
 from weave.features.services.health import RECHECK_S, BackendHealth
+from weave.features.services.networks import backends_in_subnets
 from weave.names import PeerName
+from weave.networks import NetworkMap
 
 H1, H2, H3 = (PeerName(f"00:00:00:00:00:0{number}") for number in (1, 2, 3))
 WEB1, SICK, WEB2, NEW = (parse_address(f"10.32.0.{number}") for number in range(1, 5))
@@ -50,8 +57,8 @@ def test_clients_use_the_backends_that_are_up_on_reachable_hosts(
     me: PeerName, reachable: set[PeerName], recent: set[PeerName], prefer_local: bool, expected: list[IPAddress]
 ) -> None:
     hosts = UsableBackendHosts(me, frozenset(reachable), last_resort=frozenset(recent))
-    assert eligible_backends(BACKENDS, V4, hosts, prefer_local=prefer_local) == expected
-    assert eligible_backends(BACKENDS, V6, hosts, prefer_local=prefer_local) == []
+    assert eligible_backends(backends_in_subnets(SHOP, BACKENDS, [V4]), hosts, prefer_local=prefer_local) == expected
+    assert eligible_backends(backends_in_subnets(SHOP, BACKENDS, [V6]), hosts, prefer_local=prefer_local) == []
 
 
 def test_routed_clients_prefer_local_backends_and_the_other_backends_keep_their_connections() -> None:
@@ -75,7 +82,7 @@ def test_the_flows_of_a_failed_host_move_only_if_another_backend_is_ready(
 
 def test_a_stopped_host_is_preferred_to_a_silent_host() -> None:
     hosts = UsableBackendHosts(H3, frozenset({H3}), standby=frozenset({H2}), last_resort=frozenset({H1}))
-    assert eligible_backends(BACKENDS, V4, hosts, prefer_local=False) == [WEB2]
+    assert eligible_backends(backends_in_subnets(SHOP, BACKENDS, [V4]), hosts, prefer_local=False) == [WEB2]
 
 
 def test_an_external_ip_has_the_backends_of_all_subnets_but_a_container_only_those_of_its_own() -> None:
@@ -85,7 +92,7 @@ def test_an_external_ip_has_the_backends_of_all_subnets_but_a_container_only_tho
         WEB2,
         ELSEWHERE,
     ]
-    found = pools_for_client(SHOP, [SECOND], BACKENDS, ALL, has_external_ips=True)
+    found = pools_for_container(SHOP, [SECOND], NetworkMap(), BACKENDS, ALL)
     assert {frontend.address for frontend in found} == {SHOP.addresses[1].ip, EXTERNAL_IP}
     assert found[ports].active_backends == (BackendAddress(ELSEWHERE, 500),)
 
@@ -103,7 +110,7 @@ def test_all_ingress_hosts_hash_sticky_clients_over_the_same_backends(ingress: P
 def test_near_applies_to_containers_and_without_affinity_to_external_clients(is_sticky: bool) -> None:
     service = replace(SHOP, spec=replace(SHOP.spec, is_sticky=is_sticky, prefers_local_backends=True))
     frontend, remote = Frontend(EXTERNAL_IP, "tcp", 80), BackendAddress(WEB2, 8080)
-    assert remote in pools_for_client(service, [V4], BACKENDS, ALL, has_external_ips=True)[frontend].standby_backends
+    assert remote in pools_for_container(service, [V4], NetworkMap(), BACKENDS, ALL)[frontend].standby_backends
     assert (remote in external_ip_pools(service, BACKENDS, ALL)[frontend].active_backends) == is_sticky
 
 

@@ -8,10 +8,10 @@ import trio
 from trio.testing import MockClock
 
 from tests.unit.features.services.host import PEER, Host
-from weave.addresses import parse_address, parse_ip_interface
+from weave.addresses import parse_address, parse_ip_interface, parse_network
 from weave.api.address_request import StaticIpRequest
 from weave.api.errors import Conflict, NotFound
-from weave.api.services import HealthCheck, ServicePort, ServiceSpec
+from weave.api.services import HealthCheck, ServicePort, ServiceSpec, count_backends
 from weave.controllers.presence.limits import FAIL_AFTER_S, HOLD_S, RETAIN_S
 from weave.errors import EnvironmentFailure, LocalError
 from weave.features.balancing.frontend_table import EMPTY
@@ -257,3 +257,15 @@ async def test_the_loops_sleep_until_there_is_a_service(
     assert await loops_that_wake() == set()
     await host.services.add(SHOP)
     assert await loops_that_wake() >= {"services", "services-resync", "services-gc"}
+
+
+async def test_a_service_follows_its_backend_into_another_network(host: Host, autojump_clock: MockClock) -> None:
+    host.add_network("wiki", parse_network("10.42.7.0/24"))
+    host.attach("web", "10.42.7.2/24", app="web")
+    host.attach("db", "10.42.7.3/24")
+    assert await host.backends_in("db") == {Frontend(parse_address("10.42.7.102"), "tcp", 80): {"10.42.7.2"}}
+    assert await host.backends_in("client") == {HTTP: {LOCAL, REMOTE}}
+    [report] = host.services.reports()
+    assert (len(report["Backends"]), count_backends(report)) == (3, (2, 2))
+    [(exported, backends)] = host.services.services_with_local_backends().values()
+    assert ([address.ip for address in exported.addresses], backends) == ([SERVICE_IP], [parse_address(LOCAL)])

@@ -11,6 +11,7 @@ from weave.api.services import BackendReport, ServiceReport
 from weave.api.vip import VipReport
 from weave.cli.service import add
 from weave.features.services.findings import START_S, explain_failure, service_findings, virtual_servers
+from weave.networks import NetworkMap
 
 
 def backend(state: str, reason: str = "", host: str = "h2") -> BackendReport:
@@ -146,5 +147,5 @@ def client(address: str, peer: str = "new", container: str = "c") -> EndpointRep
 def test_a_service_explains_why_a_client_cannot_use_it(
     service: ServiceReport, source: EndpointReport | None, destination: str, text: str
 ) -> None:
-    found = [step.text for step in explain_failure([service], ["old"], source, ip_address(destination))]
+    found = [step.text for step in explain_failure([service], ["old"], source, ip_address(destination), NetworkMap())]
     assert [text in line for line in found] == ([True] if text else [])

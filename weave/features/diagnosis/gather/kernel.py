@@ -41,6 +41,8 @@ from weave.netlink.codec import Message
 from weave.netlink.connection import Netlink, NetlinkFailure
 from weave.netlink.constants import IFLA_BRPORT_ISOLATED, IFLA_BRPORT_STATE, NETLINK_NETFILTER, NUD_PERMANENT
 from weave.netlink.replies import Neighbour, NetworkDevice, read_neighbour, read_route
+from weave.nft.hooks import EGRESS_REROUTE, REROUTE_EXEMPT_SET, VIA_EGRESS_IP
+from weave.nft.kernel import Nftables
 from weave.nft.runner import strip_warnings
 from weave.system.proc_net import parse_counters, parse_socket_address
 
@@ -82,6 +84,8 @@ def read_netns_facts_for_destination(
         lookup = messages.get_route(
             destination, port=(PROTOCOLS[protocol], port) if port and protocol in PROTOCOLS else None
         )
+        if _is_rerouted(netlink, lookup, destination):
+            lookup = policy_routing.with_mark(lookup, VIA_EGRESS_IP)
         return NetnsFactsForDestination(
             _look_up_route(netlink, lookup),
             read_ruleset() if reads_rules else FirewallRuleset(),
@@ -91,6 +95,14 @@ def read_netns_facts_for_destination(
             int(read_sysctls([TCP_IDLE_TIMEOUT]).get(TCP_IDLE_TIMEOUT, 0)),
             _read_policy_routes(netlink, lookup, source),
         )
+
+
+def _is_rerouted(netlink: Netlink, lookup: Message, destination: IPAddress) -> bool:
+    """Return whether this container marks its connections to an address, so that they use its egress IP."""
+    if destination.version != 4 or _look_up_route(netlink, lookup).gateway is None:
+        return False
+    bounds = Nftables().element_keys(EGRESS_REROUTE, REROUTE_EXEMPT_SET)  # the starts and ends of the intervals
+    return bool(bounds) and sum(bound <= destination.packed for bound in bounds) % 2 == 0
 
 
 def _read_policy_routes(netlink: Netlink, lookup: Message, source: IPAddress) -> tuple[PolicyRoute, ...]:

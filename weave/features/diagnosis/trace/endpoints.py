@@ -24,6 +24,7 @@ from weave.features.diagnosis.findings.containers import container_display_name,
 from weave.features.diagnosis.findings.host import hosts_by_underlay_ip, local_underlay_ips
 from weave.features.diagnosis.status import DnsStatus, EgressIp, Endpoint, PeerLink, RouterStatus
 from weave.labels import namespace_and_pod_name
+from weave.networks import most_specific_subnet
 
 THIS_HOST = "host"
 """The argument that refers to the local host."""
@@ -242,7 +243,13 @@ def _choose_endpoint_pairs(
         (pair for pair in pairs if pair[1].address in (pair[0].subnet or ())),  # subnets may be nested
         key=lambda pair: -(pair[0].subnet.prefixlen if pair[0].subnet else 0),
     )
-    for src, dst in [(src, dst) for src, dst in same_subnet if dst.subnet == src.subnet] or same_subnet or pairs:
+    subnets = {address.network for endpoint in status.endpoints for address in endpoint.addresses}
+    same_network = [
+        (src, dst)
+        for src, dst in same_subnet
+        if src.subnet == (dst.subnet or most_specific_subnet(dst.address, subnets))
+    ]
+    for src, dst in same_network or same_subnet or pairs:
         best.setdefault((dst.address.version, dst.overlay_endpoint.mac) if dst.overlay_endpoint else dst, (src, dst))
     return sorted(best.values(), key=lambda pair: pair[0].address.version)
 

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from weave.addresses import IPNetwork
-from weave.features.egress.forwarded_subnets import ForwardedSubnets
+from weave.controllers.networks.forwarded_subnets import ForwardedSubnets
 
 NONE = frozenset[IPNetwork]()
 ONE = frozenset({ip_network("10.2.0.0/24")})

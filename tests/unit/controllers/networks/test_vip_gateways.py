@@ -1,0 +1,128 @@
+"""The order in which a host prepares for VIPs, and what a restart keeps."""
+
+from ipaddress import ip_address, ip_network
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+import trio
+from trio.testing import MockClock
+
+from weave.addresses import IPNetwork
+from weave.controllers.component import in_start_order
+from weave.controllers.networks import vip_gateways
+from weave.controllers.networks.vip_gateways import GatewayUser, VipGatewayController
+from weave.hooks import Hook
+from weave.system.reconciler import running_reconcilers
+
+COMMON, SHOP, FULL = map(ip_network, ("10.32.0.0/12", "10.42.7.0/24", "10.42.8.0/29"))
+VIP = ip_address("192.0.2.50")
+
+
+class Host:
+    """Records what the controller does to the kernel, as the datapath, the isolation and the bridge's addresses."""
+
+    def __init__(self, socket: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+        self.socket = socket
+        self.steps: list[str] = []
+        self.is_forwarding = self.is_masquerading = False
+        self.interfaces = ["eth0", "eth1"]
+        self.guarded: frozenset[str] = frozenset()
+        self.exposed_subnets = frozenset[IPNetwork]()
+        self.vip_gateway_subnets = frozenset[IPNetwork]()
+        self.on_bridge_addresses_published = Hook()
+        monkeypatch.setattr(vip_gateways.sysctl, "is_forwarding", lambda _version: self.is_forwarding)
+        monkeypatch.setattr(vip_gateways.sysctl, "disable_ipv4_forwarding", lambda: self.steps.append("disable"))
+        monkeypatch.setattr(
+            vip_gateways.inspection,
+            "list_links",
+            lambda _netlink: [SimpleNamespace(index=1, name=name, kind="", master=0) for name in self.interfaces],
+        )
+
+    async def start_router(self, nursery: trio.Nursery) -> VipGatewayController:
+        allocator: Any = SimpleNamespace(default_subnets=(COMMON,), is_in_ipam_range=lambda _subnet: True)
+        controller = VipGatewayController(
+            self.socket, "weave", datapath=self, exposure=self, isolation=self, subnet_allocator=allocator
+        )
+        for _, component in in_start_order([controller.component]):
+            if component.restore_state is not None:
+                await component.restore_state()
+            for task in component.tasks:
+                await nursery.start(task)
+        self.steps.clear()
+        return controller
+
+    def set_vip_forwarding(self, _subnets: frozenset[IPNetwork], interfaces: frozenset[str]) -> None:
+        self.guarded = interfaces
+
+    async def apply_rules(self) -> None:
+        self.steps.append("isolate")
+
+    async def set_vip_subnets(self, subnets: frozenset[IPNetwork]) -> None:
+        self.is_forwarding |= bool(subnets)
+        self.steps.append(f"forward {len(subnets)}")
+
+    async def ensure_vip_gateway(self, subnet: IPNetwork) -> None:
+        if subnet == FULL:
+            await trio.sleep_forever()
+        self.vip_gateway_subnets |= {subnet}
+        self.steps.append("gateway")
+
+    async def remove_vip_gateway(self, subnet: IPNetwork) -> None:
+        self.vip_gateway_subnets -= {subnet}
+
+
+@pytest.fixture
+def host(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock) -> Host:
+    return Host(tmp_path / "weave.sock", monkeypatch)
+
+
+async def request(controller: VipGatewayController, *subnets: IPNetwork) -> None:
+    controller.request(GatewayUser.SERVICES, {VIP: subnets} if subnets else {})
+    controller.request(GatewayUser.EGRESS, {})
+    controller.set_routed_subnets(frozenset())
+    await trio.sleep(10)
+
+
+async def test_the_lan_is_blocked_before_the_host_forwards(host: Host, nursery: trio.Nursery) -> None:
+    controller = await host.start_router(nursery)
+    assert not controller.is_prepared(VIP)
+    await request(controller, SHOP)
+    assert host.steps == ["isolate", "forward 1", "isolate", "gateway"]
+    assert host.guarded == {"eth0", "eth1"}
+    assert controller.is_prepared(VIP)
+
+
+@pytest.mark.parametrize(
+    ("was_forwarding", "added", "is_disabled"), [(False, [], True), (True, [], False), (False, ["docker0"], False)]
+)
+async def test_forwarding_ends_with_the_last_vip_unless_another_program_may_need_it(
+    was_forwarding: bool, added: list[str], is_disabled: bool, host: Host, nursery: trio.Nursery
+) -> None:
+    host.is_forwarding = was_forwarding
+    await request(await host.start_router(nursery), SHOP)
+    host.interfaces += added
+    await request(await host.start_router(nursery))
+    assert ("disable" in host.steps) is is_disabled
+    assert not host.guarded
+    assert not host.vip_gateway_subnets
+
+
+async def test_a_restarted_router_removes_nothing_before_all_requests(host: Host, nursery: trio.Nursery) -> None:
+    await request(await host.start_router(nursery), SHOP)
+    controller = await host.start_router(nursery)
+    controller.request(GatewayUser.EGRESS, {})
+    await trio.sleep(10)
+    assert host.vip_gateway_subnets == {SHOP}
+    assert "forward 0" not in host.steps
+    controller.request(GatewayUser.SERVICES, {VIP: [SHOP]})
+    assert controller.is_prepared(VIP), "the host keeps its VIP without a gap"
+
+
+async def test_a_full_subnet_is_reported_and_delays_no_other_network(host: Host, nursery: trio.Nursery) -> None:
+    controller = await host.start_router(nursery)
+    await request(controller, FULL, SHOP)
+    assert host.vip_gateway_subnets == {SHOP}
+    assert controller.is_prepared(VIP)
+    assert f"cannot allocate a gateway IP in {FULL}" in str(running_reconcilers()[0].error)
