@@ -72,6 +72,7 @@ from weave.features.vip.events import (
 from weave.features.vip.failover import MonitoredVipGroup, OwnerMonitor, next_heartbeat_at
 from weave.features.vip.limits import (
     BACKOFF_S,
+    DEFENCE_INTERVAL_S,
     FIRST_CLAIM_S,
     FIRST_PROBES,
     GATEWAY_GRACE_S,
@@ -154,6 +155,7 @@ class _Vip:
     gateway_grace_until: float = inf
     successor_awaited_until: float = -inf
     abstain_until: float = -inf
+    defended_at: float = -inf
 
     def wake_at(self, now: float) -> float:
         """Return the time at which a timer next needs the VIP to be reevaluated."""
@@ -340,7 +342,8 @@ class VipLifecycle:
         if vip.candidacy.are_backends_unreachable and peer not in self._observed.hosts.connected:
             vip.is_partitioned = True
             return [vip]
-        if vip.phase is Phase.OWNER and vip.watch is None:
+        if vip.phase is Phase.OWNER and vip.watch is None and self._now >= vip.defended_at + DEFENCE_INTERVAL_S:
+            vip.defended_at = self._now
             self._effects.append(SendGratuitous(vip.address))
         return []
 

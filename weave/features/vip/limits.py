@@ -33,6 +33,8 @@ DEFEND_S = 8.0
 """How long an owner keeps a VIP for which its predecessor answers too. The predecessor notices within two renewals."""
 TIE_BREAK_S = 1.0
 """The time that the host with the higher hash adds to `YIELD_S` or `DEFEND_S`, so that only one host yields."""
+DEFENCE_INTERVAL_S = 2.0
+"""How often an owner answers DAD queries with a gratuitous ARP. A partitioned standby sends one with each heartbeat."""
 MISSED_GATEWAY_PROBES = 2
 GATEWAY_GRACE_S = 3 * RENEWAL_S
 """How long another host must reach its gateway while this host does not. If the gateway itself fails or recovers, all
