@@ -4,10 +4,8 @@ After a handover, the backend of a masqueraded connection still replies to the h
 switched off or has rebooted, the client gets neither replies nor resets. So the host that has imported the connection
 deletes its entry, and the client's next segment gets a reset.
 
-    the SNAT host                 the connections that are reset
-    has failed                    those on which the client has sent data since the last refresh
-    is no longer retained         all
-    has reconnected               those for which it has no conntrack entry
+If presence reports the SNAT host as failed, all its connections are reset. If the host reconnects before that, it is
+asked which connections it still has.
 
 A client that only receives sends no segment by itself, so it gets an out-of-window ACK, which it must acknowledge.
 """
@@ -31,8 +29,8 @@ log = logging.getLogger("weave.vip")
 
 DEBOUNCE_S = 0.5
 """Lets the batches of a handover share one scan."""
-RESCAN_S = 5.0
-"""How often the connections of a failed host are checked for data, and a host that does not answer is asked again."""
+RETRY_S = 5.0
+"""How often a host that does not answer is asked again."""
 
 
 class SnatHostMonitor:
@@ -94,7 +92,7 @@ class SnatHostMonitor:
             lost = await self._find_lost_connections(peer, entries_by_address[address])
             if lost is None:
                 verified.discard(peer)
-                self._reconciler.trigger_at(trio.current_time() + RESCAN_S)
+                self._reconciler.trigger_at(trio.current_time() + RETRY_S)
             elif lost:
                 await self._run_in_thread(conntrack.reset_connections, lost)
                 log.warning(
@@ -108,9 +106,4 @@ class SnatHostMonitor:
         presence = self._presence.current
         if peer in presence.connected:
             return () if peer in self._verified_hosts else await self._handover.find_closed_connections(peer, entries)
-        if peer in presence.states and peer not in presence.retained and not presence.is_isolated:
-            return entries
-        if peer not in presence.failed:
-            return ()
-        self._reconciler.trigger_at(trio.current_time() + RESCAN_S)
-        return [entry for entry in entries if entry.has_unacknowledged_data]
+        return entries if peer in presence.failed else ()

@@ -8,22 +8,22 @@ from tests.unit.features.vip.test_nat_entries import HOST, TCP
 from weave.controllers.presence.limits import FAIL_AFTER_S, RETAIN_S
 from weave.features.vip import conntrack
 from weave.features.vip.nat_entries import encode_out_of_window_ack
-from weave.features.vip.snat_hosts import RESCAN_S, SnatHostMonitor
+from weave.features.vip.snat_hosts import RETRY_S, SnatHostMonitor
 from weave.hooks import Hook
 from weave.names import PeerName
 from weave.system.checksum import checksum
 
 ME, SNAT_HOST = PeerName("02:00:00:00:00:01"), PeerName("02:00:00:00:00:02")
-IDLE = TCP._replace(client_port=1, snat_address=HOST)
-SENDING = IDLE._replace(client_port=2, has_unacknowledged_data=True)
+FIRST = TCP._replace(client_port=1, snat_address=HOST)
+SECOND = FIRST._replace(client_port=2)
 
 
 class Owner:
     """The VIP's new owner with its conntrack table, and the table of the SNAT host."""
 
     def __init__(self):
-        self.entries = {IDLE, SENDING}
-        self.entries_of_snat_host = {IDLE, SENDING}
+        self.entries = {FIRST, SECOND}
+        self.entries_of_snat_host = {FIRST, SECOND}
         self.presence = ScriptedPresence(ME)
         self.on_masqueraded_connections_imported = Hook()
         self.monitor = SnatHostMonitor(self.presence, self, lambda: {HOST: SNAT_HOST}, self._run)
@@ -55,14 +55,12 @@ async def test_connections_continue_while_a_host_without_a_router_forwards_them(
     await trio.sleep(2 * RETAIN_S)
     owner.presence.reach(SNAT_HOST)
     await trio.sleep(1)
-    assert owner.entries == {IDLE, SENDING}
+    assert owner.entries == {FIRST, SECOND}
 
 
-async def test_a_host_without_power_loses_the_waiting_connections_first(owner, autojump_clock):
+async def test_a_host_without_power_loses_all_connections(owner, autojump_clock):
     owner.presence.reach()
-    await trio.sleep(FAIL_AFTER_S + RESCAN_S)
-    assert owner.entries == {IDLE}
-    await trio.sleep(RETAIN_S)
+    await trio.sleep(FAIL_AFTER_S)
     assert not owner.entries
 
 
@@ -70,7 +68,7 @@ async def test_an_isolated_owner_resets_nothing(owner, autojump_clock):
     owner.presence.prober.is_lan_up = False
     owner.presence.reach()
     await trio.sleep(2 * RETAIN_S)
-    assert owner.entries == {IDLE, SENDING}
+    assert owner.entries == {FIRST, SECOND}
 
 
 async def test_a_host_that_returns_is_asked_until_it_says_which_connections_it_has(owner, autojump_clock):
@@ -78,13 +76,13 @@ async def test_a_host_that_returns_is_asked_until_it_says_which_connections_it_h
     owner.presence.reach()
     owner.presence.reach(SNAT_HOST)
     await trio.sleep(1)
-    assert owner.entries == {IDLE, SENDING}
-    owner.entries_of_snat_host = {SENDING}
-    await trio.sleep(RESCAN_S)
-    assert owner.entries == {SENDING}
+    assert owner.entries == {FIRST, SECOND}
+    owner.entries_of_snat_host = {SECOND}
+    await trio.sleep(RETRY_S)
+    assert owner.entries == {SECOND}
 
 
 def test_the_out_of_window_ack_comes_from_the_vip_and_has_a_valid_checksum():
-    packet = encode_out_of_window_ack(IDLE)
-    assert packet[12:20] == IDLE.original_destination.packed + IDLE.client_address.packed
+    packet = encode_out_of_window_ack(FIRST)
+    assert packet[12:20] == FIRST.original_destination.packed + FIRST.client_address.packed
     assert checksum(packet[12:20] + bytes([0, 6, 0, 20]) + packet[20:]) == 0
