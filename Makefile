@@ -18,6 +18,8 @@ DOCKER_VERSIONS ?= installed 26 28
 DOCKER_TESTS ?= tests/lab/npc/test_policy_docker.py tests/lab/runtimes/test_docker_networks.py tests/lab/runtimes/test_compose.py tests/docker
 # Also noble, with a debootstrap that knows it: make test-install SUITES=noble MIRROR=http://archive.ubuntu.com/ubuntu
 SUITES ?= bookworm trixie
+# After a change, regenerate the schema of its labels with scripts/traefik_schema.py.
+TRAEFIK_VERSION := 3.7.1
 SANITIZE := -g -U_FORTIFY_SOURCE -fsanitize=address,undefined -fno-sanitize-recover=all
 C_TESTS := $(addprefix tests/unit/net/sleeve/,test_aes_gcm.py test_fast_path.py test_fast_relay.py test_merging.py) \
 	tests/unit/dns/test_reply_cache.py
@@ -27,11 +29,11 @@ LAYOUT_TESTS := $(addprefix tests/unit/,net/sleeve/test_buffers.py net/sleeve/te
 HELM = $(firstword $(wildcard build/helm/bin/helm) $(shell command -v helm))
 LOCK := uv pip compile --quiet --upgrade --universal --python-version 3.11 --generate-hashes --no-header --no-annotate --no-emit-index-url
 CLUSTER_PYTEST = $(PY) -m pytest --timeout=900 --timeout-method=thread
-NIGHTLY := test-system test-kubernetes test-vm test-kernels test-arm64 test-haproxy test-docker test-install coverage fuzz
+NIGHTLY := test-system test-sites-all test-kubernetes test-vm test-kernels test-arm64 test-haproxy test-docker test-install coverage fuzz
 .PHONY: help demo setup setup-check docs clean \
 	check test-fast format lint lint-fast lint-web manifests bytecode lock bench \
 	test test-all test-labs test-background test-without-labs ci nightly \
-	test-compat test-runtimes test-nomad test-docker test-chart test-kubernetes test-sanitizers test-bytecode test-tunnels \
+	test-compat test-runtimes test-sites test-sites-all test-nomad test-docker test-chart test-kubernetes test-sanitizers test-bytecode test-tunnels \
 	test-system coverage fuzz test-vm test-kernels test-arm64 test-haproxy test-install test-release test-fresh \
 	release publish wheel deb image cni
 
@@ -142,6 +144,11 @@ test-runtimes: setup  ## the same scenarios with Docker, with Podman 5, and with
 	@scripts/programs.sh podman-5
 	@$(PY) -m pytest tests/runtimes -n 2 $(BY_GROUP)
 
+test-sites: setup  ## Traefik, Caddy and dnsmasq on three hosts (needs root and micromamba)
+	@scripts/conda.sh build/traefik traefik=$(TRAEFIK_VERSION)
+	@scripts/programs.sh docker-28
+	@$(PY) -m pytest tests/sites -m "not variant"
+
 test-nomad: setup  ## names and policies with a real Nomad on two hosts (needs root and micromamba)
 	@scripts/conda.sh build/nomad nomad=1.11.3
 	@$(PY) -m pytest tests/nomad
@@ -186,6 +193,11 @@ test-system: setup  ## all features at once, in the labs that SEED chooses; then
 	@$(PY) -m tests.system.healthy
 	@$(PY) -m tests.system.joined_sites
 	@$(PY) -m pytest tests/system/test_maintenance.py tests/lab/mesh/test_rolling_upgrade.py
+
+test-sites-all: setup  ## test-sites with its time limits, which need an idle machine, and sites on Podman (needs root and micromamba)
+	@scripts/conda.sh build/traefik traefik=$(TRAEFIK_VERSION)
+	@scripts/programs.sh docker-28 podman-5
+	@SITES_CHECK_TIMES=1 $(PY) -m pytest tests/sites
 
 # Measuring slows a process down and imports modules, so the tests of start-up time and of imports are left out. Rootless labs
 # write their data as another user.

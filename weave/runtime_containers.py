@@ -1,9 +1,10 @@
 """The running containers of a host as Docker and Podman describe them, on the weave network or not. No I/O.
 
-`weave check` and `weave trace` request this list when they run. The router does not store it.
+`weave check` and `weave trace` request the list of `RuntimeContainer` when they run. Sites use `ContainerDetails`.
 """
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+from enum import Enum, auto
 
 from weave.addresses import IPAddress
 from weave.labels import Labels
@@ -50,3 +51,25 @@ class RuntimeContainer:
     labels: Labels
     """The labels that policies can select on."""
     networking: ContainerNetworking
+
+
+class Health(Enum):
+    """The result of a runtime's health check. A container without a check is healthy."""
+
+    HEALTHY = auto()
+    STARTING = auto()
+    UNHEALTHY = auto()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ContainerDetails:
+    """A running container with all its labels, which may have secrets."""
+
+    container_id: str
+    name: str
+    labels: Labels = field(repr=False)
+    has_own_compose_labels: bool = False
+    """The Compose labels were set when the container was created. An image can carry such labels too."""
+    created_at: int = 0
+    exposed_ports: frozenset[int] = frozenset()
+    health: Health = Health.HEALTHY

@@ -12,6 +12,7 @@ from weave.api.check import FindingReport
 from weave.api.clusters import ClusterReport
 from weave.api.egress import EgressReport
 from weave.api.services import ServiceReport
+from weave.api.sites import SiteReport
 from weave.api.vip import VipReport
 
 MODE_VXLAN = "vxlan"
@@ -330,6 +331,8 @@ class FeatureRows(TypedDict, total=False):
     Outside: list[VipReport]
     """All VIPs: external IPs of services, Kubernetes LoadBalancer IPs, and egress IPs."""
     Egress: list[EgressReport]
+    Sites: list[SiteReport]
+    """The host names that proxies serve. The key is absent until `weave sites` has a setting."""
     Drained: list[str]
     """The nicknames of the hosts that are drained by `weave drain`."""
     Revoked: list[str]

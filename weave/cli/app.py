@@ -44,6 +44,7 @@ GROUPS = {
         "network": ("status.networks", "network", "List the Docker and Podman networks of all hosts."),
         "dns": ("containers.dns", "dns", "List, resolve, add and remove DNS names."),
         "service": ("service", "service", "Load-balance containers behind one IP and DNS name."),
+        "sites": ("sites", "sites", "Serve the containers of all hosts through one reverse proxy."),
         "policy": ("policy.commands", "policy", "Explain, test and apply network policy."),
         "egress": ("egress", "egress", "Give outbound traffic a fixed source IP."),
         "expose": ("containers.attach", "expose", "Give this host an address on the container network."),

@@ -44,8 +44,15 @@ from weave.controllers.containers.remote_endpoints import (
     announced_addresses,
 )
 from weave.controllers.containers.removed_names import DnsNameTombstones
+from weave.controllers.containers.runtime_inventory import RuntimeInventory
 from weave.controllers.disk import BackgroundStoreWriter, WriteErrorTrackingStore
-from weave.controllers.gossip_rules import IPAM_CHANNEL, POLICY_CHANNEL, RETENTION, gossip_decoders_by_channel
+from weave.controllers.gossip_rules import (
+    IPAM_CHANNEL,
+    POLICY_CHANNEL,
+    RETENTION,
+    SITE_CHANNELS,
+    gossip_decoders_by_channel,
+)
 from weave.controllers.links.link_manager import CAN_SLEEVE, CAN_VXLAN, CARRIES, ENCRYPTED, PROVES, LinkManager
 from weave.controllers.links.linked_peers import MultiClusterMeshView
 from weave.controllers.links.multicast import PUBLISHES_GROUPS, MulticastController
@@ -154,7 +161,7 @@ def build_mesh_core(
     """Create the mesh state machine for the local cluster or, with `is_inter_cluster`, for the inter-cluster mesh."""
     public = state.identity.public
     config = MeshConfig(
-        negotiated_channels=frozenset({external_names.CHANNEL, POLICY_CHANNEL}),
+        negotiated_channels=frozenset({external_names.CHANNEL, POLICY_CHANNEL, *SITE_CHANNELS}),
         retention_by_channel=RETENTION,
         decoders_by_channel=gossip_decoders_by_channel(public.name),
         discovery=not settings.no_discovery,
@@ -391,6 +398,7 @@ class RouterCore:
 
     def _build_container_controllers(self, state: LocalPeerState) -> None:
         self.runtime_labels = RuntimeLabelsHook()
+        self.runtime_inventory = RuntimeInventory()
         settings = self.settings
         datapath = self.datapath
         remote_endpoints = RemoteConflictChecker(self.link_manager.reachable_endpoints, self.mesh.core.nicknames)

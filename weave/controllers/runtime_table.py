@@ -38,6 +38,8 @@ class RuntimeDirectory(StrEnum):
     REMOVED_NAMES = "removed-names"
     DNS_ADDRESSES = "dns-addresses"
     ADDRESS_PROOFS = "address-proofs"
+    SITES = "sites"
+    """Has the Caddyfiles."""
     TABLES = "tables"
     """Has one subdirectory for each named table. New tables belong here."""
 

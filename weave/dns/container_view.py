@@ -23,11 +23,14 @@ from weave.dns.message import (
     encode_reply,
     parse_query,
 )
+from weave.dns.own_domains import ADDRESS_QUERIES
 from weave.dns.record_store import RecordStore
 from weave.networks import COMMON
 
 VERSIONS = {rtypes.A: 4, rtypes.AAAA: 6}
 ARPA = b"arpa"
+HOME_ARPA: Labels = (b"home", ARPA)
+"""The domain for home networks (RFC 8375)."""
 PODMAN_DOMAIN: Labels = (b"dns", b"podman")
 """The search domain of Podman's bridge networks. Podman puts it before or after weave's domain at random."""
 TC_AT = 2
@@ -53,7 +56,7 @@ class ContainerDnsView:
         if query.qclass != rtypes.CLASS_IN or not query.name:
             return None
         name = query.lower_case_name
-        if name[-1] == ARPA:
+        if name[-1] == ARPA and name[-2:] != HOME_ARPA:
             return self._reverse_lookup_reply(query, name)
         clusterset = self._record_store.clusterset
         if clusterset is not None and COMMON in networks and name[-len(clusterset.apex) :] == clusterset.apex:
@@ -72,7 +75,8 @@ class ContainerDnsView:
         if addresses:
             return self._address_reply(query, addresses)
         if not is_weave:
-            return None
+            own = self._record_store.resolve_own_name(query.lower_case_name, networks)
+            return None if own is None or query.qtype not in ADDRESS_QUERIES else self._address_reply(query, own)
         return self._zone_reply(query, name, networks)
 
     def _address_reply(self, query: Query, addresses: Sequence[IPAddress]) -> bytes:

@@ -27,7 +27,7 @@ containers named `web` on all hosts, and never a service IP.
 from collections import Counter
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from struct import Struct
 
 from weave.addresses import IPAddress, IPNetwork, ip_address
@@ -48,6 +48,7 @@ from weave.dns.labels import (
     reverse_name_to_subnet,
     reverse_zone_label_count,
 )
+from weave.dns.own_domains import ADDRESS_QUERIES, OwnDomainNames, Target
 from weave.errors import LocalError
 from weave.hooks import Hook, QueryHook
 from weave.names import PeerName
@@ -123,6 +124,8 @@ class RecordStore:
         """Returns the IPs of unhealthy containers. Call `networks_changed` when its result changes."""
         self.joined = JoinedClusterRecords(self.domain, has_fallback=has_fallback)
         """The names of the joined clusters. Call `joined_clusters_changed` after a change."""
+        self.own_names = OwnDomainNames()
+        """The names outside the weave domain."""
         self.is_syncing = QueryHook[[], bool]()
         """Returns whether a restarted router is still waiting for the names of other hosts or of joined clusters."""
         self._may_answer_wrongly = may_answer_wrongly
@@ -193,6 +196,23 @@ class RecordStore:
     def joined_clusters_changed(self) -> None:
         """Invalidate cached replies, because the names of the joined clusters have changed."""
         self.generation += 1
+
+    def set_own_names(self, names: Mapping[str, Collection[Target]]) -> None:
+        """Set the names and wildcards of `weave dns add` outside the weave domain."""
+        added = {labels_of(name): frozenset(targets) for name, targets in names.items()}
+        self._replace_own_names(replace(self.own_names, added=added))
+
+    def set_site_names(
+        self, names: Mapping[str, frozenset[IPAddress]], public_addresses: Mapping[IPAddress, frozenset[IPAddress]]
+    ) -> None:
+        """Set the host names of sites, and the IPs at which the LAN reaches containers and services."""
+        sites = {labels_of(name): addresses for name, addresses in names.items()}
+        self._replace_own_names(replace(self.own_names, sites=sites, public_addresses=public_addresses))
+
+    def _replace_own_names(self, names: OwnDomainNames) -> None:
+        if names != self.own_names:
+            self.own_names = names
+            self.generation += 1
 
     def set_service_ips(self, name: str, addresses: Sequence[IPAddress]) -> None:
         """Set the IPs to which a service name resolves. An empty list removes the name."""
@@ -293,10 +313,40 @@ class RecordStore:
             if self._may_answer_wrongly():
                 return LookupResult(LookupOutcome.SERVFAIL)
             result = self._lookup_in_zone(name, self.apex, qtype)
+        elif result.outcome is LookupOutcome.FOREIGN and (own := self.resolve_own_name(name, (COMMON,))) is not None:
+            return _address_result(own, name, qtype) if qtype in ADDRESS_QUERIES else FOREIGN
         elif result.outcome is LookupOutcome.FOREIGN and name[-1:] == (b"arpa",):
             return self._lookup_reverse(name, qtype)
         is_premature = any(self.is_syncing.all_results()) and self._may_exist_in_joined_cluster(name, result)
         return LookupResult(LookupOutcome.SERVFAIL) if is_premature else result
+
+    def resolve_own_name(self, name: Labels, networks: Collection[str]) -> list[IPAddress] | None:
+        """Resolve a name outside the weave domain for a client in `networks`; None if weave does not have the name."""
+        targets = self.own_names.find(name)
+        if targets is None:
+            return None
+        addresses = {address for target in targets for address in self.resolve_target(target, networks)}
+        return sorted(addresses, key=lambda a: (a.version, a))
+
+    def resolve_target(self, target: Target, networks: Collection[str]) -> set[IPAddress]:
+        """Return the IPs of a container or a service: those in `networks`, or else its public IPs, or else all."""
+        if not isinstance(target, str):
+            return {target}
+        name = labels_of(target) + self.apex
+        if direct := self.resolve_in_networks(name, networks, networks):
+            return {resolved.address for resolved in direct}
+        everywhere = {address for _, address in self._prefer_service_ips(self._reachable_addresses(name))} or {
+            resolved.address for resolved in self.resolve_in_networks(name, ())
+        }
+        public = self.own_names.public_addresses
+        return set[IPAddress]().union(*(public.get(address, ()) for address in everywhere)) or everywhere
+
+    def lookup_for_lan(self, name: Labels, zone: Labels, qtype: int) -> LookupResult:
+        """Look up a name in a domain that a resolver of the LAN has delegated to weave."""
+        if (addresses := self.resolve_own_name(name, ())) is not None:
+            return _address_result(addresses, zone, qtype)
+        exists = name == zone or self.own_names.has_subdomain(name)
+        return LookupResult(LookupOutcome.NODATA if exists else LookupOutcome.NXDOMAIN, zone)
 
     def _may_exist_in_joined_cluster(self, name: Labels, result: LookupResult) -> bool:
         """Return whether a lookup found no record of any type, in a zone that has names of the joined clusters."""
@@ -319,6 +369,8 @@ class RecordStore:
             results = [self._lookup_kubernetes(labels_of(full), rtype) for rtype in (rtypes.A, rtypes.AAAA)]
             if results[0].outcome is not LookupOutcome.FOREIGN:
                 return [ip_address(rdata) for result in results if result.rtype in _LOOPBACK for rdata in result.rdatas]
+            if not full.endswith(f".{self.domain}") and (own := self.resolve_own_name(labels_of(full), ())):
+                return own
         if self._local_cluster_dns_suffix[0] and not f"{fqdn.strip().lower().rstrip('.')}.".endswith(f".{self.domain}"):
             fqdn = f"{fqdn.strip().rstrip('.')}.{self.domain}"  # `db.east`: the domain is optional
         try:
@@ -515,6 +567,15 @@ class RecordStore:
         node = self._entries_by_name.get(name, {})
         live = [(owner, entry) for (owner, _), entry in node.items() if owner in self._reachable_peers]
         return live or [(owner, entry) for (owner, _), entry in node.items() if owner in self._recently_reachable_peers]
+
+
+def _address_result(addresses: Sequence[IPAddress], zone: Labels, qtype: int) -> LookupResult:
+    rtype = rtypes.A if qtype == rtypes.ANY else qtype
+    version = {rtypes.A: 4, rtypes.AAAA: 6}.get(rtype)
+    rdatas = tuple(address.packed for address in addresses if address.version == version)
+    return (
+        LookupResult(LookupOutcome.RECORDS, zone, rtype, rdatas) if rdatas else LookupResult(LookupOutcome.NODATA, zone)
+    )
 
 
 def _lookup_localhost(qtype: int) -> LookupResult:

@@ -15,7 +15,7 @@ from weave.addresses import IPNetwork, ip_address, ip_network
 from weave.dns import rtypes
 from weave.dns.alias import CnameQuery
 from weave.dns.finding import LookupOutcome, LookupResult
-from weave.dns.labels import labels_to_wire
+from weave.dns.labels import Labels, labels_to_wire
 from weave.dns.limits import (
     MAX_ALIASES,
     MAX_CACHED_QUERY_BYTES,
@@ -99,6 +99,7 @@ class Responder:
         self._query_counts: Counter[tuple[str, str]] = Counter()
         self._cache_hits_before_last_flush = 0
         self._round_robin_offset = 0
+        self._zones: Sequence[Labels] | None = None
         self.ignored_message_counts: Counter[str] = Counter()
         """Number of messages that got no reply, by reason."""
         self.set_client_acl(clients)
@@ -109,6 +110,11 @@ class Responder:
         self._allowed_source_cache = set()
         if self.native_cache is not None:
             self.native_cache.set_client_acl(self._client_acl)
+
+    def set_zones(self, zones: Sequence[Labels]) -> None:
+        """Answer only for these domains outside the weave domain, as for the LAN. No query is forwarded any more."""
+        self._zones = sorted(zones, key=len, reverse=True)
+        self._flush_reply_cache()
 
     def flush_cache_if_stale(self) -> None:
         """Flush the cache of encoded replies if any DNS record has changed."""
@@ -188,7 +194,7 @@ class Responder:
 
     def _error_reply(self, query: Query, source: str) -> Reply | None:
         """Return the error reply for a valid query that this server does not serve, otherwise None."""
-        if not self._is_source_allowed(source):
+        if not self._is_source_allowed(source) or (self._zones is not None and not self._find_zone(query)):
             return _REFUSED
         if query.edns is not None and query.edns.version != 0:
             return Reply(rtypes.BADVERS)
@@ -200,8 +206,13 @@ class Responder:
             return Reply(rtypes.NOTIMP)
         return None
 
+    def _find_zone(self, query: Query) -> Labels:
+        return next((zone for zone in self._zones or () if query.lower_case_name[-len(zone) :] == zone), ())
+
     def _lookup(self, query: Query) -> LookupResult:
         name = query.lower_case_name
+        if self._zones is not None:
+            return self._record_store.lookup_for_lan(name, self._find_zone(query), query.qtype)
         finding = self._record_store.lookup(name, query.qtype)
         if finding.outcome is not LookupOutcome.FOREIGN or len(name) != 1 or query.qtype in _ABOUT_A_ZONE:
             return finding

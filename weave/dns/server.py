@@ -16,7 +16,7 @@ from random import Random, SystemRandom
 import trio
 
 from weave.addresses import IPAddress, IPNetwork
-from weave.dns.labels import is_valid_fqdn
+from weave.dns.labels import Labels, is_valid_fqdn
 from weave.dns.limits import MAX_FORWARDED
 from weave.dns.listen_address import DnsListener, ListenSockets
 from weave.dns.record_store import RecordStore
@@ -43,6 +43,8 @@ class DnsConfig:
     """The client ACL: source addresses that may query, besides this host's addresses. Other clients are refused."""
     resolv_conf: Path = Path("/etc/resolv.conf")
     upstream_port: int = 53
+    is_authoritative_only: bool = False
+    """The server answers only for the zones of `set_zones`, and forwards no query."""
 
 
 class DnsServer:
@@ -64,6 +66,8 @@ class DnsServer:
         self.has_fast_path = table is not None
         """False if all queries are answered in Python, because the C library is missing."""
         self._responder = Responder(catalogue, clients=config.clients, native_cache=table)
+        if config.is_authoritative_only:
+            self.set_zones(())
         self._forwarder = Forwarder(config.resolv_conf, rng or SystemRandom(), port=config.upstream_port)
         self._desired_listen_addresses: tuple[IPAddress, ...] = ()
         self._addresses_changed = trio.Event()
@@ -82,8 +86,13 @@ class DnsServer:
         """Set the listen addresses: the local addresses, and the `shared` addresses that other hosts also serve."""
         self._desired_listen_addresses = tuple(sorted({*addresses, *shared}, key=lambda a: (a.version, a)))
         self._forwarder.exclude_local_addresses({str(address) for address in self._desired_listen_addresses})
-        self._record_store.set_nameserver_ips(addresses or shared)
+        if not self._config.is_authoritative_only:
+            self._record_store.set_nameserver_ips(addresses or shared)
         self._addresses_changed.set()
+
+    def set_zones(self, zones: Sequence[Labels]) -> None:
+        """Set the domains of a server that is authoritative only."""
+        self._responder.set_zones(zones)
 
     def set_port_redirected(self, is_rewritten: bool) -> None:
         """Record whether nftables redirects `DnsConfig.port` to `DnsConfig.listen_port`; if not, bind both ports."""

@@ -69,7 +69,9 @@ class MeshConfig:
         "outside",
         "services",
     )
-    durable_channels: frozenset[str] = frozenset({"drains", "egress", "external-names", "imports", "ipam", "services"})
+    durable_channels: frozenset[str] = frozenset(
+        {"drains", "egress", "external-names", "imports", "ipam", "services", "sites"}
+    )
     negotiated_channels: frozenset[str] = frozenset()
     """Further channels, which are gossiped only to neighbours whose hello has a feature of the channel's name.
 

@@ -125,6 +125,19 @@ def _summarise_report(report: Report) -> Mapping[str, object]:
             for row in report["Services"]
             for up, total in [count_backends(row)]
         ],
+        "Sites": [
+            {
+                "Name": site["Name"],
+                "Project": site["Project"],
+                "Container": row["Container"],
+                "Host": row["NickName"],
+                "Address": row["Address"],
+                "Port": row["Port"],
+                "State": row["State"],
+            }
+            for site in report.get("Sites", [])[:MAX_ROWS]
+            for row in site["Backends"]
+        ],
         "Outside": [
             {
                 "Address": vip["Address"],

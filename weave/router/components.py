@@ -20,6 +20,7 @@ from weave.controllers.component import (
 )
 from weave.controllers.links.link_manager import PROVES
 from weave.controllers.names import former_addresses
+from weave.controllers.names import routes as name_routes
 from weave.controllers.networks import routes as network_routes
 from weave.controllers.report_rows import DnsRecordRowCache
 from weave.controllers.router_core import RouterCore
@@ -41,6 +42,7 @@ from weave.features.policy_rollback import feature as policy_rollback
 from weave.features.policy_set import feature as policy_set
 from weave.features.revocation import feature as revocation
 from weave.features.services import feature as services
+from weave.features.sites import feature as sites
 from weave.features.vip import feature as vip
 from weave.mesh.invitations import JOIN_PREVIEW
 from weave.mesh.limits import FLOOR_DELAY_S
@@ -92,6 +94,7 @@ class RouterComponents:
             policy_rollback.build(core, policies.controller, restart_after_upgrade),
             self._container_runtimes_component(),
             engine := docker.build(core, secondary.controller.interfaces, balancer.controller),
+            sites.build(core, balancer.controller, vips.controller.drain, restart_after_upgrade),
         )
         self.address_manager = core.address_manager
         self.containers = core.containers
@@ -185,6 +188,11 @@ class RouterComponents:
         return build_join_settings(settings, self.core.mesh.core.peers()).encode()
 
 
+def _external_name_components(core: RouterCore) -> Sequence[Component]:
+    names = core.external_names
+    return () if names is None else (replace(names.component, api_operations=name_routes.api_operations(names)),)
+
+
 def _core_components(core: RouterCore) -> Sequence[Component]:
     """Return the components that every router runs."""
     mesh = (
@@ -202,7 +210,7 @@ def _core_components(core: RouterCore) -> Sequence[Component]:
     )
     containers = (
         core.name_registrar.component,
-        *(() if core.external_names is None else (core.external_names.component,)),
+        *_external_name_components(core),
         core.kube_service_dns.component,
         core.networks.registry.component,
         core.networks.component,

@@ -37,10 +37,12 @@ from weave.api.revocation import RevocationReport
 from weave.api.routes import all_operations
 from weave.api.samples import Metric, Sample, SampleKind
 from weave.api.services import ServiceReport, ServiceSpec
+from weave.api.sites import NO_SITES, PROVIDER_URL, ProxyReport, SitesReport
 from weave.api.trace import TraceReport, step_to_json
 from weave.api.vip import DrainReport, OpenConnectionCount
 from weave.cni.extra import read_secondary_interface
 from weave.cni.reading import decode_cni_config
+from weave.controllers.names import routes as name_routes
 from weave.controllers.networks import routes as network_routes
 from weave.errors import EnvironmentFailure, LocalError
 from weave.mesh.invitations import InvitationStore
@@ -198,6 +200,53 @@ class FakeEgress:
 
     def reports(self) -> list[EgressReport]:
         return list(self.made.values())
+
+
+class FakeSites:
+    """Stands in for the controller of the feature."""
+
+    def __init__(self) -> None:
+        self.settings: dict[tuple[str, str], Sequence[str]] = {}
+        self.the_report: SitesReport = deepcopy(NO_SITES)
+
+    async def start(self) -> "FakeSites":
+        return self
+
+    def report(self) -> SitesReport:
+        return self.the_report
+
+    async def put(self, kind: str, name: str, arguments: Sequence[str] = ()) -> None:
+        self.settings[kind, name] = arguments
+
+    async def remove(self, kind: str, name: str) -> None:
+        self.settings.pop((kind, name), None)
+
+    async def add_proxy(self, workload: str, proxy_type: str) -> ProxyReport:
+        await self.put("proxy", workload, (proxy_type,))
+        return {"Workload": workload, "Type": proxy_type, "Hosts": [], "Source": PROVIDER_URL}
+
+    async def set_drained(self, selector: str, *, is_drained: bool) -> str:
+        await (self.put if is_drained else self.remove)("drain", selector)
+        return selector
+
+    async def release(self, project: str) -> list[str]:
+        return [f"{project}.example.com"]
+
+
+class FakeOwnNames:
+    """Stands in for `ExternalNameController`."""
+
+    def __init__(self) -> None:
+        self.names: list[tuple[str, str]] = []
+
+    def list_own_names(self) -> list[tuple[str, str]]:
+        return self.names
+
+    async def add_own_name(self, fqdn: str, target: str) -> None:
+        self.names.append((fqdn, target))
+
+    async def remove_own_name(self, fqdn: str, target: str | None) -> None:
+        self.names = [row for row in self.names if row[0] != fqdn or target not in (None, row[1])]
 
 
 class FakeClusterName:
@@ -427,6 +476,8 @@ class FakeControl:
     policy_changes: FakePolicyChanges = field(default_factory=FakePolicyChanges)
     policy_set: FakePolicySet = field(default_factory=FakePolicySet)
     services: FakeServices = field(default_factory=FakeServices)
+    sites: FakeSites = field(default_factory=FakeSites)
+    own_names: FakeOwnNames = field(default_factory=FakeOwnNames)
     egress: FakeEgress = field(default_factory=FakeEgress)
     revocation_controller: FakeRevocations = field(default_factory=FakeRevocations)
     invitations: InvitationStore = field(default_factory=InvitationStore)
@@ -455,9 +506,11 @@ class FakeControl:
             "policy_set": (self.policy_set,),
             "revocation": (self.revocation_controller, self.invitations, None),
             "services": (self.services,),
+            "sites": (self.sites.start, lambda: True),
             "vip": (self.drain,),
         }
         operations = [*network_routes.api_operations(self.networks.network_reports, self.remove_docker_networks)]
+        operations += name_routes.api_operations(self.own_names)
         for name, build in FEATURE_ROUTES.items():
             operations += build(*fakes.get(name, [None] * len(inspect.signature(build).parameters)))
         return operations

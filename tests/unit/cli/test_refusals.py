@@ -44,6 +44,13 @@ ARGUMENTS = {
     "service add": "shop 80 --of web",
     "service drain": "shop web",
     "service rm": "shop",
+    "sites allow": "git/gitea",
+    "sites domain add": "example.com",
+    "sites domain rm": "example.com",
+    "sites drain": "web",
+    "sites proxy add": "edge/traefik",
+    "sites proxy rm": "edge/traefik",
+    "sites release": "shop",
     "trace": "web db",
 }
 ERROR = "the request was refused"

@@ -16,6 +16,7 @@ NOT_MODULES = (
     "weave.sock",
     "weave.network",
     "weave.service",
+    "weave.site",
     "weave.yaml",
     "weave.version",
 )

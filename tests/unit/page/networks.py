@@ -153,6 +153,9 @@ class Network(FakeControl):
             else []
         )
         self.the_report["Outside"] += vips
+        row = {"Container": name, "State": "up", "Port": "tcp/80", "ProxyAddresses": []}
+        site = {"Name": f"{name}.example.com", "Project": name, "Backends": [{**end, **row} for end in backends]}
+        self.the_report.setdefault("Sites", []).append(site)
         self.the_report["Services"].append(
             {
                 "Name": name,

@@ -10,6 +10,7 @@ SCREENS = ((1440, 900), (390, 844))
 MORE_VIEWS = {
     "containers": {"view": "containers"},
     "services": {"view": "services", "select": "service:shop"},
+    "sites": {"view": "sites"},
     "connections": {"view": "connections", "sort": "Verdict"},
     "names": {"view": "names"},
     "container": {"view": "containers", "select": "container:10.32.0.26"},

@@ -254,7 +254,7 @@ def test_markup_is_text_in_every_view(page):
     net.serve(MARKUP, "80/tcp", ends, "192.0.2.200")
     net.connect(ends, net.add("db", 1), 80, policy=f"x/db (ingress): GET /{MARKUP}")
     net.fail(net.host_addresses[1])
-    views = [{"view": view} for view in ("", "map", "containers", "services", "connections", "names")]
+    views = [{"view": view} for view in ("", "map", "containers", "services", "sites", "connections", "names")]
     selections = [
         {"select": key}
         for key in (

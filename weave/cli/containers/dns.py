@@ -9,7 +9,13 @@ import click
 from weave.addresses import parse_address, parse_ip_interface
 from weave.api.client import Client, Refused
 from weave.cli import completion
-from weave.cli.common import GroupWithSuggestions, print_json, router_client, with_output_options
+from weave.cli.common import (
+    GroupWithSuggestions,
+    fetch_api_list_or_empty,
+    print_json,
+    router_client,
+    with_output_options,
+)
 from weave.cli.containers.resolve import resolve_container_or_raw_id
 from weave.defaults import EXTERN_OWNER_ID
 
@@ -28,6 +34,8 @@ def list_names(as_json: bool) -> None:
     from weave.cli.status.commands import print_status
 
     print_status("dns", as_json=as_json)
+    for row in () if as_json else fetch_api_list_or_empty("own-name"):
+        click.echo(f"{row['Name']} -> {row['Target']}")
 
 
 @dns.command(name="add", epilog="Example: weave dns add 192.0.2.9 -h printer.weave.local")
@@ -43,8 +51,13 @@ def dns_add(words: Sequence[str], fqdn: str | None) -> None:
     """Register a DNS name for a container, or for arbitrary addresses.
 
     A name without a container belongs to the network: it outlasts this host, and any host can remove it.
+    So does a name in another domain, or a wildcard such as '*.home.example.com'. Its CONTAINER may run on any host, or
+    be a service.
     """
     router = router_client()
+    if fqdn is not None and _is_in_other_domain(router, fqdn):
+        _request_for_targets(router, "PUT", fqdn, words)
+        return
     owner_id, addresses, name = _parse_record_arguments(words, fqdn)
     if name is None:
         raise click.UsageError("the DNS name is missing; specify it with -h NAME")
@@ -53,11 +66,40 @@ def dns_add(words: Sequence[str], fqdn: str | None) -> None:
         router.request_or_raise("PUT", "name", owner_id, address, body={"fqdn": full})
 
 
+def _is_in_other_domain(router: Client, name: str) -> bool:
+    """Return whether a name is a wildcard, or is outside the weave domain."""
+    fqdn = f"{name.lower().removesuffix('.')}."
+    if "*" in fqdn or fqdn.count(".") < 2:
+        return "*" in fqdn
+    with suppress(Refused):  # a router without DNS has no domain
+        return not f".{fqdn}".endswith(f".{router.request_or_raise('GET', 'domain').text.strip()}")
+    return False
+
+
+def _request_for_targets(router: Client, method: str, fqdn: str, words: Sequence[str]) -> None:
+    """Add or remove the targets of a name in another domain. A container's ID is replaced by its name."""
+
+    def request(target: str) -> None:
+        fields = {"fqdn": fqdn, "target": target}
+        if method == "PUT":
+            router.request_or_raise(method, "own-name", body=fields)
+        else:
+            router.request_or_raise(method, "own-name", query=fields)
+
+    for word in words:
+        try:
+            request(parse_address_argument(word) if is_address(word) else word)
+        except Refused as error:
+            name = resolve_container_or_raw_id(word).fqdn if error.reason == "not-found" else None
+            if name is None:
+                raise
+            request(name)
+
+
 @dns.command(name="rm", epilog="Example: weave dns rm 192.0.2.9 -h printer.weave.local")
 @click.argument(
     "words",
     nargs=-1,
-    required=True,
     metavar="[ADDRESS]... [CONTAINER]",
     shell_complete=completion.make_report_completer("attached_container_ids"),
 )
@@ -69,8 +111,18 @@ def dns_add(words: Sequence[str], fqdn: str | None) -> None:
     help="Remove only this name (all).",
 )
 def dns_remove(words: Sequence[str], fqdn: str | None) -> None:
-    """Remove the DNS names of a container, or of arbitrary addresses."""
+    """Remove the DNS names of a container, or of arbitrary addresses.
+
+    For a name in another domain, -h NAME alone removes all its targets.
+    """
     router = router_client()
+    if fqdn is not None and _is_in_other_domain(router, fqdn):
+        if not words:
+            router.request_or_raise("DELETE", "own-name", query={"fqdn": fqdn})
+        _request_for_targets(router, "DELETE", fqdn, words)
+        return
+    if not words:
+        raise click.UsageError("specify an address or a container")
     owner_id, addresses, _ = _parse_record_arguments(words, fqdn)
     query = {} if fqdn is None else {"fqdn": qualify_name(router, fqdn)}
     if not addresses:

@@ -115,9 +115,9 @@ def check(
     address of an external client. The check sends probes, counts them at each hop, and resolves the name of TO with
     the resolver of FROM. Without a port, the check probes the ports on which TO listens. The exit status is 1 if
     something is broken, or if a known host does not respond.
+
+    With one argument, a host name of `weave sites`, the check follows each proxy to the site's containers.
     """
-    if source is not None and destination is None:
-        raise click.UsageError("specify both FROM and TO, or neither to check all hosts")
     if is_watching and (as_json or archive is not None):
         raise click.UsageError("--watch cannot be combined with JSON output or --save")
     if is_fixing and (as_json or is_watching or archive is not None):
@@ -182,6 +182,10 @@ def _run_check(source: str | None, destination: str | None, port: str | None) ->
     why = diagnose_router(router_client())
     if why is not None:
         return check_host_while_router_down(why)
+    if source is not None and destination is None:
+        from weave.cli.diagnosis.site_check import check_site
+
+        return check_site(source, _run_check)
     if source is None or destination is None:
         return upgrade_legacy_check_report(router_client().request_json("GET", "check"))
     return upgrade_legacy_check_report(request_path_diagnosis("check", source, destination, port))

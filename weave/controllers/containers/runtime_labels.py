@@ -20,6 +20,7 @@ from weave.labels import (
     COMPOSE_SERVICE,
     HAS_VOLUME,
     MAX_LABELS,
+    TRAEFIK_CONFIG_PREFIXES,
     Labels,
     compose_service_of,
     is_label_key,
@@ -30,7 +31,7 @@ from weave.policy_labels import encode_policy_labels
 
 log = logging.getLogger("weave.containers")
 
-LABELS_OF_TOOLS = ("com.docker.", "desktop.docker.", "org.opencontainers.")
+LABELS_OF_TOOLS = ("com.docker.", "desktop.docker.", "org.opencontainers.", *TRAEFIK_CONFIG_PREFIXES)
 SYSTEM_PATHS = ("/dev", "/proc", "/run", "/sys", "/var/run", "/etc/localtime", "/etc/timezone")
 """The paths in a container at which a mount stores no data of the application."""
 
@@ -49,7 +50,7 @@ def labels_for_policy_selectors(labels: Labels) -> dict[str, str]:
     one_off = {ONE_OFF_LABEL: "True"} if labels.get(ONE_OFF_LABEL) == "True" else {}
     valid = {key: value for key, value in labels.items() if is_label_key(key) and is_label_value(value)}
     workload = {key: valid.pop(key) for key in (COMPOSE_PROJECT, COMPOSE_SERVICE, HAS_VOLUME) if key in valid}
-    selected = one_off | {key: value for key, value in valid.items() if not key.startswith(LABELS_OF_TOOLS)}
+    selected = one_off | {key: value for key, value in valid.items() if not key.lower().startswith(LABELS_OF_TOOLS)}
     return selected | workload if len(selected) + len(workload) <= MAX_LABELS else selected
 
 

@@ -6,6 +6,9 @@ publishes the name there; while the writer is unreachable, the reachable host wi
 
 The writer also stores the name in the table of `NameRegistrar`, where an older release reads and changes it. At
 start-up, that table therefore decides which names this host has added or removed.
+
+A name outside the weave domain is in the same channel, with its final dot. It may be a wildcard, and its target may be
+the name of a container or a service. Older routers do not resolve such names.
 """
 
 from collections import Counter
@@ -17,7 +20,8 @@ import trio
 
 from store import Store
 from store.changes import Change, Delete, Put
-from weave.addresses import IPAddress, ip_address
+from weave.addresses import IPAddress
+from weave.api.errors import NotFound
 from weave.controllers.component import Component
 from weave.controllers.containers import names
 from weave.controllers.containers.removed_names import DnsNameTombstones
@@ -25,8 +29,9 @@ from weave.controllers.lww import ChannelCodec, LwwMap, VersionedValue
 from weave.controllers.replicated import COMPACT_INTERVAL_S, ReplicatedMap
 from weave.defaults import EXTERN_OWNER_ID
 from weave.dns import RecordStore
-from weave.dns.entry import decode_name_entry, is_external_entry, is_invalid_container_ip
+from weave.dns.entry import decode_name_entry, is_external_entry, is_invalid_container_ip, validate_dns_record
 from weave.dns.labels import is_valid_fqdn, qualify_name
+from weave.dns.own_domains import Target, is_own_name, parse_target, qualify_own_name
 from weave.errors import LocalError
 from weave.mesh.gossip.entries import ChannelChange
 from weave.mesh.service import MeshService
@@ -38,19 +43,20 @@ CHANNEL = "external-names"
 """Also the capability of a router that serves these names."""
 DEBOUNCE_S = 0.02
 
-ExternalName = tuple[str, IPAddress]
-"""A name without the weave domain, and one of its addresses."""
+ExternalName = tuple[str, Target]
+"""A name without the weave domain, or a name in another domain with its final dot; and one of its targets."""
 
 
 def _decode_key(key: bytes) -> ExternalName:
     name, _, text = key.decode().partition(" ")
-    try:
-        address = ip_address(text)
-    except ValueError as exc:
-        raise WireError("an external name has an invalid address") from exc
-    if str(address) != text or is_invalid_container_ip(address) or not is_valid_fqdn(f"{name}."):
-        raise WireError("an external name or its address is invalid")
-    return name, address
+    target = parse_target(text)
+    if isinstance(target, str):
+        is_valid = is_own_name(name) and is_valid_fqdn(f"{target}.")
+    else:
+        is_valid = (is_own_name(name) or is_valid_fqdn(f"{name}.")) and not is_invalid_container_ip(target)
+    if not is_valid or str(target) != text:
+        raise WireError("an external name or its target is invalid")
+    return name, target
 
 
 def _decode_value(_name: ExternalName, value: bytes) -> VersionedValue[bool]:
@@ -135,6 +141,36 @@ class ExternalNameController:
             self._tombstones.add(key for key, _ in self._records_of(matches).values())
             await self._reconciler.reconcile_now()
 
+    async def add_own_name(self, fqdn: str, target_text: str) -> None:
+        """Make a name outside the weave domain resolve to an address, a container or a service, on all hosts."""
+        name, target = qualify_own_name(fqdn, self._record_store.domain), self._parse_target(target_text)
+        if not isinstance(target, str):
+            validate_dns_record(EXTERN_OWNER_ID, target)
+        elif not self._record_store.resolve_target(target, ()):
+            raise NotFound(f"no container or service has the name {target[:80]!r}; `weave dns ls` lists the names")
+        if self._names.get((name, target)) is None:
+            await self._replica.put((name, target), True)
+        await self._reconciler.reconcile_now()
+
+    async def remove_own_name(self, fqdn: str, target_text: str | None) -> None:
+        """Remove one target of a name outside the weave domain, or all; raise `NotFound` if none matches."""
+        name = qualify_own_name(fqdn, self._record_store.domain)
+        target = None if target_text is None else self._parse_target(target_text)
+        matches = [key for key in self._names.live_values() if key[0] == name and target in (None, key[1])]
+        if not matches:
+            raise NotFound(f"{name.removesuffix('.')} has no such target; `weave dns ls` lists the names")
+        for key in matches:
+            await self._replica.put(key, None)
+        await self._reconciler.reconcile_now()
+
+    def list_own_names(self) -> list[tuple[str, str]]:
+        """Return the names outside the weave domain, each with one target."""
+        names = self._names.live_values()
+        return sorted((name.removesuffix("."), str(target)) for name, target in names if is_own_name(name))
+
+    def _parse_target(self, text: str) -> Target:
+        return parse_target(self._without_domain(f"{text.lower().removesuffix('.')}.").removesuffix("."))
+
     async def _import_stored_names(self) -> None:
         """Apply the changes that an older release, a restored backup or a new domain has made to the stored names."""
         stored = set[ExternalName]()
@@ -148,7 +184,7 @@ class ExternalNameController:
             if self._names.get(name) is None:
                 await self._replica.put(name, True)
         for name in sorted(written - stored, key=str):
-            if self._writer_of(name) == self._local_peer:
+            if self._writer_of(name) == self._local_peer and not is_own_name(name[0]):
                 await self._replica.put(name, None)
 
     def _apply_dns_gossip(self, changes: Sequence[ChannelChange]) -> None:
@@ -164,12 +200,19 @@ class ExternalNameController:
             self._reconciler.trigger()
 
     async def _reconcile(self) -> None:
+        self._serve_own_names()
         records = self._records_of(list(self._names.all_keys()))
         writers = {record: writer for name, record in records.items() if (writer := self._writer_of(name)) is not None}
         self._serve(writers, {key for key, _ in records.values()})
         self._publish(dict(record for record, writer in writers.items() if self._is_publisher_for(writer)))
         await self._store_own_names(dict(record for record, writer in writers.items() if writer == self._local_peer))
         await self._compact_when_due()
+
+    def _serve_own_names(self) -> None:
+        targets: dict[str, list[Target]] = {}
+        for name, target in self.list_own_names():
+            targets.setdefault(name, []).append(parse_target(target))
+        self._record_store.set_own_names(targets)
 
     def _serve(self, writers: dict[tuple[bytes, bytes], PeerName], replicated_keys: set[bytes]) -> None:
         """Update the record store. A name that only the channel `dns` has belongs to an older router."""
@@ -221,8 +264,10 @@ class ExternalNameController:
 
     def _records_of(self, external_names: Sequence[ExternalName]) -> dict[ExternalName, tuple[bytes, bytes]]:
         """Return the key and the value in the channel `dns` of each name."""
-        records = {}
+        records: dict[ExternalName, tuple[bytes, bytes]] = {}
         for name, address in external_names:
+            if isinstance(address, str) or is_own_name(name):
+                continue
             with suppress(LocalError):  # too long for the domain
                 fqdn = f"{name}.{self._record_store.domain}"
                 records[name, address] = self._record_store.add(EXTERN_OWNER_ID, fqdn, address)

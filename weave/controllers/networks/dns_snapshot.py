@@ -4,10 +4,11 @@ After an upgrade, the old router writes the snapshot and the new version reads i
 The snapshot omits the names of joined clusters.
 """
 
-from typing import TypedDict
+from typing import NotRequired, TypedDict
 
 from weave.addresses import ip_address
 from weave.dns.entry import SERVICE, NameEntry, encode_name_entry
+from weave.dns.own_domains import parse_target
 from weave.dns.record_store import RecordStore
 from weave.names import PeerName
 from weave.networks import COMMON
@@ -34,6 +35,8 @@ class DnsSnapshot(TypedDict):
     domain: str
     ttl: int
     records: list[SnapshotRecord]
+    own_names: NotRequired[dict[str, list[str]]]
+    """The targets of the names outside the weave domain."""
 
 
 def take_snapshot(store: RecordStore) -> DnsSnapshot:
@@ -50,7 +53,7 @@ def take_snapshot(store: RecordStore) -> DnsSnapshot:
         }
         for entry, is_local in store.list_resolvable_entries()
     ]
-    return {"domain": store.domain, "ttl": store.ttl, "records": records}
+    return {"domain": store.domain, "ttl": store.ttl, "records": records, "own_names": store.own_names.to_text()}
 
 
 def restore_snapshot(snapshot: DnsSnapshot) -> RecordStore:
@@ -75,4 +78,6 @@ def restore_snapshot(snapshot: DnsSnapshot) -> RecordStore:
             store.entries_changed([(_LOCAL_PEER if record["is_local"] else _REMOTE_PEER, *encode_name_entry(entry))])
     for fqdn, entries in services.items():
         store.set_service_ips(fqdn, [entry.address for entry in entries])
+    own_names = snapshot.get("own_names", {})
+    store.set_own_names({name: [*map(parse_target, targets)] for name, targets in own_names.items()})
     return store

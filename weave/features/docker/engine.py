@@ -181,6 +181,11 @@ def read_container_labels(entry: Mapping[str, Any]) -> Mapping[str, str]:
     )
 
 
+def container_name_in_list(entry: Mapping[str, Any]) -> str:
+    """Return the name in an entry of Docker's container list. A legacy link adds names such as /OTHER/ALIAS."""
+    return str(min(entry.get("Names") or [entry["Id"][:12]], key=lambda name: name.count("/"))).strip("/")
+
+
 def container_display_name(description: Mapping[str, Any], container: str) -> str:
     """Return the name in Docker's description of a container, or else its short id."""
     return str(description.get("Name") or container[:12]).strip("/")

@@ -21,7 +21,7 @@ from weave.api.http1 import request_path
 from weave.clock import sleep_aligned_to_second
 from weave.errors import EnvironmentFailure, WeaveError
 from weave.features.docker.engine import DEADLINE_S, DockerApiClient, translate_parse_errors
-from weave.hooks import AsyncHook
+from weave.hooks import AsyncHook, Hook
 from weave.logs import fields
 
 log = logging.getLogger("weave.docker")
@@ -55,6 +55,8 @@ class DockerEventWatcher:
         self.on_connected = AsyncHook[[]]()
         """Called whenever the watch connects: at startup, and after each restart of the daemon."""
         self.on_event = AsyncHook[[ContainerEvent]]()
+        self.on_changed = Hook[[]]()
+        """Called when the watch connects, and for every event, including the exit of a container."""
         self.is_connected = False
         """Docker serves its API, and so has finished starting its containers."""
         self._engine = engine
@@ -74,13 +76,14 @@ class DockerEventWatcher:
         version = await self._engine.negotiate_api_version()
         async with open_event_stream(self._engine.socket, version) as events:
             self.is_connected = True
+            self.on_changed()
             for resync in self.on_connected:
                 await _call_subscriber(resync)
             async for event in events:
                 if event.action == "die":  # a stopping daemon kills its containers, then waits 5 s for open requests
                     await self._engine.negotiate_api_version(STOPPING_S)
-                    continue
-                for call in self.on_event:
+                self.on_changed()
+                for call in self.on_event if event.action != "die" else ():
                     await _call_subscriber(call, event)
 
 

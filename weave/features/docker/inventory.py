@@ -6,7 +6,7 @@ from typing import Any, cast
 from weave.addresses import ip_address
 from weave.controllers.containers.runtime_labels import labels_for_policy_selectors
 from weave.errors import EnvironmentFailure
-from weave.features.docker.engine import DockerApiClient, translate_parse_errors
+from weave.features.docker.engine import DockerApiClient, container_name_in_list, translate_parse_errors
 from weave.features.docker.hairpin import is_userland_proxy_disabled, run_iptables
 from weave.runtime_containers import ContainerNetworking, PublishedPort, RuntimeContainer
 
@@ -49,6 +49,5 @@ def parse_container(entry: Mapping[str, Any], *, has_userland_proxy: bool) -> Ru
         published_ports=ports,
         has_userland_proxy=has_userland_proxy,
     )
-    name = min(entry.get("Names") or [entry["Id"][:12]], key=lambda name: name.count("/"))  # a link adds /OTHER/ALIAS
     labels = labels_for_policy_selectors(entry.get("Labels") or {})
-    return RuntimeContainer(str(entry["Id"]), name.strip("/"), labels, networking)
+    return RuntimeContainer(str(entry["Id"]), container_name_in_list(entry), labels, networking)

@@ -15,6 +15,8 @@ from weave.controllers.containers.lifecycle import AttachmentManager
 from weave.controllers.networks.controller import NetworkController
 from weave.controllers.networks.registry import PODMAN_PREFIX, NetworkEntry
 from weave.features.podman.health import HealthLogReader
+from weave.hooks import Hook
+from weave.runtime_containers import Health
 from weave.system.reconciler import Reconciler
 
 NETWORK_FILES = Path("/etc/containers/networks")
@@ -42,6 +44,9 @@ class PodmanController:
         self._attachment_manager = containers
         self._host_exposure = exposure
         self._network_config_directory = network_files
+        self.health: dict[str, Health] = {}
+        """The health of the containers that have had a health check."""
+        self.on_health_changed = Hook[[]]()
         self._health_logs = HealthLogReader()
         self._config_file_deadlines: dict[str, float] = {}
         """The end of `NEW_NETWORK_S` for each new network whose file has not appeared yet, by registry key."""
@@ -110,10 +115,19 @@ class PodmanController:
         await self._sync_networks()
         await self._host_exposure.sync_snat_gateways(self._list_used_subnets)
         containers = {attachment.container for attachment in self._list_attachments()}
-        unhealthy = await trio.to_thread.run_sync(self._health_logs.find_unhealthy, containers) if containers else ()
-        self._network_controller.set_unhealthy_containers("podman", frozenset(unhealthy))
+        await self._read_health(containers)
         if containers or self._network_controller.registry.local_podman_networks:
             self.reconciler.trigger_at(trio.current_time() + (HEALTH_INTERVAL_S if containers else REMOVAL_INTERVAL_S))
+
+    async def _read_health(self, containers: set[str]) -> None:
+        """Update the health of the containers. A container keeps its health while Podman rewrites its log."""
+        read = await trio.to_thread.run_sync(self._health_logs.read_health, containers) if containers else {}
+        previous = self.health
+        self.health = {key: health for key, health in previous.items() if key in containers} | read
+        unhealthy = frozenset(key for key, health in self.health.items() if health is Health.UNHEALTHY)
+        self._network_controller.set_unhealthy_containers("podman", unhealthy)
+        if self.health != previous:
+            self.on_health_changed()
 
     async def _sync_networks(self) -> None:
         """Withdraw the removed networks, and gossip the networks in use that the state file lacks."""

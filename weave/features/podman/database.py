@@ -11,8 +11,9 @@ import sqlite3
 import threading
 import time
 from collections.abc import Collection, Mapping, Sequence
-from contextlib import closing
+from contextlib import closing, suppress
 from dataclasses import dataclass, field
+from datetime import datetime
 from io import FileIO
 from pathlib import Path
 from tempfile import NamedTemporaryFile
@@ -23,7 +24,7 @@ from weave.controllers.containers.runtime_labels import with_volume_label
 from weave.errors import EnvironmentFailure
 from weave.features.podman.boltdb import BoltFile
 from weave.features.podman.processes import BOLT_FILE
-from weave.labels import Labels
+from weave.labels import COMPOSE_IMAGE, COMPOSE_PROJECT, Labels
 from weave.runtime_containers import ContainerNetworking, PublishedPort
 from weave.system.text_files import read_file
 
@@ -39,6 +40,16 @@ _READ_LOCK = threading.Lock()
 
 
 @dataclass(frozen=True, slots=True)
+class ContainerCreation:
+    """When and how a container was created."""
+
+    time: int = 0
+    has_own_compose_labels: bool = False
+    exposed_ports: frozenset[int] = frozenset()
+    has_health_check: bool = False
+
+
+@dataclass(frozen=True, slots=True)
 class PodmanContainer:
     """A container that owns a network namespace."""
 
@@ -47,6 +58,7 @@ class PodmanContainer:
     is_pod: bool = False
     """Whether this is the infra container of a pod. Its labels change when containers join or leave the pod."""
     networking: ContainerNetworking = field(default_factory=ContainerNetworking, compare=False)
+    creation: ContainerCreation = field(default_factory=ContainerCreation, compare=False)
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,6 +73,7 @@ class ContainerConfig:
     """The container whose network namespace this container shares."""
     created_at: str = ""
     networking: ContainerNetworking = field(default_factory=ContainerNetworking)
+    creation: ContainerCreation = field(default_factory=ContainerCreation)
 
 
 def parse_config(text: bytes | str) -> ContainerConfig:
@@ -77,9 +90,27 @@ def parse_config(text: bytes | str) -> ContainerConfig:
             netns_owner=str(config.get("netNsCtr") or ""),
             created_at=str(config.get("createdTime") or ""),
             networking=_parse_networking(config),
+            creation=_parse_creation(config),
         )
     except (ValueError, LookupError, TypeError, AttributeError, RecursionError) as exc:
         raise EnvironmentFailure(f"the configuration of a container has an unknown format ({exc!r})") from exc
+
+
+def _parse_creation(config: Mapping[str, Any]) -> ContainerCreation:
+    """Parse the creation of a container. Its labels include those of its image, but its command line does not."""
+    labels = config.get("labels") or {}
+    project = f"{COMPOSE_PROJECT}={labels.get(COMPOSE_PROJECT)}"
+    is_in_command = any(argument.removeprefix("--label=") == project for argument in config.get("CreateCommand") or ())
+    published = [mapping["container_port"] for mapping in config.get("newPortMappings") or ()]
+    created_at = 0
+    with suppress(ValueError):
+        created_at = max(0, int(datetime.fromisoformat(config.get("createdTime") or "").timestamp()))
+    return ContainerCreation(
+        created_at,
+        is_in_command or labels.get(COMPOSE_IMAGE) == f"sha256:{config.get('rootfsImageID')}",
+        frozenset(map(int, (*(config.get("exposedPorts") or ()), *published))),
+        ((config.get("healthcheck") or {}).get("Test") or ["NONE"])[0].upper() != "NONE",
+    )
 
 
 def _list_writable_mounts(config: Mapping[str, Any]) -> list[str]:
@@ -207,9 +238,13 @@ def _look_up(configs: _SqliteConfigs | _BoltConfigs, container_ids: Collection[s
     for container_id in container_ids:
         for config in configs.containers(container_id):
             if not config.is_infra:
-                containers[container_id] = PodmanContainer(config.name, config.labels, networking=config.networking)
+                containers[container_id] = PodmanContainer(
+                    config.name, config.labels, networking=config.networking, creation=config.creation
+                )
                 continue
             for pod in configs.pods(config.pod):
                 labels = merge_pod_labels(container_id, pod, configs.members(config.pod))
-                containers[container_id] = PodmanContainer(pod.name, labels, is_pod=True, networking=config.networking)
+                containers[container_id] = PodmanContainer(
+                    pod.name, labels, is_pod=True, networking=config.networking, creation=config.creation
+                )
     return containers

@@ -18,7 +18,7 @@ from weave.features.podman.identity import is_podman_attachment, is_podman_cni_c
 from weave.labels import Labels
 from weave.nft.hooks import PUBLISHED
 from weave.nft.presence import may_have_any_table
-from weave.runtime_containers import RuntimeContainer
+from weave.runtime_containers import ContainerDetails, RuntimeContainer
 
 if TYPE_CHECKING:
     from weave.features.podman.plugin import NetavarkPlugin
@@ -77,10 +77,19 @@ def _build_plugin(core: RouterCore, define_service: DefineService) -> "NetavarkP
     from weave.features.podman.ports import PublishedPortController
 
     settings = core.settings
+    controller = PodmanController(core.networks, core.containers, core.exposure)
+    labels = PodmanLabelController(core.containers, define_service)
+
+    async def describe_containers() -> list[ContainerDetails]:
+        return labels.describe_containers(controller.health)
+
+    core.runtime_inventory.describe_containers.subscribe(describe_containers)
+    controller.on_health_changed.subscribe(core.runtime_inventory.on_changed)
+    labels.on_labels_read.subscribe(core.runtime_inventory.on_changed)
     return NetavarkPlugin(
         networks=core.networks,
-        controller=PodmanController(core.networks, core.containers, core.exposure),
-        labels=PodmanLabelController(core.containers, define_service),
+        controller=controller,
+        labels=labels,
         containers=core.containers,
         address_manager=core.address_manager,
         exposure=core.exposure,

@@ -9,6 +9,7 @@ from collections.abc import Collection, Iterator
 from pathlib import Path
 
 from weave.features.podman.processes import PROC, list_podman_processes
+from weave.runtime_containers import Health
 from weave.system.text_files import read_file
 
 MAX_LOG_BYTES = 1 << 20
@@ -25,8 +26,8 @@ class HealthLogReader:
         self._conmon_lookup_attempts: dict[str, int] = {}
         """The number of searches for each container's conmon."""
 
-    def find_unhealthy(self, containers: Collection[str]) -> frozenset[str]:
-        """Return the ids in `containers` whose status is `unhealthy`."""
+    def read_health(self, containers: Collection[str]) -> dict[str, Health]:
+        """Return the health of those `containers` that have a readable log."""
         self._log_paths = {
             container: path
             for container, path in self._log_paths.items()
@@ -39,7 +40,7 @@ class HealthLogReader:
         }
         if any(count <= MAX_SEARCHES for count in self._conmon_lookup_attempts.values()):
             self._log_paths |= {container: path for container, path in self._list_logs() if container in containers}
-        return frozenset(container for container, path in self._log_paths.items() if _is_unhealthy(path))
+        return {container: health for container, path in self._log_paths.items() if (health := _read_log(path))}
 
     def _list_logs(self) -> Iterator[tuple[str, Path]]:
         """Yield the container id and the health log of each conmon that runs as root."""
@@ -49,9 +50,9 @@ class HealthLogReader:
                 yield process.options["-c"], pid_file.parent.parent / "healthcheck.log"
 
 
-def _is_unhealthy(log_file: Path) -> bool:
+def _read_log(log_file: Path) -> Health | None:
     try:
         status = json.loads(read_file(log_file, MAX_LOG_BYTES))
     except (OSError, ValueError, RecursionError):  # no health check, or Podman is rewriting the file
-        return False
-    return isinstance(status, dict) and status.get("Status") == "unhealthy"
+        return None
+    return Health.__members__.get(str(status.get("Status")).upper()) if isinstance(status, dict) else None

@@ -6,7 +6,7 @@ and while the container is a pod, which other containers can join. Unknown label
 """
 
 import logging
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from pathlib import Path
 
 import trio
@@ -23,9 +23,11 @@ from weave.errors import EnvironmentFailure, LocalError
 from weave.features.podman.database import PodmanContainer, read_containers
 from weave.features.podman.identity import is_podman_attachment
 from weave.features.podman.processes import PROC, find_databases
+from weave.hooks import Hook
 from weave.labels import LABELS_UNKNOWN, Labels, check_labels
 from weave.logs import fields
 from weave.policy_labels import override_labels
+from weave.runtime_containers import ContainerDetails, Health
 from weave.system.reconciler import Reconciler
 from weave.system.text_files import StatSignature, stat_signature
 
@@ -85,6 +87,7 @@ class PodmanLabelController:
     """Keeps the labels of this host's Podman attachments equal to those in Podman's database."""
 
     def __init__(self, containers: AttachmentManager, define: DefineService, proc: Path = PROC) -> None:
+        self.on_labels_read = Hook[[]]()
         self._attachment_manager = containers
         self._finder = ContainerFinder(proc)
         self._finder_limiter = trio.CapacityLimiter(1)
@@ -125,6 +128,25 @@ class PodmanLabelController:
         self._containers[container_id] = container
         return labels_for_policy_selectors(container.labels)
 
+    def describe_containers(self, health: Mapping[str, Health]) -> list[ContainerDetails]:
+        """Return the attached containers whose labels are known. `health` has the results of their health checks."""
+        attached = {attachment.container for attachment in self._list_attachments()}
+        return [
+            ContainerDetails(
+                container_id=container_id,
+                name=container.name,
+                labels=container.labels,
+                has_own_compose_labels=container.creation.has_own_compose_labels,
+                created_at=container.creation.time,
+                exposed_ports=container.creation.exposed_ports,
+                health=health.get(container_id, Health.STARTING)
+                if container.creation.has_health_check
+                else Health.HEALTHY,
+            )
+            for container_id, container in self._containers.items()
+            if container_id in attached
+        ]
+
     async def _reconcile_labels(self) -> None:
         attachments = self._list_attachments()
         attached = {attachment.container for attachment in attachments}
@@ -137,6 +159,8 @@ class PodmanLabelController:
                 await self._attachment_manager.set_labels(attachment.container, attachment.interface, labels)
         self._containers |= {key: result for key, result in results.items() if not isinstance(result, str)}
         self.service_reconciler.trigger()
+        if self._containers != previous:
+            self.on_labels_read()
         if any(container.is_pod for container in self._containers.values()):
             self.reconciler.trigger_at(trio.current_time() + POD_INTERVAL_S)
         for container_id, result in sorted(results.items()):

@@ -7,7 +7,7 @@ import { data, receive } from "./model.js";
 import { networkVerdict, overviewView } from "./overview.js";
 import { navigate, param, viewHref } from "./route.js";
 import { follow } from "./router.js";
-import { connectionsView, containersView, namesView, servicesView } from "./tables.js";
+import { connectionsView, containersView, namesView, servicesView, sitesView } from "./tables.js";
 import { badge, prose } from "./widgets.js";
 
 const OVERVIEW = { name: "", title: "Overview", draw: overviewView };
@@ -17,6 +17,7 @@ const VIEWS = [
   { name: "map", title: "Map", draw: mapView },
   { name: "containers", title: "Containers", draw: containersView },
   { name: "services", title: "Services", draw: servicesView },
+  { name: "sites", title: "Sites", draw: sitesView },
   { name: "connections", title: "Connections", draw: connectionsView },
   { name: "names", title: "Names", draw: namesView },
 ];

@@ -1,4 +1,4 @@
-// The table views: containers, services, connections and DNS names.
+// The table views: containers, services, sites, connections and DNS names.
 
 import { h } from "./dom.js";
 import { age, number, size } from "./format.js";
@@ -69,6 +69,37 @@ export function servicesView(report) {
     !report.Services.length &&
       hint(prose("To balance connections over containers, run `weave service add NAME PORT`.")),
     vips.length > 0 && shortSection("External and egress IPs", vipColumns, vips, (row) => row.Address),
+  ];
+}
+
+/** @param {string} state */
+function siteState(state) {
+  const text = state.charAt(0).toUpperCase() + state.slice(1);
+  if (state === "up") return badge("ok", text);
+  return badge(state === "starting" || state === "draining" ? "warn" : "bad", text);
+}
+
+/** @param {RouterReport} report */
+export function sitesView(report) {
+  const container = (/** @type {SiteBackend} */ row) => data.addresses.get(row.Address);
+  /** @type {Column<SiteBackend>[]} */
+  const columns = [
+    { title: "Site", value: (row) => row.Name },
+    { title: "State", value: (row) => row.State, cell: (row) => siteState(row.State) },
+    {
+      title: "Container",
+      value: (row) => row.Container,
+      cell: (row) => (container(row) ? link(container(row)?.key ?? "", row.Container) : row.Container),
+    },
+    { title: "Project", value: (row) => row.Project },
+    { title: "Backend", value: (row) => `${row.Address} ${row.Port}` },
+    { title: "Host", value: (row) => row.Host, cell: (row) => link(`host:${row.Host}`) },
+  ];
+  const rows = searched(report.Sites, (row) => Object.values(row).join(" "));
+  return [
+    pagedTable("site container", columns, rows, (row) => `${row.Name} ${row.Container} ${row.Host} ${row.Port}`),
+    !report.Sites.length &&
+      hint(prose("To serve containers through a reverse proxy, run `weave sites proxy add PROJECT/SERVICE`.")),
   ];
 }
 

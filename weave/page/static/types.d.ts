@@ -40,6 +40,16 @@ interface Vip {
   Others: { Host: string; State: string; Reason: string }[];
 }
 
+interface SiteBackend {
+  Name: string;
+  Project: string;
+  Container: string;
+  Host: string;
+  Address: string;
+  Port: string;
+  State: string;
+}
+
 interface DnsName {
   Name: string;
   Address: string;
@@ -68,6 +78,7 @@ interface RouterReport {
   Names: DnsName[];
   NamesInAll: number;
   Services: Service[];
+  Sites: SiteBackend[];
   Outside: Vip[];
   Ranges: { Range: string; Owners: RangeOwner[] }[];
 }

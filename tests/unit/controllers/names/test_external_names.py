@@ -145,3 +145,14 @@ async def test_a_restored_backup_revives_no_removed_name(start):
         await host.names.remove(None, ADDRESS)
     async with start(backup, is_outdated=True) as host:
         assert host.listed() == []
+
+
+async def test_a_name_in_another_domain_outlasts_a_restart_and_is_not_published_for_older_routers(start):
+    store = MemoryStore()
+    async with start(store) as host:
+        await host.names.add("printer", ADDRESS)
+        await host.names.add_own_name("*.example.com", "printer.weave.local")
+    async with start(store) as host:
+        assert (host.records.addresses("a.example.com"), host.published()) == ([ADDRESS], 1)
+        await host.names.remove_own_name("*.example.com", None)
+        assert host.records.addresses("a.example.com") == []

@@ -28,6 +28,7 @@ from weave.features.podman.labels import PodmanLabelController
 from weave.features.podman.plugin import NetavarkPlugin
 from weave.mesh.gossip.entries import ChannelChange
 from weave.names import PeerName
+from weave.runtime_containers import Health
 
 COMPOSE = {"io.podman.compose.project": "shop"}
 OWN = str(choose_subnet("shop", RANGE, [], []))
@@ -252,4 +253,4 @@ def test_health_is_read_from_the_directory_that_conmon_names(tmp_path: Path) -> 
         root = add_process(tmp_path, pid, "/usr/bin/conmon", "-c", container, "-p", f"/run/{container}/u/pidfile")
         (root / f"run/{container}").mkdir(parents=True)
         (root / f"run/{container}/healthcheck.log").write_text(json.dumps({"Status": status}))
-    assert HealthLogReader(tmp_path).find_unhealthy({"a", "b", "c"}) == {"b"}
+    assert HealthLogReader(tmp_path).read_health({"a", "b", "c"}) == {"a": Health.HEALTHY, "b": Health.UNHEALTHY}

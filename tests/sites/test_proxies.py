@@ -1,0 +1,293 @@
+"""Traefik, Caddy and dnsmasq on three Docker hosts. The tests share one lab, and the last one cuts a host's power.
+
+    laptop --- LAN ---+--- h1   Traefik
+    dnsmasq           +--- h2   Traefik, Caddy at port 8080       198.51.100.50 is the external IP of both Traefiks
+                      +--- h3
+
+The proxies and the sites are in the network `proxy`.
+"""
+
+import json
+import re
+import signal
+import subprocess
+import sys
+import threading
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tests.lab.dockerd import IMAGE, DockerHosts, docker_hosts
+from tests.lab.world import LAB
+from tests.programs import PROJECT
+from tests.sites import proxies
+from tests.sites.label_sets import ALLOWED, HASH, LABEL_SETS
+from tests.sites.proxies import SETTLE_S, expect_within, read_traefik_api, request, start
+from weave.api.sites import LAN_DNS_PORT, PROVIDER_URL
+from weave.lab import probes
+from weave.lab.names import SWITCH
+
+pytestmark = [*LAB, pytest.mark.needs("dockerd", "caddy", "dnsmasq", "curl")]
+HOSTS = ("h1", "h2", "h3")
+DOCKER_VERSION = "28"
+"""Traefik's Docker provider needs a newer API than that of Debian 12's Docker."""
+LAPTOP = "198.51.100.200"
+EXTERNAL_IP = "198.51.100.50"
+TRAEFIKS = ("198.51.100.1", "198.51.100.2")
+CADDY = "198.51.100.2:8080"
+PHOTOS = "photos.home.example.com"
+PHOTOS_LABELS = {"weave.site": f"{PHOTOS} 80"}
+HEALTH_CHECK = ("--health-cmd=wget -qO- http://127.0.0.1/", "--health-interval=1s", "--health-retries=30")
+
+
+def start_proxies(hosts: DockerHosts, pool: ThreadPoolExecutor) -> None:
+    net, docker = hosts.net, hosts.docker
+    net.inside(SWITCH, "ip", "address", "add", f"{LAPTOP}/24", "dev", "br0")
+    for host in HOSTS:
+        docker[host].create_network("proxy")
+    net.weave("h3", "sites", "proxy", "add", "edge/traefik")
+    directory = net.weave("h2", "sites", "proxy", "add", "edge/caddy", "--type=caddy-http").split()[1]
+    starting = [
+        pool.submit(
+            proxies.start_traefik,
+            docker[f"h{number}"],
+            f"traefik{number}",
+            "edge/traefik",
+            ("-p80:80",),
+            *proxies.WEAVE_PROVIDER,
+        )
+        for number in (1, 2)
+    ]
+    net.until(Path(directory, "Caddyfile").exists, bool, "there is no Caddyfile")
+    proxies.start_caddy(docker["h2"], "caddy", "edge/caddy", directory, "-p8080:80")
+    for started in starting:
+        started.result()
+    selector = ("--of", "label:com.docker.compose.service=traefik", "--exclude-host", "h3")
+    net.weave("h1", "service", "add", "edge", "80", *selector, "--external-ip", EXTERNAL_IP)
+    expect(hosts, EXTERNAL_IP, PHOTOS, "404 page not found")
+
+
+@pytest.fixture(scope="module")
+def lab() -> Iterator[DockerHosts]:
+    with docker_hosts("sites", DOCKER_VERSION, hosts=HOSTS) as hosts, ThreadPoolExecutor() as pool:
+        try:
+            start_proxies(hosts, pool)
+            yield hosts
+        finally:
+            print(hosts.net.logs())
+            for proxy in ("traefik2", "caddy"):
+                log = hosts.docker["h2"].call("logs", "--tail=20", proxy)
+                print(log.stdout, log.stderr)
+
+
+def sites(lab: DockerHosts, host: str = "h1") -> dict[str, Any]:
+    return dict(lab.net.lab.client(host).request_json("GET", "sites"))
+
+
+def expect(lab: DockerHosts, server: str, host_name: str, body: str) -> None:
+    lab.net.until(lambda: request(lab.net, server, host_name), body.__eq__, f"{host_name} is not {body}", SETTLE_S)
+
+
+def wait_for_state(lab: DockerHosts, container: str, state: str) -> None:
+    def read_states() -> dict[str, str]:
+        return {row["Container"]: row["State"] for site in sites(lab)["Sites"] for row in site["Backends"]}
+
+    lab.net.until(read_states, lambda states: states.get(container) == state, f"{container} is not {state}", SETTLE_S)
+
+
+def ensure_photos(lab: DockerHosts, host: str, name: str) -> None:
+    """Start a replica of the site unless it runs already, and wait until both kinds of proxy use it."""
+    if lab.docker[host].call("inspect", name).returncode:
+        start(lab.docker[host], name, "photos/web", PHOTOS_LABELS, *HEALTH_CHECK)
+    for server in (*TRAEFIKS, CADDY):
+        expect(lab, server, PHOTOS, name)
+
+
+@contextmanager
+def continuous_requests(lab: DockerHosts, *servers: str) -> Iterator[list[str]]:
+    """Request the site from each server in turn while the block runs; yield the list of the responses."""
+    responses: list[str] = []
+    is_done = threading.Event()
+
+    def repeat() -> None:
+        while not is_done.wait(0.05):
+            responses.extend(request(lab.net, server, PHOTOS) for server in servers)
+
+    with ThreadPoolExecutor(1) as pool:
+        running = pool.submit(repeat)
+        try:
+            yield responses
+        finally:
+            is_done.set()
+        running.result()
+
+
+def test_the_schema_is_that_of_traefik() -> None:
+    script = [sys.executable, PROJECT / "scripts/traefik_schema.py", proxies.TRAEFIK]
+    extracted = subprocess.run(script, capture_output=True, text=True, check=True).stdout
+    assert extracted == (PROJECT / "weave/features/sites/traefik/schema.json").read_text(encoding="utf-8")
+
+
+def comparable(config: dict[str, Any], provider: str) -> dict[str, Any]:
+    """Return the objects of one provider, without the provider's suffix and without the results of health checks."""
+    objects = {
+        f"{kind} {name}": {key: value for key, value in options.items() if key != "serverStatus"}
+        for kind, members in config.items()
+        for name, options in members.items()
+        if name.endswith(f"@{provider}")
+    }
+    for options in objects.values():
+        options.get("loadBalancer", {}).get("servers", []).sort(key=str)
+    return dict(json.loads(re.sub(f"@{provider}\\b", "", json.dumps(objects))))
+
+
+def test_traefik_gets_the_same_objects_as_from_its_docker_provider(lab: DockerHosts) -> None:
+    docker = lab.docker["h1"]
+    for workload in ALLOWED:
+        lab.net.lab.client("h3").request_or_raise("PUT", "sites", "allow", body={"name": workload})
+    socket = (f"--volume={docker.socket}:/var/run/docker.sock",)
+    proxies.start_traefik(docker, "reference", "", socket, "--providers.docker.exposedbydefault=false")
+
+    def start_set(key: str) -> str:
+        name = re.sub("[/#]", "-", key)
+        labels = {f"traefik.{key}": value for key, value in {"enable": "true", **LABEL_SETS[key]}.items()}
+        start(docker, name, key.partition("#")[0], labels, "--expose=80")
+        return name
+
+    with ThreadPoolExecutor(4) as pool:
+        names = list(pool.map(start_set, LABEL_SETS))
+
+    def read_both() -> tuple[dict[str, Any], dict[str, Any]]:
+        reference = comparable(read_traefik_api(docker, "reference"), "docker")
+        return reference, comparable(read_traefik_api(lab.docker["h2"], "traefik2"), "http")
+
+    def list_differences() -> dict[str, Any]:
+        reference, weave = read_both()
+        keys = (key for key in reference | weave if reference.get(key) != weave.get(key))
+        return (
+            {key: (reference.get(key), weave.get(key)) for key in keys} if "middlewares bouncer" in weave else {"": 0}
+        )
+
+    try:
+        lab.net.until(list_differences, {}.__eq__, "the providers differ", SETTLE_S)
+        print(f"{len(LABEL_SETS)} label sets, {len(read_both()[1])} equal objects")
+        assert sites(lab)["Findings"] == []
+        outputs = [lab.net.weave("h1", "report"), lab.net.weave("h1", "sites", "--json"), lab.net.log("h1")]
+        assert not [text for text in outputs if HASH[12:20] in text or "traefik.http." in text]
+    finally:
+        docker.run("rm", "-f", "reference", *names)
+    lab.net.until(lambda: read_traefik_api(docker, "traefik1"), lambda api: not comparable(api, "http"), "routes stay")
+
+
+def test_a_new_container_on_another_host_is_served_by_both_kinds_of_proxy(lab: DockerHosts) -> None:
+    start(lab.docker["h3"], "photos1", "photos/web", PHOTOS_LABELS)
+    expect_within(lab.net, 3, "a new container", lambda: request(lab.net, EXTERNAL_IP, PHOTOS), "photos1")
+    expect(lab, CADDY, PHOTOS, "photos1")
+    lab.docker["h3"].create_network(
+        "photos_default", "--label=com.docker.compose.project=photos", "--label=com.docker.compose.network=default"
+    )
+    lab.docker["h3"].run("network", "connect", "photos_default", "photos1")
+    assert "1 of 1 container up, 3 paths probed" in lab.net.weave("h1", "check", PHOTOS, timeout=120)
+
+
+def test_bad_labels_and_other_projects_do_not_disturb_a_site(lab: DockerHosts) -> None:
+    ensure_photos(lab, "h3", "photos1")
+    docker = lab.docker["h3"]
+    enable = {"traefik.enable": "true", "traefik.http.services.x.loadbalancer.server.port": "80"}
+    router = "traefik.http.routers.x"
+    start(docker, "typo", "typo/web", {**enable, f"{router}.rule": "Host(`typo.test`)", f"{router}.midlewares": "a"})
+    start(docker, "copy", "copy/web", PHOTOS_LABELS)
+    start(docker, "any", "any/web", {**enable, f"{router}.rule": "PathPrefix(`/`)", f"{router}.priority": "999"})
+    docker.run("run", "-d", "--stop-signal=KILL", "--name=far", "--label=weave.site=far.test 80", IMAGE, "sleep", "999")
+    try:
+        expect(lab, EXTERNAL_IP, "other.test", "any")
+        wait_for_state(lab, "far", "isolated")
+        assert {request(lab.net, server, PHOTOS) for server in (EXTERNAL_IP, CADDY) * 4} == {"photos1"}
+        codes = {row["Finding"]["Code"] for row in sites(lab)["Findings"]}
+        assert codes == {"site-label-invalid", "site-name-taken", "site-no-shared-network"}
+        done = lab.net.lab.execute("h2", "weave", "check", "typo.test")
+        assert (done.returncode, "container typo: the label" in done.stdout) == (1, True)
+    finally:
+        docker.run("rm", "-f", "typo", "copy", "any", "far")
+
+
+def test_compose_labels_of_an_image_do_not_make_a_proxy(lab: DockerHosts) -> None:
+    docker = lab.docker["h3"]
+    labels = "LABEL com.docker.compose.project=edge com.docker.compose.service=traefik weave.site='image.test 80'"
+    docker.run("import", "--change", labels, str(docker.place / "image.tar"), "labelled")
+    docker.run("run", "-d", "--stop-signal=KILL", "--name=built", "--network=proxy", "labelled", "serve", "built")
+    try:
+        wait_for_state(lab, "built", "up")
+        assert [proxy["Hosts"] for proxy in sites(lab)["Proxies"]] == [["h2"], ["h1", "h2"]]
+        assert docker.call("exec", "built", "wget", "-qO-", PROVIDER_URL).returncode != 0
+    finally:
+        docker.run("rm", "-f", "built")
+
+
+def test_a_laptop_opens_a_site_through_dnsmasq(lab: DockerHosts, tmp_path: Path) -> None:
+    ensure_photos(lab, "h3", "photos1")
+    net = lab.net
+    net.weave("h1", "sites", "domain", "add", "home.example.com", "--lan", "198.51.100.0/24")
+    net.weave("h2", "dns", "add", "edge", "-h", "*.apps.home.example.com")
+    dnsmasq = (
+        "dnsmasq",
+        "-k",
+        "--conf-file=/dev/null",
+        "--pid-file=",
+        "--no-resolv",
+        "--no-hosts",
+        "--bind-interfaces",
+    )
+    forward = (f"--listen-address={LAPTOP}", f"--server=/home.example.com/198.51.100.3#{LAN_DNS_PORT}")
+    (tmp_path / "resolv.conf").write_text(f"nameserver {LAPTOP}\n")
+    browse = f"mount --bind {tmp_path}/resolv.conf /etc/resolv.conf && curl -s -m5 --noproxy '*' http://{PHOTOS}/"
+
+    def dig(*arguments: str) -> str:
+        return net.lab.execute(SWITCH, "dig", "+time=2", "+tries=1", *arguments).stdout
+
+    weave_dns = ("@198.51.100.3", "-p", str(LAN_DNS_PORT))
+    net.until(lambda: dig(*weave_dns, "+short", "a.b.apps.home.example.com"), f"{EXTERNAL_IP}\n".__eq__, "no wildcard")
+    with probes.run_in_background(net.lab, SWITCH, *dnsmasq, *forward):
+        laptop = ("unshare", "--mount", "sh", "-c", browse)
+        net.until(lambda: net.lab.execute(SWITCH, *laptop).stdout, "photos1".__eq__, "the laptop gets no page")
+    assert "status: REFUSED" in dig(*weave_dns, "www.example.net")
+    assert EXTERNAL_IP in lab.docker["h3"].call("exec", "photos1", "nslookup", "-type=a", PHOTOS).stdout
+
+
+def test_a_rolling_replacement_loses_no_request(lab: DockerHosts) -> None:
+    ensure_photos(lab, "h3", "photos1")
+    with continuous_requests(lab, EXTERNAL_IP, CADDY) as responses:
+        start(lab.docker["h2"], "photos2", "photos/web", PHOTOS_LABELS, *HEALTH_CHECK)
+        wait_for_state(lab, "photos2", "up")
+        lab.net.weave("h1", "sites", "drain", "photos1")
+        lab.docker["h3"].run("rm", "-f", "photos1")
+        ensure_photos(lab, "h2", "photos2")
+    print(f"rolling replacement: {len(responses)} requests")
+    assert set(responses) == {"photos1", "photos2"}
+
+
+def test_the_proxies_keep_their_routes_while_their_router_restarts(lab: DockerHosts) -> None:
+    ensure_photos(lab, "h2", "photos2")
+    with continuous_requests(lab, *TRAEFIKS, CADDY) as responses:
+        lab.net.lab.kill("h2", signal.SIGKILL)
+        lab.net.lab.start("h2")
+        start(lab.docker["h3"], "blog", "blog/web", {"weave.site": "blog.test 80"})
+        for server in (*TRAEFIKS, CADDY):
+            expect(lab, server, "blog.test", "blog")
+    assert set(responses) == {"photos2"}
+
+
+def test_requests_succeed_again_after_a_power_cut(lab: DockerHosts) -> None:
+    ensure_photos(lab, "h2", "photos2")
+    ensure_photos(lab, "h3", "photos3")
+    lab.net.inside("h3", "ip", "link", "set", "eth0", "down")
+
+    def request_all() -> str:
+        responses = (request(lab.net, server, PHOTOS, timeout_s=1) for server in (EXTERNAL_IP, *TRAEFIKS, CADDY) * 3)
+        return next((response for response in responses if response != "photos2"), "photos2")
+
+    expect_within(lab.net, 15, "after a power cut", request_all, "photos2")

@@ -1,0 +1,61 @@
+"""Describe Docker's running containers for `RuntimeInventory`."""
+
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import Any, cast
+
+from weave.features.docker.engine import DockerApiClient, NoSuchObject, container_name_in_list, translate_parse_errors
+from weave.features.docker.events import DockerEventWatcher
+from weave.labels import COMPOSE_IMAGE, COMPOSE_PREFIX, Labels, compose_service_of
+from weave.runtime_containers import ContainerDetails, Health
+
+_HEALTH_BY_SUFFIX = {"(health: starting)": Health.STARTING, "(unhealthy)": Health.UNHEALTHY}
+"""The list of containers has their health only as the end of their status text."""
+
+
+class DockerContainerReader:
+    """Lists the containers, and finds out whether their Compose labels merely come from their image."""
+
+    def __init__(self, engine: DockerApiClient, watcher: DockerEventWatcher) -> None:
+        self._engine = engine
+        self._watcher = watcher
+        self._image_labels: dict[str, Labels] = {}
+
+    async def describe_containers(self) -> list[ContainerDetails]:
+        """Return the running containers. A request to a stopped Docker would start it through socket activation."""
+        if not self._watcher.is_connected:
+            return []
+        entries = cast("list[Mapping[str, Any]]", await self._engine.call("GET", "containers", "json"))
+        with translate_parse_errors("the list of containers"):
+            images = {entry["ImageID"] for entry in entries}
+            self._image_labels = {image: labels for image, labels in self._image_labels.items() if image in images}
+            return [
+                _parse_details(entry, has_own_labels=await self._has_own_compose_labels(entry)) for entry in entries
+            ]
+
+    async def _has_own_compose_labels(self, entry: Mapping[str, Any]) -> bool:
+        labels, image = entry.get("Labels") or {}, entry["ImageID"]
+        if compose_service_of(labels) is None:
+            return False
+        if labels.get(COMPOSE_IMAGE) == image:  # no image can contain its own digest
+            return True
+        if image not in self._image_labels:
+            with suppress(NoSuchObject):
+                description = await self._engine.inspect("images", image, "json")
+                self._image_labels[image] = (description.get("Config") or {}).get("Labels") or {}
+        inherited = self._image_labels.get(image, labels)
+        return any(key.startswith(COMPOSE_PREFIX) and inherited.get(key) != value for key, value in labels.items())
+
+
+def _parse_details(entry: Mapping[str, Any], *, has_own_labels: bool) -> ContainerDetails:
+    status = str(entry.get("Status"))
+    health = next((health for end, health in _HEALTH_BY_SUFFIX.items() if status.endswith(end)), Health.HEALTHY)
+    return ContainerDetails(
+        container_id=str(entry["Id"]),
+        name=container_name_in_list(entry),
+        labels=entry.get("Labels") or {},
+        has_own_compose_labels=has_own_labels,
+        created_at=int(entry["Created"]),
+        exposed_ports=frozenset(int(port["PrivatePort"]) for port in entry.get("Ports") or ()),
+        health=Health.UNHEALTHY if entry.get("State") == "restarting" else health,
+    )

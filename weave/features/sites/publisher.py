@@ -1,0 +1,98 @@
+"""Publish this host's site containers. While the network has no proxy, no runtime is queried and no label is gossiped.
+
+A runtime that does not answer changes nothing: its attached containers keep their last known labels and health.
+"""
+
+from collections.abc import Awaitable, Callable, Collection
+
+import trio
+
+from weave.controllers.networks.registry import DOCKER_PREFIX, PODMAN_PREFIX
+from weave.controllers.router_core import RouterCore
+from weave.features.sites.local_containers import select_site_containers
+from weave.features.sites.replica import SiteReplica
+from weave.features.sites.state import SiteSettings
+from weave.runtime_containers import ContainerDetails
+from weave.system.reconciler import Reconciler
+
+DEBOUNCE_S = 0.05
+RUNTIME_TIMEOUT_S = 10.0
+"""How long a starting router waits for its runtimes to describe all attached containers."""
+
+
+class ContainerPublisher:
+    """Keeps this host's entries in the channel `site_containers` equal to its running containers."""
+
+    def __init__(
+        self,
+        core: RouterCore,
+        replica: SiteReplica,
+        settings: Callable[[], SiteSettings],
+        list_drained: Callable[[], Collection[str]],
+        wait_for_drains: Callable[[], Awaitable[None]],
+    ) -> None:
+        """`list_drained` returns the containers that `weave drain` or `weave service drain` has drained."""
+        self.has_published = trio.Event()
+        """Set once the entries of the previous router process are replaced."""
+        self._core = core
+        self._replica = replica
+        self._settings = settings
+        self._list_drained = list_drained
+        self._wait_for_drains = wait_for_drains
+        self._running: dict[str, ContainerDetails] = {}
+        self._runtime_deadline = 0.0
+        self._inventory = Reconciler(
+            "site-labels", self._read_runtimes, impact="the labels of sites are outdated", debounce_s=DEBOUNCE_S
+        )
+        self.reconciler = Reconciler(
+            "site-containers", self._publish, impact="the sites of this host are not published", debounce_s=DEBOUNCE_S
+        )
+        core.runtime_inventory.on_changed.subscribe(self._inventory.trigger)
+
+    def read_containers(self) -> None:
+        """Read the containers again, because an attachment or a setting has changed."""
+        self._inventory.trigger()
+        self.reconciler.trigger()
+
+    async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+        """Publish until cancelled, from the time at which this router has the settings and drains of all hosts."""
+        task_status.started()
+        await self._core.synced.wait()
+        await self._wait_for_drains()
+        self._runtime_deadline = trio.current_time() + RUNTIME_TIMEOUT_S
+        async with trio.open_nursery() as nursery:
+            await nursery.start(self._inventory.run)
+            nursery.start_soon(self.reconciler.run)
+
+    async def _read_runtimes(self) -> None:
+        if not self._settings().proxies:
+            self._running = {}
+            return
+        running = {details.container_id: details for details in await self._core.runtime_inventory.list_containers()}
+        attached = {attachment.container for attachment in self._core.containers.attachments()}
+        self._running = {key: details for key, details in self._running.items() if key in attached} | running
+        self.reconciler.trigger()
+
+    async def _publish(self) -> None:
+        core = self._core
+        settings = self._settings()
+        if not self.has_published.is_set() and settings.proxies and self._is_waiting_for_runtime():
+            self.reconciler.trigger_at(self._runtime_deadline)
+            return
+        endpoints = core.endpoint_publisher.local_endpoints()
+        # The primary IP is the backend, as for services.
+        secondary_ips = core.networks.previous_addresses.find_secondary_ips(
+            endpoint.addresses for endpoint in endpoints
+        )
+        running = self._running.values() if settings.proxies else ()
+        entries = select_site_containers(running, endpoints, secondary_ips, settings, self._list_drained())
+        for container in sorted(entries.keys() | self._replica.containers.published_by(core.local_peer).keys()):
+            self._replica.container_writer.publish(container, entries.get(container))
+        self.has_published.set()
+
+    def _is_waiting_for_runtime(self) -> bool:
+        return trio.current_time() < self._runtime_deadline and any(
+            (attachment.network or "").startswith((DOCKER_PREFIX, PODMAN_PREFIX))
+            and attachment.container not in self._running
+            for attachment in self._core.containers.attachments()
+        )

@@ -1,0 +1,208 @@
+"""Merge the objects of all containers into one table, identically on every host. No I/O.
+
+A claim records the first project that has used a name. Other projects cannot take the name over:
+
+    a host name                       their routers for that name are left out
+    any host name (`PathPrefix`)      their rules exclude the name
+    a router, service or middleware   their own definition becomes NAME.PROJECT, which no label can define
+
+Within a project, the oldest container that is up defines an object, and all containers are servers of its services.
+"""
+
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from typing import Any
+
+from weave.api import codes
+from weave.api.findings import Finding, FindingType
+from weave.api.sites import BackendState, normalise_host_name
+from weave.features.sites.state import Member, ServingHosts, SiteSettings
+from weave.features.sites.traefik.objects import (
+    MIDDLEWARES,
+    ROUTERS,
+    SERVICES,
+    SITE_PREFIX,
+    ObjectName,
+    ProxyObject,
+    Server,
+    guess_container_host_names,
+)
+from weave.features.sites.traefik.rules import exclude_host_names
+from weave.networks import NetworkMap
+
+
+@dataclass(frozen=True, slots=True)
+class Problem:
+    """A finding about a container, with the host names that it affects."""
+
+    member: Member
+    host_names: frozenset[str]
+    finding: Finding
+    is_rejected: bool = False
+    """The container does not serve these host names."""
+
+    @classmethod
+    def of(cls, kind: FindingType, member: Member, host_names: Iterable[str], **fields: Any) -> "Problem":
+        """Build the problem with a finding that names the container."""
+        container = member.container
+        finding = kind.finding(container=container.name, workload=container.workload, **fields)
+        rejections = (codes.SITE_LABEL_INVALID, codes.SITE_NOT_ALLOWED, codes.SITE_NAME_TAKEN)
+        return cls(member, frozenset(host_names), finding, kind in rejections)
+
+
+@dataclass(slots=True)
+class Definition:
+    """An object as the proxies get it, with the containers that define it."""
+
+    proxy_object: ProxyObject
+    servers: dict[Member, Server | None]
+    """All containers that have the object. For a service, each has its server."""
+
+    @property
+    def author(self) -> Member:
+        """Return the container whose labels are used."""
+        return next(iter(self.servers))
+
+
+@dataclass(slots=True)
+class SiteTable:
+    """The objects of all projects."""
+
+    hosts: ServingHosts
+    networks: NetworkMap
+    definitions: dict[ObjectName, Definition] = field(default_factory=dict)
+    proxies: dict[Member, str] = field(default_factory=dict)
+    """The containers of the proxies, each with its workload."""
+    problems: list[Problem] = field(default_factory=list)
+    used_claims: dict[str, Member] = field(default_factory=dict)
+    """The names that are in use, each with a container of the project that owns it or is about to claim it."""
+
+    def routers(self) -> list[Definition]:
+        """Return the routers of all protocols."""
+        return [definition for name, definition in self.definitions.items() if name.kind == ROUTERS]
+
+    def service_of(self, router: Definition) -> Definition | None:
+        """Return the service of a router; None if another provider has it, or no container."""
+        name = router.proxy_object.name
+        return self.definitions.get(ObjectName(name.protocol, SERVICES, router.proxy_object.options["service"]))
+
+
+def build_table(
+    members: Iterable[Member], settings: SiteSettings, hosts: ServingHosts, networks: NetworkMap
+) -> SiteTable:
+    """Return the table for the containers of all hosts."""
+    oldest_first = sorted(members, key=lambda m: (m.container.created_at, m.container.container_id, m.peer))
+    builder = _TableBuilder(settings, SiteTable(hosts, networks))
+    admitted = {member: builder.admit(member) for member in oldest_first}
+    private_names = builder.find_private_names(admitted)
+    for member in sorted(admitted, key=lambda member: hosts.state_of(member) is not BackendState.UP):
+        for proxy_object in admitted[member]:
+            builder.define(member, proxy_object, private_names.get(member.container.project, {}))
+    builder.check_references()
+    return builder.table
+
+
+def _host_names_of(member: Member) -> frozenset[str]:
+    return frozenset[str]().union(*(proxy_object.rule.host_names for proxy_object in member.objects))
+
+
+class _TableBuilder:
+    def __init__(self, settings: SiteSettings, table: SiteTable) -> None:
+        self.table = table
+        self._settings = settings
+        self._owners = dict(settings.claims)
+
+    def admit(self, member: Member) -> list[ProxyObject]:
+        """Return the objects that a container may define, and claim their names."""
+        if (workload := self._settings.proxy_workload_of(member.container)) is not None:
+            self.table.proxies[member] = workload
+        if member.error:
+            self._report(
+                codes.SITE_LABEL_INVALID, member, guess_container_host_names(member.container), error=member.error
+            )
+        admitted = [proxy_object for proxy_object in member.objects if self._is_admitted(member, proxy_object)]
+        for proxy_object in admitted:
+            for name in (*sorted(proxy_object.rule.host_names), str(proxy_object.name)):
+                if self._owners.setdefault(name, member.container.project) == member.container.project:
+                    self.table.used_claims.setdefault(name, member)
+        return admitted
+
+    def _is_admitted(self, member: Member, proxy_object: ProxyObject) -> bool:
+        project = member.container.project
+        host_names = proxy_object.rule.host_names
+        if not self._settings.is_allowed(member.container) and (reason := proxy_object.privilege()):
+            affected = host_names if proxy_object.name.kind == ROUTERS else _host_names_of(member)
+            names = affected or [str(proxy_object.name)]
+            self._report(codes.SITE_NOT_ALLOWED, member, names, name=proxy_object.name, reason=reason)
+            return False
+        taken = sorted(name for name in host_names if self._owners.get(name, project) != project)
+        if taken:
+            self._report(codes.SITE_NAME_TAKEN, member, host_names, name=taken[0], owner=self._owners[taken[0]])
+        return not taken
+
+    def find_private_names(self, admitted: Mapping[Member, Sequence[ProxyObject]]) -> dict[str, dict[ObjectName, str]]:
+        """Return the new name of each object that another project owns, by project.
+
+        Published Compose files repeat middlewares such as `https-redirect`. An identical copy needs no name.
+        """
+        private_names: dict[str, dict[ObjectName, str]] = {}
+        for member in admitted:
+            project = member.container.project
+            for proxy_object in member.objects:
+                name = proxy_object.name
+                owner = self._owners.get(str(name), project)
+                if owner == project or self._is_copy_of_owned_middleware(proxy_object):
+                    continue
+                private_names.setdefault(project, {})[name] = f"{name.name}.{project}"
+                if proxy_object in admitted[member] and not name.name.startswith(SITE_PREFIX):
+                    fields = {"name": name, "owner": owner, "project": project}
+                    self._report(codes.SITE_OBJECT_RENAMED, member, _host_names_of(member), **fields)
+        return private_names
+
+    def _is_copy_of_owned_middleware(self, proxy_object: ProxyObject) -> bool:
+        author = self.table.used_claims.get(str(proxy_object.name))
+        is_plain_middleware = proxy_object.name.kind == MIDDLEWARES and not proxy_object.references()
+        return is_plain_middleware and author is not None and proxy_object in author.objects
+
+    def define(self, member: Member, proxy_object: ProxyObject, private_names: Mapping[ObjectName, str]) -> None:
+        """Add an object of a container to the table."""
+        name = proxy_object.name
+        if name not in private_names and self._owners[str(name)] != member.container.project:
+            return  # a copy of the owner's middleware
+        if private_names:
+            renamed = replace(proxy_object, name=name._replace(name=private_names.get(name, name.name)))
+            proxy_object = renamed.with_references(lambda reference: private_names.get(reference, reference.name))
+        if (
+            name.kind == ROUTERS
+            and not proxy_object.rule.is_confined
+            and not self._settings.is_allowed(member.container)
+        ):
+            proxy_object = self._exclude_foreign_host_names(proxy_object, member.container.project)
+        definition = self.table.definitions.setdefault(proxy_object.name, Definition(proxy_object, {}))
+        is_same = definition.proxy_object.options == proxy_object.options
+        if is_same or name.kind == SERVICES:
+            definition.servers[member] = proxy_object.server
+        if not is_same:
+            other = definition.author.container.name
+            self._report(codes.SITE_DEFINITIONS_DIFFER, member, _host_names_of(member), name=name, other=other)
+
+    def _exclude_foreign_host_names(self, router: ProxyObject, project: str) -> ProxyObject:
+        foreign = [name for name, owner in self._owners.items() if owner != project and normalise_host_name(name)]
+        if not foreign:
+            return router
+        rule = router.options["rule"]
+        priority = int(router.options.get("priority", 0)) or len(rule.encode())  # the default is the rule's length
+        options = {"rule": exclude_host_names(rule, foreign), "rulesyntax": "v3", "priority": str(priority)}
+        return replace(router, options=router.options | options)
+
+    def check_references(self) -> None:
+        """Report the references to objects that no container defines. Traefik disables the routers that need them."""
+        for name, definition in self.table.definitions.items():
+            for reference in definition.proxy_object.references():
+                if "@" not in reference.name and reference not in self.table.definitions:
+                    host_names = definition.proxy_object.rule.host_names or _host_names_of(definition.author)
+                    fields = {"name": name, "reference": ascii(str(reference)[:80])[1:-1]}
+                    self._report(codes.SITE_REFERENCE_MISSING, definition.author, host_names, **fields)
+
+    def _report(self, kind: FindingType, member: Member, host_names: Iterable[str], **fields: object) -> None:
+        self.table.problems.append(Problem.of(kind, member, host_names, **fields))
