@@ -87,8 +87,9 @@ class Faults:
         lab.weave("h1", "expose")
         lab.run("h1", "c1", arguments=("--label=app=web", "--default-route"))
         self._addresses = {host: lab.run(host, f"c{host[1:]}")[0].partition("/")[0] for host in HOSTS[1:]}
-        lab.weave("h1", "service", "add", "shop", f"80:{PORT}", "--of", "label:app=web", "--outside", VIP)
-        lab.weave("h1", "egress", "add", EGRESS_IP, "--from", "label:app=web")
+        only_h1 = "--exclude-host=h2,h3"
+        lab.weave("h1", "service", "add", "shop", f"80:{PORT}", "--of", "label:app=web", "--outside", VIP, only_h1)
+        lab.weave("h1", "egress", "add", EGRESS_IP, "--from", "label:app=web", only_h1)
 
     def await_mesh(self) -> None:
         """Wait until all peers are connected, and the client reaches the other containers."""

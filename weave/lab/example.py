@@ -92,7 +92,7 @@ def start_example(lab: Lab) -> list[str]:
     start_controllers(lab, policies)
     hosts = lab.hosts()
     for host in hosts:
-        lab.weave(host.name, "expose")  # only a host with an address on the network can own the external IP
+        lab.weave(host.name, "expose")  # the gateway of the containers
     for service in SERVICES:
         lab.weave(hosts[0].name, "service", "add", *service)
     existing = {name for host in hosts for name in host.containers}

@@ -92,9 +92,10 @@ def staying(net: World, container: str) -> Iterator["subprocess.Popen[str]"]:
 
 @pytest.fixture(scope="module")
 def net(shared: World) -> Iterator[World]:
-    """The shared lab with two exposed hosts, and a container of the bank on each."""
+    """The shared lab with two exposed hosts, and a container of the bank on each. h3 owns no VIP."""
     made = []
     try:
+        shared.weave("h3", "drain")
         for host, name in zip(HOSTS, ("b1", "b2"), strict=True):
             shared.weave(host, "expose")
             shared.container(host, name, "--default-route", "--label", "app=bank")
@@ -105,6 +106,7 @@ def net(shared: World) -> Iterator[World]:
             shared.lab.remove(name)
         for host in HOSTS:
             shared.weave(host, "hide")
+        shared.weave("h3", "drain", "--undo")
 
 
 @pytest.fixture(scope="module")

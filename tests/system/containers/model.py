@@ -61,7 +61,7 @@ def expect(case: Case) -> Expectation:
         return Expectation(Outcome.FORBIDDEN if is_certain else Outcome.NO_ANSWER)
     if not admitted:
         return Expectation(Outcome.NO_ANSWER)
-    seen = admitted | {Source.REPLACED} if is_hairpin(case) else admitted
+    seen = admitted | {Source.REPLACED} if is_hairpin(case) or _is_masqueraded(case) else admitted
     return Expectation(Outcome.ANSWER if is_certain else Outcome.ANY, seen)
 
 
@@ -123,6 +123,17 @@ def is_hairpin(case: Case) -> bool:
     cell = case.cell
     is_local = cell.path is Path.PUBLISHED and cell.client.host == cell.server.host == LOCAL_HOST
     return is_local and case.state.setup.runtime is Runtime.PODMAN
+
+
+def _is_masqueraded(case: Case) -> bool:
+    """Return whether a container reaches a published port of its own host through the gateway of `weave expose`.
+
+    The policies match the client, and masquerading replaces the client's address afterwards.
+    """
+    client = case.cell.client
+    is_local = case.cell.path is Path.PUBLISHED and client.host == case.cell.server.host
+    has_one_network = _has_kind(client, Kind.ATTACHED) or _has_kind(client, Kind.SHARED)
+    return is_local and has_one_network and case.state.setup.is_exposed
 
 
 def _allows_egress(cell: Cell) -> bool:
